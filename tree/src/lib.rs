@@ -33,41 +33,23 @@
 //! Children and reservations of all tracks draw from one [`SlotPool`] a node; a slot is reserved
 //! when a child is accepted and committed when its data stream opens.
 
-mod admission;
-mod answer;
-mod attempt;
-mod backup;
 mod candidates;
-mod children;
-mod choose;
 mod config;
 mod event;
-mod explain;
 mod io;
-mod layout;
-mod leaving;
 mod load;
 mod machine;
 mod message;
-mod moves;
-mod publication;
 mod rules;
 mod slots;
 mod source;
-mod upstream;
-mod view;
-mod volunteer;
-mod withheld;
 
 pub use config::{Config, LinkSettings};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
-pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
 pub use io::{Context, Input, Links, Output};
 pub use load::{Load, SHARE, SHARE_ALONE};
-pub use machine::Tree;
+pub use machine::{CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict};
 pub use message::{BACKUPS_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;
-pub use upstream::NotAsked;
-pub use volunteer::VOLUNTEER_SLOTS_MIN;

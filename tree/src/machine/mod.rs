@@ -1,5 +1,22 @@
 //! The machine of one track: what it holds, what it is told, what it shows.
 
+mod admission;
+mod answer;
+mod attempt;
+mod backup;
+mod children;
+mod choose;
+mod explain;
+mod fit;
+mod layout;
+mod leaving;
+mod moves;
+mod publication;
+mod upstream;
+mod view;
+mod volunteer;
+mod withheld;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
@@ -7,11 +24,20 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
+use self::{
+    admission::Join, backup::Backups, children::Child, explain::Recent, moves::Moves, upstream::Upstream,
+    volunteer::Summons, withheld::Pauses,
+};
 use crate::{
     Config, Context, DetachReason, Event, Input, Load, Message, MoveReason, Output, Right, ShedFor, Source, State,
-    StuckReason, admission::Join, backup::Backups, children::Child, explain::Recent, message::PATH_MAX, moves::Moves,
-    source::OriginAge, upstream::Upstream, volunteer::Summons, withheld::Pauses,
+    StuckReason, message::PATH_MAX, source::OriginAge,
 };
+
+pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
+pub use upstream::NotAsked;
+#[cfg(test)]
+pub(crate) use upstream::SPENT_MAX;
+pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
 /// The part of this node in the tree of one track.
 ///
@@ -19,53 +45,53 @@ use crate::{
 /// to be done and when. The [crate's documentation](crate) says in which order to call them.
 #[derive(Debug)]
 pub struct Tree {
-    pub(crate) me: PeerId,
-    pub(crate) track: TrackName,
-    pub(crate) config: Config,
-    pub(crate) rng: fastrand::Rng,
-    pub(crate) part: Part,
-    pub(crate) source: Option<Source>,
-    pub(crate) age: Option<OriginAge>,
+    me: PeerId,
+    track: TrackName,
+    config: Config,
+    rng: fastrand::Rng,
+    part: Part,
+    source: Option<Source>,
+    age: Option<OriginAge>,
     /// What the ring can serve: `oldest..next`.
-    pub(crate) ring: Option<(u64, u64)>,
-    pub(crate) upstream: Upstream,
-    pub(crate) children: BTreeMap<PeerId, Child>,
-    pub(crate) backups: Backups,
-    pub(crate) moves: Moves,
-    pub(crate) pauses: Pauses,
-    pub(crate) summons: Summons,
+    ring: Option<(u64, u64)>,
+    upstream: Upstream,
+    children: BTreeMap<PeerId, Child>,
+    backups: Backups,
+    moves: Moves,
+    pauses: Pauses,
+    summons: Summons,
     /// What the track puts on links.
-    pub(crate) load: Load,
+    load: Load,
     /// Children of this track that the node's uplink carries, and what it carries, if that was measured.
-    pub(crate) fitting: u16,
-    pub(crate) uplink: Option<u64>,
+    fitting: u16,
+    uplink: Option<u64>,
     /// When somebody whom nobody feeds last found no slot here.
-    pub(crate) turned_away: Option<Instant>,
+    turned_away: Option<Instant>,
     /// Whether this node is a member for others' sake alone.
-    pub(crate) volunteer: bool,
+    volunteer: bool,
     /// When a volunteer leaves that nobody needs.
-    pub(crate) idle_until: Option<Instant>,
+    idle_until: Option<Instant>,
     /// When the children get the next pulse.
-    pub(crate) next_pulse: Option<Instant>,
+    next_pulse: Option<Instant>,
     /// When this node leaves even if children are left.
-    pub(crate) leaving: Option<Instant>,
-    pub(crate) left: bool,
+    leaving: Option<Instant>,
+    left: bool,
     look_at: Option<Instant>,
     last_look: Option<Instant>,
-    pub(crate) malformed: u64,
+    malformed: u64,
     /// When the step began that is being taken.
     stepped: Instant,
-    pub(crate) recent: Recent,
+    recent: Recent,
     outputs: VecDeque<Output>,
     // What the outside was told last.
-    pub(crate) shown: Option<TrackEntry>,
-    pub(crate) state: State,
+    shown: Option<TrackEntry>,
+    state: State,
     pushed: Option<(Source, Vec<PeerId>)>,
 }
 
 /// What this node does in the track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+enum Part {
     /// Nothing.
     Idle,
     /// It publishes.
@@ -243,7 +269,7 @@ impl Tree {
             Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings } => {
                 let age = OriginAge::from_ms(now, origin_age_ms);
                 let deadline = now + self.config.open_timeout;
-                let opening = crate::attempt::Opening {
+                let opening = attempt::Opening {
                     peer: from,
                     ticket,
                     path,
@@ -315,7 +341,7 @@ impl Tree {
     }
 
     /// Reads the table for what cannot wait: a newer publication, somebody to ask.
-    pub(crate) fn look(&mut self, now: Instant, cx: &mut Context<'_>) {
+    fn look(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.look_at = None;
         self.last_look = Some(now);
         if self.part == Part::Member && self.leaving.is_none() {
@@ -324,7 +350,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn pulse(&mut self, now: Instant) {
+    fn pulse(&mut self, now: Instant) {
         for peer in self.open_children() {
             let pulse = self.pulse_message(now, &peer);
             self.send(peer, pulse);
@@ -389,41 +415,41 @@ impl Tree {
 
     // --- What the parts share ----------------------------------------------------------------
 
-    pub(crate) fn push(&mut self, output: Output) {
+    fn push(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    pub(crate) fn send(&mut self, to: PeerId, message: Message) {
+    fn send(&mut self, to: PeerId, message: Message) {
         self.push(Output::Send { to, message });
     }
 
-    pub(crate) fn event(&mut self, event: Event) {
+    fn event(&mut self, event: Event) {
         self.recent.note(self.stepped, &event);
         self.push(Output::Event(event));
     }
 
     /// Whether a peer has a right to the track, by the tags in its row.
-    pub(crate) fn allows(&self, cx: &Context<'_>, right: Right, peer: &PeerId) -> bool {
+    fn allows(&self, cx: &Context<'_>, right: Right, peer: &PeerId) -> bool {
         let tags = cx.peers.row(peer).map(|row| &row.tags);
         self.config.rules.allow(right, &self.track, peer, tags)
     }
 
-    pub(crate) const fn is_origin(&self) -> bool {
+    const fn is_origin(&self) -> bool {
         matches!(self.part, Part::Origin { .. })
     }
 
     /// Whether the root path begins at the origin.
-    pub(crate) fn is_attached(&self) -> bool {
+    fn is_attached(&self) -> bool {
         self.is_origin()
             || (self.source.is_some() && self.root_path().first() == self.source.map(|s| s.origin).as_ref())
     }
 
     /// Whether the origin was heard of lately.
-    pub(crate) fn is_fresh(&self, now: Instant) -> bool {
+    fn is_fresh(&self, now: Instant) -> bool {
         self.is_origin() || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
     }
 
-    pub(crate) fn origin_age_ms(&self, now: Instant) -> u64 {
+    fn origin_age_ms(&self, now: Instant) -> u64 {
         if self.is_origin() {
             return 0;
         }
@@ -431,7 +457,7 @@ impl Tree {
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn path_of_children(&self) -> Vec<PeerId> {
+    fn path_of_children(&self) -> Vec<PeerId> {
         let mut path = self.root_path().to_vec();
         path.push(self.me);
         path

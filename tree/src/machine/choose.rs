@@ -4,20 +4,23 @@ use std::time::Instant;
 
 use banyan_gossip::{PeerId, Role, Row, TrackEntry};
 
-use crate::{
-    Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason, Tree,
+use super::{
+    Tree,
     attempt::{Attempt, Phase},
+};
+use crate::{
+    Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason,
     candidates::{self, Chain, Query, Standing, Survey},
 };
 
 /// What is sought; see [`Query`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wish {
-    pub(crate) source: Source,
-    pub(crate) repair: bool,
-    pub(crate) deepest: u8,
-    pub(crate) avoid: Option<PeerId>,
-    pub(crate) desperate: bool,
+pub(super) struct Wish {
+    pub(super) source: Source,
+    pub(super) repair: bool,
+    pub(super) deepest: u8,
+    pub(super) avoid: Option<PeerId>,
+    pub(super) desperate: bool,
 }
 
 /// Candidates drawn from the table at a time.
@@ -34,13 +37,13 @@ const TOO_TALL_AFTER: u32 = 3;
 
 impl Tree {
     /// Whether a parent was lost, or is about to be: then slots kept for repairs may be taken.
-    pub(crate) fn is_repair(&self, reason: MoveReason) -> bool {
+    pub(super) fn is_repair(&self, reason: MoveReason) -> bool {
         let lost = self.upstream.parent.is_none() && self.upstream.lost.is_some();
         lost || matches!(reason, MoveReason::ParentSilent | MoveReason::ParentGone | MoveReason::Shed)
     }
 
     /// Asks the next candidate, or waits.
-    pub(crate) fn next_try(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn next_try(&mut self, now: Instant, cx: &mut Context<'_>) {
         loop {
             let Some(attempt) = self.upstream.attempt.as_ref() else {
                 return;
@@ -186,7 +189,7 @@ impl Tree {
         if survey.origin_live { survey } else { Survey::default() }
     }
 
-    pub(crate) fn with_query<T>(
+    pub(super) fn with_query<T>(
         &self,
         now: Instant,
         cx: &Context<'_>,
@@ -210,7 +213,7 @@ impl Tree {
         })
     }
 
-    pub(crate) fn standing(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> Standing {
+    pub(super) fn standing(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> Standing {
         if self.children.contains_key(&peer) {
             Standing::Below
         } else if self.parent() == Some(peer) || self.upstream.is_spent(now, cx.peers, &peer) || cx.links.silent(&peer)

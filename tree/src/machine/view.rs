@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, time::Instant};
 
 use banyan_gossip::{PeerId, Role, TrackEntry, TrackName};
 
-use crate::{Context, Source, State, Tree, machine::Part, message::PATH_MAX};
+use super::{Part, Tree};
+use crate::{Context, Source, State, message::PATH_MAX};
 
 impl Tree {
-    pub(crate) fn current_state(&self, now: Instant) -> State {
+    pub(super) fn current_state(&self, now: Instant) -> State {
         match self.part {
             Part::Idle => State::Idle,
             Part::Origin { .. } => State::Origin,
@@ -17,7 +18,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn current_entry(&self, now: Instant, cx: &Context<'_>) -> Option<TrackEntry> {
+    pub(super) fn current_entry(&self, now: Instant, cx: &Context<'_>) -> Option<TrackEntry> {
         let role = match self.part {
             Part::Idle => return None,
             Part::Origin { ended: false } => Role::Origin,

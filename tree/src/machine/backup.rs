@@ -4,17 +4,17 @@ use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::{PeerId, Row};
 
+use super::{Tree, choose::Wish};
 use crate::{
-    Context, Output, Source, Tree,
+    Context, Output, Source,
     candidates::{self, Chain},
-    choose::Wish,
     message::BACKUPS_MAX,
 };
 
 /// Parents chosen in advance.
 #[derive(Debug, Default)]
-pub(crate) struct Backups {
-    pub(crate) list: Vec<PeerId>,
+pub(super) struct Backups {
+    pub(super) list: Vec<PeerId>,
     /// Peers whose links were asked for, or could not be had; not asked for again before then.
     asked: BTreeMap<PeerId, Instant>,
 }
@@ -29,7 +29,7 @@ const LEVEL_FACTOR: f64 = 0.8;
 
 impl Tree {
     /// A backup whose link is gone is chosen anew.
-    pub(crate) fn on_backup_lost(&mut self, now: Instant, peer: PeerId) {
+    pub(super) fn on_backup_lost(&mut self, now: Instant, peer: PeerId) {
         if let Some(index) = self.backups.list.iter().position(|backup| *backup == peer) {
             self.backups.list.remove(index);
             self.backups.asked.insert(peer, now + self.config.refused_for);
@@ -38,7 +38,7 @@ impl Tree {
     }
 
     /// The backups that could help now, the best first.
-    pub(crate) fn ranked_backups(&mut self, cx: &Context<'_>) -> Vec<PeerId> {
+    pub(super) fn ranked_backups(&mut self, cx: &Context<'_>) -> Vec<PeerId> {
         let mut ranked: Vec<(bool, f64, PeerId)> = Vec::new();
         for peer in &self.backups.list {
             let entry = cx.peers.live(peer).and_then(|row| Some((row.free, row.tracks.get(&self.track)?)));
@@ -55,7 +55,7 @@ impl Tree {
 
     /// Drops backups that became useless, and fills up: the grandparent, peers drawn from the table
     /// that are not fed by the parent, and siblings if there is nobody else.
-    pub(crate) fn refresh_backups(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn refresh_backups(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut rng = self.rng.fork();
         let Some((source, parent)) = self.source.zip(self.upstream.parent.as_ref()) else {
             return;

@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{
-    Context, DetachReason, Event, MoveReason, Output, RefuseReason, Right, Source, StuckReason, Tree,
+use super::{
+    Tree,
     attempt::{Attempt, HINTS_MAX, Opening, Phase},
     upstream::{NotAsked, Parent},
     volunteer::Summons,
 };
+use crate::{Context, DetachReason, Event, MoveReason, Output, RefuseReason, Right, Source, StuckReason};
 
 /// Whether an answer is awaited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +27,7 @@ enum Expected {
 const MOMENT: Duration = Duration::from_millis(500);
 
 impl Tree {
-    pub(crate) fn on_refuse(
+    pub(super) fn on_refuse(
         &mut self,
         now: Instant,
         cx: &mut Context<'_>,
@@ -63,7 +64,7 @@ impl Tree {
         self.next_try(now, cx);
     }
 
-    pub(crate) fn on_accept(&mut self, now: Instant, cx: &mut Context<'_>, request: u64, opening: Opening) {
+    pub(super) fn on_accept(&mut self, now: Instant, cx: &mut Context<'_>, request: u64, opening: Opening) {
         let expected = self.expects(opening.peer, request);
         if expected == Expected::Not || self.parent() == Some(opening.peer) {
             return self.decline(cx, &opening, DetachReason::Cancelled);
@@ -119,7 +120,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_parent_opened(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
+    pub(super) fn on_parent_opened(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
         if !self.is_opening(peer, ticket) {
             return;
         }
@@ -139,7 +140,7 @@ impl Tree {
     }
 
     /// Makes the peer whose stream works the parent; the former one is given up.
-    pub(crate) fn adopt_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn adopt_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.take() else {
             return;
         };

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, ShedFor, Tree, children::Child, message::TRY_INSTEAD_MAX};
+use super::{Tree, children::Child};
+use crate::{Context, ShedFor, message::TRY_INSTEAD_MAX};
 
 impl Tree {
     /// Children that are not told to go, those first that stay if not all can: who can feed others, and of those whoever
@@ -31,7 +32,7 @@ impl Tree {
 
     /// Sends so many children away, each to a place of its own as far as that is known: those that stay and those that go
     /// form a tree in which everyone feeds as many as fit here.
-    pub(crate) fn lay_out(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
+    pub(super) fn lay_out(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked(now, cx);
         let going = ranked.split_off(ranked.len().saturating_sub(over));
         let mut places = Places::default();
@@ -45,7 +46,7 @@ impl Tree {
     }
 
     /// Those that stay if this node feeds more than fit, for others to ask; in any order.
-    pub(crate) fn those_that_stay(&mut self, now: Instant, cx: &Context<'_>) -> Option<Vec<PeerId>> {
+    pub(super) fn those_that_stay(&mut self, now: Instant, cx: &Context<'_>) -> Option<Vec<PeerId>> {
         let fit = self.admitted_max();
         if self.staying() <= fit {
             return None;

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::table::Status;
 
-use crate::{Context, MoveReason, Source, State, Tree, candidates, choose::Wish, machine::Part};
+use super::{Part, Tree, choose::Wish};
+use crate::{Context, MoveReason, Source, State, candidates};
 
 /// When to look for what.
 #[derive(Debug)]
-pub(crate) struct Moves {
+pub(super) struct Moves {
     upkeep_at: Option<Instant>,
     last_upkeep: Option<Instant>,
     /// No move for a better place before then.
@@ -32,18 +33,18 @@ const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 const FITTING: Duration = Duration::from_secs(5);
 
 impl Moves {
-    pub(crate) const fn new(now: Instant) -> Self {
+    pub(super) const fn new(now: Instant) -> Self {
         Self { upkeep_at: None, last_upkeep: None, not_before: now, one_level: None, parent_gone: None, stalled: None }
     }
 
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         self.upkeep_at.into_iter().chain(self.stalled).min()
     }
 }
 
 impl Tree {
     /// Something changed: look after backups and better places soon.
-    pub(crate) fn wake_upkeep(&mut self, now: Instant) {
+    pub(super) fn wake_upkeep(&mut self, now: Instant) {
         let pause = self.config.upkeep_pause;
         let earliest = self.moves.last_upkeep.map_or(now, |last| last + pause).max(now);
         if self.moves.upkeep_at.is_none_or(|at| at > earliest + pause) {
@@ -53,7 +54,7 @@ impl Tree {
     }
 
     /// This node has a (new) parent.
-    pub(crate) fn on_moved(&mut self, now: Instant, reason: MoveReason) {
+    pub(super) fn on_moved(&mut self, now: Instant, reason: MoveReason) {
         if reason == MoveReason::MovedUp {
             self.moves.not_before = now + self.config.move_pause;
         }
@@ -66,13 +67,13 @@ impl Tree {
 
     /// While a tree is fitted to its uplinks many places are free for a moment that others are sent to. Whoever has just been
     /// moved, by itself or with a parent, looks for a better one later.
-    pub(crate) fn rest_while_fitting(&mut self, now: Instant) {
+    pub(super) fn rest_while_fitting(&mut self, now: Instant) {
         if self.load.uplink.is_some() {
             self.moves.not_before = self.moves.not_before.max(now + FITTING);
         }
     }
 
-    pub(crate) fn on_moves_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn on_moves_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.moves.upkeep_at.is_some_and(|at| at <= now) {
             self.moves.upkeep_at = None;
             self.moves.last_upkeep = Some(now);
@@ -171,7 +172,7 @@ impl Tree {
     }
 
     /// Called after every step: a fragment whose top finds no parent is given up in the end.
-    pub(crate) fn watch_stall(&mut self, now: Instant, cx: &Context<'_>) {
+    pub(super) fn watch_stall(&mut self, now: Instant, cx: &Context<'_>) {
         let waits = self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_some();
         let whole = self.state() == State::Attached && self.is_attached();
         if !waits || whole {

@@ -12,7 +12,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{Context, DetachReason, Event, MoveReason, State, Tree, upstream::NotAsked};
+use super::{Tree, upstream::NotAsked};
+use crate::{Context, DetachReason, Event, MoveReason, State};
 
 /// How long a parent may take to bring what another brought.
 const GRACE: Duration = Duration::from_millis(300);
@@ -35,7 +36,7 @@ const SHUNNED: Duration = Duration::from_secs(600);
 
 /// What is known of the pauses.
 #[derive(Debug)]
-pub(crate) struct Pauses {
+pub(super) struct Pauses {
     /// When something came last, or the parent was taken.
     since: Instant,
     /// The longest pause lately.
@@ -44,18 +45,18 @@ pub(crate) struct Pauses {
     vain: u32,
     tried: Instant,
     /// When the parent is doubted.
-    pub(crate) at: Option<Instant>,
+    pub(super) at: Option<Instant>,
 }
 
 impl Pauses {
-    pub(crate) const fn new(now: Instant) -> Self {
+    pub(super) const fn new(now: Instant) -> Self {
         Self { since: now, usual: Duration::ZERO, vain: 0, tried: now, at: None }
     }
 }
 
 impl Tree {
     /// What the ring holds has changed.
-    pub(crate) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
+    pub(super) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);
             self.pauses.usual = pause.max(self.pauses.usual.mul_f64(0.9)).min(USUAL_MAX);
@@ -65,12 +66,12 @@ impl Tree {
     }
 
     /// Something came, or there is another parent.
-    pub(crate) const fn begin_pause(&mut self, now: Instant) {
+    pub(super) const fn begin_pause(&mut self, now: Instant) {
         (self.pauses.since, self.pauses.vain, self.pauses.at) = (now, 0, None);
     }
 
     /// Called after every step: settles when the parent is doubted.
-    pub(crate) fn watch_pause(&mut self, cx: &Context<'_>) {
+    pub(super) fn watch_pause(&mut self, cx: &Context<'_>) {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
             || !fed
@@ -94,7 +95,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_pause_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn on_pause_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.pauses.at.is_some_and(|at| at <= now) {
             self.pauses.at = None;
             self.seek(now, cx, MoveReason::Withheld);
@@ -108,12 +109,12 @@ impl Tree {
     }
 
     /// Whether the search is one for somebody who may bring what the parent does not.
-    pub(crate) fn doubts(&self) -> bool {
+    pub(super) fn doubts(&self) -> bool {
         self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Withheld)
     }
 
     /// Whoever was asked feeds this node beside its parent.
-    pub(crate) fn begin_trial(&mut self, now: Instant) {
+    pub(super) fn begin_trial(&mut self, now: Instant) {
         let known = self.ring.map_or(0, |(_, next)| next);
         if let Some(opening) = self.opening_mut() {
             (opening.trial, opening.deadline, opening.known) = (Some(now), now + TRIAL, known);
@@ -121,7 +122,7 @@ impl Tree {
     }
 
     /// The stream of a ticket has brought objects up to `next`.
-    pub(crate) fn on_brought(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
+    pub(super) fn on_brought(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
         let of_parent = self.upstream.parent.as_ref().is_some_and(|parent| parent.ticket == ticket);
         let Some(opening) = self.opening_mut().filter(|opening| opening.trial.is_some() && next > opening.known) else {
             return;
@@ -134,7 +135,7 @@ impl Tree {
     }
 
     /// The time of the trial is up.
-    pub(crate) fn judge_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn judge_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
         if !self.opening().is_some_and(|opening| opening.brings) {
             return self.end_doubt(now, cx);
         }
@@ -146,7 +147,7 @@ impl Tree {
     }
 
     /// There was nothing to bring, or nobody to ask.
-    pub(crate) fn end_doubt(&mut self, now: Instant, cx: &Context<'_>) {
+    pub(super) fn end_doubt(&mut self, now: Instant, cx: &Context<'_>) {
         self.cancel_attempt(cx);
         self.pauses.vain = self.pauses.vain.saturating_add(1);
         self.pauses.tried = now;

@@ -4,11 +4,12 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, DetachReason, Message, ShedFor, Tree, children::Shed, machine::Part};
+use super::{Part, Tree, children::Shed};
+use crate::{Context, DetachReason, Message, ShedFor};
 
 impl Tree {
     /// Hands the children over, then leaves. An origin has nobody to hand them to.
-    pub(crate) fn begin_leaving(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn begin_leaving(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.leaving.is_some() {
             return;
         }
@@ -36,7 +37,7 @@ impl Tree {
     }
 
     /// Called after every step: leaves once the last child is gone or patience is over.
-    pub(crate) fn leave_when_alone(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn leave_when_alone(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.leaving.is_some_and(|until| self.children.is_empty() || until <= now) {
             self.finish_leaving(cx);
         }

@@ -4,26 +4,28 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use crate::{
-    Context, DetachReason, Message, RefuseReason, Right, ShedFor, Source, Tree,
+use super::{
+    Part, Tree,
     attempt::Phase,
     children::{Child, Shed, Stage},
-    machine::Part,
+};
+use crate::{
+    Context, DetachReason, Message, RefuseReason, Right, ShedFor, Source,
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
 /// What a `Join` says.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Join {
-    pub(crate) request: u64,
-    pub(crate) source: Option<Source>,
-    pub(crate) height: u8,
-    pub(crate) need: Option<u64>,
-    pub(crate) repair: bool,
+pub(super) struct Join {
+    pub(super) request: u64,
+    pub(super) source: Option<Source>,
+    pub(super) height: u8,
+    pub(super) need: Option<u64>,
+    pub(super) repair: bool,
 }
 
 impl Tree {
-    pub(crate) fn on_join(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, join: Join) {
+    pub(super) fn on_join(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, join: Join) {
         // Whoever asks anew has given up its former session here.
         self.end_child(cx, from, DetachReason::Superseded, false);
         let verdict = self.judge(now, cx, from, &join);
@@ -51,7 +53,7 @@ impl Tree {
 
     /// Whether a peer can feed others of this track: it offers slots, its link was not found to be slow, and its uplink,
     /// if it has measured that, carries one child at least. Nothing is known of a peer without a row.
-    pub(crate) fn may_feed(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> Option<bool> {
+    pub(super) fn may_feed(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> Option<bool> {
         cx.peers.live(peer).map(|row| row.capacity > 0 && self.carries_one(now, cx, peer))
     }
 
@@ -147,7 +149,7 @@ impl Tree {
     }
 
     /// Slots of this track that a join of somebody new could take now.
-    pub(crate) fn free_slots(&self, cx: &Context<'_>, repair: bool) -> u16 {
+    pub(super) fn free_slots(&self, cx: &Context<'_>, repair: bool) -> u16 {
         self.free_of(self.free_in_pool(cx, repair))
     }
 
@@ -195,7 +197,7 @@ impl Tree {
 
     /// Whom else a peer may ask: children that are attached, rather those with free slots by their
     /// rows; for a node that leaves, whoever else it knows.
-    pub(crate) fn try_instead(&mut self, now: Instant, cx: &Context<'_>, from: PeerId) -> Vec<PeerId> {
+    pub(super) fn try_instead(&mut self, now: Instant, cx: &Context<'_>, from: PeerId) -> Vec<PeerId> {
         if self.leaving.is_some() {
             let parent = self.upstream.parent.as_ref().map(|parent| parent.peer);
             let known = parent.into_iter().filter(|_| !self.is_origin()).chain(self.backups.list.iter().copied());
@@ -223,7 +225,7 @@ impl Tree {
     }
 
     /// A few other children, for a child to fall back on.
-    pub(crate) fn siblings_of(&mut self, child: PeerId) -> Vec<PeerId> {
+    pub(super) fn siblings_of(&mut self, child: PeerId) -> Vec<PeerId> {
         let others = self.children.iter().filter(|(peer, other)| **peer != child && other.is_open());
         let mut others: Vec<PeerId> = others.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut others);

@@ -4,30 +4,31 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, DetachReason, Event, Message, Output, ShedFor, Tree};
+use super::Tree;
+use crate::{Context, DetachReason, Event, Message, Output, ShedFor};
 
 /// One child, or a slot reserved for one.
 #[derive(Debug)]
-pub(crate) struct Child {
+pub(super) struct Child {
     /// Names the session.
-    pub(crate) ticket: u64,
+    pub(super) ticket: u64,
     /// Levels below the child.
-    pub(crate) height: u8,
+    pub(super) height: u8,
     /// Who is at their end, as the child said.
-    pub(crate) last: Option<PeerId>,
-    pub(crate) stage: Stage,
-    pub(crate) shed: Option<Shed>,
+    pub(super) last: Option<PeerId>,
+    pub(super) stage: Stage,
+    pub(super) shed: Option<Shed>,
     /// The last [`Output::Defer`] said so.
-    pub(crate) deferred: bool,
+    pub(super) deferred: bool,
     /// Its own link was found to be too slow for the track: until then it feeds nobody.
-    pub(crate) slow_until: Option<Instant>,
+    pub(super) slow_until: Option<Instant>,
     /// Who makes room for it, and is told so once it is fed.
-    pub(crate) instead_of: Option<PeerId>,
+    pub(super) instead_of: Option<PeerId>,
 }
 
 /// How far a child has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(super) enum Stage {
     /// A slot is kept for it until then.
     Reserved { until: Instant },
     /// Its data stream is open.
@@ -36,22 +37,22 @@ pub(crate) enum Stage {
 
 /// The child was told to go elsewhere.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shed {
+pub(super) struct Shed {
     /// When it is dropped.
-    pub(crate) until: Instant,
-    pub(crate) why: ShedFor,
+    pub(super) until: Instant,
+    pub(super) why: ShedFor,
 }
 
 impl Child {
-    pub(crate) fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.stage == Stage::Open
     }
 
-    pub(crate) fn is_shed_for(&self, why: ShedFor) -> bool {
+    pub(super) fn is_shed_for(&self, why: ShedFor) -> bool {
         self.shed.is_some_and(|shed| shed.why == why)
     }
 
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         let reserved = match self.stage {
             Stage::Reserved { until } => Some(until),
             Stage::Open => None,
@@ -68,13 +69,13 @@ impl Tree {
     }
 
     /// The last node of the longest branch below this one, as far as it is known.
-    pub(crate) fn last_below(&self) -> Option<PeerId> {
+    pub(super) fn last_below(&self) -> Option<PeerId> {
         let (peer, child) = self.children.iter().max_by_key(|(_, child)| child.height)?;
         Some(child.last.unwrap_or(*peer))
     }
 
     /// Ends a child's session or reservation and gives its slot back.
-    pub(crate) fn end_child(&mut self, cx: &mut Context<'_>, peer: PeerId, reason: DetachReason, tell: bool) {
+    pub(super) fn end_child(&mut self, cx: &mut Context<'_>, peer: PeerId, reason: DetachReason, tell: bool) {
         let Some(child) = self.children.remove(&peer) else {
             return;
         };
@@ -93,13 +94,13 @@ impl Tree {
         }
     }
 
-    pub(crate) fn end_all_children(&mut self, cx: &mut Context<'_>, reason: DetachReason) {
+    pub(super) fn end_all_children(&mut self, cx: &mut Context<'_>, reason: DetachReason) {
         for peer in self.children.keys().copied().collect::<Vec<_>>() {
             self.end_child(cx, peer, reason, true);
         }
     }
 
-    pub(crate) fn on_child_opened(&mut self, now: Instant, peer: PeerId, ticket: u64) {
+    pub(super) fn on_child_opened(&mut self, now: Instant, peer: PeerId, ticket: u64) {
         let Some(child) = self.children.get_mut(&peer).filter(|child| child.ticket == ticket) else {
             self.push(Output::Reject { child: peer, ticket });
             return;
@@ -119,7 +120,7 @@ impl Tree {
 
     /// Called after every step: a child that has to go because the uplink is full gets what the others leave. Those that stay
     /// have everything then, and can feed it.
-    pub(crate) fn defer_children(&mut self) {
+    pub(super) fn defer_children(&mut self) {
         let mut outputs = Vec::new();
         for (peer, child) in &mut self.children {
             let deferred = child.is_open() && child.is_shed_for(ShedFor::Link);
@@ -130,14 +131,14 @@ impl Tree {
         outputs.into_iter().for_each(|output| self.push(output));
     }
 
-    pub(crate) fn on_child_closed(&mut self, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
+    pub(super) fn on_child_closed(&mut self, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
         if self.children.get(&peer).is_some_and(|child| child.ticket == ticket) {
             self.end_child(cx, peer, DetachReason::StreamClosed, true);
         }
     }
 
     /// Drops reservations that were not used and children that did not go.
-    pub(crate) fn expire_children(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn expire_children(&mut self, now: Instant, cx: &mut Context<'_>) {
         let due = self.children.iter().filter(|(_, child)| child.deadline().is_some_and(|at| at <= now));
         for (peer, open) in due.map(|(peer, child)| (*peer, child.is_open())).collect::<Vec<_>>() {
             // To be fed by a link that is too slow is better than not to be fed.
@@ -154,7 +155,7 @@ impl Tree {
     }
 
     /// Sheds children while capacity is lower than what is used, or takes that back.
-    pub(crate) fn on_capacity_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn on_capacity_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut kept: Vec<(u8, PeerId)> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(|(peer, c)| (c.height, *peer)).collect();
         // The smallest subtrees go first: they disturb the fewest.
@@ -175,7 +176,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn shed_child(
+    pub(super) fn shed_child(
         &mut self,
         now: Instant,
         cx: &mut Context<'_>,
@@ -198,7 +199,7 @@ impl Tree {
         self.tell_to_go(peer, try_instead, why);
     }
 
-    pub(crate) fn tell_to_go(&mut self, child: PeerId, try_instead: Vec<PeerId>, reason: ShedFor) {
+    pub(super) fn tell_to_go(&mut self, child: PeerId, try_instead: Vec<PeerId>, reason: ShedFor) {
         self.event(Event::ChildShed { child, to: try_instead.clone(), reason });
         self.send(child, Message::Shed { try_instead });
     }

@@ -13,11 +13,10 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, RelayPolicy, Row};
 
+use super::{Part, Tree, upstream::NotAsked};
 use crate::{
-    Context, Message, MoveReason, Output, StuckReason, Tree, Unwilling,
+    Context, Message, MoveReason, Output, StuckReason, Unwilling,
     candidates::{SAMPLES, Standing},
-    machine::Part,
-    upstream::NotAsked,
 };
 
 /// Free slots that a volunteer must have: it takes one itself.
@@ -25,11 +24,11 @@ pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
 
 /// The search for a volunteer. Forgotten when this node is fed.
 #[derive(Debug, Default)]
-pub(crate) struct Summons {
+pub(super) struct Summons {
     /// When the next one is asked.
-    pub(crate) at: Option<Instant>,
+    pub(super) at: Option<Instant>,
     /// Who is being asked, or linked with to be asked.
-    pub(crate) asked: Option<PeerId>,
+    pub(super) asked: Option<PeerId>,
     /// Whether the link to it is awaited.
     connecting: bool,
     /// How many were asked; sets the backoff.
@@ -40,7 +39,7 @@ impl Tree {
     // --- The seeker --------------------------------------------------------------------------
 
     /// A search found nobody to ask, for this reason.
-    pub(crate) fn want_volunteer(&mut self, now: Instant, reason: StuckReason) {
+    pub(super) fn want_volunteer(&mut self, now: Instant, reason: StuckReason) {
         if reason != StuckReason::AllFull || self.volunteer {
             self.summons.at = None;
         } else if self.summons.at.is_none() {
@@ -61,7 +60,7 @@ impl Tree {
         seeks && self.upstream.parent.as_ref().is_none_or(|parent| parent.shed.is_some())
     }
 
-    pub(crate) fn on_volunteer_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn on_volunteer_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.summons.at.is_some_and(|at| at <= now) {
             self.summons.at = None;
             if self.is_starving() {
@@ -110,20 +109,20 @@ impl Tree {
         two.max_by_key(|row| row.believed_free()).map(|row| row.peer)
     }
 
-    pub(crate) fn on_volunteer_linked(&mut self, peer: PeerId) {
+    pub(super) fn on_volunteer_linked(&mut self, peer: PeerId) {
         if self.summons.asked == Some(peer) && std::mem::take(&mut self.summons.connecting) {
             self.send_summon(peer);
         }
     }
 
-    pub(crate) fn on_summoned(&mut self, now: Instant, from: PeerId, refused: Option<Unwilling>) {
+    pub(super) fn on_summoned(&mut self, now: Instant, from: PeerId, refused: Option<Unwilling>) {
         if refused.is_some() {
             self.on_summons_failed(now, from);
         }
     }
 
     /// Somebody else is asked soon.
-    pub(crate) fn on_summons_failed(&mut self, now: Instant, peer: PeerId) {
+    pub(super) fn on_summons_failed(&mut self, now: Instant, peer: PeerId) {
         if self.summons.asked == Some(peer) {
             (self.summons.asked, self.summons.connecting) = (None, false);
             self.upstream.spend(now, peer, self.config.refused_for, NotAsked::Unwilling);
@@ -135,14 +134,14 @@ impl Tree {
     // --- The volunteer -----------------------------------------------------------------------
 
     /// This node has a part in the track; whether there is room its row says.
-    pub(crate) fn on_summon(&mut self, from: PeerId) {
+    pub(super) fn on_summon(&mut self, from: PeerId) {
         let coming = self.volunteer && self.leaving.is_none();
         let refused = if coming { None } else { Some(Unwilling::Inside) };
         self.send(from, Message::Summoned { refused });
     }
 
     /// A volunteer without children goes after a while, and so does one that has nothing to give.
-    pub(crate) fn watch_need(&mut self, now: Instant) {
+    pub(super) fn watch_need(&mut self, now: Instant) {
         let idle = self.children.is_empty() || !self.is_attached();
         let watched = self.volunteer && self.part == Part::Member && self.leaving.is_none() && idle;
         self.idle_until = watched.then(|| self.idle_until.unwrap_or(now + self.config.volunteer_patience));

@@ -9,19 +9,22 @@ use std::{
 
 use banyan_gossip::{PeerId, Row, TrackEntry};
 
-use crate::{
-    Context, Event, MoveReason, Source, StuckReason, Tree,
+use super::{
+    Tree,
     attempt::{Attempt, Phase},
-    candidates::{self, Chain, Query},
     choose::Wish,
     upstream::NotAsked,
+};
+use crate::{
+    Context, Event, MoveReason, Source, StuckReason,
+    candidates::{self, Chain, Query},
 };
 
 /// Candidates that are explained at most; the best come first.
 pub const CANDIDATES_MAX: usize = 64;
 
 /// Past events of a tree that are remembered.
-pub(crate) const RECENT_MAX: usize = 16;
+pub(super) const RECENT_MAX: usize = 16;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq)]
@@ -169,10 +172,10 @@ impl fmt::Display for Verdict {
 
 /// The last events of a tree.
 #[derive(Debug, Default)]
-pub(crate) struct Recent(VecDeque<(Instant, Event)>);
+pub(super) struct Recent(VecDeque<(Instant, Event)>);
 
 impl Recent {
-    pub(crate) fn note(&mut self, now: Instant, event: &Event) {
+    pub(super) fn note(&mut self, now: Instant, event: &Event) {
         if matches!(event, Event::ChildJoined { .. } | Event::ChildLeft { .. }) {
             return;
         }

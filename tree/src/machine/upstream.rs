@@ -8,51 +8,53 @@ use std::{
 
 use banyan_gossip::{PeerId, table::PeerTable};
 
-use crate::{
-    Context, DetachReason, Event, LinkSettings, Message, MoveReason, Output, RefuseReason, Source, StuckReason, Tree,
+use super::{
+    Part, Tree,
     attempt::{Attempt, Phase},
-    machine::Part,
+};
+use crate::{
+    Context, DetachReason, Event, LinkSettings, Message, MoveReason, Output, RefuseReason, Source, StuckReason,
     source::OriginAge,
 };
 
 /// Who feeds this node, and what it knows of those who could.
 #[derive(Debug, Default)]
-pub(crate) struct Upstream {
-    pub(crate) parent: Option<Parent>,
+pub(super) struct Upstream {
+    pub(super) parent: Option<Parent>,
     /// The search for a (better) parent.
-    pub(crate) attempt: Option<Attempt>,
+    pub(super) attempt: Option<Attempt>,
     /// The parent that was lost, until there is another.
-    pub(crate) lost: Option<PeerId>,
+    pub(super) lost: Option<PeerId>,
     /// Its session, if it was merely silent for too long: once another feeds this node it is parted from on the stream, so
     /// that it keeps nothing if it was only slow.
-    pub(crate) given_up: Option<(PeerId, u64)>,
+    pub(super) given_up: Option<(PeerId, u64)>,
     /// Depth when last attached.
-    pub(crate) last_depth: Option<u8>,
+    pub(super) last_depth: Option<u8>,
     /// Peers not to be asked for now.
-    pub(crate) spent: BTreeMap<PeerId, Spent>,
+    pub(super) spent: BTreeMap<PeerId, Spent>,
     /// Requests whose answers came too late, but may still come.
-    pub(crate) late: VecDeque<(PeerId, u64)>,
+    pub(super) late: VecDeque<(PeerId, u64)>,
     /// Searches through the table without anybody to ask; sets the backoff.
-    pub(crate) failures: u32,
+    pub(super) failures: u32,
     /// Why there is no parent.
-    pub(crate) stuck: Option<StuckReason>,
+    pub(super) stuck: Option<StuckReason>,
     /// Height that the parent was told last.
-    pub(crate) told_height: u8,
+    pub(super) told_height: u8,
 }
 
 /// The session with the parent.
 #[derive(Debug)]
-pub(crate) struct Parent {
-    pub(crate) peer: PeerId,
-    pub(crate) ticket: u64,
+pub(super) struct Parent {
+    pub(super) peer: PeerId,
+    pub(super) ticket: u64,
     /// Topmost ancestor first, the parent last.
-    pub(crate) path: Vec<PeerId>,
-    pub(crate) siblings: Vec<PeerId>,
-    pub(crate) settings: LinkSettings,
+    pub(super) path: Vec<PeerId>,
+    pub(super) siblings: Vec<PeerId>,
+    pub(super) settings: LinkSettings,
     /// Nothing is heard of it at the moment.
-    pub(crate) silent: bool,
+    pub(super) silent: bool,
     /// It wants this node to go, and named these.
-    pub(crate) shed: Option<Vec<PeerId>>,
+    pub(super) shed: Option<Vec<PeerId>>,
 }
 
 /// Why a peer is not asked for a while.
@@ -87,7 +89,7 @@ impl fmt::Display for NotAsked {
 
 /// Why and how long a peer is not asked.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Spent {
+pub(super) struct Spent {
     why: NotAsked,
     until: Instant,
     /// The row that the refusal is about: a newer one may say something else.
@@ -104,13 +106,13 @@ const LIED_FOR: Duration = Duration::from_secs(600);
 
 impl Upstream {
     /// Not to be asked until its row changes, or for `period` at most.
-    pub(crate) fn spend_row(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, period: Duration, why: NotAsked) {
+    pub(super) fn spend_row(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, period: Duration, why: NotAsked) {
         let row = peers.row(&peer).map(|row| (row.incarnation, row.version));
         self.insert_spent(now, peer, Spent { why, until: now + period, row });
     }
 
     /// Not to be asked for `period`, whatever its row says.
-    pub(crate) fn spend(&mut self, now: Instant, peer: PeerId, period: Duration, why: NotAsked) {
+    pub(super) fn spend(&mut self, now: Instant, peer: PeerId, period: Duration, why: NotAsked) {
         self.insert_spent(now, peer, Spent { why, until: now + period, row: None });
     }
 
@@ -127,12 +129,12 @@ impl Upstream {
         }
     }
 
-    pub(crate) fn is_spent(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> bool {
+    pub(super) fn is_spent(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> bool {
         self.not_asked(now, peers, peer).is_some()
     }
 
     /// Why a peer is not asked, and for how long yet.
-    pub(crate) fn not_asked(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
+    pub(super) fn not_asked(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
         let spent = self.spent.get(peer)?;
         let same_row = || peers.row(peer).map(|row| (row.incarnation, row.version)) == spent.row;
         let stands = now < spent.until && (spent.row.is_none() || same_row());
@@ -140,7 +142,7 @@ impl Upstream {
     }
 
     /// Peers that refused because they no longer hold what was asked for may be asked for less.
-    pub(crate) fn forgive_behind(&mut self) {
+    pub(super) fn forgive_behind(&mut self) {
         self.spent.retain(|_, spent| spent.why != NotAsked::Refused(RefuseReason::Behind));
     }
 }
@@ -148,12 +150,12 @@ impl Upstream {
 impl Tree {
     /// Ends a session in which nothing is left open. The parent is told on the stream alone, so that it does not hear
     /// of the end before it hears that it need not keep anything.
-    pub(crate) fn part_from(&mut self, parent: PeerId, ticket: u64) {
+    pub(super) fn part_from(&mut self, parent: PeerId, ticket: u64) {
         self.push(Output::Close { parent, ticket, owed: false });
     }
 
     /// Parts from the parent, or from the one that was given up: there are never both.
-    pub(crate) fn part_from_parent(&mut self) {
+    pub(super) fn part_from_parent(&mut self) {
         let session = self.upstream.parent.take().map(|parent| (parent.peer, parent.ticket));
         if let Some((parent, ticket)) = session.or_else(|| self.upstream.given_up.take()) {
             self.part_from(parent, ticket);
@@ -161,7 +163,7 @@ impl Tree {
     }
 
     /// Ends the session with a former parent, which keeps for a while what those here have not consumed.
-    pub(crate) fn close_parent(&mut self, cx: &Context<'_>, parent: &Parent, reason: DetachReason) {
+    pub(super) fn close_parent(&mut self, cx: &Context<'_>, parent: &Parent, reason: DetachReason) {
         self.push(Output::Close { parent: parent.peer, ticket: parent.ticket, owed: true });
         if cx.links.linked(&parent.peer) {
             self.send(parent.peer, Message::Detach { ticket: parent.ticket, reason });
@@ -169,7 +171,7 @@ impl Tree {
     }
 
     /// Ends the session with a parent that was silent, if it is this peer; by default whoever it is.
-    pub(crate) fn close_given_up(&mut self, peer: Option<PeerId>) {
+    pub(super) fn close_given_up(&mut self, peer: Option<PeerId>) {
         let matches = |(given_up, _): &mut (PeerId, u64)| peer.is_none_or(|peer| peer == *given_up);
         if let Some((parent, ticket)) = self.upstream.given_up.take_if(matches) {
             self.push(Output::Close { parent, ticket, owed: true });
@@ -177,7 +179,7 @@ impl Tree {
     }
 
     /// Ends the session with the parent and looks for another at once. The children stay.
-    pub(crate) fn lose_parent(&mut self, now: Instant, cx: &mut Context<'_>, detach: DetachReason, why: MoveReason) {
+    pub(super) fn lose_parent(&mut self, now: Instant, cx: &mut Context<'_>, detach: DetachReason, why: MoveReason) {
         let Some(parent) = self.upstream.parent.take() else {
             return;
         };
@@ -196,7 +198,7 @@ impl Tree {
         self.seek(now, cx, why);
     }
 
-    pub(crate) fn on_upstream_gone(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, reason: DetachReason) {
+    pub(super) fn on_upstream_gone(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, reason: DetachReason) {
         if self.parent() == Some(peer) {
             self.lose_parent(now, cx, reason, MoveReason::ParentLost);
         } else if reason != DetachReason::Silent {
@@ -207,7 +209,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_link_up(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn on_link_up(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let forgiven = |spent: &Spent| {
             let misbehaved = matches!(spent.why, NotAsked::Lied | NotAsked::Lost(DetachReason::Withheld));
             spent.row.is_none() && !misbehaved
@@ -222,7 +224,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_silent(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn on_silent(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == peer) else {
             return;
         };
@@ -236,7 +238,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_heard(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn on_heard(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == peer) else {
             return self.on_link_up(now, cx, peer);
         };
@@ -251,7 +253,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_parent_closed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
+    pub(super) fn on_parent_closed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
         if self.is_session(peer, ticket) {
             self.lose_parent(now, cx, DetachReason::StreamClosed, MoveReason::ParentLost);
         } else if self.is_opening(peer, ticket) {
@@ -260,13 +262,13 @@ impl Tree {
     }
 
     /// A peer was found to lie. What it is to this node ends.
-    pub(crate) fn on_lied(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn on_lied(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         self.upstream.spend(now, peer, LIED_FOR, NotAsked::Lied);
         self.on_backup_lost(now, peer);
         self.on_upstream_gone(now, cx, peer, DetachReason::Forged);
     }
 
-    pub(crate) fn on_detach(
+    pub(super) fn on_detach(
         &mut self,
         now: Instant,
         cx: &mut Context<'_>,
@@ -287,7 +289,7 @@ impl Tree {
         self.upstream.parent.as_ref().is_some_and(|parent| parent.peer == peer && parent.ticket == ticket)
     }
 
-    pub(crate) fn on_shed(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, try_instead: Vec<PeerId>) {
+    pub(super) fn on_shed(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, try_instead: Vec<PeerId>) {
         let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) else {
             // On a full link the message may come before the first object.
             if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
@@ -301,7 +303,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_path(
+    pub(super) fn on_path(
         &mut self,
         now: Instant,
         cx: &mut Context<'_>,
@@ -340,7 +342,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn on_pulse(&mut self, now: Instant, from: PeerId, age: OriginAge) {
+    pub(super) fn on_pulse(&mut self, now: Instant, from: PeerId, age: OriginAge) {
         if self.parent() == Some(from) {
             self.age.get_or_insert(age).merge(now, age);
         } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
@@ -349,7 +351,7 @@ impl Tree {
     }
 
     /// Tells the parent how many levels there are below, and who is at their end.
-    pub(crate) fn tell_parent(&mut self) {
+    pub(super) fn tell_parent(&mut self) {
         let height = self.height();
         if let Some(peer) = self.parent().filter(|_| self.upstream.told_height != height) {
             self.upstream.told_height = height;
@@ -359,7 +361,7 @@ impl Tree {
     }
 
     /// Whether this node wants a parent.
-    pub(crate) fn may_seek(&self) -> bool {
+    pub(super) fn may_seek(&self) -> bool {
         self.part == Part::Member && self.leaving.is_none()
     }
 }

@@ -10,39 +10,37 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use crate::{
-    Context, DetachReason, LinkSettings, Message, MoveReason, Output, Source, StuckReason, Tree, source::OriginAge,
-    upstream::NotAsked,
-};
+use super::{Tree, upstream::NotAsked};
+use crate::{Context, DetachReason, LinkSettings, Message, MoveReason, Output, Source, StuckReason, source::OriginAge};
 
 /// A search for a parent.
 #[derive(Debug)]
-pub(crate) struct Attempt {
-    pub(crate) reason: MoveReason,
-    pub(crate) phase: Phase,
-    pub(crate) started: Instant,
-    pub(crate) tries: u32,
+pub(super) struct Attempt {
+    pub(super) reason: MoveReason,
+    pub(super) phase: Phase,
+    pub(super) started: Instant,
+    pub(super) tries: u32,
     /// Tries since the last wait.
-    pub(crate) burst: u32,
+    pub(super) burst: u32,
     /// Whom to ask first: who was named by others, backups.
-    pub(crate) hints: VecDeque<PeerId>,
+    pub(super) hints: VecDeque<PeerId>,
     /// Whom to ask then: drawn from the table.
-    pub(crate) drawn: VecDeque<PeerId>,
+    pub(super) drawn: VecDeque<PeerId>,
     /// Greatest depth that the new parent may have.
-    pub(crate) deepest: u8,
+    pub(super) deepest: u8,
     /// How many no longer held what this node needs.
-    pub(crate) behind: u32,
+    pub(super) behind: u32,
     /// Nobody holds it: whatever comes will do, the gap is reported.
-    pub(crate) any_object: bool,
+    pub(super) any_object: bool,
     /// Why the last candidate could not be had.
-    pub(crate) last_failure: Option<StuckReason>,
+    pub(super) last_failure: Option<StuckReason>,
     /// Height that the peer being asked was told.
-    pub(crate) told_height: u8,
+    pub(super) told_height: u8,
 }
 
 /// How far a search has come.
 #[derive(Debug)]
-pub(crate) enum Phase {
+pub(super) enum Phase {
     /// Nobody can be asked.
     Waiting { until: Instant },
     /// A link is awaited.
@@ -55,28 +53,28 @@ pub(crate) enum Phase {
 
 /// The session-to-be with a parent that has accepted.
 #[derive(Debug)]
-pub(crate) struct Opening {
-    pub(crate) peer: PeerId,
-    pub(crate) ticket: u64,
-    pub(crate) path: Vec<PeerId>,
-    pub(crate) source: Source,
-    pub(crate) age: OriginAge,
-    pub(crate) siblings: Vec<PeerId>,
-    pub(crate) settings: LinkSettings,
-    pub(crate) deadline: Instant,
+pub(super) struct Opening {
+    pub(super) peer: PeerId,
+    pub(super) ticket: u64,
+    pub(super) path: Vec<PeerId>,
+    pub(super) source: Source,
+    pub(super) age: OriginAge,
+    pub(super) siblings: Vec<PeerId>,
+    pub(super) settings: LinkSettings,
+    pub(super) deadline: Instant,
     /// When its stream opened, if the former parent may still speak up: until then this one is on
     /// trial. Both feed this node, and whatever comes twice is dropped.
-    pub(crate) trial: Option<Instant>,
+    pub(super) trial: Option<Instant>,
     /// The object that came next when the trial of one beside a parent that brings nothing began, and
     /// whether this one has brought it.
-    pub(crate) known: u64,
-    pub(crate) brings: bool,
+    pub(super) known: u64,
+    pub(super) brings: bool,
     /// It was told to go elsewhere before its stream worked, and to whom.
-    pub(crate) shed: Option<Vec<PeerId>>,
+    pub(super) shed: Option<Vec<PeerId>>,
 }
 
 /// Most hints kept.
-pub(crate) const HINTS_MAX: usize = 16;
+pub(super) const HINTS_MAX: usize = 16;
 /// Most requests whose late answers are still welcome.
 const LATE_MAX: usize = 4;
 /// How long a link may take to come up while the stream waits; then somebody else is asked.
@@ -85,7 +83,7 @@ const CONNECT_IN_REPAIR: Duration = Duration::from_millis(500);
 const RTT_GRANT: Duration = Duration::from_millis(100);
 
 impl Phase {
-    pub(crate) fn deadline(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Instant {
         match self {
             Self::Waiting { until } | Self::Connecting { until, .. } | Self::Asked { until, .. } => *until,
             Self::Opening(opening) => opening.deadline,
@@ -93,7 +91,7 @@ impl Phase {
     }
 
     /// Who is being asked.
-    pub(crate) fn peer(&self) -> Option<PeerId> {
+    pub(super) fn peer(&self) -> Option<PeerId> {
         match self {
             Self::Waiting { .. } => None,
             Self::Connecting { peer, .. } | Self::Asked { peer, .. } => Some(*peer),
@@ -106,16 +104,16 @@ impl Tree {
     // --- Begin and end -----------------------------------------------------------------------
 
     /// Looks for a parent, or goes on looking for a new reason.
-    pub(crate) fn seek(&mut self, now: Instant, cx: &mut Context<'_>, reason: MoveReason) {
+    pub(super) fn seek(&mut self, now: Instant, cx: &mut Context<'_>, reason: MoveReason) {
         self.seek_among(now, cx, reason, Vec::new());
     }
 
     /// As [`Tree::seek`], and asks these first.
-    pub(crate) fn seek_among(&mut self, now: Instant, cx: &mut Context<'_>, reason: MoveReason, hints: Vec<PeerId>) {
+    pub(super) fn seek_among(&mut self, now: Instant, cx: &mut Context<'_>, reason: MoveReason, hints: Vec<PeerId>) {
         self.begin_attempt(now, cx, reason, u8::MAX, hints);
     }
 
-    pub(crate) fn begin_attempt(
+    pub(super) fn begin_attempt(
         &mut self,
         now: Instant,
         cx: &mut Context<'_>,
@@ -163,7 +161,7 @@ impl Tree {
     }
 
     /// Gives a search up. What was promised to this node meanwhile is given back.
-    pub(crate) fn cancel_attempt(&mut self, cx: &Context<'_>) {
+    pub(super) fn cancel_attempt(&mut self, cx: &Context<'_>) {
         self.upstream.late.clear();
         if let Some(Attempt { phase: Phase::Opening(opening), .. }) = self.upstream.attempt.take() {
             self.give_back(cx, &opening);
@@ -179,27 +177,27 @@ impl Tree {
         self.decline(cx, opening, DetachReason::Cancelled);
     }
 
-    pub(crate) fn decline(&mut self, cx: &Context<'_>, opening: &Opening, reason: DetachReason) {
+    pub(super) fn decline(&mut self, cx: &Context<'_>, opening: &Opening, reason: DetachReason) {
         if cx.links.linked(&opening.peer) {
             self.send(opening.peer, Message::Detach { ticket: opening.ticket, reason });
         }
     }
 
-    pub(crate) fn opening(&self) -> Option<&Opening> {
+    pub(super) fn opening(&self) -> Option<&Opening> {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Opening(opening)) => Some(opening),
             _ => None,
         }
     }
 
-    pub(crate) fn opening_mut(&mut self) -> Option<&mut Opening> {
+    pub(super) fn opening_mut(&mut self) -> Option<&mut Opening> {
         match self.upstream.attempt.as_mut().map(|attempt| &mut attempt.phase) {
             Some(Phase::Opening(opening)) => Some(opening),
             _ => None,
         }
     }
 
-    pub(crate) fn is_opening(&self, peer: PeerId, ticket: u64) -> bool {
+    pub(super) fn is_opening(&self, peer: PeerId, ticket: u64) -> bool {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Opening(opening)) => opening.peer == peer && opening.ticket == ticket,
             _ => false,
@@ -208,7 +206,7 @@ impl Tree {
 
     // --- Connect, ask ------------------------------------------------------------------------
 
-    pub(crate) fn approach(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn approach(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(reason) = self.upstream.attempt.as_ref().map(|attempt| attempt.reason) else {
             return;
         };
@@ -224,7 +222,7 @@ impl Tree {
         self.push(Output::Connect { peer });
     }
 
-    pub(crate) fn ask(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
+    pub(super) fn ask(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let height = self.height();
         let need = self.ring.map(|(_, next)| next);
         let (source, request) = (self.source, self.rng.u64(1..));
@@ -248,7 +246,7 @@ impl Tree {
     }
 
     /// The peer being asked cannot be the parent now.
-    pub(crate) fn fail_target(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn fail_target(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
@@ -269,14 +267,14 @@ impl Tree {
         self.next_try(now, cx);
     }
 
-    pub(crate) fn on_connect_failed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn on_connect_failed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Connecting { peer: wanted, .. }) if *wanted == peer => self.fail_target(now, cx),
             _ => {}
         }
     }
 
-    pub(crate) fn on_attempt_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn on_attempt_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         let doubts = self.doubts();
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.phase.deadline() <= now => match attempt.phase {
@@ -291,7 +289,7 @@ impl Tree {
     }
 
     /// Whoever waits looks again.
-    pub(crate) fn wake_attempt(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn wake_attempt(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some(attempt) = self.upstream.attempt.as_mut().filter(|a| matches!(a.phase, Phase::Waiting { .. })) {
             attempt.burst = 0;
             self.next_try(now, cx);

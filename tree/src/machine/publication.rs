@@ -4,15 +4,13 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{
-    Context, DetachReason, Event, MoveReason, Right, Rules, Source, Tree, candidates, machine::Part, source::OriginAge,
-    upstream::Upstream, volunteer::Summons,
-};
+use super::{Part, Tree, upstream::Upstream, volunteer::Summons};
+use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
     /// Follows the greatest publication that a live peer offers who may. One that is still heard of is not
     /// given up for a smaller one because the table thinks its origin dead.
-    pub(crate) fn follow_source(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn follow_source(&mut self, now: Instant, cx: &mut Context<'_>) {
         let counts = |origin: &PeerId| *origin != self.me && self.allows(cx, Right::Publish, origin);
         let Some(best) = candidates::greatest_source(cx.peers, &self.track, counts) else {
             return;
@@ -26,7 +24,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn adopt_source(&mut self, now: Instant, cx: &mut Context<'_>, source: Source, keep_attempt: bool) {
+    pub(super) fn adopt_source(&mut self, now: Instant, cx: &mut Context<'_>, source: Source, keep_attempt: bool) {
         let first = self.source.is_none();
         self.abandon_source(cx, keep_attempt);
         self.source = Some(source);
@@ -37,7 +35,7 @@ impl Tree {
     }
 
     /// Ends everything that belongs to the publication followed so far.
-    pub(crate) fn abandon_source(&mut self, cx: &mut Context<'_>, keep_attempt: bool) {
+    pub(super) fn abandon_source(&mut self, cx: &mut Context<'_>, keep_attempt: bool) {
         self.end_all_children(cx, DetachReason::OriginChanged);
         if !keep_attempt {
             self.cancel_attempt(cx);
@@ -56,7 +54,7 @@ impl Tree {
     }
 
     /// Whether there are publications, and none that may be followed.
-    pub(crate) fn is_source_forbidden(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn is_source_forbidden(&self, cx: &Context<'_>) -> bool {
         let offered = |counts: &dyn Fn(&PeerId) -> bool| {
             candidates::greatest_source(cx.peers, &self.track, |origin| *origin != self.me && counts(origin)).is_some()
         };
@@ -64,7 +62,7 @@ impl Tree {
     }
 
     /// Other rules hold: what they forbid ends.
-    pub(crate) fn on_rules(&mut self, now: Instant, cx: &mut Context<'_>, rules: Arc<Rules>) {
+    pub(super) fn on_rules(&mut self, now: Instant, cx: &mut Context<'_>, rules: Arc<Rules>) {
         self.config.rules = rules;
         let forbidden = |child: &&PeerId| !self.allows(cx, Right::Subscribe, child);
         for child in self.children.keys().filter(forbidden).copied().collect::<Vec<_>>() {
@@ -82,7 +80,7 @@ impl Tree {
     }
 
     /// This node publishes the track: it follows itself.
-    pub(crate) fn on_publish(&mut self, now: Instant, cx: &mut Context<'_>, epoch: u64) {
+    pub(super) fn on_publish(&mut self, now: Instant, cx: &mut Context<'_>, epoch: u64) {
         let source = Source { epoch, origin: self.me };
         if !(self.is_origin() && self.source == Some(source)) {
             self.abandon_source(cx, false);

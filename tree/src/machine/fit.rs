@@ -1,0 +1,116 @@
+//! Keeps the number of children within what the uplink carries, and passes the track's [`Load`] down.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::Tree;
+use crate::{Context, Load, Message, ShedFor};
+
+/// How long a child whose link is slow feeds nobody.
+const SLOW_FOR: Duration = Duration::from_secs(60);
+
+impl Tree {
+    /// What the track puts on links, as the origin says.
+    #[must_use]
+    pub const fn load(&self) -> Load {
+        self.load
+    }
+
+    /// Whether somebody whom nobody feeds found no slot here since then.
+    #[must_use]
+    pub fn turned_away_since(&self, then: Instant) -> bool {
+        self.turned_away.is_some_and(|at| at >= then)
+    }
+
+    /// Children that are not told to go elsewhere, reservations included.
+    #[must_use]
+    pub fn staying(&self) -> u16 {
+        let staying = self.children.values().filter(|child| child.shed.is_none()).count();
+        u16::try_from(staying).unwrap_or(u16::MAX)
+    }
+
+    /// The load is another one now: the origin has measured it, or the parent passes it on.
+    pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
+        let before = std::mem::replace(&mut self.load, load);
+        if before.uplink.is_none() {
+            self.rest_while_fitting(now);
+        }
+        if before.children_max != load.children_max {
+            // Those below are to know it before anybody comes to them.
+            if self.next_pulse.is_some() {
+                self.pulse(now);
+            }
+            self.fit_children(now, cx);
+        }
+    }
+
+    /// Whether the link of a child was found to be too slow for the track.
+    #[must_use]
+    pub fn is_slow(&self, now: Instant, child: &PeerId) -> bool {
+        self.children.get(child).is_some_and(|child| child.slow_until.is_some_and(|until| until > now))
+    }
+
+    /// What a child is told.
+    pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
+        let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
+        let load = Load { children_max, uplink: self.uplink.max(self.load.uplink), ..self.load };
+        (load != Load::default()).then_some(load)
+    }
+
+    /// What this node passes on. That its own link is slow is no matter of those below.
+    pub(super) const fn own_children_max(&self) -> Option<u16> {
+        match self.load.children_max {
+            Some(0) => None,
+            other => other,
+        }
+    }
+
+    /// A child whose own link is too slow for the track feeds nobody for a while.
+    pub(super) fn on_slow_child(&mut self, now: Instant, peer: PeerId) {
+        if let Some(child) = self.children.get_mut(&peer) {
+            let known = child.slow_until.replace(now + SLOW_FOR).is_some_and(|until| until > now);
+            if !known {
+                self.pulse(now);
+            }
+        }
+    }
+
+    /// Most children of this track, by what the uplink carries and what the origin says.
+    #[must_use]
+    pub fn children_max(&self) -> u16 {
+        self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
+    }
+
+    /// Children that may be here before another one is let in. Who has just heard what the uplinks above carry, and has not
+    /// measured its own, goes by that at once.
+    pub(super) fn admitted_max(&self) -> u16 {
+        let believed = self.load.uplink.filter(|_| self.uplink.is_none());
+        self.children_max().min(believed.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
+    }
+
+    /// The node's uplink carries so many children of this track.
+    pub(super) fn on_fit(&mut self, now: Instant, cx: &mut Context<'_>, children_max: u16, uplink: Option<u64>) {
+        let before = std::mem::replace(&mut self.uplink, uplink);
+        self.fitting = children_max;
+        if before != uplink && self.next_pulse.is_some() {
+            // Those that stay are to know what fits before the others come to them.
+            self.pulse(now);
+        }
+        self.fit_children(now, cx);
+    }
+
+    fn fit_children(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let (staying, cap) = (self.staying(), self.children_max());
+        if staying > cap {
+            self.lay_out(now, cx, usize::from(staying - cap));
+        } else {
+            let shed = self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link));
+            shed.take(usize::from(cap - staying)).for_each(|child| child.shed = None);
+        }
+    }
+
+    pub(super) fn pulse_message(&self, now: Instant, child: &PeerId) -> Message {
+        Message::Pulse { origin_age_ms: self.origin_age_ms(now), load: self.load_for(now, child) }
+    }
+}
