@@ -8,7 +8,6 @@ mod faults;
 mod lab;
 mod links;
 mod node;
-#[path = "../soak/mod.rs"]
 mod soak;
 mod stage;
 mod strangers;

@@ -1,0 +1,114 @@
+//! Data streams: a child pulls a track ([`super::pull`]), its parent feeds it ([`super::feed`]).
+//!
+//! The child opens the stream and says which track, which ticket and from where; the parent
+//! answers with frames (see [`crate::relay::frame`]). Acknowledgements go the other way.
+
+use std::{io, time::Duration};
+
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use super::{frames::ReadError, writing::WriteError};
+use crate::relay::{
+    FrameError, Opening,
+    feed::NotAnAck,
+    opening::{OPENING_BYTES_MAX, OpeningError},
+    pull::PullError,
+};
+
+/// How long an opening may take.
+pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Why a data stream ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DataError {
+    #[error("the stream broke: {0}")]
+    Io(#[from] io::Error),
+    #[error("timed out")]
+    TimedOut,
+    #[error("the peer broke the protocol: {0}")]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Opening(#[from] OpeningError),
+    #[error(transparent)]
+    Feed(#[from] NotAnAck),
+    #[error(transparent)]
+    Pull(#[from] PullError),
+    #[error("the parent is not of this publication: it says another mode than the origin")]
+    OtherTerms,
+    #[error("this node follows another epoch meanwhile")]
+    OtherEpoch,
+    #[error("the child was cut off: it held up a reliable track for too long")]
+    ChildCutOff,
+    #[error("the parent closed the stream")]
+    Closed,
+    #[error("the child needs nothing more")]
+    Left,
+}
+
+impl DataError {
+    /// Whether only a parent that lies makes this happen.
+    pub(crate) const fn is_lie(&self) -> bool {
+        match self {
+            Self::Pull(error) => error.is_lie(),
+            Self::OtherTerms => true,
+            _ => false,
+        }
+    }
+}
+
+impl From<ReadError> for DataError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Io(error) => error.into(),
+            ReadError::Frame(error) => error.into(),
+            ReadError::Closed => Self::Closed,
+        }
+    }
+}
+
+impl From<WriteError> for DataError {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Io(error) => error.into(),
+            WriteError::TimedOut => Self::TimedOut,
+            WriteError::Closed => Self::Closed,
+        }
+    }
+}
+
+pub(crate) async fn write_opening(stream: &mut (impl AsyncWrite + Unpin), opening: &Opening) -> Result<(), DataError> {
+    let cbor = opening.encode();
+    let length = u16::try_from(cbor.len()).expect("an opening is short: track names are");
+    stream.write_all(&length.to_be_bytes()).await?;
+    stream.write_all(&cbor).await?;
+    Ok(stream.flush().await?)
+}
+
+/// Reads what a child says first. A patient reader waits for the first byte as long as the stream is there:
+/// a child may open it long before it has anything to say.
+pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient: bool) -> Result<Opening, DataError> {
+    let mut length = [0; 2];
+    if patient {
+        stream.read_exact(&mut length[..1]).await?;
+    }
+    let read = async {
+        stream.read_exact(&mut length[usize::from(patient)..]).await?;
+        let length = usize::from(u16::from_be_bytes(length));
+        if length > OPENING_BYTES_MAX {
+            return Err(OpeningError.into());
+        }
+        let mut cbor = vec![0; length];
+        stream.read_exact(&mut cbor).await?;
+        Ok(Opening::decode(&cbor)?)
+    };
+    timeout(OPENING_TIMEOUT, read).await.map_err(|_| DataError::TimedOut)?
+}
+
+/// How long a parent may take to hear that nothing is owed any more.
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+pub(super) mod liar;

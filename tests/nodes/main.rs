@@ -1,0 +1,8 @@
+//! Meshes of real nodes in one process, through the API for Rust programs.
+
+mod delivery;
+mod kit;
+mod many_tracks;
+mod mesh;
+mod rules;
+mod streams;

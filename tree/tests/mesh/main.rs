@@ -1,0 +1,7 @@
+//! Meshes of tree machines in virtual time.
+
+mod joining;
+mod moving;
+mod random_faults;
+mod repair;
+mod world;

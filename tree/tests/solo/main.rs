@@ -1,0 +1,9 @@
+//! One tree machine, driven by hand.
+
+mod admission;
+mod asking;
+mod hostile;
+mod kit;
+mod rules;
+mod volunteers;
+mod withheld;
