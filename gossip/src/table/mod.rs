@@ -6,10 +6,10 @@
 //! incarnation, left if the row says so, alive otherwise. Suspicion is local and changes no row.
 
 mod entry;
-mod graves;
 mod sums;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod tracks;
 
 use std::{
@@ -20,8 +20,8 @@ use std::{
 pub use self::tracks::Publication;
 pub(crate) use self::{entry::Entry, sums::bucket};
 use self::{
-    graves::Graves,
     sums::{Sums, Term},
+    tombstones::Tombstones,
     tracks::TrackIndex,
 };
 use crate::{
@@ -211,7 +211,7 @@ impl PeerTable {
 
     /// Tombstones held, and how many there may be: twice the live rows, at least 64.
     pub(crate) fn tombstones(&self) -> (usize, usize) {
-        (self.derived.graves.len(), (2 * self.derived.live).max(64))
+        (self.derived.tombstones.len(), (2 * self.derived.live).max(64))
     }
 
     fn change(&mut self, now: Instant, peer: PeerId, change: impl FnOnce(&mut Entry) -> bool) -> bool {
@@ -234,7 +234,7 @@ impl PeerTable {
     /// Tombstones of this age are no longer told others.
     pub(crate) fn hush(&mut self, now: Instant, age: Duration) {
         let is_due = |at: &Instant| now.saturating_duration_since(*at) >= age;
-        while let Some((_, peer)) = self.derived.graves.oldest_shared().filter(|(at, _)| is_due(at))
+        while let Some((_, peer)) = self.derived.tombstones.oldest_shared().filter(|(at, _)| is_due(at))
             && let Some(entry) = self.entries.get_mut(&peer)
         {
             self.derived.subtract(peer, entry);
@@ -247,7 +247,7 @@ impl PeerTable {
     /// there were any.
     pub(crate) fn forget(&mut self, now: Instant, age: Duration) -> bool {
         let before = self.len();
-        while let Some((at, peer)) = self.derived.graves.oldest() {
+        while let Some((at, peer)) = self.derived.tombstones.oldest() {
             let (tombstones, most) = self.tombstones();
             if tombstones <= most && now.saturating_duration_since(at) < age {
                 break;
@@ -282,7 +282,7 @@ impl PeerTable {
 struct Derived {
     tracks: TrackIndex,
     sums: Sums,
-    graves: Graves,
+    tombstones: Tombstones,
     live: usize,
     digests: usize,
 }
@@ -303,7 +303,7 @@ impl Derived {
             self.digests += usize::from(has_digest(row));
         }
         if let Some(at) = entry.buried() {
-            self.graves.insert(at, peer, entry.is_shared());
+            self.tombstones.insert(at, peer, entry.is_shared());
         }
         if let Some(term) = term(&peer, entry) {
             self.sums.add(term);
@@ -317,7 +317,7 @@ impl Derived {
             self.digests -= usize::from(has_digest(row));
         }
         if let Some(at) = entry.buried() {
-            self.graves.remove(at, peer, entry.is_shared());
+            self.tombstones.remove(at, peer, entry.is_shared());
         }
         if let Some(term) = term(&peer, entry) {
             self.sums.subtract(term);

@@ -83,13 +83,13 @@ fn random_table(seed: u64) -> PeerTable {
 
 proptest! {
     #[test]
-    fn index_sums_and_graves_are_those_of_the_entries(seed in any::<u64>()) {
+    fn index_sums_and_tombstones_are_those_of_the_entries(seed in any::<u64>()) {
         let table = random_table(seed);
         let mut rebuilt = Derived::new(seed);
         table.entries.iter().for_each(|(peer, entry)| rebuilt.add(*peer, entry));
         prop_assert_eq!(table.derived.tracks.picture(), rebuilt.tracks.picture());
         prop_assert_eq!(&table.derived.sums, &rebuilt.sums);
-        prop_assert_eq!(&table.derived.graves, &rebuilt.graves);
+        prop_assert_eq!(&table.derived.tombstones, &rebuilt.tombstones);
         prop_assert_eq!(table.live_len(), table.iter_live().count());
         prop_assert_eq!(table.digests(), rebuilt.digests);
         prop_assert_eq!(table.root(), table.bucket_sums().iter().fold(0, |sum, bucket| bucket.wrapping_add(sum)));

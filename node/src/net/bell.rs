@@ -1,4 +1,4 @@
-//! A bell: whoever waits for it is woken, and ringing it costs next to nothing while nobody does.
+//! Wakes the tasks that wait for a change; costs next to nothing while none waits.
 //!
 //! It is rung for every object and every acknowledgement, mostly while those who care are busy anyway and
 //! look again by themselves. `tokio::sync::watch` passes through nine locks and counters each time.

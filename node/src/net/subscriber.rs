@@ -184,8 +184,8 @@ impl Subscriber {
                 self.step()
             }
             Some(Read::Ended) if !self.is_interrupted() && !self.may_come_back() => Some(self.end(End::Complete)),
-            Some(Read::Ended) => self.tidings(true),
-            Some(Read::Wait) => self.tidings(false),
+            Some(Read::Ended) => self.status_change(true),
+            Some(Read::Wait) => self.status_change(false),
         }
     }
 
@@ -266,7 +266,7 @@ impl Subscriber {
 
     /// Whether the origin went or came back, or nothing will come any more. `stopped`: everything was read of a publication
     /// that was interrupted; that it was is known before its last objects are here.
-    fn tidings(&mut self, stopped: bool) -> Option<Item> {
+    fn status_change(&mut self, stopped: bool) -> Option<Item> {
         let (lost, closed) = {
             let state = self.shared.lock();
             (state.origin_lost, state.closed)

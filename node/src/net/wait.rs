@@ -1,4 +1,4 @@
-//! Waiting until something is so.
+//! Waits for a condition of the node, such as a number of peers or a track.
 
 use std::time::Duration;
 

@@ -282,7 +282,7 @@ fn a_walk_reads_a_bounded_number_of_rows_and_no_more_can_be_used_up() {
     assert_eq!(survey(&mesh).drawn, [peer(2_000)]);
     mesh.member(99, 1, 1, 2);
     assert_eq!((survey(&mesh).drawn, survey(&mesh).used_up), (vec![], true));
-    const { assert!(crate::machine::SPENT_MAX < READ_MAX) };
+    const { assert!(crate::machine::EXCLUSIONS_MAX < READ_MAX) };
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl Tree {
         };
         let expected = self.expects(from, request);
         if expected != Expected::Not {
-            self.upstream.spend_row(now, cx.peers, from, period, NotAsked::Refused(reason));
+            self.upstream.exclude_while_row_stands(now, cx.peers, from, period, NotAsked::Refused(reason));
         }
         let Some(attempt) = self.upstream.attempt.as_mut().filter(|_| expected == Expected::Now) else {
             return;
@@ -80,7 +80,7 @@ impl Tree {
         if let Some(reason) = refused {
             self.decline(cx, &opening, reason);
             let why = NotAsked::Unusable(reason);
-            self.upstream.spend_row(now, cx.peers, opening.peer, self.config.refused_for, why);
+            self.upstream.exclude_while_row_stands(now, cx.peers, opening.peer, self.config.refused_for, why);
             if expected == Expected::Now {
                 self.resume(now, cx);
             }

@@ -259,7 +259,7 @@ impl Tree {
         }
         if let Some(peer) = phase.peer() {
             attempt.last_failure = Some(StuckReason::Unreachable);
-            self.upstream.spend(now, peer, self.config.refused_for, NotAsked::Unreachable);
+            self.upstream.exclude(now, peer, self.config.refused_for, NotAsked::Unreachable);
         }
         if let Phase::Opening(opening) = phase {
             self.give_back(cx, &opening);

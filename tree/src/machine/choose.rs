@@ -216,7 +216,9 @@ impl Tree {
     pub(super) fn standing(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> Standing {
         if self.children.contains_key(&peer) {
             Standing::Below
-        } else if self.parent() == Some(peer) || self.upstream.is_spent(now, cx.peers, &peer) || cx.links.silent(&peer)
+        } else if self.parent() == Some(peer)
+            || self.upstream.is_excluded(now, cx.peers, &peer)
+            || cx.links.silent(&peer)
         {
             Standing::UsedUp
         } else {

@@ -34,9 +34,9 @@ use crate::{
 };
 
 pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
-pub use upstream::NotAsked;
 #[cfg(test)]
-pub(crate) use upstream::SPENT_MAX;
+pub(crate) use upstream::EXCLUSIONS_MAX;
+pub use upstream::NotAsked;
 pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
 /// The part of this node in the tree of one track.

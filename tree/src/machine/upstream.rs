@@ -31,7 +31,7 @@ pub(super) struct Upstream {
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
     /// Peers not to be asked for now.
-    pub(super) spent: BTreeMap<PeerId, Spent>,
+    pub(super) exclusions: BTreeMap<PeerId, Exclusion>,
     /// Requests whose answers came too late, but may still come.
     pub(super) late: VecDeque<(PeerId, u64)>,
     /// Searches through the table without anybody to ask; sets the backoff.
@@ -89,7 +89,7 @@ impl fmt::Display for NotAsked {
 
 /// Why and how long a peer is not asked.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Spent {
+pub(super) struct Exclusion {
     why: NotAsked,
     until: Instant,
     /// The row that the refusal is about: a newer one may say something else.
@@ -97,7 +97,7 @@ pub(super) struct Spent {
 }
 
 /// Most peers remembered as not to be asked, about 100 bytes each.
-pub(crate) const SPENT_MAX: usize = 512;
+pub(crate) const EXCLUSIONS_MAX: usize = 512;
 /// How long a parent whose link or stream broke is left alone, unless it comes back by itself.
 /// Others are preferred anyway; this is for meshes where there is nobody else.
 const BROKEN_FOR: Duration = Duration::from_millis(200);
@@ -106,44 +106,55 @@ const LIED_FOR: Duration = Duration::from_secs(600);
 
 impl Upstream {
     /// Not to be asked until its row changes, or for `period` at most.
-    pub(super) fn spend_row(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, period: Duration, why: NotAsked) {
+    pub(super) fn exclude_while_row_stands(
+        &mut self,
+        now: Instant,
+        peers: &PeerTable,
+        peer: PeerId,
+        period: Duration,
+        why: NotAsked,
+    ) {
         let row = peers.row(&peer).map(|row| (row.incarnation, row.version));
-        self.insert_spent(now, peer, Spent { why, until: now + period, row });
+        self.insert_exclusion(now, peer, Exclusion { why, until: now + period, row });
     }
 
     /// Not to be asked for `period`, whatever its row says.
-    pub(super) fn spend(&mut self, now: Instant, peer: PeerId, period: Duration, why: NotAsked) {
-        self.insert_spent(now, peer, Spent { why, until: now + period, row: None });
+    pub(super) fn exclude(&mut self, now: Instant, peer: PeerId, period: Duration, why: NotAsked) {
+        self.insert_exclusion(now, peer, Exclusion { why, until: now + period, row: None });
     }
 
-    fn insert_spent(&mut self, now: Instant, peer: PeerId, spent: Spent) {
-        // Nothing that is less bad takes the place of a lie.
-        if self.spent.get(&peer).is_some_and(|before| before.why == NotAsked::Lied && before.until > spent.until) {
+    fn insert_exclusion(&mut self, now: Instant, peer: PeerId, exclusion: Exclusion) {
+        // A lie is not overwritten by a milder reason.
+        if self
+            .exclusions
+            .get(&peer)
+            .is_some_and(|before| before.why == NotAsked::Lied && before.until > exclusion.until)
+        {
             return;
         }
-        if self.spent.len() >= SPENT_MAX {
-            self.spent.retain(|_, spent| spent.until > now);
+        if self.exclusions.len() >= EXCLUSIONS_MAX {
+            self.exclusions.retain(|_, exclusion| exclusion.until > now);
         }
-        if self.spent.len() < SPENT_MAX || self.spent.contains_key(&peer) {
-            self.spent.insert(peer, spent);
+        if self.exclusions.len() < EXCLUSIONS_MAX || self.exclusions.contains_key(&peer) {
+            self.exclusions.insert(peer, exclusion);
         }
     }
 
-    pub(super) fn is_spent(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> bool {
+    pub(super) fn is_excluded(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> bool {
         self.not_asked(now, peers, peer).is_some()
     }
 
     /// Why a peer is not asked, and for how long yet.
     pub(super) fn not_asked(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
-        let spent = self.spent.get(peer)?;
-        let same_row = || peers.row(peer).map(|row| (row.incarnation, row.version)) == spent.row;
-        let stands = now < spent.until && (spent.row.is_none() || same_row());
-        stands.then(|| (spent.why, spent.until.saturating_duration_since(now)))
+        let exclusion = self.exclusions.get(peer)?;
+        let same_row = || peers.row(peer).map(|row| (row.incarnation, row.version)) == exclusion.row;
+        let stands = now < exclusion.until && (exclusion.row.is_none() || same_row());
+        stands.then(|| (exclusion.why, exclusion.until.saturating_duration_since(now)))
     }
 
     /// Peers that refused because they no longer hold what was asked for may be asked for less.
     pub(super) fn forgive_behind(&mut self) {
-        self.spent.retain(|_, spent| spent.why != NotAsked::Refused(RefuseReason::Behind));
+        self.exclusions.retain(|_, exclusion| exclusion.why != NotAsked::Refused(RefuseReason::Behind));
     }
 }
 
@@ -190,10 +201,10 @@ impl Tree {
         self.upstream.lost = Some(parent.peer);
         match detach {
             DetachReason::Forged => {}
-            DetachReason::LinkDown => self.upstream.spend(now, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
+            DetachReason::LinkDown => self.upstream.exclude(now, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
             // Not asked while it is silent, and an ordinary peer once it is heard.
             DetachReason::Silent => self.upstream.given_up = Some((parent.peer, parent.ticket)),
-            _ => self.upstream.spend_row(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
+            _ => self.upstream.exclude_while_row_stands(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
         }
         self.seek(now, cx, why);
     }
@@ -210,12 +221,12 @@ impl Tree {
     }
 
     pub(super) fn on_link_up(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
-        let forgiven = |spent: &Spent| {
-            let misbehaved = matches!(spent.why, NotAsked::Lied | NotAsked::Lost(DetachReason::Withheld));
-            spent.row.is_none() && !misbehaved
+        let forgiven = |exclusion: &Exclusion| {
+            let misbehaved = matches!(exclusion.why, NotAsked::Lied | NotAsked::Lost(DetachReason::Withheld));
+            exclusion.row.is_none() && !misbehaved
         };
-        if self.upstream.spent.get(&peer).is_some_and(forgiven) {
-            self.upstream.spent.remove(&peer);
+        if self.upstream.exclusions.get(&peer).is_some_and(forgiven) {
+            self.upstream.exclusions.remove(&peer);
         }
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Connecting { peer: wanted, .. }) if *wanted == peer => self.ask(now, cx, peer),
@@ -263,7 +274,7 @@ impl Tree {
 
     /// A peer was found to lie. What it is to this node ends.
     pub(super) fn on_lied(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
-        self.upstream.spend(now, peer, LIED_FOR, NotAsked::Lied);
+        self.upstream.exclude(now, peer, LIED_FOR, NotAsked::Lied);
         self.on_backup_lost(now, peer);
         self.on_upstream_gone(now, cx, peer, DetachReason::Forged);
     }

@@ -125,7 +125,7 @@ impl Tree {
     pub(super) fn on_summons_failed(&mut self, now: Instant, peer: PeerId) {
         if self.summons.asked == Some(peer) {
             (self.summons.asked, self.summons.connecting) = (None, false);
-            self.upstream.spend(now, peer, self.config.refused_for, NotAsked::Unwilling);
+            self.upstream.exclude(now, peer, self.config.refused_for, NotAsked::Unwilling);
             let soon = now + self.summon_wait(0);
             self.summons.at = self.summons.at.map(|at| at.min(soon));
         }

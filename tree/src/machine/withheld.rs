@@ -141,7 +141,7 @@ impl Tree {
         }
         if let Some(parent) = self.parent() {
             self.event(Event::Detached { parent, reason: DetachReason::Withheld });
-            self.upstream.spend(now, parent, SHUNNED, NotAsked::Lost(DetachReason::Withheld));
+            self.upstream.exclude(now, parent, SHUNNED, NotAsked::Lost(DetachReason::Withheld));
         }
         self.adopt_parent(now, cx);
     }

@@ -24,7 +24,7 @@ const STALLS_MAX: u32 = 3;
 
 /// A piece that another source was asked for.
 #[derive(Clone, Copy)]
-struct Prey {
+struct Overdue {
     source: PeerId,
     request: RequestId,
     piece: u32,
@@ -97,16 +97,16 @@ impl Download {
     }
 
     /// Takes over a piece that another source has not begun and would bring much later.
-    fn take_over(&mut self, now: Instant, thief: PeerId) -> bool {
-        let prey = |source: PeerId, slow: &Source, have: &PieceSet| {
+    fn take_over(&mut self, now: Instant, faster: PeerId) -> bool {
+        let overdue = |source: PeerId, slow: &Source, have: &PieceSet| {
             let mut pieces = slow.waited_for().rev().take_while(|(_, _, got)| *got == 0);
             let (request, piece, _) = pieces.find(|(_, piece, _)| self.can_take(have, *piece))?;
-            Some(Prey { source, request, piece, time: slow.time(0)? })
+            Some(Overdue { source, request, piece, time: slow.time(0)? })
         };
         let steal = if self.affords_duplicate(PIECE_BYTES.into()) { STEAL } else { STEAL_LATE };
-        let Some(prey) = self.slowest(thief, steal, prey) else { return false };
-        self.give_up(now, prey.source, prey.request, prey.piece);
-        self.request(now, thief, prey.piece..prey.piece + 1);
+        let Some(overdue) = self.slowest(faster, steal, overdue) else { return false };
+        self.give_up(now, overdue.source, overdue.request, overdue.piece);
+        self.request(now, faster, overdue.piece..overdue.piece + 1);
         true
     }
 
@@ -115,17 +115,17 @@ impl Download {
         if !self.pieces.pool().is_empty() {
             return false;
         }
-        let prey = |source: PeerId, slow: &Source, have: &PieceSet| {
+        let overdue = |source: PeerId, slow: &Source, have: &PieceSet| {
             let (request, piece, got) = slow.waited_for().find(|(_, piece, _)| self.can_take(have, *piece))?;
             let time = slow.goodput.time(u64::from(self.pieces.size(piece) - got))?;
-            Some(Prey { source, request, piece, time })
+            Some(Overdue { source, request, piece, time })
         };
-        let Some(prey) = self.slowest(second, REPEAT, prey) else { return false };
-        let bytes = u64::from(self.pieces.size(prey.piece));
+        let Some(overdue) = self.slowest(second, REPEAT, overdue) else { return false };
+        let bytes = u64::from(self.pieces.size(overdue.piece));
         if self.in_flight_bytes() + bytes > self.config.window_bytes || !self.affords_duplicate(bytes) {
             return false;
         }
-        self.request(now, second, prey.piece..prey.piece + 1);
+        self.request(now, second, overdue.piece..overdue.piece + 1);
         true
     }
 
@@ -137,18 +137,19 @@ impl Download {
     /// What the slowest of the others needs so many times as long for, and a bit, as this source.
     fn slowest(
         &self,
-        thief: PeerId,
+        faster: PeerId,
         (times, bit): (f64, Duration),
-        prey: impl Fn(PeerId, &Source, &PieceSet) -> Option<Prey>,
-    ) -> Option<Prey> {
-        let quick = &self.sources[&thief];
+        overdue: impl Fn(PeerId, &Source, &PieceSet) -> Option<Overdue>,
+    ) -> Option<Overdue> {
+        let quick = &self.sources[&faster];
         let much = |bytes| Some(quick.time(bytes)?.mul_f64(times) + bit);
         let least = much(0)?;
         let slow = self.sources.iter().filter(|(peer, source)| {
-            **peer != thief && source.outstanding > 0 && source.time(0).is_some_and(|time| time > least)
+            **peer != faster && source.outstanding > 0 && source.time(0).is_some_and(|time| time > least)
         });
-        let prey = slow.filter_map(|(peer, source)| prey(*peer, source, &quick.have)).max_by_key(|prey| prey.time)?;
-        (prey.time > much(self.pieces.size(prey.piece).into())?).then_some(prey)
+        let overdue =
+            slow.filter_map(|(peer, source)| overdue(*peer, source, &quick.have)).max_by_key(|overdue| overdue.time)?;
+        (overdue.time > much(self.pieces.size(overdue.piece).into())?).then_some(overdue)
     }
 
     /// Whether the budget holds this duplicate, with all that may become one.

@@ -1,4 +1,4 @@
-//! What the node tells people, and what it does besides when the mesh tells of something.
+//! Turns events of the mesh into events for users, log lines and metrics.
 
 use std::time::Instant;
 
@@ -49,7 +49,7 @@ impl Core {
 
     /// Another node has this node's key.
     pub(super) fn on_doubled(&mut self) {
-        if self.met.doubled(Instant::now()) {
+        if self.mismatches.doubled(Instant::now()) {
             let identity = self.data_dir.as_ref().map(|dir| dir.identity_path().display().to_string());
             tracing::error!(
                 identity,

@@ -1,4 +1,4 @@
-//! What the metrics tell of the moment.
+//! The current values of the gauges in the metrics.
 
 use banyan_gossip::table::Status as PeerStatus;
 

@@ -1,4 +1,4 @@
-//! The main loop shows that it turns.
+//! A heartbeat of the core task, for health checks and watchdogs.
 
 use std::{
     fmt,

@@ -1,4 +1,4 @@
-//! Answers to people who want to know why.
+//! Collects the facts for `banyan why` and `banyan doctor`.
 
 use std::{path::PathBuf, time::Instant};
 
@@ -107,12 +107,12 @@ impl Core {
             peers: status.peers,
             linked: self.links.keys().map(|peer| inspect::name(&self.mesh, peer)).collect(),
             mesh: self.mesh.config().mesh.clone(),
-            refusals: self.met.refusals(),
-            twins: self.met.twins(Instant::now()).map(|peer| inspect::name(&self.mesh, &peer)).collect(),
+            refusals: self.mismatches.refusals(),
+            twins: self.mismatches.twins(Instant::now()).map(|peer| inspect::name(&self.mesh, &peer)).collect(),
             hungry: hungry.collect(),
             unreachable: self.unreachable(),
             port: self.own_addresses.port(),
-            doubled: self.met.is_doubled(Instant::now()),
+            doubled: self.mismatches.is_doubled(Instant::now()),
             data_dir: self.data_dir.as_ref().map(|dir| dir.path().to_owned()),
         }
     }

@@ -222,7 +222,7 @@ impl Core {
     }
 
     pub(super) fn on_not_greeted(&mut self, dial: Option<u64>, reason: &str) {
-        self.met.refused(reason);
+        self.mismatches.refused(reason);
         if let Some(dial) = dial {
             self.on_dial_failed(dial, &DialFailure::Handshake(reason.to_owned()));
         }
@@ -231,7 +231,7 @@ impl Core {
     /// A connection may become the link to its peer.
     pub(super) fn on_greeted(&mut self, setup: Setup) {
         let Setup { peer, connection, stream, dialer, dial, address, hello } = setup;
-        self.met.greeted(Instant::now(), peer, hello.instance);
+        self.mismatches.greeted(Instant::now(), peer, hello.instance);
         self.unreached.forget(&peer);
         let session = Session { instance: hello.instance, incarnation: hello.incarnation, dialer };
         let purpose = dial.and_then(|dial| self.dials.remove(&dial));
@@ -329,7 +329,7 @@ impl Core {
         if self.links.get(&peer).is_some_and(|link| link.connection == connection) {
             self.note_silence(&peer);
             let at_once = |link: &mesh::Link| !link.graceful && link.since.elapsed() < AT_ONCE;
-            if self.met.link_ended(&peer, self.mesh.links().link(&peer).is_some_and(at_once)) {
+            if self.mismatches.link_ended(&peer, self.mesh.links().link(&peer).is_some_and(at_once)) {
                 self.on_doubled();
             }
             self.links.remove(&peer);

@@ -7,14 +7,14 @@
 
 mod addresses;
 mod book;
-mod control;
+mod change;
 mod events;
 pub(crate) mod figures;
 mod heartbeat;
 pub(crate) mod insight;
 mod library;
 mod links;
-mod met;
+mod mismatches;
 mod probes;
 mod repairs;
 mod spares;
@@ -57,13 +57,13 @@ use crate::{
 };
 use addresses::OwnAddresses;
 pub(crate) use book::BookKeeper;
-pub(crate) use control::{ControlRequest, check_tags};
+pub(crate) use change::{ControlRequest, check_tags};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
 use insight::Facts;
 use library::LibraryLinks;
 use links::{LinkHandle, Setup};
-use met::Met;
+use mismatches::Mismatches;
 pub(crate) use probes::Answer;
 use probes::{Probes, Reply};
 use spares::Spares;
@@ -206,7 +206,7 @@ pub(crate) struct Core {
     /// For how long nothing had come over links that are being closed.
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
-    met: Met,
+    mismatches: Mismatches,
     unreached: Unreached,
     heartbeat: Option<Heartbeat>,
     book_keeper: Option<BookKeeper>,
@@ -271,7 +271,7 @@ pub(crate) async fn run(parts: Parts) {
         repairs: RepairLog::new(started),
         silences: BTreeMap::new(),
         probes: Probes::default(),
-        met: Met::default(),
+        mismatches: Mismatches::default(),
         unreached: Unreached::default(),
         inbox,
         tasks,

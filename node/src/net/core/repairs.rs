@@ -1,4 +1,4 @@
-//! What the log of repairs is told.
+//! Records repairs for `banyan repairs`.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

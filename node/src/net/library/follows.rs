@@ -1,4 +1,4 @@
-//! What peers are told of as it changes: pieces that come, packages that go, what becomes of what they push here.
+//! Notifies peers of changes: new pieces, removed packages, the progress of their pushes.
 
 use std::{
     collections::BTreeMap,

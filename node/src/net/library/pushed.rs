@@ -1,4 +1,4 @@
-//! What others push here: whether it is taken, and what they are told of it.
+//! Packages that peers push to this node: accepts or refuses them, and reports progress.
 
 use std::{sync::Arc, time::Instant};
 

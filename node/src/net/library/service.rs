@@ -1,4 +1,4 @@
-//! What runs beside the jobs: catalogs of others, and what changes on the disk.
+//! Background tasks of the library: fetching the catalogs of peers, and watching the disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -57,9 +57,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Those who ask.
 #[derive(Debug)]
 pub(super) struct Serving {
-    /// Locked before `askers`.
+    /// Locked before `sessions`.
     serve: Mutex<Serve>,
-    askers: Mutex<BTreeMap<PeerId, Arc<Asker>>>,
+    sessions: Mutex<BTreeMap<PeerId, Arc<PeerSession>>>,
     next: AtomicU64,
     reads: Semaphore,
 }
@@ -68,7 +68,7 @@ impl Default for Serving {
     fn default() -> Self {
         Self {
             serve: Mutex::default(),
-            askers: Mutex::default(),
+            sessions: Mutex::default(),
             next: AtomicU64::new(0),
             reads: Semaphore::new(READS_MAX),
         }
@@ -77,7 +77,7 @@ impl Default for Serving {
 
 /// A stream that a peer asks on.
 #[derive(Debug)]
-struct Asker {
+struct PeerSession {
     peer: PeerId,
     number: u64,
     decided: Mutex<Decided>,
@@ -136,7 +136,7 @@ enum Part {
 
 /// Why a peer is not served any more.
 #[derive(Debug, thiserror::Error)]
-enum AskerError {
+enum SessionError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("it broke the protocol: {0}")]
@@ -154,12 +154,17 @@ impl Shared {
     pub(super) fn answer(self: &Arc<Self>, asking: Asking) {
         let Asking { peer, stream, activity } = asking;
         let number = self.serving.next.fetch_add(1, Ordering::Relaxed);
-        let asker =
-            Arc::new(Asker { peer, number, decided: Mutex::default(), gone: Mutex::default(), bell: Notify::new() });
+        let session = Arc::new(PeerSession {
+            peer,
+            number,
+            decided: Mutex::default(),
+            gone: Mutex::default(),
+            bell: Notify::new(),
+        });
         {
             let mut serve = lock(&self.serving.serve);
             serve.handle_down(peer);
-            if let Some(before) = lock(&self.serving.askers).insert(peer, Arc::clone(&asker)) {
+            if let Some(before) = lock(&self.serving.sessions).insert(peer, Arc::clone(&session)) {
                 before.bell.notify_one();
             }
         }
@@ -171,18 +176,18 @@ impl Shared {
             let follows = Mutex::new(Follows::default());
             let error = tokio::select! {
                 () = stop.cancelled() => None,
-                Err(error) = shared.read_asks(&asker, from_peer, &answers, &follows, &activity) => Some(error),
-                Err(error) = shared.read_blocks(&asker, &blocks) => Some(error),
-                Err(error) = shared.write_answers(&asker, to_peer, queue, read) => Some(error),
+                Err(error) = shared.read_asks(&session, from_peer, &answers, &follows, &activity) => Some(error),
+                Err(error) = shared.read_blocks(&session, &blocks) => Some(error),
+                Err(error) = shared.write_answers(&session, to_peer, queue, read) => Some(error),
                 () = shared.tell_followers(peer, &answers, &follows) => None,
                 else => None,
             };
             if let Some(error) = error {
                 tracing::debug!(%peer, %error, "serves a peer no more");
             }
-            let (mut serve, mut askers) = (lock(&shared.serving.serve), lock(&shared.serving.askers));
-            if askers.get(&peer).is_some_and(|current| current.number == number) {
-                askers.remove(&peer);
+            let (mut serve, mut sessions) = (lock(&shared.serving.serve), lock(&shared.serving.sessions));
+            if sessions.get(&peer).is_some_and(|current| current.number == number) {
+                sessions.remove(&peer);
                 serve.handle_down(peer);
             }
         });
@@ -190,12 +195,12 @@ impl Shared {
 
     async fn read_asks(
         self: &Arc<Self>,
-        asker: &Arc<Asker>,
+        session: &Arc<PeerSession>,
         mut stream: impl AsyncRead + Unpin,
         answers: &mpsc::Sender<Vec<u8>>,
         follows: &Mutex<Follows>,
         activity: &crate::net::activity::Activity,
-    ) -> Result<(), AskerError> {
+    ) -> Result<(), SessionError> {
         let mut frame = Vec::new();
         loop {
             let mut head = [0; HEAD_BYTES];
@@ -223,7 +228,7 @@ impl Shared {
                 },
                 Ask::Follow(id, package) => match self.held(package) {
                     Some(held) if !lock(follows).is_full() => {
-                        let told = self.told(&asker.peer, &held);
+                        let told = self.told(&session.peer, &held);
                         send_blob(id, &told.to_bytes(), answers).await;
                         lock(follows).packages.insert(id, Follow { package, told });
                     }
@@ -238,7 +243,7 @@ impl Shared {
                     if lock(follows).is_full() {
                         Answer::Gone(id).put(&mut out);
                     } else {
-                        let taken = self.take(asker.peer, offer);
+                        let taken = self.take(session.peer, offer);
                         lock(follows).pushed.insert(id, taken);
                     }
                 }
@@ -249,20 +254,20 @@ impl Shared {
                 }
                 Ask::Withdraw(id) => {
                     if let Some(taken) = lock(follows).pushed.get(&id) {
-                        self.withdraw(asker.peer, taken);
+                        self.withdraw(session.peer, taken);
                     }
                 }
                 Ask::Pieces(id, package, first, count) => {
-                    let end = first.checked_add(count).ok_or(AskerError::Invalid)?;
-                    self.on_pieces(asker, id, package, first..end, &mut out)?;
+                    let end = first.checked_add(count).ok_or(SessionError::Invalid)?;
+                    self.on_pieces(session, id, package, first..end, &mut out)?;
                 }
                 Ask::Cancel(id, piece) => {
                     let mut serve = lock(&self.serving.serve);
-                    serve.handle_cancel(asker.peer, RequestId(id), Piece(piece));
-                    let mut decided = lock(&asker.decided);
+                    serve.handle_cancel(session.peer, RequestId(id), Piece(piece));
+                    let mut decided = lock(&session.decided);
                     decided.cancel(id, Piece(piece));
                     if decided.has_room() {
-                        serve.handle_ready(asker.peer, true);
+                        serve.handle_ready(session.peer, true);
                     }
                 }
             }
@@ -275,26 +280,26 @@ impl Shared {
 
     fn on_pieces(
         &self,
-        asker: &Asker,
+        session: &PeerSession,
         id: u64,
         package: PackageId,
         pieces: Range<u32>,
         out: &mut Vec<u8>,
-    ) -> Result<(), AskerError> {
+    ) -> Result<(), SessionError> {
         let Some(held) = self.held(package).filter(|held| held.has(pieces.clone())) else {
             Answer::Gone(id).put(out);
             return Ok(());
         };
-        let busy = lock(&asker.decided).parts.len() > DECIDED_BLOCKS;
+        let busy = lock(&session.decided).parts.len() > DECIDED_BLOCKS;
         let refused = if busy {
             Err(Refused::Busy(Duration::from_millis(500)))
         } else {
-            lock(&self.serving.serve).handle_request(asker.peer, RequestId(id), held.manifest(), pieces)
+            lock(&self.serving.serve).handle_request(session.peer, RequestId(id), held.manifest(), pieces)
         };
         match refused {
             Ok(()) => {}
             Err(Refused::Busy(after)) => Answer::Busy(id, after.as_millis() as u32).put(out),
-            Err(Refused::Invalid) => return Err(AskerError::Invalid),
+            Err(Refused::Invalid) => return Err(SessionError::Invalid),
         }
         Ok(())
     }
@@ -309,39 +314,39 @@ impl Shared {
                 }
                 Output::End { peer, request } => (peer, Part::End(request.0), 0),
             };
-            let Some(asker) = lock(&self.serving.askers).get(&peer).cloned() else { continue };
-            let mut decided = lock(&asker.decided);
+            let Some(session) = lock(&self.serving.sessions).get(&peer).cloned() else { continue };
+            let mut decided = lock(&session.decided);
             decided.parts.push_back(part);
             decided.bytes += bytes;
             if !decided.has_room() {
                 serve.handle_ready(peer, false);
             }
             drop(decided);
-            asker.bell.notify_one();
+            session.bell.notify_one();
         }
     }
 
     /// Reads from the disk what was decided, ahead of what is written.
     async fn read_blocks(
         self: &Arc<Self>,
-        asker: &Arc<Asker>,
+        session: &Arc<PeerSession>,
         blocks: &mpsc::Sender<(Batch, u64)>,
-    ) -> Result<(), AskerError> {
+    ) -> Result<(), SessionError> {
         loop {
-            if lock(&self.serving.askers).get(&asker.peer).is_none_or(|current| current.number != asker.number) {
-                return Err(AskerError::Replaced);
+            if lock(&self.serving.sessions).get(&session.peer).is_none_or(|current| current.number != session.number) {
+                return Err(SessionError::Replaced);
             }
-            let (parts, bytes) = asker.take();
+            let (parts, bytes) = session.take();
             if parts.is_empty() {
-                asker.bell.notified().await;
+                session.bell.notified().await;
                 continue;
             }
             let shared = Arc::clone(self);
             let permit = self.serving.reads.acquire().await.map_err(io::Error::other)?;
             let read = self
                 .spawn_blocking({
-                    let asker = Arc::clone(asker);
-                    move || shared.read_parts(&asker, parts)
+                    let session = Arc::clone(session);
+                    move || shared.read_parts(&session, parts)
                 })
                 .await
                 .map_err(io::Error::other)?;
@@ -354,8 +359,8 @@ impl Shared {
 
     /// Blocks. A request of which something cannot be read is gone: a download that is just put in place is
     /// elsewhere a moment later, and may be asked for again.
-    fn read_parts(&self, asker: &Asker, parts: Vec<Part>) -> Batch {
-        let mut gone = lock(&asker.gone);
+    fn read_parts(&self, session: &PeerSession, parts: Vec<Part>) -> Batch {
+        let mut gone = lock(&session.gone);
         let mut out = Batch::new(&self.buffers);
         let mut held: Option<Held> = None;
         let mut open: Option<(usize, FsFile)> = None;
@@ -407,11 +412,11 @@ impl Shared {
 
     async fn write_answers(
         &self,
-        asker: &Asker,
+        session: &PeerSession,
         mut stream: impl AsyncWrite + Unpin,
         mut answers: mpsc::Receiver<Vec<u8>>,
         mut blocks: mpsc::Receiver<(Batch, u64)>,
-    ) -> Result<(), AskerError> {
+    ) -> Result<(), SessionError> {
         loop {
             let (out, bytes) = tokio::select! {
                 biased;
@@ -427,20 +432,20 @@ impl Shared {
             let out = self.liar.change(out, &mut stream).await?;
             let mut rest = &out.bytes[..out.filled];
             while !rest.is_empty() {
-                match timeout(STALL_TIMEOUT, stream.write(rest)).await.map_err(|_| AskerError::Stuck)?? {
+                match timeout(STALL_TIMEOUT, stream.write(rest)).await.map_err(|_| SessionError::Stuck)?? {
                     0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                     written => rest = &rest[written..],
                 }
             }
-            timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| AskerError::Stuck)??;
+            timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| SessionError::Stuck)??;
             if let Some(bytes) = bytes {
                 self.buffers.give(out.bytes);
-                let mut decided = lock(&asker.decided);
+                let mut decided = lock(&session.decided);
                 decided.on_written(bytes, begun.elapsed());
                 let room = decided.has_room();
                 drop(decided);
                 if room {
-                    lock(&self.serving.serve).handle_ready(asker.peer, true);
+                    lock(&self.serving.serve).handle_ready(session.peer, true);
                     self.decide();
                 }
             }
@@ -448,7 +453,7 @@ impl Shared {
     }
 }
 
-impl Asker {
+impl PeerSession {
     /// What to read next, and its bytes.
     fn take(&self) -> (Vec<Part>, u64) {
         let mut decided = lock(&self.decided);

@@ -1,6 +1,6 @@
 //! The tracks of the node: publishing, subscribing, and what becomes of them in time.
 
-mod streams;
+mod routes;
 mod traffic;
 
 use std::{
@@ -12,8 +12,8 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::Tree;
 
-pub(super) use self::streams::Publication;
-use self::streams::{Feeding, Pulling};
+pub(super) use self::routes::Publication;
+use self::routes::{Feeding, Pulling};
 use super::{Core, QUIET_TICK, TRACK_TICK};
 use crate::{
     mesh::{self, RequestError, inspect, offload::Volume},

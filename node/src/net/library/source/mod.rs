@@ -129,9 +129,9 @@ impl Shared {
         let shared = Arc::clone(self);
         let stop = self.stop.clone();
         self.spawn(async move {
-            let mut asker = Asker { shared, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
+            let mut client = PeerClient { shared, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
             tokio::select! {
-                () = asker.run() => {}
+                () = client.run() => {}
                 () = stop.cancelled() => {}
             }
         });
@@ -149,7 +149,7 @@ impl Shared {
     }
 }
 
-struct Asker {
+struct PeerClient {
     shared: Arc<Shared>,
     peer: PeerId,
     queue: mpsc::Receiver<Command>,
@@ -177,7 +177,7 @@ impl Attached {
     }
 }
 
-impl Asker {
+impl PeerClient {
     async fn run(&mut self) {
         let mut wait = RETRY.0;
         loop {

@@ -1,4 +1,4 @@
-//! Whom this node met in greetings who did not fit: other meshes, other versions, and peers in two places.
+//! Greetings that did not match: other meshes, other versions, and one identity on two machines.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ const TOLD_FOR: Duration = Duration::from_secs(600);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Met {
+pub(super) struct Mismatches {
     refusals: BTreeMap<String, u64>,
     lives: BTreeMap<PeerId, Lives>,
     /// When another node with this node's key was noticed last.
@@ -42,7 +42,7 @@ struct Lives {
     taken: u32,
 }
 
-impl Met {
+impl Mismatches {
     /// A greeting failed.
     pub(super) fn refused(&mut self, reason: &str) {
         let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
@@ -108,36 +108,36 @@ mod tests {
 
     #[test]
     fn a_restart_is_no_second_place_but_a_life_that_comes_back_is() {
-        let (now, mut met) = (Instant::now(), Met::default());
+        let (now, mut mismatches) = (Instant::now(), Mismatches::default());
         for instance in [1, 1, 2, 2, 3] {
-            met.greeted(now, PEER, instance);
+            mismatches.greeted(now, PEER, instance);
         }
-        assert_eq!(met.twins(now).count(), 0);
-        met.greeted(now, PEER, 2);
-        assert_eq!(met.twins(now).collect::<Vec<_>>(), [PEER]);
-        assert_eq!(met.twins(now + TOLD_FOR).count(), 0);
+        assert_eq!(mismatches.twins(now).count(), 0);
+        mismatches.greeted(now, PEER, 2);
+        assert_eq!(mismatches.twins(now).collect::<Vec<_>>(), [PEER]);
+        assert_eq!(mismatches.twins(now + TOLD_FOR).count(), 0);
     }
 
     #[test]
     fn a_peer_that_takes_three_links_away_at_once_has_one_to_somebody_with_this_key() {
-        let (now, mut met) = (Instant::now(), Met::default());
-        met.greeted(now, PEER, 1);
+        let (now, mut mismatches) = (Instant::now(), Mismatches::default());
+        mismatches.greeted(now, PEER, 1);
         assert_eq!(
-            [true, true, false, true, true, true].map(|taken| met.link_ended(&PEER, taken)),
+            [true, true, false, true, true, true].map(|taken| mismatches.link_ended(&PEER, taken)),
             [false, false, false, false, false, true]
         );
-        met.greeted(now, PEER, 2);
-        assert!(!met.link_ended(&PEER, true), "it was started again");
+        mismatches.greeted(now, PEER, 2);
+        assert!(!mismatches.link_ended(&PEER, true), "it was started again");
     }
 
     #[test]
     fn what_is_remembered_is_bounded() {
-        let mut met = Met::default();
+        let mut mismatches = Mismatches::default();
         for nth in 0..100 {
-            met.refused(&format!("reason {nth} {}", "x".repeat(500)));
-            met.refused("reason 0");
+            mismatches.refused(&format!("reason {nth} {}", "x".repeat(500)));
+            mismatches.refused("reason 0");
         }
-        assert_eq!(met.refusals().len(), REASONS_MAX);
-        assert!(met.refusals().iter().all(|(reason, _)| reason.len() <= REASON_CHARS_MAX));
+        assert_eq!(mismatches.refusals().len(), REASONS_MAX);
+        assert!(mismatches.refusals().iter().all(|(reason, _)| reason.len() <= REASON_CHARS_MAX));
     }
 }

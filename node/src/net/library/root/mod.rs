@@ -1,5 +1,9 @@
 //! A folder that is shared: what is in it, and who may change it.
 
+mod downloads;
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -10,17 +14,17 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use banyan_gossip::PeerId;
-use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::downloads::Purpose;
+use self::downloads::{Sources, load_sources};
 use super::{LibraryError, Shared, lock};
 use crate::{
     library::{
         manifest::{Manifest, PackageId},
         scan::{self, Index, ScanError},
         sentinel::{SENTINEL, SENTINEL_BYTES_MAX, Title},
-        store::{Kind, Store, path_of, read_all, replace_file, write_new},
+        store::{Kind, Store, path_of, read_all, write_new},
         transaction::{self, INSTALLED_DIR, LibraryId, OWN_DIR, Recovered, TransactionError},
     },
     net::fs_store::FsStore,
@@ -31,14 +35,6 @@ use crate::{
 const FIRST_VERSION: &str = "1";
 /// Where the hashes of unchanged files are kept.
 const INDEX: &str = ".banyan/index";
-/// Where it is kept what downloads are for.
-const WANTED: &str = ".banyan/wanted";
-const WANTED_BYTES_MAX: u64 = 1024 * 1024;
-/// Where it is kept whom packages have come from.
-const SOURCES: &str = ".banyan/sources";
-const SOURCES_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Peers that are remembered for a package.
-const SOURCES_MAX: usize = 16;
 /// Problems of a root that are told.
 const PROBLEMS_MAX: usize = 32;
 /// Folders without a sentinel that are told.
@@ -92,28 +88,6 @@ pub(super) struct Root {
     pub(super) given_up: CancellationToken,
 }
 
-/// What a download is for, so that it can go on after a restart.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Purpose {
-    pub(super) package: PackageId,
-    pub(super) name: String,
-    pub(super) version: String,
-    /// Whether it is installed then.
-    pub(super) install: bool,
-    /// Who says when.
-    pub(super) held_by: Option<PeerId>,
-    /// Who had all of it when it was begun.
-    #[serde(default)]
-    pub(super) had_by: Vec<PeerId>,
-}
-
-/// Who had a package when it was fetched.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Sources {
-    package: PackageId,
-    peers: Vec<PeerId>,
-}
-
 /// A scan made way for an operation.
 #[derive(Debug)]
 pub(super) struct Interrupted;
@@ -130,8 +104,7 @@ impl Root {
         let id = LibraryId(std::array::from_fn(|_| fastrand::u8(..)));
         let (library, recovered) = DiskLibrary::open(store, SENTINEL, id).map_err(|error| bad(error.to_string()))?;
         let index = Index::load(library.store(), INDEX).unwrap_or_default();
-        let sources = read_all(library.store(), SOURCES, SOURCES_BYTES_MAX).ok().flatten().unwrap_or_default();
-        let sources = ciborium::from_reader(&sources[..]).unwrap_or_default();
+        let sources = load_sources(library.store());
         let problems = recovered.failed.iter().map(|(name, error)| format!("{name}: {error}")).collect();
         let root = Self {
             path,
@@ -340,47 +313,6 @@ impl Root {
         Ok(self.library.installed(folder)?.is_some())
     }
 
-    /// Reserves the folder for a title that is to be fetched, and remembers what for. Blocks.
-    /// Returns also who is known to have had it.
-    pub(super) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Vec<PeerId>), LibraryError> {
-        let _index = lock(&self.index);
-        let folder = self.folder_for_title(&purpose.name);
-        let before = self.all_wanted().remove(&folder).filter(|before| before.package == purpose.package);
-        if purpose.had_by.is_empty() {
-            purpose.had_by = before.map(|before| before.had_by).unwrap_or_default();
-        }
-        purpose.had_by.truncate(SOURCES_MAX);
-        let had_by = purpose.had_by.clone();
-        self.write_wanted(&folder, Some(purpose))?;
-        Ok((folder, had_by))
-    }
-
-    /// The folder for a title that is to be fetched: its own, or one in which no other title is or is to come.
-    pub(super) fn folder_for_title(&self, name: &str) -> String {
-        let (plain, wanted) = (folder_for(name), self.all_wanted());
-        let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name).map(|(folder, _)| folder.clone());
-        let fetched = || {
-            let packages = self.packages();
-            packages
-                .iter()
-                .find(|(_, local)| local.fetched && local.title.name == name)
-                .map(|(folder, _)| folder.clone())
-        };
-        if let Some(folder) = on_its_way.or_else(fetched) {
-            return folder;
-        }
-        let title_in = |folder: &str| match wanted.get(folder) {
-            Some(purpose) => Some(purpose.name.clone()),
-            None => {
-                let dir = self.library.place(folder).ok()??;
-                // Without a name of its own it has that of its folder here, and that of another folder elsewhere.
-                Some(self.title(&dir, name).ok()??.name)
-            }
-        };
-        let mut folders = (1..).map(|number| if number == 1 { plain.clone() } else { format!("{plain} ({number})") });
-        folders.find(|folder| title_in(folder).is_none_or(|title| title == name)).expect("there is always another one")
-    }
-
     /// A package was put in place that is what its manifest says. Blocks.
     pub(super) fn arrived(&self, folder: &str, manifest: Arc<Manifest>) -> Result<(), LibraryError> {
         let mut index = lock(&self.index);
@@ -419,56 +351,6 @@ impl Root {
         }
     }
 
-    /// What the download in a folder is for. Blocks.
-    pub(super) fn wanted(&self, folder: &str, package: PackageId) -> Option<Purpose> {
-        let purpose = self.all_wanted().remove(folder).filter(|purpose| purpose.package == package)?;
-        Title::new(&purpose.name, &purpose.version).is_ok().then_some(purpose)
-    }
-
-    /// By folder.
-    fn all_wanted(&self) -> BTreeMap<String, Purpose> {
-        let bytes = read_all(self.library.store(), WANTED, WANTED_BYTES_MAX).ok().flatten().unwrap_or_default();
-        ciborium::from_reader(&bytes[..]).unwrap_or_default()
-    }
-
-    /// Remembers what the download in a folder is for; `None`: there is none any more. Blocks.
-    pub(super) fn want(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let _index = lock(&self.index);
-        self.write_wanted(folder, purpose)
-    }
-
-    fn write_wanted(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let mut all = self.all_wanted();
-        all.remove(folder);
-        all.extend(purpose.map(|purpose| (folder.to_owned(), purpose)));
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&all, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), WANTED, &bytes)?)
-    }
-
-    /// Who had the package in a folder when it was fetched.
-    pub(super) fn sources(&self, folder: &str, package: PackageId) -> Vec<PeerId> {
-        let sources = lock(&self.sources);
-        let found = sources.get(folder).filter(|sources| sources.package == package);
-        found.map(|sources| sources.peers.clone()).unwrap_or_default()
-    }
-
-    /// Remembers who has a package that was fetched. Blocks.
-    pub(super) fn fetched_from(
-        &self,
-        folder: &str,
-        package: PackageId,
-        mut peers: Vec<PeerId>,
-    ) -> Result<(), LibraryError> {
-        let mut sources = lock(&self.sources);
-        sources.retain(|folder, _| self.library.place(folder).is_ok_and(|place| place.is_some()));
-        peers.truncate(SOURCES_MAX);
-        sources.insert(folder.to_owned(), Sources { package, peers });
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&*sources, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), SOURCES, &bytes)?)
-    }
-
     /// Whether something that changed may matter: what operations prepare does not.
     pub(super) fn concerns(&self, path: &Path) -> bool {
         path.strip_prefix(&self.path).map_or(true, |path| !path.starts_with(OWN_DIR))
@@ -497,113 +379,4 @@ fn foreign_names(folder: &str, manifest: &Manifest) -> Option<String> {
         more => format!(" and {more} more"),
     };
     Some(format!("{folder}: shared, but not for disks made for Windows, which cannot hold the name of {first}{more}"))
-}
-
-/// The folder for a title: its name, with what no folder may be called replaced.
-fn folder_for(name: &str) -> String {
-    let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
-    let mut folder: String = name.chars().map(plain).collect();
-    while folder.len() > 200 {
-        folder.pop();
-    }
-    let folder = folder.trim().trim_matches('.').trim();
-    let usable = crate::library::path::PackagePath::new(folder).is_ok() && !folder.is_empty();
-    if usable { folder.to_owned() } else { format!("_{folder}") }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::platform::files::tests::symlink;
-
-    #[test]
-    fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let game = dir.path().join("game");
-        fs::create_dir(&game).expect("makes");
-        for (file, content) in [("data", "content"), ("version.ini", "version=1")] {
-            fs::write(game.join(file), content).expect("writes");
-            // Old enough to be remembered by size and time.
-            let old = SystemTime::now() - std::time::Duration::from_secs(3600);
-            let file = fs::File::options().write(true).open(game.join(file)).expect("opens");
-            file.set_modified(old).expect("sets the time");
-        }
-        let (root, _) = Root::open(dir.path()).expect("opens");
-        let hashes = || lock(&root.index).len();
-        root.scan(&|| false).expect("is not interrupted");
-        assert_eq!((hashes(), root.problems().len()), (2, 0));
-        symlink("/nowhere", game.join("link")).expect("links");
-        root.scan(&|| false).expect("is not interrupted");
-        assert_eq!((hashes(), root.problems().len()), (2, 1));
-        fs::remove_dir_all(&game).expect("removes");
-        root.scan(&|| false).expect("is not interrupted");
-        assert_eq!((hashes(), root.problems().len()), (0, 0));
-    }
-
-    /// A root with the folder `dir`, which is a package of this title.
-    fn with(dir: &Path, folder: &str, title: &str) -> Arc<Root> {
-        fs::create_dir_all(dir.join(folder)).expect("makes");
-        fs::write(dir.join(folder).join(SENTINEL), format!("name={title}\nversion=1\n")).expect("writes");
-        let (root, _) = Root::open(dir).expect("opens");
-        root.scan(&|| false).expect("is not interrupted");
-        root
-    }
-
-    #[test]
-    fn titles_with_one_folder_name_do_not_replace_each_other() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let root = with(dir.path(), "A_B", "A:B");
-        assert_eq!(root.folder_for_title("A:B"), "A_B");
-        assert_eq!(root.folder_for_title("A?B"), "A_B (2)");
-        assert_eq!(root.folder_for_title("C"), "C");
-        let purpose = Purpose {
-            package: PackageId([1; 32]),
-            name: "C?".to_owned(),
-            version: "1".to_owned(),
-            install: false,
-            held_by: None,
-            had_by: Vec::new(),
-        };
-        root.want("C_", Some(purpose)).expect("writes");
-        assert_eq!([root.folder_for_title("C?"), root.folder_for_title("C:")], ["C_", "C_ (2)"]);
-    }
-
-    #[test]
-    fn own_folder_that_is_called_local_is_named() {
-        let dir = tempfile::tempdir().expect("a folder");
-        fs::create_dir_all(dir.path().join("site/local")).expect("makes");
-        let root = with(dir.path(), "site", "site");
-        assert!(!root.packages()["site"].installed);
-        assert!(root.problems().iter().any(|problem| problem.contains("shared without its folder local")));
-    }
-
-    #[cfg(unix)]
-    #[test]
-    fn name_that_is_no_text_is_said_before_anything_is_removed() {
-        use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
-
-        use crate::library::{
-            transaction::Cancel,
-            unpack::{Archives, Limits},
-        };
-        let dir = tempfile::tempdir().expect("a folder");
-        let root = with(dir.path(), "p", "p");
-        let (_, local) = root.packages().iter().next().map(|(name, local)| (name.clone(), local.clone())).expect("one");
-        let install =
-            || root.library.install("p", local.manifest.id(), &Archives::COPY, Limits::default(), &Cancel::default());
-        install().expect("installs");
-        let odd = dir.path().join("p/local").join(OsStr::from_bytes(b"caf\xe9"));
-        // Some disks have no such names.
-        if fs::write(&odd, "x").is_err() {
-            return;
-        }
-        assert!(matches!(root.library.uninstall("p"), Err(TransactionError::Unreadable(_))));
-        assert!(matches!(install(), Err(TransactionError::Unreadable(_))));
-        fs::rename(&odd, dir.path().join("p/local/cafe")).expect("renames");
-        install().expect("installs");
-        assert!(dir.path().join("p/local/cafe").is_file());
-        root.library.uninstall("p").expect("uninstalls");
-    }
 }

@@ -5,14 +5,14 @@ use std::{collections::BTreeSet, time::Instant};
 use crate::PeerId;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Graves {
+pub(super) struct Tombstones {
     /// Those who are spoken of.
     shared: BTreeSet<(Instant, PeerId)>,
     /// Those who are only remembered; all of them are older.
     silent: BTreeSet<(Instant, PeerId)>,
 }
 
-impl Graves {
+impl Tombstones {
     pub(super) fn len(&self) -> usize {
         self.shared.len() + self.silent.len()
     }

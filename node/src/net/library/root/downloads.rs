@@ -1,0 +1,155 @@
+//! What a root records of its downloads: the folder of each, its purpose, and the peers that had the package.
+
+use std::collections::BTreeMap;
+
+use banyan_gossip::PeerId;
+use serde::{Deserialize, Serialize};
+
+use super::{LibraryError, Root, lock};
+use crate::library::{
+    manifest::PackageId,
+    sentinel::Title,
+    store::{Store, read_all, replace_file},
+};
+
+/// The file that records what each download is for.
+const WANTED: &str = ".banyan/wanted";
+const WANTED_BYTES_MAX: u64 = 1024 * 1024;
+/// The file that records which peers each package came from.
+const SOURCES: &str = ".banyan/sources";
+const SOURCES_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Peers that are remembered for a package.
+const SOURCES_MAX: usize = 16;
+
+/// What a download is for, so that it can go on after a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::net::library) struct Purpose {
+    pub(in crate::net::library) package: PackageId,
+    pub(in crate::net::library) name: String,
+    pub(in crate::net::library) version: String,
+    /// Whether it is installed then.
+    pub(in crate::net::library) install: bool,
+    /// Who says when.
+    pub(in crate::net::library) held_by: Option<PeerId>,
+    /// Who had all of it when it was begun.
+    #[serde(default)]
+    pub(in crate::net::library) had_by: Vec<PeerId>,
+}
+
+/// Who had a package when it was fetched.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sources {
+    package: PackageId,
+    peers: Vec<PeerId>,
+}
+
+/// Reads which peers had the packages of a root, by folder. Blocks.
+pub(super) fn load_sources(store: &impl Store) -> BTreeMap<String, Sources> {
+    let bytes = read_all(store, SOURCES, SOURCES_BYTES_MAX).ok().flatten().unwrap_or_default();
+    ciborium::from_reader(&bytes[..]).unwrap_or_default()
+}
+
+impl Root {
+    /// Reserves the folder for a title that is to be fetched, and remembers what for. Blocks.
+    /// Returns also who is known to have had it.
+    pub(in crate::net::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Vec<PeerId>), LibraryError> {
+        let _index = lock(&self.index);
+        let folder = self.folder_for_title(&purpose.name);
+        let before = self.all_wanted().remove(&folder).filter(|before| before.package == purpose.package);
+        if purpose.had_by.is_empty() {
+            purpose.had_by = before.map(|before| before.had_by).unwrap_or_default();
+        }
+        purpose.had_by.truncate(SOURCES_MAX);
+        let had_by = purpose.had_by.clone();
+        self.write_wanted(&folder, Some(purpose))?;
+        Ok((folder, had_by))
+    }
+
+    /// The folder for a title that is to be fetched: its own, or one in which no other title is or is to come.
+    pub(in crate::net::library) fn folder_for_title(&self, name: &str) -> String {
+        let (plain, wanted) = (folder_for(name), self.all_wanted());
+        let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name).map(|(folder, _)| folder.clone());
+        let fetched = || {
+            let packages = self.packages();
+            packages
+                .iter()
+                .find(|(_, local)| local.fetched && local.title.name == name)
+                .map(|(folder, _)| folder.clone())
+        };
+        if let Some(folder) = on_its_way.or_else(fetched) {
+            return folder;
+        }
+        let title_in = |folder: &str| match wanted.get(folder) {
+            Some(purpose) => Some(purpose.name.clone()),
+            None => {
+                let dir = self.library.place(folder).ok()??;
+                // Without a name of its own it has that of its folder here, and that of another folder elsewhere.
+                Some(self.title(&dir, name).ok()??.name)
+            }
+        };
+        let mut folders = (1..).map(|number| if number == 1 { plain.clone() } else { format!("{plain} ({number})") });
+        folders.find(|folder| title_in(folder).is_none_or(|title| title == name)).expect("there is always another one")
+    }
+
+    /// What the download in a folder is for. Blocks.
+    pub(in crate::net::library) fn wanted(&self, folder: &str, package: PackageId) -> Option<Purpose> {
+        let purpose = self.all_wanted().remove(folder).filter(|purpose| purpose.package == package)?;
+        Title::new(&purpose.name, &purpose.version).is_ok().then_some(purpose)
+    }
+
+    /// By folder.
+    fn all_wanted(&self) -> BTreeMap<String, Purpose> {
+        let bytes = read_all(self.library.store(), WANTED, WANTED_BYTES_MAX).ok().flatten().unwrap_or_default();
+        ciborium::from_reader(&bytes[..]).unwrap_or_default()
+    }
+
+    /// Remembers what the download in a folder is for; `None`: there is none any more. Blocks.
+    pub(in crate::net::library) fn want(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
+        let _index = lock(&self.index);
+        self.write_wanted(folder, purpose)
+    }
+
+    fn write_wanted(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
+        let mut all = self.all_wanted();
+        all.remove(folder);
+        all.extend(purpose.map(|purpose| (folder.to_owned(), purpose)));
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&all, &mut bytes).expect("writing to memory does not fail");
+        Ok(replace_file(self.library.store(), WANTED, &bytes)?)
+    }
+
+    /// Who had the package in a folder when it was fetched.
+    pub(in crate::net::library) fn sources(&self, folder: &str, package: PackageId) -> Vec<PeerId> {
+        let sources = lock(&self.sources);
+        let found = sources.get(folder).filter(|sources| sources.package == package);
+        found.map(|sources| sources.peers.clone()).unwrap_or_default()
+    }
+
+    /// Remembers who has a package that was fetched. Blocks.
+    pub(in crate::net::library) fn fetched_from(
+        &self,
+        folder: &str,
+        package: PackageId,
+        mut peers: Vec<PeerId>,
+    ) -> Result<(), LibraryError> {
+        let mut sources = lock(&self.sources);
+        sources.retain(|folder, _| self.library.place(folder).is_ok_and(|place| place.is_some()));
+        peers.truncate(SOURCES_MAX);
+        sources.insert(folder.to_owned(), Sources { package, peers });
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&*sources, &mut bytes).expect("writing to memory does not fail");
+        Ok(replace_file(self.library.store(), SOURCES, &bytes)?)
+    }
+}
+
+/// The folder for a title: its name, with what no folder may be called replaced.
+fn folder_for(name: &str) -> String {
+    let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
+    let mut folder: String = name.chars().map(plain).collect();
+    while folder.len() > 200 {
+        folder.pop();
+    }
+    let folder = folder.trim().trim_matches('.').trim();
+    let usable = crate::library::path::PackagePath::new(folder).is_ok() && !folder.is_empty();
+    if usable { folder.to_owned() } else { format!("_{folder}") }
+}

@@ -1,0 +1,94 @@
+
+use std::fs;
+
+use super::*;
+use crate::platform::files::tests::symlink;
+
+#[test]
+fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let game = dir.path().join("game");
+    fs::create_dir(&game).expect("makes");
+    for (file, content) in [("data", "content"), ("version.ini", "version=1")] {
+        fs::write(game.join(file), content).expect("writes");
+        // Old enough to be remembered by size and time.
+        let old = SystemTime::now() - std::time::Duration::from_secs(3600);
+        let file = fs::File::options().write(true).open(game.join(file)).expect("opens");
+        file.set_modified(old).expect("sets the time");
+    }
+    let (root, _) = Root::open(dir.path()).expect("opens");
+    let hashes = || lock(&root.index).len();
+    root.scan(&|| false).expect("is not interrupted");
+    assert_eq!((hashes(), root.problems().len()), (2, 0));
+    symlink("/nowhere", game.join("link")).expect("links");
+    root.scan(&|| false).expect("is not interrupted");
+    assert_eq!((hashes(), root.problems().len()), (2, 1));
+    fs::remove_dir_all(&game).expect("removes");
+    root.scan(&|| false).expect("is not interrupted");
+    assert_eq!((hashes(), root.problems().len()), (0, 0));
+}
+
+/// A root with the folder `dir`, which is a package of this title.
+fn with(dir: &Path, folder: &str, title: &str) -> Arc<Root> {
+    fs::create_dir_all(dir.join(folder)).expect("makes");
+    fs::write(dir.join(folder).join(SENTINEL), format!("name={title}\nversion=1\n")).expect("writes");
+    let (root, _) = Root::open(dir).expect("opens");
+    root.scan(&|| false).expect("is not interrupted");
+    root
+}
+
+#[test]
+fn titles_with_one_folder_name_do_not_replace_each_other() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let root = with(dir.path(), "A_B", "A:B");
+    assert_eq!(root.folder_for_title("A:B"), "A_B");
+    assert_eq!(root.folder_for_title("A?B"), "A_B (2)");
+    assert_eq!(root.folder_for_title("C"), "C");
+    let purpose = Purpose {
+        package: PackageId([1; 32]),
+        name: "C?".to_owned(),
+        version: "1".to_owned(),
+        install: false,
+        held_by: None,
+        had_by: Vec::new(),
+    };
+    root.want("C_", Some(purpose)).expect("writes");
+    assert_eq!([root.folder_for_title("C?"), root.folder_for_title("C:")], ["C_", "C_ (2)"]);
+}
+
+#[test]
+fn own_folder_that_is_called_local_is_named() {
+    let dir = tempfile::tempdir().expect("a folder");
+    fs::create_dir_all(dir.path().join("site/local")).expect("makes");
+    let root = with(dir.path(), "site", "site");
+    assert!(!root.packages()["site"].installed);
+    assert!(root.problems().iter().any(|problem| problem.contains("shared without its folder local")));
+}
+
+#[cfg(unix)]
+#[test]
+fn name_that_is_no_text_is_said_before_anything_is_removed() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+
+    use crate::library::{
+        transaction::Cancel,
+        unpack::{Archives, Limits},
+    };
+    let dir = tempfile::tempdir().expect("a folder");
+    let root = with(dir.path(), "p", "p");
+    let (_, local) = root.packages().iter().next().map(|(name, local)| (name.clone(), local.clone())).expect("one");
+    let install =
+        || root.library.install("p", local.manifest.id(), &Archives::COPY, Limits::default(), &Cancel::default());
+    install().expect("installs");
+    let odd = dir.path().join("p/local").join(OsStr::from_bytes(b"caf\xe9"));
+    // Some disks have no such names.
+    if fs::write(&odd, "x").is_err() {
+        return;
+    }
+    assert!(matches!(root.library.uninstall("p"), Err(TransactionError::Unreadable(_))));
+    assert!(matches!(install(), Err(TransactionError::Unreadable(_))));
+    fs::rename(&odd, dir.path().join("p/local/cafe")).expect("renames");
+    install().expect("installs");
+    assert!(dir.path().join("p/local/cafe").is_file());
+    root.library.uninstall("p").expect("uninstalls");
+}
