@@ -55,7 +55,8 @@ impl World {
 
     fn sample(&mut self, host: u32, track: TrackName) -> Option<Carried> {
         let (now, instant) = (self.now, self.instant());
-        let peers: Vec<_> = self.hosts.iter().map(|host| host.peer).collect();
+        let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
+        let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
         let tree = self.mesh(host)?.tree(&track);
         let (levels, hurried) = tree.map_or((0, false), |tree| (tree.height(), tree.load().takes_all()));
         let LocalTrack { epochs, feeds, sampled, .. } = self.track(host, &track)?;
@@ -67,10 +68,10 @@ impl World {
             let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.counters().bytes));
             arrived = sampled.arrived.1 - if epoch == line.epoch { bytes } else { 0 };
         }
-        let flows = feeds.iter_mut().map(|((child, _), feeding)| {
+        let flows = feeds.values_mut().zip(peers).map(|(feeding, child)| {
             let ours = feeding.line.lock();
             let (behind, reach) = (ours.behind(instant, feeding.feed.reader()), ours.reach(instant));
-            Flow { child: peers[*child as usize], bytes: std::mem::take(&mut feeding.given), behind, reach }
+            Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();
         Some(Carried { track, arrived, held: sampled.take_held(now), flows })
