@@ -123,23 +123,30 @@ impl Unsent {
         !self.packets.is_empty() && !std::mem::replace(&mut self.has_turn, true)
     }
 
-    /// Bytes that go in the next turn.
+    /// Bytes that go in the next turn. Small messages that wait go together, as in a stream of TCP.
     pub(crate) fn turn(&self) -> usize {
-        self.packets.front().map_or(0, |(_, size)| (wire_bytes(*size) - self.gone).min(TURN_BYTES))
+        let mut bytes = 0;
+        for (_, size) in &self.packets {
+            bytes += wire_bytes(*size);
+            if bytes - self.gone >= TURN_BYTES {
+                return TURN_BYTES;
+            }
+        }
+        bytes - self.gone
     }
 
-    /// So many bytes were sent. Returns the packet that is complete with them, and whether a data stream that had to wait
+    /// So many bytes were sent. Returns the packets that are complete with them, and whether a data stream that had to wait
     /// may go on.
-    pub(crate) fn pass(&mut self, bytes: usize) -> (Option<(Packet, usize)>, bool) {
+    pub(crate) fn pass(&mut self, bytes: usize) -> (Vec<(Packet, usize)>, bool) {
         self.has_turn = false;
         self.gone += bytes;
-        let complete = self.packets.front().is_some_and(|(_, size)| wire_bytes(*size) <= self.gone);
-        let Some(done) = (if complete { self.packets.pop_front() } else { None }) else {
-            return (None, false);
-        };
-        self.gone = 0;
-        self.bytes -= done.1;
-        (Some(done), self.full && self.takes_more())
+        let mut done = Vec::new();
+        while let Some(&(_, size)) = self.packets.front().filter(|(_, size)| wire_bytes(*size) <= self.gone) {
+            self.gone -= wire_bytes(size);
+            self.bytes -= size;
+            done.extend(self.packets.pop_front());
+        }
+        (done, self.full && self.takes_more())
     }
 }
 

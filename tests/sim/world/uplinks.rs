@@ -80,7 +80,7 @@ impl World {
         if let Some(conn) = self.conns.get_mut(id) {
             let (host, life) = (conn.ends[1 - to], conn.lives[1 - to]);
             let (done, goes_on) = conn.pipes[to].unsent.pass(bytes);
-            if let Some((packet, size)) = done {
+            for (packet, size) in done {
                 self.depart(id, to, packet, size, self.now);
             }
             if goes_on {
