@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::table::Status;
+use banyan_gossip::table::{Publication, Status};
 
 use super::{Part, Tree, choose::Wish};
 use crate::{Context, MoveReason, Source, State, candidates};
@@ -31,6 +31,9 @@ const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long nobody looks for a better place in a tree that is fitted to its uplinks.
 const FITTING: Duration = Duration::from_secs(5);
+
+/// Uplinks that carry at most so many children of a track shape its tree.
+const FEW_CHILDREN: u16 = 8;
 
 impl Moves {
     pub(super) const fn new(now: Instant) -> Self {
@@ -133,7 +136,7 @@ impl Tree {
             return;
         };
         // Of a track that takes all there is, depth costs a moment and each move a pause for all below.
-        if self.load.takes_all() {
+        if self.load.takes_all() || self.is_near_enough(cx, source, depth) {
             return;
         }
         if now < self.moves.not_before {
@@ -162,6 +165,14 @@ impl Tree {
         } else {
             self.wake_upkeep_at(at);
         }
+    }
+
+    /// Where uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree shifts in waves.
+    /// There a node stays unless it is more than twice as deep as a binary tree of all followers would be.
+    fn is_near_enough(&self, cx: &Context<'_>, source: Source, depth: u8) -> bool {
+        let tight = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= FEW_CHILDREN);
+        let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
+        tight && u32::from(depth) <= 2 * followers.max(1).ilog2()
     }
 
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8) -> bool {

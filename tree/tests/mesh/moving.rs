@@ -29,6 +29,19 @@ fn node_moves_up_two_levels_without_an_interruption() {
 }
 
 #[test]
+fn where_uplinks_carry_few_children_only_a_node_that_is_far_down_moves_up() {
+    for (children, length, moves) in [(3, 4, 0), (3, 8, 1), (30, 4, 1)] {
+        let mut world = chain(7, length);
+        world.input(0, Input::Load(Load { rate: 1_000, ..Load::default() }));
+        world.input(0, Input::Fit { children_max: children, uplink: Some(1_500 * u64::from(children)) });
+        world.run(s(2));
+        world.set_capacity(0, 2);
+        world.run(s(15));
+        assert_eq!(moves_up(&world), moves, "{children} children fit, a chain of {length}");
+    }
+}
+
+#[test]
 fn gain_of_one_level_has_to_last() {
     let mut world = chain(20, 2);
     world.set_capacity(0, 2);
