@@ -106,6 +106,19 @@ fn page_shows_the_tree_and_how_it_repairs() {
         let pictures = "return document.querySelector('video')?.getVideoPlaybackQuality().totalVideoFrames ?? 0";
         browser.run(pictures).as_u64().filter(|pictures| *pictures > 0)
     });
+    // What browsers read by themselves.
+    let samples: [(&str, &[u8]); 3] = [
+        ("matroska", include_bytes!("../media/h264-aac.mkv")),
+        ("ogg", include_bytes!("../media/opus.ogg")),
+        ("wav", include_bytes!("../media/pcm24.wav")),
+    ];
+    for (track, sample) in samples {
+        fleet.publish(track, sample);
+        browser.go(&format!("{page}watch/{track}"));
+        eventually(track, || {
+            browser.run("return document.querySelector('video')?.played.length > 0").as_bool()?.then_some(())
+        });
+    }
     let mut cameras = ["cam/2", "cam/3", "cam/4"].map(|track| fleet.begin(track, &video));
     browser.go(&format!("{page}watch"));
     eventually("small pictures of what is on, in turns", || {

@@ -20,6 +20,12 @@ class Preview extends Watch {
     return take;
   }
 
+  direct(...how) {
+    const playing = super.direct(...how);
+    this.player.video.controls = false;
+    return playing;
+  }
+
   text() {
     const take = super.text();
     this.screen.firstChild.removeAttribute('tabindex');

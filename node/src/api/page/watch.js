@@ -1,6 +1,8 @@
 // Watches a track where the browser can play it: fragmented MP4 and WebM through a media source, images one
-// after the other, text as text; what is in MPEG-TS or FLV the node puts into MP4. Whoever comes late gets the header and the newest key frame first.
+// after the other, text as text. The node converts MPEG-TS and FLV to MP4; Matroska, Ogg and WAV the browser reads by itself.
+// A viewer who comes late gets the header and the newest key frame first.
 
+import { DirectPlayer } from './direct.js';
 import { element, livePath, rate, trackPath } from './node.js';
 
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;
@@ -52,7 +54,13 @@ export function kindOf(data) {
   if (starts(data, 0xff, 0xd8, 0xff)) return { show: 'image', type: 'image/jpeg', name: 'JPEG' };
   if (starts(data, 0x89, 0x50, 0x4e, 0x47)) return { show: 'image', type: 'image/png', name: 'PNG' };
   if (ascii(data, 0, 4) === 'RIFF' && ascii(data, 8, 4) === 'WEBP') return { show: 'image', type: 'image/webp', name: 'WebP' };
-  if (starts(data, 0x1a, 0x45, 0xdf, 0xa3)) return { show: 'media', webm: true, name: 'WebM' };
+  if (starts(data, 0x1a, 0x45, 0xdf, 0xa3)) {
+    // Browsers record H.264 into files that call themselves WebM.
+    const isWebm = ascii(data, 0, 64).includes('webm') && !ascii(data, 0, 4096).includes('V_MPEG');
+    return isWebm ? { show: 'media', webm: true, name: 'WebM' } : { show: 'direct', name: 'Matroska' };
+  }
+  if (ascii(data, 0, 4) === 'OggS') return { show: 'direct', name: 'Ogg' };
+  if (ascii(data, 0, 4) === 'RIFF' && ascii(data, 8, 4) === 'WAVE') return { show: 'direct', name: 'WAV' };
   if (boxAt(data, 0)) return { show: 'media', name: 'fragmented MP4' };
   if (data[0] === 0x47 && (data.length < 189 || data[188] === 0x47)) return { show: 'live', name: 'MPEG-TS' };
   if (ascii(data, 0, 3) === 'FLV') return { show: 'live', name: 'FLV' };
@@ -225,7 +233,7 @@ export class Watch {
     try {
       const response = await fetch(`${trackPath(track, 'subscribe')}?framing=length&from=${from}`, { signal });
       if (!response.ok) throw new Error((await response.json()).data.message);
-      let [take, live] = [null, null];
+      let [take, apart] = [null, null];
       for await (const object of objects(response.body)) {
         if (signal.aborted) return;
         if (object.length === 0) continue;
@@ -236,8 +244,8 @@ export class Watch {
             clearInterval(quiet);
             return await this.open(track, 'oldest');
           }
-          if (kind.show === 'live') {
-            live = kind;
+          if (kind.show === 'live' || kind.show === 'direct') {
+            apart = kind;
             break;
           }
           take = this.begin(track, kind);
@@ -246,8 +254,9 @@ export class Watch {
         await take(object);
         this.count(object.length);
       }
-      if (live) await this.live(track, live, signal);
-      this.sum.textContent = 'the track has ended';
+      if (apart?.show === 'live') await this.live(track, apart, signal);
+      if (apart?.show === 'direct') await this.direct(track, apart, signal);
+      if (!signal.aborted) this.sum.textContent = 'the track has ended';
     } catch (error) {
       if (!signal.aborted) this.say(error.message);
     } finally {
@@ -269,6 +278,13 @@ export class Watch {
     }
   }
 
+  /** Lets the browser fetch the track by itself. */
+  direct(track, { name }, signal) {
+    [this.kind, this.since, this.sum.textContent] = [name, 0, name];
+    this.player = new DirectPlayer(this.screen, track);
+    return this.player.play(name, signal, () => this.count(0));
+  }
+
   /** Says so if nothing has come for a while: a camera may be starting again. */
   notice() {
     if (this.since && performance.now() - this.since > QUIET_MS) {
@@ -280,7 +296,8 @@ export class Watch {
     const now = performance.now();
     this.total = (this.total ?? 0) + length;
     if (!(now - this.since < 1000)) {
-      if (this.since) this.sum.textContent = `${this.kind} · ${rate(this.total / ((now - this.since) / 1000))}`;
+      const speed = this.total ? ` · ${rate(this.total / ((now - this.since) / 1000))}` : '';
+      if (this.since) this.sum.textContent = this.kind + speed;
       [this.since, this.total] = [now, 0];
     }
   }
