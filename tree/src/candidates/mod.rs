@@ -176,13 +176,22 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, survey: &mut 
                 continue;
             }
             match consider(query, row, survey) {
-                Some((Chain::Clean, weight)) => clean.push((weight, row.peer)),
-                Some((Chain::Doubtful, weight)) if doubtful.len() < most => doubtful.push((weight, row.peer)),
+                Some((Chain::Clean, weight)) if !has_full_uplink(query, row) => clean.push((weight, row.peer)),
+                Some((Chain::Clean | Chain::Doubtful, weight)) if doubtful.len() < most => {
+                    doubtful.push((weight, row.peer))
+                }
                 _ => {}
             }
         }
     }
     (clean, doubtful)
+}
+
+/// Whether a peer offers no slot of the track although it has more than it keeps for repairs: its uplink carries no further
+/// child, not in a repair either.
+fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
+    let offers_none = || row.tracks.get(query.track).is_some_and(|entry| entry.free == 0);
+    row.uplink.is_some() && row.free > query.config.repair_slots && offers_none()
 }
 
 /// Those who feed this node on other tracks and could do so on this one. Rows that count no slot as free are not in the index.

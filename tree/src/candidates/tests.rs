@@ -22,6 +22,8 @@ struct Mesh {
     track: TrackName,
     linked: BTreeMap<PeerId, Duration>,
     config: Config,
+    /// What the rows say that are added from now on.
+    uplink: Option<u64>,
 }
 
 struct Rtts<'a>(&'a BTreeMap<PeerId, Duration>);
@@ -41,7 +43,7 @@ impl Mesh {
     fn new(free: u16) -> Self {
         let track = TrackName::new("cam/1").expect("a valid name");
         let table = PeerTable::default();
-        let mut mesh = Self { table, track, linked: BTreeMap::new(), config: Config::default() };
+        let mut mesh = Self { table, track, linked: BTreeMap::new(), config: Config::default(), uplink: None };
         let entry = TrackEntry { role: Role::Origin, depth: Some(0), ..mesh.entry(0, None, free) };
         mesh.add(1, free, entry);
         mesh
@@ -83,7 +85,7 @@ impl Mesh {
             relay: RelayPolicy::default(),
             tracks: [(track, entry)].into(),
             library: None,
-            uplink: None,
+            uplink: self.uplink,
             more: None,
         };
         self.table.merge_row(std::time::Instant::now(), SignedOp::new(Op::Row(row), [0; 64]));
@@ -321,4 +323,20 @@ fn greatest_publication_wins_and_ones_own_does_not_count() {
     assert_eq!(greatest_source(&mesh.table, &mesh.track, others), Some(greatest));
     assert!(is_published(&mesh.table, &mesh.track, SOURCE));
     assert!(!is_published(&mesh.table, &mesh.track, Source { epoch: 5, ..SOURCE }));
+}
+
+#[test]
+fn a_repair_asks_relays_with_a_full_uplink_only_if_nobody_has_room() {
+    let mut mesh = Mesh::new(0);
+    mesh.uplink = Some(12_500_000);
+    for number in 100..130 {
+        mesh.add(number, 29, mesh.entry(1, Some(1), 0));
+    }
+    let drawn = |mesh: &Mesh| mesh.survey(1, |query| query.repair = true).drawn;
+    assert_eq!(drawn(&mesh).len(), 8);
+    mesh.member(200, 2, 100, 1);
+    assert_eq!(drawn(&mesh), [peer(200)]);
+    // The last slots of a node are those that it keeps for repairs.
+    mesh.add(201, mesh.config.repair_slots, mesh.entry(1, Some(1), 0));
+    assert!(drawn(&mesh).contains(&peer(201)));
 }
