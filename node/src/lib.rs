@@ -1,9 +1,15 @@
-//! A Banyan node, as a library.
+//! A Banyan node, as a library: publish live streams (*tracks*) to a mesh, subscribe to them, and share packages.
 //!
-//! With the feature `embed` this is a node for programs of one's own: see `Node`. `net` adds the local API and the command
-//! line, `video` what players and cameras talk to; all are on by default. Without them only the pure machines are left, which
-//! simulators drive.
-
+//! Describe a node with `Node::builder()`, start it, and share it by cloning. When the last clone is dropped, the node leaves
+//! the mesh. It needs tokio.
+//!
+//! | feature | what it adds |
+//! |---|---|
+//! | none | the state machines alone, which simulators drive |
+//! | `embed` | `Node`, with sockets and files |
+//! | `net` (default) | the local HTTP API and the command line |
+//! | `video` (default) | what players and cameras talk to |
+#![cfg_attr(feature = "embed", doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/clock.rs"), "```"))]
 // The API and the command line use what a node alone does not.
 #![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]
 

@@ -210,8 +210,8 @@ impl Push {
         self.due.into_iter().chain(self.held_until).min()
     }
 
-    /// What is due, link by link. What this node wrote goes to everybody, so that nobody's news
-    /// can get stuck; what others wrote to those who want it and did not bring it.
+    /// The ops to send now, for each link. Own ops go to every link, so that they cannot get stuck. Ops of others go to the
+    /// links that have neither pruned this node nor sent them.
     pub(super) fn take_due(&mut self, now: Instant, me: &PeerId) -> Vec<(PeerId, Vec<SignedOp>)> {
         let mut batches = Vec::new();
         let held_is_due = self.held_until.is_some_and(|at| at <= now);

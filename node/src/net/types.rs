@@ -24,7 +24,7 @@ pub enum Start {
     Id(u64),
 }
 
-/// The first name of [`Start`]. It hides the trait of that name where it is imported.
+/// Deprecated: use [`Start`]. This name hides the trait of that name where it is imported.
 pub use Start as From;
 
 /// How to publish a track.
