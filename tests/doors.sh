@@ -8,35 +8,15 @@
 # The source is white in every other ten seconds of the clock: a player that sees it turn white late is late by that much.
 # Needs root, ffmpeg, jq and iproute2; VLC, Chromium and GStreamer's RTSP server are tried where they are. Exits 77 without.
 set -euo pipefail
+source "$(dirname "$0")/netns/hosts.sh"
+source "$(dirname "$0")/netns/players.sh"
+needs ffmpeg jq curl
+isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
 gone_s=${2:-30}
-for tool in ffmpeg jq ip curl; do command -v "$tool" >/dev/null || { echo "needs $tool; skipped"; exit 77; }; done
-if [[ -z ${DOORS_INSIDE:-} ]]; then
-    space=bny$$
-    ip netns add "$space" 2>/dev/null || { echo "cannot make network namespaces here; skipped"; exit 77; }
-    work=$(mktemp -d)
-    cleanup() {
-        # Everything in this namespace was started here.
-        ip netns pids "$space" | xargs -r kill 2>/dev/null || true
-        wait 2>/dev/null || true
-        ip netns del "$space"
-        rm -rf "$work"
-    }
-    trap cleanup EXIT
-    ip -n "$space" link set lo up
-    ip -n "$space" route add 239.0.0.0/8 dev lo
-    DOORS_INSIDE=$work ip netns exec "$space" "$0" "$banyan" "$gone_s"
-    exit
-fi
-
-work=$DOORS_INSIDE
-chmod 755 "$work"
+ip route add 239.0.0.0/8 dev lo
 pids=()
-fail() { echo "FAILED: $*"; tail -n 5 "$work"/*.log >&2 || true; exit 1; }
-unset http_proxy https_proxy all_proxy
-source "$(dirname "$0")/netns/wait_for.sh"
-now_ms() { date +%s%3N; }
 at() { "$banyan" "${@:2}" --socket "$work/$1.sock"; }
 start() { "${@:2}" >"$work/$1.log" 2>&1 & pids+=($!); }
 node() {
@@ -89,34 +69,20 @@ by_ffmpeg() { # by_ffmpeg DOOR URL
         -vf "scale=32:32,signalstats,metadata=print:key=lavfi.signalstats.YAVG:file=-:direct=1" -f null - 2>>"$work/players.log" |
         while read -r line; do [[ $line != *YAVG=* ]] || echo "$(now_ms) ${line#*=}"; done | judge "$1" ffmpeg "$begun" || true
 }
-# VLC does not run as root, and says no more of its first picture than that it makes a window for it.
-by_vlc() {
-    local begun look
-    begun=$(now_ms)
-    timeout 20 su -s /bin/sh late-viewer -c "cvlc -vv --no-audio --vout vdummy --network-caching=300 '$2'" >"$work/vlc.${1##*.}" 2>&1 </dev/null &
-    for ((look = 0; look < 300; look++)); do
-        ! grep -q "using vout display module" "$work/vlc.${1##*.}" || { row "$1" VLC "$(($(now_ms) - begun)) ms" "-"; return; }
-        sleep 0.05
-    done
-    row "$1" VLC none "-"
-}
-drive() { curl -sf -H 'content-type: application/json' -d "$2" "http://127.0.0.1:9515$1" | jq -c .value; }
+by_vlc() { row "$1" VLC "$(vlc_first_picture "$2") ms" "-"; }
 by_chromium() {
-    local begun session script line profile
-    profile=$(mktemp -d -p "$work")
-    session=$(drive /session '{"capabilities":{"alwaysMatch":{"goog:chromeOptions":{"args":["--headless","--no-sandbox","--disable-gpu",
-        "--disable-dev-shm-usage","--autoplay-policy=no-user-gesture-required","--user-data-dir='"$profile"'"]}}}}' | jq -r .sessionId)
-    script='const video = document.querySelector("video"); if (!video || !video.videoWidth) return null;
+    local begun script
+    script='const video = document.querySelector("video"); if (!video || !video.videoWidth) return "";
         const canvas = document.createElement("canvas"); canvas.width = canvas.height = 8; const pen = canvas.getContext("2d");
         pen.drawImage(video, 0, 0, 8, 8); return `${Date.now()} ${pen.getImageData(4, 4, 1, 1).data[0]}`'
     begun=$(now_ms)
-    drive "/session/$session/url" "$(jq -n --arg url "$2" '{url: $url}')" >/dev/null || true
-    for ((look = 0; look < 600 && $(now_ms) - begun < 30000; look++)); do
-        line=$(drive "/session/$session/execute/sync" "$(jq -n --arg script "$script" '{script: $script, args: []}')" || true)
-        [[ $line != \"* ]] || tr -d '"' <<<"$line"
+    browse "$2" || true
+    while (($(now_ms) - begun < 30000)); do
+        line=$(in_page "$script" || true)
+        [[ -z $line ]] || echo "$line"
         sleep 0.02
     done | judge "$1" Chromium "$begun" || true
-    curl -sf -X DELETE "http://127.0.0.1:9515/session/$session" >/dev/null || true
+    browse about:blank
 }
 
 row DOOR PARTNER "FIRST PICTURE" DELAY
@@ -124,13 +90,11 @@ url=http://127.0.0.1:7070
 for form in ts mp4 m3u8; do by_ffmpeg "/live/cam/1.$form" "$url/live/cam/1.$form"; done
 by_ffmpeg udp://239.0.0.1:5000 "udp://239.0.0.1:5000?overrun_nonfatal=1"
 if command -v cvlc >/dev/null; then
-    id late-viewer >/dev/null 2>&1 || useradd --system --create-home late-viewer
     for form in ts mp4 m3u8; do by_vlc "/live/cam/1.$form" "$url/live/cam/1.$form"; done
     by_vlc udp://239.0.0.1:5000 udp://@239.0.0.1:5000
 fi
 if command -v chromedriver >/dev/null; then
-    start chromedriver chromedriver --port=9515
-    wait_for 10 "chromedriver" curl -sf http://127.0.0.1:9515/status >/dev/null
+    start_browser
     by_chromium /watch/cam/1 "$url/watch/cam/1"
     for form in mp4 m3u8; do by_chromium "/live/cam/1.$form" "$url/live/cam/1.$form"; done
 fi

@@ -7,6 +7,7 @@
 mod faults;
 mod lab;
 mod links;
+mod network;
 mod node;
 mod soak;
 mod stage;
@@ -15,12 +16,12 @@ mod stream;
 mod table;
 mod wire;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use clap::{Parser, Subcommand};
-
-/// What a test ends with that cannot be run here.
-const SKIPPED: u8 = 77;
 
 /// Faults on real processes. Needs Linux, root (or CAP_NET_ADMIN and CAP_SYS_ADMIN) and iproute2; exits with 77 where
 /// it may not make namespaces, with 1 if anything did not hold.
@@ -55,26 +56,24 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let What::Links(args) = &args.what {
-        return links::main(&banyan, args);
+    run(&banyan, args.what).unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::FAILURE
+    })
+}
+
+fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
+    if matches!(what, What::Faults(_) | What::Links(_))
+        && let Some(ended) = network::enter()?
+    {
+        return Ok(ended);
     }
-    if matches!(args.what, What::Faults(_)) && !lab::may_make_hosts() {
-        eprintln!("cannot make network namespaces and TAP devices here; skipped");
-        return ExitCode::from(SKIPPED);
-    }
-    let rows = match args.what {
-        What::Faults(args) => faults::run(&banyan, &args),
-        What::Strangers(args) => strangers::run(&banyan, &args),
-        What::Soak(args) => soak::run(&banyan, &args),
-        What::Links(_) => unreachable!("done above"),
-    };
-    let rows = match rows {
-        Ok(rows) => rows,
-        Err(error) => {
-            eprintln!("error: {error}");
-            return ExitCode::FAILURE;
-        }
+    let rows = match what {
+        What::Faults(args) => faults::run(banyan, &args)?,
+        What::Strangers(args) => strangers::run(banyan, &args)?,
+        What::Soak(args) => soak::run(banyan, &args)?,
+        What::Links(args) => return links::run(banyan, &args),
     };
     print!("\n{}", table::markdown(&rows));
-    ExitCode::from(u8::from(rows.iter().any(|row| row.kept == Some(false))))
+    Ok(ExitCode::from(u8::from(rows.iter().any(|row| row.kept == Some(false)))))
 }

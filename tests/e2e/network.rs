@@ -1,4 +1,4 @@
-//! Network namespaces whose links have a rate. The benchmark beside other systems uses this file too.
+//! Hosts in network namespaces, and links that have a rate. The benchmark beside other systems uses this file too.
 
 use std::{
     env,
@@ -8,7 +8,8 @@ use std::{
     process::{Command, ExitCode, Stdio},
 };
 
-type Done<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
+/// The result of a step of a test.
+pub(crate) type Done<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Set in a process that has namespaces of its own.
 const INSIDE: &str = "BANYAN_TEST_INSIDE";
@@ -59,12 +60,11 @@ impl Network {
         command("ip link set dev switch up")?;
         for (place, rate) in links.iter().enumerate() {
             let (host, port) = (namespace(place + 1), format!("port{}", place + 1));
-            command(&format!("ip netns add {host}"))?;
-            command(&format!("ip link add name {port} type veth peer name eth0 netns {host}"))?;
+            command(&format!("ip link add name {port} type veth peer name cable"))?;
+            add_host(place + 1, "cable")?;
             command(&format!("ip link set dev {port} master switch up"))?;
             command(&format!("tc qdisc add dev {port} root {}", limit(*rate)))?;
             command(&format!("tc -n {host} qdisc add dev eth0 root {}", limit(*rate)))?;
-            bring_up(place + 1)?;
         }
         Ok(network)
     }
@@ -82,7 +82,7 @@ impl Drop for Network {
         for host in 1..=self.hosts {
             // The namespace goes later, if at all: a process may still be there.
             let _ = command(&format!("ip link del dev port{host}"));
-            let _ = command(&format!("ip netns del {}", namespace(host)));
+            remove_host(host);
         }
         let _ = command("ip link del dev switch");
     }
@@ -93,13 +93,20 @@ pub(crate) fn namespace(host: usize) -> String {
     format!("h{host}")
 }
 
-/// Gives a host its address, 10.78.0.HOST, on a device that it has.
-pub(crate) fn bring_up(host: usize) -> Done {
+/// Makes a host with the address 10.78.0.HOST; `device` becomes its `eth0`.
+pub(crate) fn add_host(host: usize, device: &str) -> Done {
     let namespace = namespace(host);
+    command(&format!("ip netns add {namespace}"))?;
+    command(&format!("ip link set dev {device} netns {namespace} name eth0 address 02:00:00:00:00:{host:02x}"))?;
     command(&format!("ip -n {namespace} address add 10.78.0.{host}/24 brd + dev eth0"))?;
     command(&format!("ip -n {namespace} link set dev lo up"))?;
     command(&format!("ip -n {namespace} link set dev eth0 up"))?;
     command(&format!("ip -n {namespace} route add default dev eth0"))
+}
+
+/// Frees the name of a host. Its namespace goes with its last process.
+pub(crate) fn remove_host(host: usize) {
+    let _ = command(&format!("ip netns del {}", namespace(host)));
 }
 
 fn limit(rate: f64) -> String {

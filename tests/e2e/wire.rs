@@ -7,13 +7,15 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap},
-    fmt, io,
+    fmt,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
 use tappers::{Interface, Tap};
+
+use crate::network::{self, Done};
 
 /// What happens to the frames that a host sends.
 #[derive(Debug, Clone, Copy, Default)]
@@ -112,9 +114,9 @@ impl Wire {
         wire
     }
 
-    /// Plugs a host in. The device is made in this process's namespace, to be moved to the host's.
-    pub(crate) fn plug(&self, host: u8, device: &str) -> io::Result<()> {
-        let tap = Arc::new(Tap::new_named(Interface::new(device)?)?);
+    /// Makes a host and plugs it in.
+    pub(crate) fn add_host(&self, host: u8) -> Done {
+        let tap = Arc::new(Tap::new_named(Interface::new("cable")?)?);
         let port = Port { tap: Arc::clone(&tap), conditions: Conditions::default(), free_at: Instant::now() };
         self.lock().ports.insert(host, port);
         let wire = self.clone();
@@ -126,7 +128,13 @@ impl Wire {
                 wire.take(host, &frame[..length], &mut rng);
             }
         });
-        Ok(())
+        network::add_host(host.into(), "cable")
+    }
+
+    /// Removes all hosts.
+    pub(crate) fn remove_hosts(&self) {
+        let ports = std::mem::take(&mut self.lock().ports);
+        ports.into_keys().for_each(|host| network::remove_host(host.into()));
     }
 
     /// What happens from now on to frames of a host.

@@ -22,64 +22,45 @@
 # Without a scenario all of them, and a table. `beside` needs BLOBS=path to the binary `blobs` of tests/bench (`cargo build
 # --release -p banyan-bench-blobs` there), and is skipped without it; MIB, MBIT, NODES and PART (KiB of a part of iroh-blobs;
 # each is tried, and the best counts) are its sizes. Needs root (or CAP_NET_ADMIN and CAP_SYS_ADMIN), iproute2, curl and jq,
-# and 6 GiB in FOLDER (default /dev/shm). Exits 77 where it may not make namespaces, 1 if a limit is not kept. Touches only
+# and 6 GiB in memory or in FOLDER. Exits 77 where it may not make namespaces, 1 if a limit is not kept. Touches only
 # namespaces that it made itself.
 set -euo pipefail
+source "$(dirname "$0")/hosts.sh"
+needs curl jq
+isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
 shift || true
 scenarios=("${@:-}")
 [[ -n ${scenarios[0]} ]] || scenarios=(rates killed slow push beside live shapes full room)
-tag=bnl$$
-work=$(mktemp -d "${FOLDER:-/dev/shm}/banyan-library.XXXXXX")
-bridge=$tag-lan
+if [[ -n ${FOLDER:-} ]]; then
+    work=$(mktemp -d "$FOLDER/banyan-library.XXXXXX")
+    trap 'drop_hosts; rm -rf "$work"' EXIT
+fi
+queue=30ms
 hosts=()
 table=()
 failed=0
 
-say() { printf '%s  %s\n' "$(date +%T)" "$*"; }
-fail() { say "FAILED: $*"; tail -n 5 "$work"/*.log >&2 || true; exit 1; }
-inside() { local host=$1; shift; ip netns exec "$tag-h$host" "$@"; }
 api() { local host=$1; shift; curl -sS --unix-socket "$work/h$host.sock" "http://banyan/v1/library$1" "${@:2}"; }
 
 drop_hosts() {
-    # Everything in these namespaces was started here.
     local host
-    for host in "${hosts[@]}"; do ip netns pids "$tag-h$host" 2>/dev/null | xargs -r kill -9 2>/dev/null || true; done
+    for host in "${hosts[@]}"; do remove_host "$host"; done
     wait 2>/dev/null || true
-    for host in "${hosts[@]}"; do ip netns del "$tag-h$host" 2>/dev/null || true; done
-    ip netns del "$bridge" 2>/dev/null || true
     hosts=()
     # Of `full`.
     umount "$work/h1" 2>/dev/null || true
     rm -rf "$work"/h*
 }
-cleanup() { drop_hosts; rm -rf "$work"; }
-trap cleanup EXIT
-
-source "$(dirname "$0")/wait_for.sh"
-
-limit() { # device rate command…: limits what leaves it
-    local device=$1 rate=$2
-    shift 2
-    "$@" qdisc replace dev "$device" root tbf rate "$rate" burst 64kb latency 30ms
-}
 
 build() { # uplink of each host
-    ip netns add "$bridge" 2>/dev/null || { say "cannot make network namespaces here; skipped"; exit 77; }
-    ip -n "$bridge" link add lan type bridge
-    ip -n "$bridge" link set lan up
     local host=0 uplink
     for uplink in "$@"; do
         host=$((host + 1))
         hosts+=("$host")
-        ip netns add "$tag-h$host"
-        ip -n "$tag-h$host" link add eth0 type veth peer name "port$host" netns "$bridge"
-        ip -n "$bridge" link set "port$host" master lan up
-        ip -n "$tag-h$host" address add "10.79.0.$host/24" dev eth0
-        ip -n "$tag-h$host" link set lo up
-        ip -n "$tag-h$host" link set eth0 up
-        [[ $uplink == - ]] || limit eth0 "$uplink" tc -n "$tag-h$host"
+        add_host "$host"
+        [[ $uplink == - ]] || limit_up "$host" "$uplink"
     done
 }
 
@@ -87,7 +68,7 @@ start_node() {
     local host=$1
     mkdir -p "$work/h$host"
     inside "$host" "$banyan" run --mesh library --label "h$host" --data-dir "$work/h$host.state" --socket "$work/h$host.sock" \
-        --no-mdns --listen "/ip4/10.79.0.$host/tcp/4101" --bootstrap 10.79.0.1:4101 --library "$work/h$host" \
+        --no-mdns --listen "/ip4/10.78.0.$host/tcp/4101" --bootstrap 10.78.0.1:4101 --library "$work/h$host" \
         --library-accept all >"$work/run$host.log" 2>&1 &
 }
 
@@ -132,7 +113,7 @@ is() { awk "BEGIN { exit !($1) }" && echo 1 || echo 0; }
 run_rates() {
     local mib=256 host
     build - 100mbit 100mbit 100mbit 10mbit
-    limit port1 400mbit tc -n "$bridge"
+    limit_down 1 400mbit
     for host in 2 3 4 5; do package "$host" "$mib"; done
     for host in 1 2 3 4 5; do start_node "$host"; done
     wait_for 60 "four sources to be known" sees 1 4
@@ -159,7 +140,7 @@ two_sources() {
 
 run_killed() {
     two_sources
-    ip netns pids "$tag-h3" | xargs -r kill -9
+    kill_host 3
     wait "$sampler"
     [[ $(job 1 | jq -r .state) == done ]] || fail "the job is not done"
     # The longest time in which less than 64 KiB came, while pieces were missing.
@@ -174,7 +155,7 @@ run_killed() {
 
 run_slow() {
     two_sources
-    limit eth0 400kbit tc -n "$tag-h3"
+    limit_up 3 400kbit
     wait "$sampler"
     local took last twice
     took=$(job 1 | jq .took_s)
@@ -235,17 +216,17 @@ blobs() { # Mbit/s MiB nodes KiB-of-a-part source|all|last seconds
     mkfifo "$work/start"
     exec {start}<>"$work/start"
     [[ -e $work/set.$2 ]] || head -c "${2}M" /dev/urandom >"$work/set.$2"
-    inside 1 "$BLOBS" serve --number 1 --listen 10.79.0.1:4102 --store "$work/h1.blobs" --part $(($4 * 1024)) \
+    inside 1 "$BLOBS" serve --number 1 --listen 10.78.0.1:4102 --store "$work/h1.blobs" --part $(($4 * 1024)) \
         --parts "$work/parts" "$work/set.$2" >"$work/said.1" 2>"$work/blobs1.log" {start}>&- &
     said() { (($(cat "$work"/said.* 2>/dev/null | grep -c "^$1") == $2)); }
     wait_for 60 "the source of iroh-blobs to be ready" said ready 1
     for ((host = 2; host <= last; host++)); do
-        providers=(--source 1=10.79.0.1:4102)
+        providers=(--source 1=10.78.0.1:4102)
         [[ $5 != last ]] || providers+=(--source-last)
         for ((other = 2; other <= last; other++)); do
-            [[ $5 == source || $other == "$host" ]] || providers+=(--other "$other=10.79.0.$other:4102")
+            [[ $5 == source || $other == "$host" ]] || providers+=(--other "$other=10.78.0.$other:4102")
         done
-        inside "$host" "$BLOBS" fetch --number "$host" --listen "10.79.0.$host:4102" --store "$work/h$host.blobs" \
+        inside "$host" "$BLOBS" fetch --number "$host" --listen "10.78.0.$host:4102" --store "$work/h$host.blobs" \
             --parts "$work/parts" "${providers[@]}" --out "$work/h$host.out" \
             <"$work/start" >"$work/said.$host" 2>"$work/blobs$host.log" {start}>&- &
     done
@@ -440,8 +421,7 @@ run_room() {
         for host in 6 7; do cp -a "$work/h8.wine" "$work/h$host.wine"; done
     fi
     for host in "${hosts[@]}"; do
-        limit "port$host" "${mbit}mbit" tc -n "$bridge"
-        ip -n "$tag-h$host" route add 224.0.0.0/4 dev eth0
+        limit_down "$host" "${mbit}mbit"
         mkdir -p "$work/h$host"
         join_room "$host"
     done
@@ -458,7 +438,7 @@ run_room() {
     for host in {1..7}; do ask_page "$host" /v1/library/get "{\"package\":\"$(game_at "$host")\"}" >/dev/null; done
     at_half_of_page() { [[ $(ask_page 3 /v1/library/jobs | jq '.data.jobs[0] | .bytes * 2 >= .bytes_total and .bytes > 0') == true ]]; }
     wait_for 300 "half to be there" at_half_of_page
-    ip netns pids "$tag-h3" | xargs -r kill -9
+    kill_host 3
     say "killed host 3 at half"
     join_room 3
     for host in 1 2 4 5 6 7; do wait_for 300 "host $host to have the game" has_game "$host"; done

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A newcomer with two machines: follows the README's "Two machines, two terminals" to the letter, in two
-# fresh network namespaces joined by a cable, and times it, from nothing but the binary to bytes that
+# fresh network namespaces on one LAN, and times it, from nothing but the binary to bytes that
 # stream on the second machine. It fails if that takes longer than a minute.
 #
 #   tests/netns/newcomer.sh [path to banyan]
@@ -8,51 +8,20 @@
 # The commands are read from the README. Needs root (or CAP_NET_ADMIN and CAP_SYS_ADMIN) and iproute2. Exits
 # 77 where it may not make namespaces. Touches only namespaces that it made itself.
 set -euo pipefail
+source "$(dirname "$0")/hosts.sh"
+isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
 readme=$(dirname "$0")/../../README.md
 limit_s=60
-tag=bnn$$
-work=$(mktemp -d)
-start=${EPOCHREALTIME/[.,]/}
+a=1 b=2
 
-# Milliseconds since the start.
-since() { echo $(((${EPOCHREALTIME/[.,]/} - start) / 1000)); }
-say() { printf '%6d ms  %s\n' "$(since)" "$*"; }
-fail() { say "FAILED: $*"; tail -n 5 "$work"/*/*.log >&2 || true; exit 1; }
-
-cleanup() {
-    # Everything in these namespaces was started here.
-    for host in a b; do ip netns pids "$tag-$host" 2>/dev/null | xargs -r kill 2>/dev/null || true; done
-    wait 2>/dev/null || true
-    for host in a b; do ip netns del "$tag-$host" 2>/dev/null || true; done
-    rm -rf "$work"
-}
-trap cleanup EXIT
-
-build() {
-    ip netns add "$tag-a" 2>/dev/null || { echo "cannot make network namespaces here; skipped"; exit 77; }
-    ip netns add "$tag-b"
-    ip -n "$tag-a" link add eth0 type veth peer name eth0 netns "$tag-b"
-    local nth=1
-    for host in a b; do
-        ip -n "$tag-$host" addr add "10.77.0.$nth/24" dev eth0
-        ip -n "$tag-$host" link set lo up
-        ip -n "$tag-$host" link set eth0 up
-        ip -n "$tag-$host" route add default dev eth0
-        mkdir -p "$work/$host/home" "$work/$host/run" "$work/$host/bin"
-        # Nothing but the binary.
-        cp "$banyan" "$work/$host/bin/banyan"
-        nth=$((nth + 1))
-    done
-}
-
-# A shell of the newcomer on a machine, in the background: typed HOST NAME COMMAND
+# A shell of the newcomer on a machine, in the background: typed MACHINE NAME COMMAND
 typed() {
-    local host=$1 name=$2 command=$3
-    say "machine ${host^}: $command"
-    ip netns exec "$tag-$host" env -i PATH="$work/$host/bin:/usr/bin:/bin" HOME="$work/$host/home" \
-        XDG_RUNTIME_DIR="$work/$host/run" bash -c "$command" >"$work/$host/$name.out" 2>"$work/$host/$name.log" &
+    local home=$work/home${!1}
+    say "machine ${1^}: $3"
+    inside "${!1}" env -i PATH="$work/bin:/usr/bin:/bin" HOME="$home" XDG_RUNTIME_DIR="$home" bash -c "$3" \
+        >"$work/$1.$2.out" 2>"$work/$1.$2.log" &
 }
 
 # The commands of the README: those that begin so, in its section on two machines.
@@ -62,30 +31,24 @@ command_of() {
     printf '%s\n' "$line"
 }
 
-wait_for() {
-    local what=$1
-    shift
-    until "$@"; do
-        (($(since) < limit_s * 1000)) || fail "not within $limit_s s: $what"
-        sleep 0.05
-    done
-    say "$what"
-}
-
 run=$(command_of 'banyan run --label')
 publish=$(command_of '| banyan publish demo/clock')
 subscribe=$(command_of 'banyan subscribe demo/clock')
 
-build
+add_host $a
+add_host $b
+# Nothing but the binary.
+install -D "$banyan" "$work/bin/banyan"
 start=${EPOCHREALTIME/[.,]/}
 typed a run "$run"
 typed b run "$run"
-wait_for "machine A says that it runs" grep -q 'banyan publish' "$work/a/run.out"
-wait_for "machine B says that it runs" grep -q 'banyan subscribe' "$work/b/run.out"
+wait_for $limit_s "machine A says that it runs" grep -q 'banyan publish' "$work/a.run.out"
+wait_for $limit_s "machine B says that it runs" grep -q 'banyan subscribe' "$work/b.run.out"
 typed a publish "$publish"
 typed b subscribe "$subscribe"
-wait_for "the first line is on machine B" test -s "$work/b/subscribe.out"
-streams_ms=$(since)
-wait_for "five lines are" bash -c "[[ \$(wc -l <'$work/b/subscribe.out') -ge 5 ]]"
-ip netns exec "$tag-b" env HOME="$work/b/home" XDG_RUNTIME_DIR="$work/b/run" "$work/b/bin/banyan" tree demo/clock
+wait_for $limit_s "the first line is on machine B" test -s "$work/b.subscribe.out"
+streams_ms=$(((${EPOCHREALTIME/[.,]/} - start) / 1000))
+((streams_ms < limit_s * 1000)) || fail "it took $streams_ms ms"
+wait_for $limit_s "five lines are" bash -c "[[ \$(wc -l <'$work/b.subscribe.out') -ge 5 ]]"
+inside $b "$banyan" tree demo/clock
 echo "streams on the second machine after $streams_ms ms, $limit_s s allowed (typing not counted)"

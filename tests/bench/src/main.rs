@@ -9,7 +9,7 @@ mod cases;
 mod fleet;
 mod inbox;
 mod matrix;
-#[path = "../../e2e/links/network.rs"]
+#[path = "../../e2e/network.rs"]
 mod network;
 mod object;
 mod outcome;

@@ -68,7 +68,7 @@ fn let_loose(bench: &Bench<'_>, lab: &Lab, host: u8, deeds: &str) -> Done<(Malic
     let program = program(bench).ok_or("no malicious member")?;
     let mut command = mortal();
     command
-        .args(["ip", "netns", "exec", &lab.namespace(host)])
+        .args(["ip", "netns", "exec", &crate::network::namespace(host.into())])
         .arg(program)
         .args(["--mesh", "e2e", "--track", "video"]);
     command.args(["--listen", &format!("/ip4/{}/tcp/{PORT}", Lab::address(host))]).args(["--deeds", deeds]);
@@ -106,7 +106,7 @@ fn member(bench: &Bench<'_>, deed: Deed) -> Done<Vec<Row>> {
     const HONEST: u8 = 19;
     let name = format!("one of 20 {}", deed.text);
     let lab = Lab::started(bench.banyan, HONEST)?;
-    lab.add_host(HONEST + 1)?;
+    lab.wire.add_host(HONEST + 1)?;
     let mut stage = Stage::on(lab, deed.load)?;
     stage.forget_pauses();
     let (malicious, liar) = let_loose(bench, &stage.lab, HONEST + 1, deed.name)?;
@@ -221,7 +221,7 @@ pub(super) fn version(bench: &Bench<'_>) -> Done<Vec<Row>> {
         return Ok(Vec::new());
     }
     let lab = Lab::started(bench.banyan, 4)?;
-    lab.add_host(5)?;
+    lab.wire.add_host(5)?;
     let stage = Stage::on(lab, Load::VIDEO)?;
     let (newer, _) = let_loose(bench, &stage.lab, 5, "version")?;
     let told = eventually(Duration::from_secs(10), || {

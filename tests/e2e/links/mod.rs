@@ -6,7 +6,6 @@
 mod air;
 mod cases;
 mod load;
-mod network;
 mod report;
 
 use std::{
@@ -22,11 +21,11 @@ use self::{
     air::Stations,
     cases::{Case, Flow, Trouble},
     load::{Publisher, Receiver, wait_until},
-    network::Network,
     report::{Cpu, Place, Report},
 };
 use crate::{
     lab::Done,
+    network::{self, Network},
     node::{Node, Spec, eventually},
 };
 
@@ -76,18 +75,7 @@ const TRACK: &str = "links";
 const PATIENCE: Duration = Duration::from_secs(60);
 const DRAIN: Duration = Duration::from_secs(10);
 
-pub(crate) fn main(banyan: &Path, args: &Args) -> ExitCode {
-    let measured = match network::enter() {
-        Ok(None) => run(banyan, args),
-        ended => ended.map(|ended| ended.unwrap_or(ExitCode::FAILURE)),
-    };
-    measured.unwrap_or_else(|error| {
-        eprintln!("error: {error}");
-        ExitCode::FAILURE
-    })
-}
-
-fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
+pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
     let mut json = args.json.as_ref().map(File::create).transpose()?;
     let mut kept = true;
     println!("{}", report::HEAD);
