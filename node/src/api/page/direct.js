@@ -15,8 +15,10 @@ export class DirectPlayer {
   constructor(screen, track) {
     this.track = track;
     const src = `${trackPath(track, 'subscribe')}?from=newest`;
-    this.video = element('video', { controls: '', autoplay: '', playsinline: '', src });
+    this.video = element('video', { controls: '', playsinline: '', src });
     this.video.muted = true; // or the browser would not start it by itself
+    // `autoplay` would wait for more than a live stream has. If this is refused, the viewer has the button.
+    this.video.addEventListener('loadeddata', () => this.video.play().catch(() => {}));
     screen.replaceChildren(this.video);
   }
 
@@ -28,7 +30,7 @@ export class DirectPlayer {
       await new Promise((done) => setTimeout(done, LOOK_MS));
       played ||= video.played.length > 0;
       if (video.error && !played) throw new Error(`this browser cannot play this ${name}`);
-      if (video.currentTime !== time || (video.paused && !video.ended && !video.error)) {
+      if (video.currentTime !== time || (played && video.paused && !video.ended && !video.error)) {
         time = video.currentTime;
         moved();
         continue;
