@@ -43,7 +43,7 @@ impl Timeline {
                 if self.has_video && !(sample.kind == Kind::Video && sample.key) {
                     return None;
                 }
-                let shift = newest.saturating_sub(sample.time);
+                let shift = self.next_source_at(newest).saturating_sub(sample.time);
                 self.before = self.shift.replace(shift);
                 shift
             }
@@ -57,6 +57,16 @@ impl Timeline {
         self.lasts[sample.kind as usize] = Some((time, sample.end()));
         Some(sample)
     }
+
+    /// When a source that has started again begins: after all that was placed, and where there is sound, two pictures after the
+    /// last one. The sound mostly has a hole there, and at a hole browsers drop pictures up to the next key frame (Media Source
+    /// Extensions, coded frame processing). So they have to meet a hole before the first key frame.
+    fn next_source_at(&self, newest: i64) -> i64 {
+        match self.lasts {
+            [Some((begin, end)), Some(_)] => newest.max(end.saturating_add((2 * (end - begin)).min(TICKS_PER_S))),
+            _ => newest,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -67,6 +77,16 @@ mod tests {
 
     fn sample(kind: Kind, second: i64) -> Sample {
         Sample { kind, time: second * TICKS_PER_S, delay: 0, duration: 1, key: second == 0, data: Bytes::new() }
+    }
+
+    #[test]
+    fn after_a_restart_the_video_has_a_hole_before_its_key_frame() {
+        let (mut timeline, picture) = (Timeline::default(), || Sample { duration: 3_600, ..sample(Kind::Video, 0) });
+        let times = [(); 2].map(|()| {
+            timeline.restart(true);
+            [picture(), sample(Kind::Sound, 0)].map(|sample| timeline.place(sample).expect("it has a place").time)
+        });
+        assert_eq!(times, [[0, 0], [10_800, 10_800]]);
     }
 
     #[test]
