@@ -127,6 +127,7 @@ impl Mesh {
             Control::Probe(_) => {}
             Control::Probed(probed) => {
                 self.sounding.on_answer(now, from, &probed);
+                self.headroom.on_answer(now, from, &probed);
                 self.sound(now);
             }
             Control::Release if !self.in_use().contains(&from) => {

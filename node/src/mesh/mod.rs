@@ -57,7 +57,7 @@ use offload::{Forwarded, Offload};
 use parts::Parts;
 pub use session::{Session, supersedes};
 use trees::Trees;
-use uplink::{Sounding, Uplink};
+use uplink::{Headroom, Sounding, Uplink};
 use volunteer::Askers;
 
 /// Gossip, trees and links of one node.
@@ -82,6 +82,7 @@ pub struct Mesh {
     slots: SlotPool,
     uplink: Uplink,
     sounding: Sounding,
+    headroom: Headroom,
     links: Links,
     connector: Connector,
     addresses: Vec<String>,
@@ -135,6 +136,7 @@ impl Mesh {
             slots: SlotPool::new(capacity),
             uplink: Uplink::new(now),
             sounding: Sounding::default(),
+            headroom: Headroom::default(),
             links: Links::new(config.links),
             connector,
             addresses: Vec::new(),

@@ -116,7 +116,10 @@ fn page_shows_the_tree_and_how_it_repairs() {
         fleet.publish(track, sample);
         browser.go(&format!("{page}watch/{track}"));
         eventually(track, || {
-            browser.run("return document.querySelector('video')?.readyState >= HTMLMediaElement.HAVE_CURRENT_DATA").as_bool()?.then_some(())
+            browser
+                .run("return document.querySelector('video')?.readyState >= HTMLMediaElement.HAVE_CURRENT_DATA")
+                .as_bool()?
+                .then_some(())
         });
     }
     let mut cameras = ["cam/2", "cam/3", "cam/4"].map(|track| fleet.begin(track, &video));

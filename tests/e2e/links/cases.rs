@@ -57,6 +57,7 @@ pub(super) const HELP: &str = "CASES:
   flat24x20  24 hosts of 20 Mbit/s, the same
   live8, live20, live42
              12 hosts of 100 Mbit/s, a live track of so many Mbit/s
+  class      26 hosts of 100 Mbit/s, live, 4 Mbit/s: a little more than one uplink carries
   mixed      14 hosts: the publisher has 50 Mbit/s, four have 20, the others 100; live, 10 Mbit/s
   drop       12 hosts of 100 Mbit/s, live, 20 Mbit/s; after 15 s the link of a relay falls to 5
   shared     5 stations of one Wi-Fi of 100 Mbit/s, the publisher on its cable; live, 15 Mbit/s
@@ -74,13 +75,14 @@ EXAMPLES:
 EXIT CODES:
   0 everything held, 1 something did not, 77 it may not make namespaces here";
 
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "flat12",
     "flat24x50",
     "flat24x20",
     "live8",
     "live20",
     "live42",
+    "class",
     "mixed",
     "drop",
     "shared",
@@ -178,6 +180,7 @@ fn named(name: &str) -> Option<Case> {
         "live8" => live(8.0),
         "live20" => live(20.0),
         "live42" => live(42.0),
+        "class" => Case { links: vec![100.0; 26], must: Must { p99_ms: 500.0, ..live(4.0).must }, ..live(4.0) },
         "mixed" => mixed(),
         "drop" => Case {
             trouble: Some(Trouble { after: Duration::from_secs(15), rate: 5.0 }),

@@ -11,6 +11,7 @@ use banyan_tree::{SHARE, SHARE_ALONE};
 use super::{
     Traffic,
     course::{Course, LATE, Pace},
+    headroom::Doubt,
 };
 
 /// An uplink that is full for so long is measured; sooner if more children than fit are expected anyway, by what those
@@ -33,6 +34,9 @@ const SETTLING: Duration = Duration::from_secs(3);
 const BEGUN: Duration = Duration::from_secs(2);
 /// A child that lags alone for so long has a slow link.
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
+/// If one of at least so many children lags for so long, the uplink may be just full. Of fewer, most would lag then.
+const DOUBT_CHILDREN: usize = 5;
+const DOUBT_AFTER: Duration = Duration::from_millis(500);
 
 /// What is known of a node's uplink.
 #[derive(Debug)]
@@ -244,8 +248,7 @@ impl Uplink {
         // Who is late by so much has waited for as long.
         let waited = self.full_since.map_or(FULL_MAX, |at| now.saturating_duration_since(at) + LATE);
         let rate = expected.correct(waited, self.rate_out(now, waited.min(FULL_MAX)));
-        let settling = self.cut.is_some_and(|at| now.saturating_duration_since(at) < SETTLING);
-        if settling && self.carries.is_some_and(|carries| rate <= carries) {
+        if self.is_settling(now) && self.carries.is_some_and(|carries| rate <= carries) {
             return false;
         }
         // An only child has lagged for long already.
@@ -261,13 +264,38 @@ impl Uplink {
             self.courses.values_mut().for_each(|course| course.lags = None);
             return true;
         }
+        self.on_full(now, rate);
+        true
+    }
+
+    /// The uplink is full with so many bytes a second.
+    pub(super) fn on_full(&mut self, now: Instant, rate: u64) {
         if self.bonus > 0 {
             (self.bonus, self.vain) = (0, self.vain + 1);
         }
         (self.carries, self.cut, self.proven) = (Some(rate), Some(now), self.proven.min(rate));
         // Those that stay have yet to catch up: that is not their links' fault.
         self.courses.values_mut().for_each(|course| course.lags = None);
-        true
+    }
+
+    /// Whether the uplink was found full a moment ago.
+    pub(super) fn is_settling(&self, now: Instant) -> bool {
+        self.cut.is_some_and(|at| now.saturating_duration_since(at) < SETTLING)
+    }
+
+    /// Whether children lag, but too few to show that the uplink is full.
+    pub(super) fn doubt(&self, now: Instant) -> Option<Doubt> {
+        let since = self.courses.values().filter_map(|course| course.lags).min()?;
+        let lasts = now.saturating_duration_since(since) >= DOUBT_AFTER;
+        if !lasts || self.courses.len() < DOUBT_CHILDREN || self.full_since.is_some() || self.is_settling(now) {
+            return None;
+        }
+        let children = |lagging: bool| -> BTreeSet<PeerId> {
+            let courses = self.courses.iter().filter(|(_, course)| course.lags.is_some() == lagging);
+            courses.map(|((_, child), _)| *child).collect()
+        };
+        let keeping_up = children(false).difference(&children(true)).copied().collect();
+        Some(Doubt { out: self.rate_out(now, FULL_MAX), keeping_up }).filter(|doubt| doubt.out > 0)
     }
 
     /// Of an only child nobody can tell whose link is slow. If it lags for long the uplink counts as full, so that the child

@@ -1,7 +1,7 @@
 //! What this node's uplink carries, and how many children of each track fit.
 //!
-//! Nobody sets a bandwidth. A node sees on its own connections how far behind each child is. While one of them lags it is that
-//! child's own link. When most lag, the uplink is full, and what went out in that time is what it carries: then as many
+//! Nobody sets a bandwidth. A node sees on its own connections how far behind each child is. If a few lag, probes tell whether
+//! their own links are to blame (`headroom.rs`). When most lag, the uplink is full, and what went out in that time is what it carries: then as many
 //! children stay as fit with room to catch up, and the others are sent to those that stay ([`banyan_tree::Input::Fit`]). As
 //! soon as the publisher's uplink seems full, all others find out what their own carry, by a few hundred KiB sent to a peer
 //! (`sounding.rs`). Until then a node believes what its parent says of its own uplink, which restrains whom it admits; it sends
@@ -12,10 +12,12 @@
 
 mod course;
 mod gauge;
+mod headroom;
 mod share;
 mod sounding;
 #[cfg(test)]
 mod tests;
+mod train;
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +26,8 @@ use banyan_tree::{Load, SHARE, State, Tree};
 
 pub(super) use gauge::Uplink;
 use gauge::{DOUBTFUL_FOR, DOUBTFUL_FOR_EACH, Expected};
+pub(super) use headroom::Headroom;
+use headroom::Step;
 use share::{CALM, Use};
 pub(super) use sounding::Sounding;
 
@@ -85,10 +89,15 @@ impl Mesh {
         let need =
             |track: &TrackName| trees.get(track).map(Tree::load).filter(|load| !load.takes_all()).map(|load| load.rate);
         let expected = self.expected(now);
-        let (slow, mut measured) = self.uplink.note(now, traffic, need, expected);
+        let (mut slow, mut measured) = self.uplink.note(now, traffic, need, expected);
         if let Some(carries) = self.sounding.found.take().filter(|_| self.uplink.carries.is_none()) {
             self.uplink.on_sounded(carries, need);
             measured = true;
+        }
+        let is_full = self.check_headroom(now);
+        measured |= is_full;
+        if is_full || self.headroom.is_checking() {
+            slow.clear();
         }
         for (track, peer) in slow {
             let known = self.trees.get(&track).is_some_and(|tree| tree.is_slow(now, &peer));
@@ -123,6 +132,19 @@ impl Mesh {
             self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
         }
         self.watch_hungry(now);
+    }
+
+    /// Returns whether the uplink has turned out to be full although few children lag.
+    fn check_headroom(&mut self, now: Instant) -> bool {
+        match self.headroom.step(now, self.uplink.doubt(now), &mut self.rng) {
+            Some(Step::Send(train)) => train.probes().for_each(|(to, probe)| self.send(to, probe)),
+            Some(Step::Full(carries)) if !self.uplink.is_settling(now) => {
+                self.uplink.on_full(now, carries);
+                return true;
+            }
+            _ => {}
+        }
+        false
     }
 
     /// What the children need, and what this node's uplink is believed to carry if it was never measured.

@@ -34,7 +34,8 @@ impl Uplink {
         let since = self.calm_since.max(self.bonus_at);
         if wanted && now.saturating_duration_since(since) >= calm {
             self.bonus_at = now;
-            self.bonus = if self.carries.is_some() { self.bonus + 1 } else { (2 * self.bonus).max(1) };
+            self.bonus =
+                if self.carries.is_some() { self.bonus.saturating_add(1) } else { self.bonus.saturating_mul(2).max(1) };
         }
     }
 

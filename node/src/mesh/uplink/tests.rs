@@ -6,7 +6,7 @@ fn track(name: &str) -> TrackName {
     name.parse().expect("valid")
 }
 
-fn peer(id: u8) -> PeerId {
+pub(super) fn peer(id: u8) -> PeerId {
     PeerId::from_key_bytes([id; 32])
 }
 
@@ -93,6 +93,23 @@ fn a_child_with_a_slow_link_is_found_and_the_others_stay() {
     let mut star = Star::new(4);
     let links = [100, 100, 5, 100].map(|mbit| mbit * MBIT);
     assert_eq!(star.run(Duration::from_secs(5), 20 * MBIT, 100 * MBIT, &links), (Some(2), None));
+}
+
+#[test]
+fn before_one_of_many_children_is_blamed_the_uplink_is_doubted() {
+    let mut star = Star::new(24);
+    assert_eq!(star.run(Duration::from_secs(2), 4 * MBIT, 200 * MBIT, &[]), (None, None));
+    assert!(star.uplink.doubt(star.now).is_none());
+    assert_eq!(star.run(Duration::from_secs(1), 4 * MBIT, 200 * MBIT, &[MBIT]), (None, None));
+    let doubt = star.uplink.doubt(star.now).expect("one lags");
+    assert_eq!((doubt.out / MBIT, doubt.keeping_up), (93, (1..24).map(peer).collect()));
+}
+
+#[test]
+fn room_that_is_wanted_for_a_long_time_does_not_overflow() {
+    let Star { mut uplink, now, .. } = Star::new(0);
+    (1..100).for_each(|step| uplink.grow(now + CALM * step, true));
+    assert_eq!(uplink.bonus, u16::MAX);
 }
 
 #[test]

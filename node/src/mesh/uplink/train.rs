@@ -1,0 +1,134 @@
+//! A train of large probes to one peer: the time between their answers tells the bandwidth on the way.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use crate::mesh::{
+    Control,
+    message::{Probe, Probed},
+};
+
+/// Bytes of one probe.
+const PIECE: usize = 32 * 1024;
+/// The first of them fill buffers.
+const UNTIMED: u32 = 2;
+/// What is timed would take an uplink that carries what is expected so long.
+const TIMED: Duration = Duration::from_millis(30);
+/// At least and at most so many are timed.
+const TIMED_MIN: u32 = 6;
+const TIMED_MAX: u32 = 24;
+/// By then what was answered has to do, if it was anything.
+const ENOUGH_TIME: Duration = Duration::from_millis(250);
+/// What is not answered by then counts as not sent.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Numbers of these probes have this bit; those that people send do not.
+const MARK: u64 = 1 << 63;
+
+/// Probes that are on their way to one peer.
+#[derive(Debug)]
+pub(super) struct Train {
+    to: PeerId,
+    nonce: u64,
+    sent: Instant,
+    pieces: u32,
+    answered: u32,
+    /// When the last of those that are not timed was answered, and the last of all so far.
+    begun: Option<Heard>,
+    last: Heard,
+}
+
+/// When a probe was answered, by this node's clock and, in milliseconds, by that of the peer.
+#[derive(Debug, Clone, Copy)]
+struct Heard {
+    here: Instant,
+    there: u64,
+}
+
+impl Heard {
+    /// The time from then to this. Answers that had to wait come together; so did probes that had to wait for the peer.
+    fn since(&self, then: &Self) -> Duration {
+        let there = Duration::from_millis(self.there.saturating_sub(then.there));
+        self.here.saturating_duration_since(then.here).max(there.min(PATIENCE))
+    }
+}
+
+impl Train {
+    /// A train long enough to time a way that carries `expected` bytes a second.
+    pub(super) fn new(now: Instant, to: PeerId, expected: u64, rng: &mut fastrand::Rng) -> Self {
+        let timed = (expected as f64 * TIMED.as_secs_f64() / PIECE as f64) as u32;
+        let pieces = UNTIMED + timed.clamp(TIMED_MIN, TIMED_MAX);
+        let nonce = MARK | (u64::from(rng.u32(..)) << 16);
+        Self { to, nonce, sent: now, pieces, answered: 0, begun: None, last: Heard { here: now, there: 0 } }
+    }
+
+    /// The messages to send, all at once.
+    pub(super) fn probes(&self) -> impl Iterator<Item = (PeerId, Control)> + use<> {
+        let (to, nonces) = (self.to, self.nonce..self.nonce + u64::from(self.pieces));
+        nonces.map(move |nonce| (to, Control::Probe(Probe { nonce, reach: false, padding: vec![0; PIECE] })))
+    }
+
+    pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
+        // A stream keeps the order.
+        if from == self.to && answer.nonce == self.nonce + u64::from(self.answered) {
+            self.answered += 1;
+            self.last = Heard { here: now, there: answer.unix_ms };
+            if self.answered == UNTIMED {
+                self.begun = Some(self.last);
+            }
+        }
+    }
+
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        let patience = if self.answered > UNTIMED { ENOUGH_TIME } else { PATIENCE };
+        self.answered == self.pieces || now.saturating_duration_since(self.sent) >= patience
+    }
+
+    /// Bytes a second that got there. However the answers came together, all of it took so long.
+    pub(super) fn rate(&self) -> u64 {
+        let per_second = |pieces: u32, took: Duration| {
+            f64::from(pieces) * PIECE as f64 / took.max(Duration::from_millis(1)).as_secs_f64()
+        };
+        let most = 1.5 * per_second(self.answered, self.last.here.saturating_duration_since(self.sent));
+        self.begun.map_or(0, |begun| per_second(self.answered - UNTIMED, self.last.since(&begun)).min(most) as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::tests::peer, *};
+
+    /// What comes of probes over an uplink that carries so many bytes a second, if the answers come at times that `heard` makes of
+    /// when the probes arrive.
+    fn train(carries: f64, heard: impl Fn(Duration) -> Duration) -> Train {
+        let (sent, to) = (Instant::now(), peer(1));
+        let last = Heard { here: sent, there: 0 };
+        let mut train = Train { to, nonce: MARK, sent, pieces: 12, answered: 0, begun: None, last };
+        for piece in 0..12_u32 {
+            let came = Duration::from_secs_f64(f64::from(piece + 1) * PIECE as f64 / carries);
+            let (nonce, unix_ms) = (MARK + u64::from(piece), 1_000_000 + came.as_millis() as u64);
+            let answer = Probed { nonce, unix_ms, version: String::new(), reached: Vec::new() };
+            train.on_answer(sent + heard(came), peer(2), &answer);
+            train.on_answer(sent + heard(came), to, &answer);
+        }
+        train
+    }
+
+    #[test]
+    fn what_an_uplink_carries_is_found_out_also_if_the_answers_come_together() {
+        for mbit in [5.0, 20.0, 100.0] {
+            let carries = mbit * 125_000.0;
+            let together = |came: Duration| came.max(Duration::from_secs_f64(12.0 * PIECE as f64 / carries));
+            for train in [train(carries, |came| came), train(carries, together)] {
+                assert!((train.rate() as f64 / carries - 1.0).abs() < 0.1, "{mbit}: {}", train.rate());
+            }
+        }
+    }
+
+    #[test]
+    fn a_peer_that_says_nothing_is_given_up_and_tells_nothing() {
+        let train = Train { answered: 0, begun: None, ..train(1e6, |came| came) };
+        assert!(!train.is_over(train.sent + PATIENCE / 2) && train.is_over(train.sent + PATIENCE));
+        assert_eq!(train.rate(), 0);
+    }
+}
