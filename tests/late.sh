@@ -43,7 +43,7 @@ camera() { # KIND
         # shellcheck disable=SC2086
         exec ffmpeg -v error -nostdin -re -stream_loop -1 -i "$work/film.mp4" -c copy -f ${format[$1]} -
     } 2>>"$work/camera.log" | at 1 publish "cam/$1" >>"$work/publish.log" 2>&1 || true
-}
+} 2>/dev/null
 for kind in "${kinds[@]}"; do
     for host in {2..9}; do at "$host" subscribe "cam/$kind" >/dev/null 2>"$work/follower$host.$kind" & done
     camera "$kind" &
@@ -105,21 +105,25 @@ frames() { sed -n 's/^frame=//p' "$work/progress$1" 2>/dev/null | tail -n 1 | gr
 has_frames() { (($(frames "$1") >= $2)); }
 all_play() { for host in 10 11 12; do wait_for 20 "a picture at host $host" has_frames "$host" $(($(frames "$host") + $1)); done; }
 for host in 10 11 12; do
+    # So that the relay that is killed is none of them.
+    at "$host" capacity 0 >/dev/null
     at "$host" subscribe cam/ts 2>"$work/viewer$host.log" |
         ffmpeg -v error -analyzeduration 500k -i - -an -fps_mode passthrough -f null -stats_period 0.1 \
             -progress "$work/progress$host" - 2>"$work/decoder$host.log" &
 done
 all_play 260
+figure() { at "$1" tracks --format json | jq ".data.tracks[] | select(.track == \"cam/ts\") | .here.$2"; }
+undisturbed() { for host; do [[ $(figure "$host" missing) == 0 && ! -s $work/decoder$host.log ]] || return; done; }
 
 parent=$(at 1 tree cam/ts --format json | jq -r '.data.nodes as $all | [$all[] | select(.label | test("^h1[012]$")) | .parent as $id
     | $all[] | select(.peer_id == $id) | .label | select(test("^h[2-9]$"))][0] // "" | ltrimstr("h")')
 [[ -n $parent ]] || fail "no viewer is fed by a relay: $(at 1 tree cam/ts)"
 kill_host "$parent"
 all_play 50
-! grep . "$work"/{viewer,decoder}1?.log || fail "a viewer has noticed that a relay died"
+undisturbed 10 11 12 || fail "a viewer has noticed that a relay died"
 say "killed h$parent, the parent of a viewer: all three play on, nothing missed, no decoder error"
 
-newest() { at "$1" tracks --format json | jq '.data.tracks[] | select(.track == "cam/ts") | .here.ring_next'; }
+newest() { figure "$1" ring_next; }
 has_object() { (($(newest "$1") >= $2)); }
 first=$(newest 1)
 limit_link 12 2mbit
@@ -128,18 +132,19 @@ limit_link 12 100mbit
 restored=$(now_ms) of_a_second=$((($(newest 1) - first) / 30))
 is_up_to_date() { has_object 12 $(($(newest 1) - of_a_second)); }
 wait_for 20 "host 12 to catch up" is_up_to_date
-say "h12 had half of the rate for 30 s: less than 1 s behind $(($(now_ms) - restored)) ms later; it was told: $(head -n 1 "$work/viewer12.log")"
-! grep . "$work"/{viewer,decoder}1[01].log || fail "another viewer has noticed it"
+say "h12 had half of the rate for 30 s: less than 1 s behind $(($(now_ms) - restored)) ms later; it has skipped $(figure 12 missing) objects"
+undisturbed 10 11 || fail "another viewer has noticed it"
 
 restart() { # KIND
     kill -9 "$(<"$work/camera.$1")"
-    sleep 5
+    # Longer than a player may be behind.
+    sleep 15
     camera "$1" &
     restarted=$(now_ms)
 }
 restart ts
 all_play 3
-say "the camera was gone for 5 s: three viewers play again $(($(now_ms) - restarted)) ms after its start"
+say "the camera was gone for 15 s: three viewers play again $(($(now_ms) - restarted)) ms after its start"
 [[ -n ${session:-} ]] || exit 0
 for kind in "${kinds[@]}"; do
     browse "http://10.78.0.10:7070/watch/cam/$kind"

@@ -4,28 +4,18 @@
 #   .ci/cross build windows && cargo build && tests/windows.sh [path to banyan] [path to banyan.exe]
 #
 # Shows, in order: they find each other; a live track and 20 MB without loss reach the other side, both ways; packages
-# are fetched and installed, both ways, and keep their id; a second node of the same data is refused; the node leaves; the demo repairs its tree. Exits 77 where there is no Wine.
+# are fetched and installed, both ways, and keep their id; a second node of the same data is refused; the node leaves;
+# the demo repairs its tree; a double click starts a node and opens its page. Needs root and Wine, or exits with 77.
 set -euo pipefail
+source "$(dirname "$0")/netns/hosts.sh"
+isolate "$@"
 cd "$(dirname "$0")/.."
 
 banyan=$(realpath "${1:-target/debug/banyan}")
 exe=$(realpath "${2:-target/windows/x86_64-pc-windows-gnu/debug/banyan.exe}")
 source tests/wine.sh
 [[ -n $wine ]] || { echo "no Wine; skipped"; exit 77; }
-work=$(mktemp -d)
-pids=()
 export WINEPREFIX=${BANYAN_WINEPREFIX:-$work/wine}
-
-say() { printf '%s  %s\n' "$(date +%T)" "$*"; }
-fail() { say "FAILED: $*"; tail -n 8 "$work"/*.log >&2 || true; exit 1; }
-cleanup() {
-    kill "${pids[@]}" 2>/dev/null || true
-    end_wine
-    wait 2>/dev/null || true
-    rm -rf "$work"
-}
-trap cleanup EXIT
-source tests/netns/wait_for.sh
 
 prepare_exe "$exe" "$work/bin"
 
@@ -42,7 +32,6 @@ start() {
     at "$on" run --mesh "windows$$" --label "$on" --no-mdns --data-dir "$work/$on.state" --library "$work/$on" \
         --listen /ip4/127.0.0.1/tcp/0 "$@" >>"$work/$on.log" 2>&1 &
     started=$!
-    pids+=("$started")
     wait_for 60 "the node on $on answers" eval "$on status >/dev/null 2>&1"
 }
 knows_peer() { [[ $("$1" status --format json | jq .data.links) == 1 ]]; }
@@ -114,4 +103,15 @@ wait "$started" || fail "the node did not end properly"
 say "left"
 
 run_windows demo --nodes 4 --kill 1 --seconds 5
+
+# Wine's own Explorer starts the program, as at a double click. The browser is a program that notes its address.
+x86_64-w64-mingw32-gcc -x c -o "$work/bin/browser.exe" - <<C
+#include <stdio.h>
+int main(int count, char **words) { return fputs(words[1], fopen("$work/address", "w")) < 0; }
+C
+BROWSER=browser.exe "$wine" explorer /desktop=click "$work/bin/banyan.exe" >"$work/clicked.log" 2>&1 &
+wait_for 60 "the browser is started" test -s "$work/address"
+[[ $(curl -sf "$(<"$work/address")") == *'<title>'* ]] || fail "there is no page at $(<"$work/address")"
+run_windows leave
+say "a double click starts a node and opens its page"
 say "all passed"
