@@ -15,6 +15,7 @@ needs() {
 
 # isolate ARGUMENT…: runs the script again in namespaces of its own for the network, mounts and processes, with the
 # folder $work in memory. Whatever it starts or makes there ends with it. Exits with 77 where that is not allowed.
+# Ctrl-C and SIGKILL end such a script; other signals do only if they are sent to its process group.
 isolate() {
     local apart=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     if [[ -z ${BANYAN_TEST_INSIDE:-} ]]; then
@@ -22,7 +23,7 @@ isolate() {
         "${apart[@]}" true 2>/dev/null || { echo "cannot make network namespaces here; skipped"; exit 77; }
         BANYAN_TEST_INSIDE=1 exec "${apart[@]}" bash "$0" "$@"
     fi
-    unset BANYAN_TEST_INSIDE http_proxy https_proxy all_proxy
+    unset BANYAN_TEST_INSIDE http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY
     # The first process of a namespace gets only the signals that it asks for.
     trap 'exit 130' INT TERM
     work=/run/banyan-test

@@ -29,7 +29,7 @@ export class DirectPlayer {
     while (!signal.aborted) {
       await new Promise((done) => setTimeout(done, LOOK_MS));
       played ||= video.played.length > 0;
-      if (video.error && !played) throw new Error(`this browser cannot play this ${name}`);
+      if (video.error && !played) throw new Error(`the browser could not load or play this ${name}`);
       if (video.currentTime !== time || (played && video.paused && !video.ended && !video.error)) {
         time = video.currentTime;
         moved();
@@ -38,9 +38,9 @@ export class DirectPlayer {
       // A source that restarts sends a new header, at which browsers stop.
       const now = await epochOf(this.track);
       if (now && (now !== epoch || video.error || video.ended)) {
-        epoch = now;
+        [epoch, time, played] = [now, 0, false];
         video.load();
-      } else if (video.ended) return;
+      } else if (video.ended || video.error) return;
     }
   }
 

@@ -13,11 +13,13 @@ use crate::mesh::message::Probed;
 
 /// Children that are tried before the uplink counts as full: one may have little room itself.
 const TRIES: usize = 2;
-/// An uplink has room if a train gets more than this part of what the children get together.
+/// An uplink has room if a train gets more than this part of what the children get together, or than so many children get:
+/// the link of a child may be far narrower than the uplink.
 const ROOM: f64 = 0.2;
+const ROOM_CHILDREN: f64 = 3.0;
 /// The pause after a check. It doubles while the same lag goes on and there is room.
 const PAUSE: Duration = Duration::from_secs(5);
-const DOUBLINGS_MAX: u32 = 4;
+const DOUBLINGS_MAX: u32 = 2;
 
 /// A few of many children lag.
 #[derive(Debug, Clone)]
@@ -31,11 +33,19 @@ pub(super) struct Doubt {
 /// The state of the checks.
 #[derive(Debug, Default)]
 pub(in crate::mesh) struct Headroom {
-    /// The check under way: its children yet to be tried, and the train to the current one.
-    check: Option<(Doubt, Train)>,
+    /// The check under way, with its train.
+    check: Option<(Check, Train)>,
     not_before: Option<Instant>,
     /// Checks in a row that found room.
     vain: u32,
+}
+
+#[derive(Debug)]
+struct Check {
+    /// Bytes a second that went out before the trains, and that a train gets at least if there is room.
+    out: u64,
+    room: u64,
+    untried: Vec<PeerId>,
 }
 
 /// What a check asks of its caller.
@@ -62,28 +72,30 @@ impl Headroom {
 
     /// Begins a check if there is a doubt, or goes on with one.
     pub(super) fn step(&mut self, now: Instant, doubt: Option<Doubt>, rng: &mut fastrand::Rng) -> Option<Step<'_>> {
-        let mut doubt = match self.check.take_if(|(_, train)| train.is_over(now)) {
-            Some((doubt, train)) if train.rate() as f64 > ROOM * doubt.out as f64 => {
+        let mut check = match self.check.take_if(|(_, train)| train.is_over(now)) {
+            Some((check, train)) if train.rate() > check.room => {
                 self.not_before = Some(now + PAUSE * (1 << self.vain));
                 self.vain = (self.vain + 1).min(DOUBLINGS_MAX);
                 return None;
             }
-            Some((doubt, _)) => doubt,
+            // If the lag is over, so is the question.
+            Some((check, _)) => doubt.and(Some(check))?,
             None if self.is_checking() || self.not_before.is_some_and(|at| now < at) => return None,
             None => {
-                let Some(doubt) = doubt.filter(|doubt| doubt.keeping_up.len() >= TRIES) else {
+                let Some(Doubt { out, keeping_up }) = doubt.filter(|doubt| doubt.keeping_up.len() >= TRIES) else {
                     self.vain = 0;
                     return None;
                 };
-                Doubt { keeping_up: rng.choose_multiple(doubt.keeping_up, TRIES), ..doubt }
+                let room = (out as f64 * ROOM.min(ROOM_CHILDREN / keeping_up.len() as f64)) as u64;
+                Check { out, room, untried: rng.choose_multiple(keeping_up, TRIES) }
             }
         };
-        let Some(child) = doubt.keeping_up.pop() else {
+        let Some(child) = check.untried.pop() else {
             (self.not_before, self.vain) = (Some(now + PAUSE), 0);
-            return Some(Step::Full(doubt.out));
+            return Some(Step::Full(check.out));
         };
-        let train = Train::new(now, child, doubt.out, rng);
-        Some(Step::Send(&self.check.insert((doubt, train)).1))
+        let train = Train::new(now, child, check.out, rng);
+        Some(Step::Send(&self.check.insert((check, train)).1))
     }
 }
 
@@ -127,15 +139,23 @@ mod tests {
     }
 
     #[test]
+    fn a_check_ends_without_a_verdict_when_nobody_lags_any_more() {
+        let (mut headroom, mut rng, now) = (Headroom::default(), fastrand::Rng::with_seed(1), Instant::now());
+        let doubt = Doubt { out: OUT, keeping_up: (0..20).map(peer).collect() };
+        assert!(matches!(headroom.step(now, Some(doubt), &mut rng), Some(Step::Send(_))));
+        assert!(headroom.step(now + PAUSE, None, &mut rng).is_none() && !headroom.is_checking());
+    }
+
+    #[test]
     fn an_uplink_is_full_if_two_children_that_keep_up_can_get_little_more() {
-        for part in [0.001, 0.04, 0.15] {
+        for part in [0.001, 0.04, 0.13] {
             assert_eq!(check(&[part]), (2, Some(OUT)), "{part}");
         }
     }
 
     #[test]
     fn an_uplink_with_room_is_checked_less_and_less_often() {
-        assert_eq!(check(&[0.25]), (5, None));
-        assert_eq!(check(&[0.04, 3.0]), (10, None), "one child has little room itself");
+        assert_eq!(check(&[0.17]), (8, None));
+        assert_eq!(check(&[0.04, 3.0]), (16, None), "one child has little room itself");
     }
 }
