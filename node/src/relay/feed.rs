@@ -65,8 +65,8 @@ impl Feed {
         let (start, late) = track.late_start(start);
         let mut feed = Self::begin(now, track, epoch, start, Some(late));
         let begin = track.marks().header_at(late).filter(|known| known.ids().1 != header);
-        // What begins before the header has it among its objects.
-        if let Some(known) = begin.filter(|known| known.ids().0 < feed.from && track.integrity() == Integrity::None) {
+        // Also if it is among the objects that follow: a reader there has the start point before it is told which they are.
+        if let Some(known) = begin.filter(|_| track.integrity() == Integrity::None) {
             feed.header = known.chunks().iter().rev().cloned().collect();
         }
         feed

@@ -89,6 +89,8 @@ pub struct Marks {
     coming: Option<Header>,
     /// That of the next start point.
     header: Option<Arc<Header>>,
+    /// The start point that the first parent named before it sent anything.
+    announced: Option<u64>,
 }
 
 impl Marks {
@@ -116,7 +118,7 @@ impl Marks {
         }
     }
 
-    /// Takes a piece of a header that the parent sends beside the objects, because they begin after it.
+    /// Takes a piece of a header that the parent sends before the objects.
     pub fn take_header(&mut self, chunk: &Chunk) {
         let follows = self.coming.as_ref().is_some_and(|coming| {
             coming.ids.1 == chunk.id && chunk.first
@@ -159,6 +161,16 @@ impl Marks {
     #[must_use]
     pub fn newest(&self, ring: &Ring) -> Option<u64> {
         self.starts.back().map(|(id, _)| *id).filter(|id| *id >= ring.oldest())
+    }
+
+    /// The parent has named a start point that is yet to come.
+    pub(super) const fn announce(&mut self, id: u64) {
+        self.announced = Some(id);
+    }
+
+    /// The start point for a reader who comes now: the newest, or the one that is on its way.
+    pub(super) fn for_newcomer(&self, ring: &Ring) -> Option<u64> {
+        self.newest(ring).or(self.announced.filter(|id| *id >= ring.oldest()))
     }
 
     /// The oldest one.

@@ -102,10 +102,14 @@ impl Begin {
     /// The track that this stream begins, if nothing of its epoch is here yet.
     #[must_use]
     pub fn track(&self, config: TrackConfig, integrity: Integrity) -> Track {
-        match integrity {
+        let mut track = match integrity {
             Integrity::Signed => Track::new_signed(config, self.mode, self.from),
             Integrity::None => Track::new(config, self.mode, self.from),
+        };
+        if self.late < self.newest {
+            track.announce_start(self.late);
         }
+        track
     }
 }
 

@@ -98,6 +98,34 @@ fn who_comes_late_begins_with_the_header_and_the_newest_start_point() {
 }
 
 #[test]
+fn a_reader_has_header_and_start_point_whenever_it_comes_while_its_node_joins() {
+    // A young publication is pulled from its beginning, an older one from its newest start point.
+    for (wants, start) in [(Start::Oldest, 2), (Start::Stable, 1_232)] {
+        let mut camera = Camera::new(Mode::Live);
+        camera.run(start + 5);
+        let now = camera.now;
+        let frames = pass(&mut Feed::new_marked(now, &mut camera.track, 1, wants, 0), &mut camera.track);
+        let begin = Begin::read(&frames[0], 1).expect("it is a start");
+        let (mut relay, mut pull) = (begin.track(TrackConfig::default(), crate::relay::Integrity::None), Pull::new(1));
+        let mut readers = Vec::new();
+        for frame in &frames[1..] {
+            for from in [Start::Late(begin.late().latest), Start::Latest, Start::Newest] {
+                readers.push((relay.open_reader(now, ReaderKind::Local, from).0, Assembler::default(), Vec::new()));
+            }
+            assert_eq!(pull.take(now, &mut relay, frame.clone()), Ok(None));
+            for (reader, assembler, ids) in &mut readers {
+                while let Read::Frame(Frame::Chunk(chunk)) = relay.read(*reader) {
+                    ids.extend(assembler.take(&chunk).map(|(id, _)| id));
+                }
+            }
+        }
+        for (reader, _, ids) in readers {
+            assert_eq!(ids, (0..2).chain(start..start + 5).collect::<Vec<_>>(), "{wants:?} {reader:?}");
+        }
+    }
+}
+
+#[test]
 fn a_child_of_an_earlier_build_is_sent_nothing_that_it_does_not_know() {
     let mut camera = Camera::new(Mode::Live);
     camera.run(1_235);

@@ -307,6 +307,13 @@ impl Track {
         }
     }
 
+    /// The parent begins its stream by naming the newest start point.
+    pub(super) fn announce_start(&mut self, id: u64) {
+        if self.integrity == Integrity::None {
+            self.marks.announce(id);
+        }
+    }
+
     /// The parent says that a reader can begin with an object.
     pub fn take_start(&mut self, start: StartPoint) {
         self.marks.take_start(start, &self.ring);

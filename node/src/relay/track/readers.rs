@@ -158,7 +158,7 @@ impl Track {
     pub fn open_reader(&mut self, now: Instant, kind: ReaderKind, start: Start) -> (ReaderId, u64) {
         // The gap at the end of an interrupted track is for everybody.
         let newest = self.newest() - u64::from(self.is_interrupted());
-        let start_point = self.marks.newest(&self.ring);
+        let start_point = self.marks.for_newcomer(&self.ring);
         let id = match start {
             Start::Latest => start_point.unwrap_or(newest),
             Start::Newest => start_point.unwrap_or_else(|| self.newest_whole()),
@@ -222,7 +222,8 @@ impl Track {
     /// once, the newest start point or the newest object.
     #[must_use]
     pub fn late_start(&self, start: Start) -> (Start, u64) {
-        let (point, newest) = (self.marks.newest(&self.ring), self.newest());
+        let newest = self.newest();
+        let point = self.marks.for_newcomer(&self.ring).filter(|point| *point <= newest);
         let late = point.unwrap_or(newest);
         let begin = point.unwrap_or_else(|| self.newest_whole());
         let start = match (start, self.mode) {
