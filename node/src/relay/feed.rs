@@ -16,8 +16,6 @@ use super::{
 #[derive(Debug)]
 pub struct Feed {
     reader: ReaderId,
-    /// The first object.
-    from: u64,
     /// Until it is sent.
     start: Option<Frame>,
     /// What is to be sent of the header, the last piece first.
@@ -77,7 +75,7 @@ impl Feed {
         let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
         let marks = late.is_some();
         let start = Some(Frame::Start { from, newest, reliable, epoch, late });
-        Self { reader, from, start, header: Vec::new(), told_stable: 0, marks, told_start: None, ended: false }
+        Self { reader, start, header: Vec::new(), told_stable: 0, marks, told_start: None, ended: false }
     }
 
     /// The child's place in the track.
