@@ -152,5 +152,9 @@ for kind in "${kinds[@]}"; do
     [[ -z ${SHOT:-} || $kind != mp4 ]] || screenshot "$SHOT"
     restart "$kind"
     page_plays >/dev/null
-    say "$kind: the page plays again $(($(now_ms) - restarted)) ms after the camera's start"
+    took=$(($(now_ms) - restarted))
+    # The first pictures may be the last ones from before.
+    sleep 3
+    page_plays >/dev/null
+    say "$kind: the page moves $took ms after the camera's start, and still plays after $(($(now_ms) - restarted)) ms"
 done

@@ -14,7 +14,7 @@ vlc_first_picture() {
         ! grep -q "using vout display module" "$log" || { took=$(($(now_ms) - begun)); break; }
         sleep 0.02
     done
-    kill -9 $! 2>/dev/null || true
+    { kill -9 $! && wait $!; } 2>/dev/null || true
     echo "$took"
 }
 

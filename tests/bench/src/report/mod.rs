@@ -66,8 +66,7 @@ pub(crate) fn write(results: &Results, out: &Path) -> Result<(), Failure> {
     let plots = plots::draw(&summary, &folder)?;
     let mut text = String::new();
     let race = fs::read(folder.join(RACE)).ok().map(|race| serde_json::from_slice::<Race>(&race)).transpose()?;
-    let tracks = fs::read_to_string(folder.join(TRACKS)).ok();
-    page(&mut text, results, (race.as_ref(), tracks.as_deref()), &summary, &plots)?;
+    page(&mut text, results, race.as_ref(), &summary, &plots)?;
     fs::write(out.join("BENCHMARKS.md"), text)?;
     Ok(())
 }
@@ -89,14 +88,12 @@ pub(crate) fn write_race(race: &Race, out: &Path) -> Result<(), Failure> {
 /// Where results are kept, in `benchmarks/`.
 const RESULTS: &str = "results.json";
 const RACE: &str = "links.json";
-/// What `e2e links` has printed.
-const TRACKS: &str = "tracks.md";
 
 const INTRODUCTION: &str = "\
 # Benchmarks
 
 Banyan beside what else one could use, on the same work and in one run: [on links that have a rate](#links), and
-[on one machine](#one-machine), whose processors are the limit. Packages have a page of their own: [the library, measured](benchmarks/library.md).
+[on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md) and [the library](benchmarks/library.md) have pages of their own.
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner
@@ -117,22 +114,6 @@ that iroh-gossip and gossipsub may have under way are limited beside the network
 publisher. Zenoh's routers are given their parents by hand, who must know the network and mend the chain or tree when one is gone.
 uftp and udpcast send a file of the same amount by multicast, at 96 % of the link: what a network can do at most, where it passes multicast,
 everybody is there from the beginning, and somebody has set the rate.
-";
-
-const TRACKS_HOW: &str = "\
-## Trees on links that have a rate
-
-Nodes with default settings on hosts whose links are held to a rate both ways; the first publishes, all others subscribe. A tree may
-take 5 s to settle: rates and latency are from then on, at the slowest receiver. `drop`: after 15 s the link of a relay falls to 5 Mbit/s, and it
-alone may be behind. `shared`: Wi-Fi, where a relay costs air twice; `star` is the same with every receiver fed by the publisher.
-
-A host whose uplink carries nobody is found only once it feeds somebody, who falls behind for as long. So `mixed` varies: in three runs everybody was at the full rate
-after 3.5 to 13.5 s. `live42` kept its demands in four of five.
-
-```sh
-cargo build --release && cargo build --release -p banyan-tests --bin e2e
-sudo target/release/e2e links | tee docs/benchmarks/tracks.md         # --help: cases, other hosts and rates
-```
 ";
 
 const ONE_MACHINE: &str = "\
@@ -183,19 +164,10 @@ anew (19 %, half of it copying the plaintext to where it is encrypted: the first
 comes in to a block** of the ring (5 %). All copies, and what was done about them: [decision 9](decisions/0009-data-plane.md).
 ";
 
-fn page(
-    out: &mut String,
-    results: &Results,
-    (race, tracks): (Option<&Race>, Option<&str>),
-    summary: &Summary,
-    plots: &[String],
-) -> fmt::Result {
+fn page(out: &mut String, results: &Results, race: Option<&Race>, summary: &Summary, plots: &[String]) -> fmt::Result {
     out.push_str(INTRODUCTION);
     if let Some(race) = race {
         write!(out, "\n<a id=\"links\"></a>\n{}\n{LINKS}", race.table())?;
-    }
-    if let Some(tracks) = tracks {
-        write!(out, "\n{TRACKS_HOW}\n{}\n", tracks.trim())?;
     }
     writeln!(out, "\n{ONE_MACHINE}\nMeasured on {}. Runs of each case: {}.\n", results.machine, results.runs)?;
     tables::write(out, summary)?;
