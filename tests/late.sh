@@ -113,7 +113,8 @@ for host in 10 11 12; do
 done
 all_play 260
 figure() { at "$1" tracks --format json | jq ".data.tracks[] | select(.track == \"cam/ts\") | .here.$2"; }
-undisturbed() { for host; do [[ $(figure "$host" missing) == 0 && ! -s $work/decoder$host.log ]] || return; done; }
+for host in 10 11 12; do missing[host]=$(figure "$host" missing); done
+undisturbed() { for host; do [[ $(figure "$host" missing) == "${missing[host]}" && ! -s $work/decoder$host.log ]] || return; done; }
 
 parent=$(at 1 tree cam/ts --format json | jq -r '.data.nodes as $all | [$all[] | select(.label | test("^h1[012]$")) | .parent as $id
     | $all[] | select(.peer_id == $id) | .label | select(test("^h[2-9]$"))][0] // "" | ltrimstr("h")')

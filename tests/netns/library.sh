@@ -422,6 +422,9 @@ run_room() {
     fi
     for host in "${hosts[@]}"; do
         limit_down "$host" "${mbit}mbit"
+        # Wine 8 sees no interface where a default route has no gateway.
+        ip -n "h$host" route del default
+        ip -n "h$host" route add 224.0.0.0/4 dev eth0
         mkdir -p "$work/h$host"
         join_room "$host"
     done
