@@ -46,6 +46,9 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.screen());
+        }
         self.tmux(&["kill-server"]);
     }
 }
@@ -78,7 +81,10 @@ fn top_shows_a_repair_obeys_keys_and_leaves_the_terminal_clean() {
     terminal.press("?");
     terminal.shows("the next pane, the one before");
     terminal.press("q");
+    // crossterm leaves a key that comes at the same instant as a new size unread until the next key.
+    eventually("the help is closed", || (!terminal.screen().contains("the next pane, the one before")).then_some(()));
     terminal.tmux(&["resize-window", "-x", "120", "-y", "40"]);
+    eventually("the new size is used", || terminal.screen().lines().nth(39)?.contains("q quit").then_some(()));
     terminal.press("t");
     terminal.shows("cam/1 · live · 5 members");
     terminal.press("Enter");
