@@ -98,7 +98,7 @@ pub const ALL: &[Scenario] = &[
     random::SCENARIO,
 ];
 
-/// Worlds up to this size are checked after every step.
+/// Worlds with up to so many hosts and tracks are checked after every step.
 const STRICT_MAX: usize = 100;
 
 /// The scenario of a name.
@@ -152,7 +152,7 @@ impl Scenario {
             let mut world = World::new(crate::world::Options {
                 wire: params.wire,
                 log: params.log,
-                strict: params.strict || params.nodes <= STRICT_MAX,
+                strict: params.strict || params.nodes.max(params.tracks.unwrap_or(0)) <= STRICT_MAX,
                 ..crate::world::Options::new(params.seed)
             });
             world.set_replay(replay.clone());

@@ -37,7 +37,7 @@ struct Args {
     /// Encode and decode every message.
     #[arg(long)]
     wire: bool,
-    /// Check after every step also in worlds of more than a hundred hosts.
+    /// Check after every step also in worlds of more than a hundred hosts or tracks.
     #[arg(long)]
     strict: bool,
     /// Say what happens, on standard error.
