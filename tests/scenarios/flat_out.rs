@@ -11,7 +11,7 @@ use crate::{
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "flat-out",
-    claim: "a reliable track that is published as fast as it goes fills the links, and stands in no long queue",
+    claim: "a reliable track that is published as fast as it goes fills the links, stands in no long queue, and loses nothing when relays die",
     nodes: 24,
     run,
 };
@@ -20,8 +20,8 @@ const OBJECT: usize = 16 * 1024;
 /// For the trees to fit, and to be measured then.
 const LEARN: Nanos = 5 * SECOND;
 const MEASURED: Nanos = 10 * SECOND;
-/// With two children each, which trees of more than 16 levels need, everybody gets half of a link.
-const SHARE_MIN: f64 = 0.4;
+/// A chain gives everybody nearly all of a link, stripes four fifths of that.
+const SHARE_MIN: f64 = 0.66;
 
 fn run(world: &mut World, params: &Params, report: &mut Report) {
     links::mesh(world, params, |_| links::EQUAL);
@@ -33,10 +33,13 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     let at = |world: &World| -> Vec<u64> {
         followers.clone().map(|host| world.ledger().next_of(host, &track, epoch).unwrap_or(0)).collect()
     };
-    let (mut before, mut delays) = (Vec::new(), Vec::new());
-    while world.now() < began + LEARN + MEASURED {
+    let publish = |world: &mut World| {
         while world.publish_object(0, &track, OBJECT).is_some() {}
         world.run(MS);
+    };
+    let (mut before, mut delays) = (Vec::new(), Vec::new());
+    while world.now() < began + LEARN + MEASURED {
+        publish(world);
         if world.now() < began + LEARN {
             before = at(world);
         } else if (world.now() - began) % (100 * MS) < MS {
@@ -60,11 +63,21 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     report.set_some("behind_p50_ms", percentile(&delays, 0.5, MS));
     report.set_some("behind_p99_ms", percentile(&delays, 0.99, MS));
     report.set("moves_mean", world.measure.moves_since(began).count() as f64 / followers.len() as f64);
-    report.set("missed", world.ledger().missed as f64);
     world.report_depth(report, 2);
     if share < SHARE_MIN {
         world.violated(&format!("the slowest gets {share:.2} of a link, at least {SHARE_MIN} was claimed"));
     }
     super::demand(world, report, "behind_p99_ms", 1_000.0);
+    for (above, end) in links::DEATHS {
+        end(world, links::above_a_fork(world, above));
+        for _ in 0..3 * SECOND / MS {
+            publish(world);
+        }
+    }
+    world.run(5 * SECOND);
+    for host in followers.filter(|host| world.mesh(*host).is_some()).collect::<Vec<_>>() {
+        world.demand_complete(host, &track, epoch);
+    }
+    report.set("missed", world.ledger().missed as f64);
     super::demand(world, report, "missed", 0.0);
 }

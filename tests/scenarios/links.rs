@@ -1,4 +1,4 @@
-//! Worlds whose links have rates, with a live track that takes a fifth of an uplink.
+//! Worlds whose links have rates, with a live track that takes a part of an uplink.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,8 @@ use crate::{
 
 /// Bytes a second that a link carries.
 pub(super) const LINK: u64 = 12_500_000;
-/// Objects a second, and their length.
-const RATE: u64 = 40;
-const OBJECT: usize = (LINK / 5 / RATE) as usize;
-/// Bytes a second that each child is sent.
-pub(super) const NEED: u64 = RATE * OBJECT as u64;
+/// Each object a second takes half a percent of a link.
+const OBJECT: usize = (LINK / 200) as usize;
 
 /// Everybody is up to date by then.
 const SETTLED_MAX: Nanos = 15 * SECOND;
@@ -57,6 +54,8 @@ pub(super) const fn mixed(host: u32) -> [u64; 2] {
 #[derive(Debug)]
 pub(super) struct Flow {
     track: TrackName,
+    /// Objects a second.
+    rate: u64,
     began: Nanos,
     next_object: Nanos,
     pub(super) settling: Settling,
@@ -64,10 +63,20 @@ pub(super) struct Flow {
 }
 
 impl Flow {
+    /// A track that takes a fifth of a link.
     pub(super) fn new(world: &World, params: &Params) -> Self {
         let now = world.now();
         let settling = Settling::default();
-        Self { track: setup::track(), began: now, next_object: now, settling, timeline: params.timeline }
+        Self { track: setup::track(), rate: 40, began: now, next_object: now, settling, timeline: params.timeline }
+    }
+
+    /// The same with another part of a link.
+    pub(super) fn taking(self, percent: u64) -> Self {
+        Self { rate: 2 * percent, ..self }
+    }
+
+    fn overbooked(&self, world: &World) -> Vec<u32> {
+        world.overbooked(&self.track, self.rate * OBJECT as u64)
     }
 
     pub(super) fn run(&mut self, world: &mut World, time: Nanos) {
@@ -76,7 +85,7 @@ impl Flow {
             let second = (world.now() - self.began) / SECOND;
             if world.now() >= self.next_object {
                 world.publish_object(0, &self.track, OBJECT);
-                self.next_object += SECOND / RATE;
+                self.next_object += SECOND / self.rate;
             }
             world.run(self.next_object.min(end) - world.now());
             self.settling.look(world, &self.track);
@@ -118,7 +127,7 @@ impl Flow {
             named.join(", "),
             world.ledger().missed,
             depth.unwrap_or(0),
-            world.overbooked(&self.track, NEED),
+            self.overbooked(world),
             measured.join(" "),
         );
     }
@@ -156,7 +165,7 @@ impl Flow {
         if self.settling.settled_at(world.now()).is_none_or(|at| at > began) {
             world.violated("some are behind again");
         }
-        let overbooked = world.overbooked(&self.track, NEED);
+        let overbooked = self.overbooked(world);
         if !overbooked.is_empty() {
             world.violated(&format!("the uplinks of hosts {overbooked:?} do not carry what their children need"));
         }
@@ -168,4 +177,20 @@ pub(super) fn begin(world: &mut World, params: &Params) -> Flow {
     setup::follow_all(world, Mode::Live, 100 * MS);
     world.run_until(10 * SECOND, |world| world.measure.waiting() == 0);
     Flow::new(world, params)
+}
+
+/// A way in which a host ends.
+type End = fn(&mut World, u32);
+
+/// Who dies, in levels [above a fork](above_a_fork), and how.
+pub(super) const DEATHS: [(usize, End); 4] =
+    [(0, World::crash), (1, World::power_off), (0, World::power_off), (2, World::crash)];
+
+/// The relay so many levels above the topmost fork that has one there; in a chain, any relay.
+pub(super) fn above_a_fork(world: &World, levels: usize) -> u32 {
+    let track = setup::track();
+    let trees = world.running().filter_map(|(host, mesh)| Some((host, mesh.tree(&track)?)));
+    let relays = trees.filter(|(_, tree)| tree.staying() > 0 && tree.root_path().len() > levels);
+    let (fork, _) = relays.min_by_key(|(_, tree)| (tree.staying() < 2, tree.depth())).expect("somebody relays");
+    (0..levels).fold(fork, |host, _| setup::parent(world, host).expect("it is deep enough"))
 }

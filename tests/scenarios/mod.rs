@@ -26,6 +26,7 @@ mod setup;
 mod slow_relay;
 mod split;
 mod starved;
+mod striped;
 mod two_orphans;
 mod volunteers;
 
@@ -94,6 +95,8 @@ pub const ALL: &[Scenario] = &[
     live_mixed::SCENARIO,
     live_rush::SCENARIO,
     slow_relay::SCENARIO,
+    striped::SCENARIO,
+    striped::RUSH,
     flat_out::SCENARIO,
     random::SCENARIO,
 ];

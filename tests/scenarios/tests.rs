@@ -53,6 +53,8 @@ scenarios! {
     slow_uplinks_keep_nobody_from_a_live_track: "live-mixed",
     a_crowd_gets_a_live_track_that_flows: "live-rush",
     a_relay_whose_link_becomes_slow_is_left: "slow-relay",
+    a_striped_track_reaches_more_than_a_chain_holds: "live-striped",
+    a_crowd_gets_a_striped_track_that_flows: "striped-rush",
     a_reliable_track_fills_the_links: "flat-out",
 }
 
@@ -64,6 +66,11 @@ fn a_mesh_larger_than_the_tables_is_repaired_without_loss() {
         let (part, whole) = (run("kill-interior", tables), run("kill-interior", Params::new(120, seed)));
         assert!(part.get("depth_max") <= whole.get("depth_max").map(|depth| depth + 1.0));
     }
+}
+
+#[test]
+fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
+    assert!(run("flat-out", Params::new(40, 1)).get("depth_max") < Some(20.0));
 }
 
 /// Four kinds of lies.

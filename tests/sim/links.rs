@@ -195,9 +195,9 @@ impl World {
                 place.disk.sync();
                 self.checks.born(host, incarnation);
             }
-            Output::Open { track, parent, ticket, epoch, age, .. } => {
+            Output::Open { track, parent, ticket, epoch, age, terms, .. } => {
                 let publication = Publication { epoch, age, ended: false };
-                self.open_pull(host, track, &parent, ticket, publication);
+                self.open_pull(host, track, &parent, ticket, publication, terms);
             }
             Output::Close { track, parent, ticket, .. } => self.close_pull(host, &track, &parent, ticket),
             Output::Serve { track, child, ticket } => self.serve(host, &track, &child, ticket),

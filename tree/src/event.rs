@@ -92,11 +92,14 @@ pub enum MoveReason {
     Loop,
     /// Its depth exceeded the limit.
     TooDeep,
+    /// The track became striped, and a node called this one to its place.
+    Called,
 }
 
 impl fmt::Display for MoveReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Called => "called",
             Self::Joined => "joined",
             Self::ParentLost => "parent_lost",
             Self::ParentSilent => "parent_silent",

@@ -1,6 +1,10 @@
 //! What goes into a tree and what comes out.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{PeerId, table::PeerTable};
 
@@ -30,6 +34,10 @@ pub trait Links {
     /// [`Input::Lost`], and not heard since.
     fn silent(&self, _peer: &PeerId) -> bool {
         false
+    }
+    /// When something last came from a linked peer, if that is known.
+    fn last_heard(&self, _peer: &PeerId) -> Option<Instant> {
+        None
     }
     /// Who feeds this node, on any track: they have a slot for it, also if their rows count none as free.
     fn feeders(&self) -> &[PeerId] {

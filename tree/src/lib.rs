@@ -29,6 +29,9 @@
 //! When nothing has come for longer than usual, somebody else is opened beside the parent. What that one brings and the
 //! parent does not ([`Input::Brought`]), the parent has withheld: it is given up and named.
 //!
+//! # What carries a track that takes most of an uplink
+//! Several nodes in a row feed one more child together: see [`Stripes`].
+//!
 //! # What keeps the load within bounds
 //! Children and reservations of all tracks draw from one [`SlotPool`] a node; a slot is reserved
 //! when a child is accepted and committed when its data stream opens.
@@ -43,13 +46,15 @@ mod message;
 mod rules;
 mod slots;
 mod source;
+mod stripes;
 
 pub use config::{Config, LinkSettings};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
 pub use io::{Context, Input, Links, Output};
 pub use load::{Load, SHARE, SHARE_ALONE};
 pub use machine::{CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict};
-pub use message::{BACKUPS_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
+pub use message::{BACKUPS_MAX, CALLED_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;
+pub use stripes::{LENDERS_MAX, Stripes};

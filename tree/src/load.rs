@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Stripes;
+
 /// What a track puts on the links that carry it; passed down the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Load {
@@ -22,6 +24,9 @@ pub struct Load {
     /// Whether the publisher's uplink seems to be full: its children may soon be sent on to others.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
+    /// How the track is striped, if it is.
+    #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
+    pub stripes: Option<Stripes>,
 }
 
 impl Load {

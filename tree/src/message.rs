@@ -16,6 +16,8 @@ pub const PATH_MAX: usize = 32;
 pub const BACKUPS_MAX: usize = 4;
 /// Most peers that a refusal names.
 pub const TRY_INSTEAD_MAX: usize = 3;
+/// Most peers that a call names.
+pub const CALLED_MAX: usize = 4096;
 
 /// One message about one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +34,9 @@ pub enum Message {
         need: Option<u64>,
         /// The asker has lost its parent, or is about to: slots kept for repairs may be taken.
         repair: bool,
+        /// The parent that the asker no longer hears.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lost: Option<PeerId>,
     },
     /// To the asker: a slot is reserved, open the data stream.
     Accept {
@@ -107,6 +112,17 @@ pub enum Message {
         /// Why the track is not relayed; `None`: it is, and the row will tell when there is room.
         refused: Option<Unwilling>,
     },
+    /// To a follower of a striped track: a place is kept for you, ask for it. Only to a peer whose row has a digest of tracks.
+    Call {
+        /// The publication that the sender follows.
+        source: Source,
+        /// What its pulses will say.
+        load: Load,
+        /// Whom the receiver is to call in turn.
+        below: Vec<PeerId>,
+    },
+    /// To the sender of a `Call`: call somebody else.
+    NotComing,
 }
 
 /// Why a node does not become a volunteer.
@@ -205,7 +221,9 @@ impl Message {
                 check_list(backups, BACKUPS_MAX)
             }
             Self::Refuse { try_instead, .. } | Self::Shed { try_instead } => check_list(try_instead, TRY_INSTEAD_MAX),
+            Self::Call { below, .. } => check_list(below, CALLED_MAX),
             Self::Join { .. }
+            | Self::NotComing
             | Self::Pulse { .. }
             | Self::Height { .. }
             | Self::Detach { .. }
@@ -222,6 +240,7 @@ impl Message {
                 Some(Self::Refuse { request: *request, reason: RefuseReason::NotHere, try_instead: Vec::new() })
             }
             Self::Accept { ticket, .. } => Some(Self::Detach { ticket: *ticket, reason: DetachReason::Cancelled }),
+            Self::Call { .. } => Some(Self::NotComing),
             _ => None,
         }
     }

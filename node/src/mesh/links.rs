@@ -388,6 +388,10 @@ impl banyan_tree::Links for Links {
         self.links.get(peer).is_some_and(|link| link.silence == Silence::GivenUp)
     }
 
+    fn last_heard(&self, peer: &PeerId) -> Option<Instant> {
+        self.link(peer).map(Link::heard)
+    }
+
     fn feeders(&self) -> &[PeerId] {
         &self.feeders
     }

@@ -64,7 +64,7 @@ pub(crate) async fn feed(
     let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace)));
     let _offered = line.offer_to(feeder.clone());
     let writing = write_frames(&line, &feeder, yields);
-    let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity));
+    let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, |lenders| feeder.set_lenders(lenders)));
     let error = tokio::select! {
         Err(error) = &mut reading => error,
         // Whoever leaves drops the stream behind it: that may be met before what was said last is read.
@@ -124,6 +124,7 @@ async fn read_acks(
     reader: ReaderId,
     mut stream: impl AsyncRead + Unpin,
     activity: &Activity,
+    set_lenders: impl Fn(u8),
 ) -> Result<(), DataError> {
     let mut decoder = Decoder::default();
     let mut buffer = BytesMut::new();
@@ -137,10 +138,11 @@ async fn read_acks(
         buffer.extend_from_slice(&chunk[..length]);
         let mut acked = None;
         while let Some(frame) = decoder.decode(&mut buffer)? {
-            if frame == Frame::Leave {
-                return Err(DataError::Left);
+            match frame {
+                Frame::Leave => return Err(DataError::Left),
+                Frame::Lenders(lenders) => set_lenders(lenders),
+                frame => acked = Some(feed::take_ack(&frame)?),
             }
-            acked = Some(feed::take_ack(&frame)?);
         }
         if let Some(id) = acked {
             line.acking(|track| track.ack(Instant::now(), reader, id));

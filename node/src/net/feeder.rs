@@ -60,6 +60,11 @@ impl Sent {
         }
     }
 
+    /// So many bytes were given to the stream of a loan.
+    pub(super) fn count_lent(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// So far.
     pub(crate) fn volume(&self) -> Volume {
         Volume { objects: self.objects.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
@@ -122,6 +127,10 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 
     fn lock(&self) -> MutexGuard<'_, Sending<S>> {
         lock(&self.sending)
+    }
+
+    pub(super) fn set_lenders(&self, lenders: u8) {
+        self.lock().feed.set_lenders(lenders);
     }
 
     /// Takes what there is from the line, unless something is still to be sent.

@@ -81,6 +81,12 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         self.decoder.decode(&mut self.buffer)
     }
 
+    /// Nothing is read for a while: the other streams of the connection must not wait for that.
+    pub(super) async fn pause(&mut self) {
+        // An error shows at the next read.
+        let _ = futures::poll!(self.stream.read(&mut []));
+    }
+
     async fn read_some(&mut self) -> Result<(), ReadError> {
         let read = self.stream.read(&mut self.read);
         let length = if self.full.is_empty() {

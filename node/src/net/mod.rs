@@ -3,6 +3,7 @@
 mod activity;
 pub mod admission;
 mod bell;
+mod borrow;
 pub mod builder;
 mod change;
 mod checkup;
@@ -18,6 +19,7 @@ pub mod fs_store;
 pub mod host;
 pub mod join;
 pub(crate) mod keys;
+mod lend;
 pub mod library;
 mod line;
 pub(crate) mod meters;

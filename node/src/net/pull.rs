@@ -12,16 +12,16 @@ use banyan_gossip::Keys;
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
-    sync::oneshot,
+    sync::{oneshot, watch},
     time::{sleep_until, timeout},
 };
 
 use super::{
     activity::Activity,
-    data::{DataError, LEAVE_TIMEOUT, OPENING_TIMEOUT, write_opening},
+    borrow::{Answers, Merged},
+    data::{DataError, LEAVE_TIMEOUT, OPENING_TIMEOUT, write_flushed, write_opening},
     frames::Frames,
     line::{Line, SharedTrack},
-    writing::{WriteError, unless_stalled},
 };
 use crate::relay::{
     Decoder, Frame, Integrity, Opening, Pull, Terms, Track, TrackConfig,
@@ -52,6 +52,13 @@ pub(crate) struct Wanted {
     pub(crate) keys: Arc<dyn Keys>,
 }
 
+/// What reaches a pull from the rest of the node.
+pub(crate) struct Inputs {
+    /// See [`pull`].
+    pub(crate) leave: oneshot::Receiver<Option<u64>>,
+    pub(crate) answers: Answers,
+}
+
 /// Pulls a track from a parent until the stream breaks. Cancel by dropping, or `leave` the parent as soon as it need not
 /// keep anything for those here and below: when they have consumed what is below this object, by default what there is.
 pub(crate) async fn pull(
@@ -60,10 +67,10 @@ pub(crate) async fn pull(
     wanted: Wanted,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     activity: Arc<Activity>,
-    leave: oneshot::Receiver<Option<u64>>,
+    inputs: Inputs,
     events: impl PullEvents,
 ) -> DataError {
-    match try_pull(&shared, config, &wanted, stream, activity, leave, events).await {
+    match try_pull(&shared, config, &wanted, stream, activity, inputs, events).await {
         Ok(never) => match never {},
         Err(error) => error,
     }
@@ -77,7 +84,7 @@ async fn try_pull(
     wanted: &Wanted,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     activity: Arc<Activity>,
-    leave: oneshot::Receiver<Option<u64>>,
+    Inputs { leave, answers }: Inputs,
     mut events: impl PullEvents,
 ) -> Result<Never, DataError> {
     let (ticket, epoch) = (wanted.ticket, wanted.scope.epoch);
@@ -101,10 +108,11 @@ async fn try_pull(
     let line = line.ok_or(DataError::OtherEpoch)?;
     events.opened(begin).await;
     let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
+    let (frames, lenders) = Merged::new(frames, wanted.terms, answers);
     let leaving = AtomicBool::new(false);
     tokio::select! {
         result = read_frames(&line, pull, wanted, frames, events, &leaving) => result,
-        result = write_acks(&line, to_parent, leave, config.hold, &leaving) => result,
+        result = write_acks(&line, to_parent, leave, lenders, config.hold, &leaving) => result,
     }
 }
 
@@ -112,7 +120,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
     line: &Line,
     pull: Pull,
     wanted: &Wanted,
-    mut frames: Frames<S>,
+    mut frames: Merged<S>,
     mut events: impl PullEvents,
     leaving: &AtomicBool,
 ) -> Result<Never, DataError> {
@@ -120,11 +128,9 @@ async fn read_frames<S: AsyncRead + Unpin>(
     loop {
         let first = if source.pull.waits_for_seal() {
             let patience = SEAL_TIMEOUT + SEAL_TIMEOUT_PER_LEVEL * u32::from(wanted.depth);
-            timeout(patience, frames.next())
-                .await
-                .map_or_else(|_| Err(PullError::Late.into()), |read| read.map_err(DataError::from))
+            timeout(patience, frames.next()).await.unwrap_or_else(|_| Err(PullError::Late.into()))
         } else {
-            frames.next().await.map_err(DataError::from)
+            frames.next().await
         };
         let mut next = first.map(Some);
         while let Ok(Some(frame)) = next {
@@ -164,7 +170,7 @@ fn take_frames<S: AsyncRead + Unpin>(
     pull: &mut Pull,
     wanted: &Wanted,
     first: Frame,
-    frames: &mut Frames<S>,
+    frames: &mut Merged<S>,
     events: &mut impl PullEvents,
 ) -> Result<Option<Frame>, DataError> {
     if let Frame::Seal(seal) = &first {
@@ -186,11 +192,12 @@ fn take_frames<S: AsyncRead + Unpin>(
     })
 }
 
-/// Tells the parent what everyone here and below has consumed, and last that nothing is owed any more.
+/// Tells the parent what everyone here and below has consumed, how many lenders there are, and last that nothing is owed any more.
 async fn write_acks(
     line: &Line,
     mut stream: impl AsyncWrite + Unpin,
     mut leave: oneshot::Receiver<Option<u64>>,
+    mut lenders: watch::Receiver<u8>,
     patience: Duration,
     leaves: &AtomicBool,
 ) -> Result<Never, DataError> {
@@ -211,11 +218,7 @@ async fn write_acks(
         let due = match step {
             AckStep::Send(ack) => {
                 ack.encode(&mut bytes);
-                let write = async {
-                    stream.write_all(&bytes.split()).await.map_err(WriteError::Io)?;
-                    stream.flush().await.map_err(WriteError::Io)
-                };
-                unless_stalled(write).await?;
+                write_flushed(&mut stream, &bytes.split()).await?;
                 continue;
             }
             AckStep::At(due) => Some(due),
@@ -229,6 +232,10 @@ async fn write_acks(
         tokio::select! {
             () = line.acks.rung_since(times) => {}
             () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => {}
+            Ok(()) = lenders.changed() => {
+                Frame::Lenders(*lenders.borrow_and_update()).encode(&mut bytes);
+                write_flushed(&mut stream, &bytes.split()).await?;
+            }
             until = &mut leave, if leaving.is_none() => {
                 let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| line.lock().newest());
                 leaving = Some((until, Instant::now() + patience));

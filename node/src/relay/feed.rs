@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::{
     Frame, Integrity, Mode, Opening, Start, Track,
     frame::Chunk,
+    stripes::Splitter,
     track::{Read, ReaderId, ReaderKind},
 };
 
@@ -26,6 +27,7 @@ pub struct Feed {
     told_start: Option<u64>,
     /// The child knows that nothing follows.
     ended: bool,
+    splitter: Splitter,
 }
 
 /// What came of [`Feed::fill`].
@@ -75,13 +77,27 @@ impl Feed {
         let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
         let marks = late.is_some();
         let start = Some(Frame::Start { from, newest, reliable, epoch, late });
-        Self { reader, start, header: Vec::new(), told_stable: 0, marks, told_start: None, ended: false }
+        Self {
+            reader,
+            start,
+            header: Vec::new(),
+            told_stable: 0,
+            marks,
+            told_start: None,
+            ended: false,
+            splitter: Splitter::default(),
+        }
     }
 
     /// The child's place in the track.
     #[must_use]
     pub const fn reader(&self) -> ReaderId {
         self.reader
+    }
+
+    /// The child says that it has so many lenders: it gets stubs for their share.
+    pub fn set_lenders(&mut self, lenders: u8) {
+        self.splitter.set_lenders(lenders);
     }
 
     /// Gives `send` the frames that the child may have now, until they have `budget_bytes` or there
@@ -100,6 +116,7 @@ impl Feed {
             self.ended |= matches!(read, Read::Ended | Read::CutOff);
             match read {
                 Read::Frame(frame) => {
+                    let frame = self.splitter.split(frame);
                     bytes += frame.wire_bytes();
                     send(frame);
                     continue;

@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal};
+use super::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal, stripes::Stub};
 
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 13;
@@ -25,8 +25,11 @@ pub const CHUNKS_MAX: u32 = (OBJECT_BYTES_MAX / CHUNK_BYTES_MAX) as u32;
 const FIRST: u8 = 0x01;
 const LAST: u8 = 0x02;
 const CONTROL: u8 = 0x80;
-/// The one control frame that may be long.
+/// The two control frames that may be long.
 const HEADER: u8 = CONTROL | 9;
+const LENT: u8 = CONTROL | 15;
+const STUB: u8 = CONTROL | 13;
+const BORROW: u8 = CONTROL | 14;
 
 /// Largest payload of a control frame, in bytes.
 const CONTROL_BYTES_MAX: usize = 96;
@@ -81,6 +84,14 @@ pub enum Frame {
     Mark(StartPoint),
     /// Parent to child: the end before this id is a pause. The source may come back.
     Pause(u64),
+    /// Child to parent: the child has so many lenders. Only to a parent that has told it to borrow.
+    Lenders(u8),
+    /// Parent to child: the next chunk is to be borrowed. Only to a child that has told of lenders.
+    Stub(Stub),
+    /// Borrower to lender: send this chunk.
+    Borrow(Stub),
+    /// Lender to borrower: the frames of the next chunk that was asked for; none if it is not held.
+    Lent(Bytes),
 }
 
 /// A piece of an object, or a run of objects of one piece each, with its bytes as they travel.
@@ -142,6 +153,16 @@ impl Chunk {
             offset += single.wire.len();
             single
         })
+    }
+
+    /// Whether its bytes are the frames that the other fields say. Those from a [`Decoder`] always are.
+    pub(super) fn is_well_formed(&self) -> bool {
+        let flags = if self.first { FIRST } else { 0 } | if self.last { LAST } else { 0 };
+        let rest = (self.id..self.end()).try_fold(&self.wire[..], |rest, id| {
+            let (.., length) = read_header(rest).filter(|header| (header.0, header.1) == (id, flags))?;
+            rest[HEADER_BYTES..].get(length..)
+        });
+        rest.is_some_and(<[u8]>::is_empty)
     }
 
     /// The object whose frame begins at this offset.
@@ -279,6 +300,16 @@ impl Frame {
                 out.put_u64(start.header.1);
             }
             Self::Pause(id) => header(out, *id, CONTROL | 11, 0),
+            Self::Lenders(lenders) => header(out, (*lenders).into(), CONTROL | 12, 0),
+            Self::Stub(stub) | Self::Borrow(stub) => {
+                let flags = if matches!(self, Self::Stub(_)) { STUB } else { BORROW };
+                header(out, stub.position.id, flags, Stub::BYTES as u32);
+                stub.encode(out);
+            }
+            Self::Lent(wire) => {
+                header(out, 0, LENT, u32::try_from(wire.len()).expect("a chunk is at most 64 KiB"));
+                out.put_slice(wire);
+            }
         }
     }
 
@@ -293,7 +324,15 @@ impl Frame {
             Self::Retract(_) => HEADER_BYTES + 4,
             Self::Header(chunk) => HEADER_BYTES + chunk.wire.len(),
             Self::Mark(_) => HEADER_BYTES + 16,
-            Self::Stable(_) | Self::End(_) | Self::CutOff | Self::Ack(_) | Self::Leave | Self::Pause(_) => HEADER_BYTES,
+            Self::Stub(_) | Self::Borrow(_) => HEADER_BYTES + Stub::BYTES,
+            Self::Lent(wire) => HEADER_BYTES + wire.len(),
+            Self::Lenders(_)
+            | Self::Stable(_)
+            | Self::End(_)
+            | Self::CutOff
+            | Self::Ack(_)
+            | Self::Leave
+            | Self::Pause(_) => HEADER_BYTES,
         }
     }
 
@@ -336,7 +375,13 @@ impl Frame {
             }
             (0x8A, 16) => Self::Mark(StartPoint { id, header: (payload.get_u64(), payload.get_u64()) }),
             (0x8B, 0) => Self::Pause(id),
-            (0x80..=0x8B, length) => return Err(FrameError::BadControl { flags, length }),
+            (0x8C, 0) => Self::Lenders(u8::try_from(id).unwrap_or(u8::MAX)),
+            (STUB | BORROW, length @ Stub::BYTES) => {
+                let stub = Stub::decode(id, payload).ok_or(FrameError::BadControl { flags, length })?;
+                if flags == STUB { Self::Stub(stub) } else { Self::Borrow(stub) }
+            }
+            (LENT, _) => Self::Lent(payload),
+            (0x80..=BORROW, length) => return Err(FrameError::BadControl { flags, length }),
             _ => return Err(FrameError::UnknownFlags(flags)),
         };
         Ok(frame)
@@ -408,7 +453,7 @@ impl Decoder {
             return Ok(None);
         };
         let limit = match flags {
-            HEADER => HEADER_BYTES + CHUNK_BYTES_MAX,
+            HEADER | LENT => HEADER_BYTES + CHUNK_BYTES_MAX,
             _ if flags & CONTROL == 0 => CHUNK_BYTES_MAX,
             _ => CONTROL_BYTES_MAX,
         };
@@ -431,6 +476,12 @@ impl Decoder {
                 Frame::Retract(place) => {
                     self.open =
                         (place.chunk > 0).then_some((place.id, place.chunk, place.chunk as usize * CHUNK_BYTES_MAX));
+                }
+                Frame::Stub(stub) if stub.count > 1 && !self.runs => {
+                    return Err(FrameError::BadControl { flags, length });
+                }
+                Frame::Stub(stub) => {
+                    self.check_order(id, stub.position.chunk == 0, stub.last, stub.bytes as usize - HEADER_BYTES)?;
                 }
                 _ => {}
             }

@@ -48,7 +48,22 @@ pub enum OpeningFrom {
 #[error("the opening cannot be read")]
 pub struct OpeningError;
 
+/// No parent gives this ticket.
+const LOAN_TICKET: u64 = 0;
+
 impl Opening {
+    /// What a node says that wants to borrow [stripes](super::stripes) of an epoch.
+    #[must_use]
+    pub const fn of_loan(track: TrackName, epoch: u64) -> Self {
+        Self { track, ticket: LOAN_TICKET, epoch, from: OpeningFrom::Stable, header: None }
+    }
+
+    /// Whether the sender wants to borrow, not to be fed.
+    #[must_use]
+    pub const fn is_loan(&self) -> bool {
+        self.ticket == LOAN_TICKET
+    }
+
     /// The CBOR of the opening, without the length.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

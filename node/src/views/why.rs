@@ -36,6 +36,9 @@ pub struct WhyTrack {
     pub depth: Option<u8>,
     /// The ancestors, topmost first.
     pub root_path: Vec<PeerName>,
+    /// The ancestors from which this node borrows stripes of the track, beside what its parent sends.
+    #[serde(default)]
+    pub lenders: Vec<PeerName>,
     /// Parents chosen in advance.
     pub backups: Vec<PeerName>,
     /// Whom this node feeds.

@@ -55,6 +55,8 @@ pub(super) const HELP: &str = "CASES:
   flat12     12 hosts of 100 Mbit/s, a reliable track as fast as it goes
   flat24x50  24 hosts of 50 Mbit/s, the same
   flat24x20  24 hosts of 20 Mbit/s, the same
+  flat40     40 hosts of 20 Mbit/s, the same: more than a chain holds
+  striped    40 hosts of 20 Mbit/s, live, 12 Mbit/s
   live8, live20, live42
              12 hosts of 100 Mbit/s, a live track of so many Mbit/s
   class      26 hosts of 100 Mbit/s, live, 4 Mbit/s: a little more than one uplink carries
@@ -75,10 +77,12 @@ EXAMPLES:
 EXIT CODES:
   0 everything held, 1 something did not, 77 it may not make namespaces here";
 
-const NAMES: [&str; 14] = [
+const NAMES: [&str; 16] = [
     "flat12",
     "flat24x50",
     "flat24x20",
+    "flat40",
+    "striped",
     "live8",
     "live20",
     "live42",
@@ -177,6 +181,8 @@ fn named(name: &str) -> Option<Case> {
         "flat12" => flat(12, 100.0, Must { slowest: 80.0, p99_ms: 500.0, ..Must::default() }),
         "flat24x50" => flat(24, 50.0, Must { slowest: 33.0, ..Must::default() }),
         "flat24x20" => flat(24, 20.0, Must { slowest: 13.0, first_s: 2.0, ..Must::default() }),
+        "flat40" => flat(40, 20.0, Must { slowest: 13.0, ..Must::default() }),
+        "striped" => Case { links: vec![20.0; 40], must: Must { p99_ms: 0.0, ..live(12.0).must }, ..live(12.0) },
         "live8" => live(8.0),
         "live20" => live(20.0),
         "live42" => live(42.0),

@@ -309,8 +309,14 @@ impl Member {
         };
         let Some(source) = self.source().filter(|_| wants) else { return };
         let (request, track) = (self.rng.u64(1..), self.args.track.clone());
-        let message =
-            banyan_tree::Message::Join { request, source: Some(source), height: 0, need: None, repair: false };
+        let message = banyan_tree::Message::Join {
+            request,
+            source: Some(source),
+            height: 0,
+            need: None,
+            repair: false,
+            lost: None,
+        };
         let message = Control::Tree { track, message, deed: None, age_ms: None };
         for peer in self.links.keys() {
             self.send(peer, &message);

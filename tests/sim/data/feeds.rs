@@ -4,6 +4,7 @@ use banyan_gossip::{PeerId, TrackName};
 use banyan_node::{
     mesh::Input,
     relay::{
+        TrackConfig,
         feed::{self, Feed},
         frame::Frame,
         opening::Opening,
@@ -34,6 +35,9 @@ impl World {
         let Some(opening) = Opening::decode(bytes).ok().filter(|_| linked) else {
             return self.close_end(conn, host);
         };
+        if opening.is_loan() {
+            return self.on_loan_opening(host, conn, &opening);
+        }
         let (track, ticket) = (opening.track.clone(), opening.ticket);
         let key = (other, ticket);
         let fresh = |local: &&mut LocalTrack| !local.feeds.contains_key(&key) && !local.waiting.contains_key(&key);
@@ -74,6 +78,19 @@ impl World {
         }
     }
 
+    /// A child that does not answer holds nobody up for longer than one that is gone.
+    pub(super) fn lapse_claims(&mut self, host: u32, track: &TrackName) -> Option<()> {
+        let (process, now) = (self.hosts[host as usize].process.as_ref()?, self.instant());
+        let mut any = false;
+        for ((child, _), feeding) in &process.tracks.get(track)?.feeds {
+            let silence = process.mesh.links().link(&self.peer(*child)).and_then(|link| link.unanswered_for(now));
+            let lapsed = silence.is_some_and(|silence| silence >= TrackConfig::default().hold);
+            feeding.line.lock().set_lapsed(feeding.feed.reader(), lapsed);
+            any |= lapsed;
+        }
+        any.then(|| self.poll_acks(host, track))
+    }
+
     pub(crate) fn drop_child(&mut self, host: u32, track: &TrackName, child: &PeerId, ticket: u64) {
         let Some(other) = self.host_of(child) else {
             return;
@@ -101,6 +118,9 @@ impl World {
     }
 
     pub(crate) fn on_ack(&mut self, host: u32, conn: ConnId, frame: Frame) {
+        if let Frame::Borrow(stub) = &frame {
+            self.on_borrow(host, conn, stub);
+        }
         let now = self.instant();
         let Some((track, key)) = self.feed_of(host, conn) else {
             return;
@@ -110,6 +130,9 @@ impl World {
         let Some(local) = self.track(host, &track) else {
             return;
         };
+        if let (Some(feeding), Frame::Lenders(lenders)) = (local.feeds.get_mut(&key), &frame) {
+            feeding.feed.set_lenders(*lenders);
+        }
         if let (Some(feeding), Ok(id)) = (local.feeds.get(&key), feed::take_ack(&frame)) {
             feeding.line.lock().ack(now, feeding.feed.reader(), id);
         }

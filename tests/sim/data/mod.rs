@@ -2,6 +2,7 @@
 
 mod feeds;
 mod line;
+mod loans;
 mod publications;
 mod pulls;
 mod subscriptions;
@@ -33,6 +34,9 @@ pub(crate) struct LocalTrack {
     feeds: BTreeMap<(u32, u64), Feeding>,
     /// Streams of children that the tree has not judged yet.
     waiting: BTreeMap<(u32, u64), (ConnId, Opening)>,
+    /// Streams of those who borrow here, and the bytes that they got since traffic was last sampled.
+    borrowers: BTreeMap<ConnId, Line>,
+    lent: u64,
     told: (u64, u64, u64),
     sampled: Sampled,
 }
@@ -75,6 +79,8 @@ impl World {
             self.end_feed(host, &track, key);
             let peer = self.peer(key.0);
             self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
+        } else {
+            self.on_loan_closed(host, conn);
         }
     }
 
@@ -89,7 +95,9 @@ impl World {
             self.queue.push(now + TICK, Event::Arrive { host, life, arrival: Arrival::Tick });
         }
         for track in tracks {
+            self.lapse_claims(host, &track);
             self.tend(host, &track);
+            self.tend_loans(host, &track);
         }
         self.sample_traffic(host);
     }
@@ -141,8 +149,8 @@ impl World {
                 // A node that is leaving takes part in nothing any more.
                 let _ = process.mesh.subscribe(now, track);
             }
-        } else if let Some(process) = self.process(host) {
-            process.tracks.remove(track);
+        } else if let Some(local) = self.process(host).and_then(|process| process.tracks.remove(track)) {
+            local.borrowers.into_keys().for_each(|conn| self.close_end(conn, host));
         }
     }
 }

@@ -1,12 +1,15 @@
 //! Pulls: what comes from parents, and what they are told of it.
 
+use std::collections::BTreeMap;
+
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::{
     mesh::Input,
     relay::{
-        Frame, Integrity, Opening, Pull, TrackConfig,
+        Frame, Integrity, Opening, Pull, Terms, TrackConfig,
         epochs::Publication,
         pull::{AckStep, Acks, Begin},
+        stripes::Merger,
     },
 };
 
@@ -20,8 +23,11 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) struct Pulling {
-    conn: ConnId,
-    epoch: u64,
+    pub(super) conn: ConnId,
+    pub(super) epoch: u64,
+    pub(super) merger: Merger,
+    pub(super) loans: BTreeMap<PeerId, ConnId>,
+    pub(super) told_lenders: u8,
     /// From the parent's first frame on.
     pull: Option<(Pull, Line)>,
     acks: Acks,
@@ -36,6 +42,7 @@ impl World {
         parent: &PeerId,
         ticket: u64,
         publication: Publication,
+        terms: Terms,
     ) {
         let (now, epoch) = (self.instant(), publication.epoch);
         self.local(host, &track);
@@ -49,21 +56,32 @@ impl World {
         let header = local.epochs.known_header(epoch);
         let from = local.epochs.start_of(now, epoch).into();
         let opening = Opening { track: track.clone(), ticket, epoch, from, header: Some(header) };
+        let conn = self.open_stream(host, other, &opening);
+        if let Some(local) = self.track(host, &track) {
+            let (merger, loans, acks) = (Merger::new(*parent, terms), BTreeMap::new(), Acks::default());
+            let pulling = Pulling { conn, epoch, merger, loans, told_lenders: 0, pull: None, acks, ack_due: None };
+            local.pulls.insert((other, ticket), pulling);
+        }
+    }
+
+    pub(super) fn open_stream(&mut self, host: u32, other: u32, opening: &Opening) -> ConnId {
+        let Opening { track, ticket, epoch, .. } = opening.clone();
         let lives = [self.hosts[host as usize].life, self.hosts[other as usize].life];
         let runs = self.hosts[other as usize].process.is_some();
-        let conn = self.conns.add([host, other], lives, Use::Data { track: track.clone(), ticket, epoch });
+        let conn = self.conns.add([host, other], lives, Use::Data { track, ticket, epoch });
         let handshake = self.now + 3 * self.net.base_latency(host, other);
         if let Some(conn) = self.conns.get_mut(conn) {
             conn.open[1] = runs;
             conn.pipes[1].last = handshake;
         }
-        if let Some(local) = self.track(host, &track) {
-            let pulling = Pulling { conn, epoch, pull: None, acks: Acks::default(), ack_due: None };
-            local.pulls.insert((other, ticket), pulling);
-        }
         let bytes = opening.encode();
         let size = bytes.len() + 2;
         self.transmit(conn, 1, Packet::Opening(bytes), size);
+        conn
+    }
+
+    fn close_streams(&mut self, host: u32, pulling: Pulling) {
+        pulling.loans.into_values().chain([pulling.conn]).for_each(|conn| self.close_end(conn, host));
     }
 
     pub(crate) fn close_pull(&mut self, host: u32, track: &TrackName, parent: &PeerId, ticket: u64) {
@@ -71,35 +89,43 @@ impl World {
             return;
         };
         if let Some(pulling) = self.track(host, track).and_then(|local| local.pulls.remove(&(other, ticket))) {
-            self.close_end(pulling.conn, host);
+            self.close_streams(host, pulling);
         }
     }
 
     /// A stream from a parent ended by itself.
     pub(super) fn end_pull(&mut self, host: u32, track: &TrackName, key: (u32, u64)) {
         if let Some(pulling) = self.track(host, track).and_then(|local| local.pulls.remove(&key)) {
-            self.close_end(pulling.conn, host);
+            self.close_streams(host, pulling);
             let parent = self.peer(key.0);
             self.input(host, parent_closed(track.clone(), parent, key.1));
         }
     }
 
-    pub(crate) fn on_frames(&mut self, host: u32, conn: ConnId, frames: Vec<Frame>) {
+    pub(crate) fn on_frames(&mut self, host: u32, conn: ConnId, mut frames: Vec<Frame>) {
         let Some((track, key)) = self.pull_of(host, conn) else {
+            self.on_loan(host, conn, frames.pop());
             return;
         };
         let (peer, at) = (self.peer(key.0), self.instant());
         self.input(host, Input::Heard { peer, at, times: 1 });
-        let mut broken = false;
-        for frame in frames {
-            broken = !self.take_frame(host, &track, key, frame);
-            if broken {
-                break;
-            }
+        if let Some(pulling) = self.track(host, &track).and_then(|local| local.pulls.get_mut(&key)) {
+            frames.into_iter().for_each(|frame| pulling.merger.push(frame));
         }
-        self.stir(host, &track);
-        if broken {
-            self.end_pull(host, &track, key);
+        self.merge(host, &track, key);
+    }
+
+    /// Takes the frames of a parent, as far as nothing before them is still to be borrowed.
+    pub(super) fn merge(&mut self, host: u32, track: &TrackName, key: (u32, u64)) {
+        let mut works = self.ask_lenders(host, track, key).is_some();
+        while works
+            && let Some(frame) = self.track(host, track).and_then(|local| local.pulls.get_mut(&key)?.merger.pop())
+        {
+            works = self.take_frame(host, track, key, frame);
+        }
+        self.stir(host, track);
+        if !works {
+            self.end_pull(host, track, key);
         }
     }
 

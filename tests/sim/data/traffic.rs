@@ -59,7 +59,7 @@ impl World {
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
         let tree = self.mesh(host)?.tree(&track);
         let (levels, hurried) = tree.map_or((0, false), |tree| (tree.height(), tree.load().takes_all()));
-        let LocalTrack { epochs, feeds, sampled, .. } = self.track(host, &track)?;
+        let LocalTrack { epochs, feeds, sampled, lent, .. } = self.track(host, &track)?;
         let mut arrived = 0;
         if let Some(line) = epochs.line() {
             let mut ours = line.lock();
@@ -74,6 +74,6 @@ impl World {
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();
-        Some(Carried { track, arrived, held: sampled.take_held(now), flows })
+        Some(Carried { track, arrived, held: sampled.take_held(now), flows, lent: std::mem::take(lent) })
     }
 }

@@ -1,6 +1,6 @@
 //! The parent's side: one step from a request to a reserved slot or a refusal.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
@@ -14,6 +14,9 @@ use crate::{
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
+/// A child that its own child no longer hears loses its place to that one, if it has not been heard here for so long either.
+const UNHEARD: Duration = Duration::from_millis(200);
+
 /// What a `Join` says.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Join {
@@ -22,6 +25,7 @@ pub(super) struct Join {
     pub(super) height: u8,
     pub(super) need: Option<u64>,
     pub(super) repair: bool,
+    pub(super) lost: Option<PeerId>,
 }
 
 impl Tree {
@@ -30,7 +34,8 @@ impl Tree {
         self.end_child(cx, from, DetachReason::Superseded, false);
         let verdict = self.judge(now, cx, from, &join);
         let taken = verdict.and_then(|source| if cx.slots.take(from) { Ok(source) } else { Err(RefuseReason::Full) });
-        let leaf = if taken == Err(RefuseReason::Full) { self.who_makes_room(now, cx, &from, &join) } else { None };
+        let goes = || self.silent_child(now, cx, &join).or_else(|| self.who_makes_room(now, cx, &from, &join));
+        let leaf = if taken == Err(RefuseReason::Full) { goes() } else { None };
         let taken = match (leaf, self.source) {
             (Some(leaf), Some(source)) if self.make_room(now, cx, leaf, from) => Ok(source),
             _ => taken,
@@ -38,6 +43,7 @@ impl Tree {
         match taken {
             Ok(source) => self.accept(now, from, &join, source, leaf),
             Err(reason) => {
+                self.calls.give_up(now, from);
                 let entry = cx.peers.live(&from).and_then(|row| row.tracks.get(&self.track));
                 if reason == RefuseReason::Full && entry.is_none_or(|entry| entry.depth.is_none()) {
                     self.turned_away = Some(now);
@@ -61,6 +67,13 @@ impl Tree {
     fn carries_one(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
         let uplink = cx.peers.live(peer).and_then(|row| row.uplink);
         uplink.is_none_or(|uplink| self.load.fits_alone(uplink)) && !self.is_slow(now, peer)
+    }
+
+    /// The child whose place an orphan takes where only the uplink is full. A chain has no other place for it, and the link
+    /// to a host without power is given up later than the claims of those below it last.
+    fn silent_child(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
+        let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + UNHEARD);
+        join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && cx.slots.free().min(self.free_root_slots()) > 0)
     }
 
     /// Whoever feeds others goes before whoever cannot: otherwise leaves that feed nobody could take
@@ -135,7 +148,11 @@ impl Tree {
             return Err(RefuseReason::Behind);
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
-        if self.free_of(free) == 0 { Err(RefuseReason::Full) } else { Ok(source) }
+        // Both children of a fork that has gone find a place at its parent, which sends one of them on later.
+        let stands_in = join.lost.is_some_and(|lost| !self.stays(&lost)) && self.is_narrow() && self.staying() < 2;
+        let is_expected = self.calls.awaits(&from) || stands_in && self.awaited_calls() == 0;
+        let free = if is_expected { free.min(self.free_root_slots()) } else { self.free_of(free) };
+        if free == 0 { Err(RefuseReason::Full) } else { Ok(source) }
     }
 
     /// Two nodes must not move below each other at once. While the other's answer is awaited the
@@ -159,7 +176,7 @@ impl Tree {
 
     /// How many of so many slots this track may take.
     fn free_of(&self, free: u16) -> u16 {
-        free.min(self.admitted_max().saturating_sub(self.staying())).min(self.free_root_slots())
+        free.min(self.admitted_max().saturating_sub(self.staying() + self.awaited_calls())).min(self.free_root_slots())
     }
 
     /// What the limit for children of the origin leaves; it is none for others.
@@ -217,7 +234,7 @@ impl Tree {
         }
         ranked.sort_unstable();
         // In a chain whoever asks would be sent from each node to the next.
-        let last = self.last_below().filter(|last| self.admitted_max() == 1 && *last != from);
+        let last = self.last_below().filter(|last| self.admitted_max() == 1 && !self.is_narrow() && *last != from);
         let mut named: Vec<PeerId> = last.into_iter().collect();
         named.extend(ranked.into_iter().map(|(.., peer)| peer).filter(|peer| Some(*peer) != last));
         named.truncate(TRY_INSTEAD_MAX);

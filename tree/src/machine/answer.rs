@@ -184,6 +184,10 @@ impl Tree {
             tries: attempt.tries,
             took: opening.trial.unwrap_or(now).saturating_duration_since(attempt.started),
         });
+        if let Some(load) = opening.load {
+            self.on_load(now, cx, load);
+        }
+        self.on_came(now, cx);
         if let Some(try_instead) = opening.shed {
             self.on_shed(now, cx, peer, try_instead);
         }

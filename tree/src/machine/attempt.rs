@@ -11,7 +11,9 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{Tree, upstream::NotAsked};
-use crate::{Context, DetachReason, LinkSettings, Message, MoveReason, Output, Source, StuckReason, source::OriginAge};
+use crate::{
+    Context, DetachReason, LinkSettings, Load, Message, MoveReason, Output, Source, StuckReason, source::OriginAge,
+};
 
 /// A search for a parent.
 #[derive(Debug)]
@@ -71,6 +73,8 @@ pub(super) struct Opening {
     pub(super) brings: bool,
     /// It was told to go elsewhere before its stream worked, and to whom.
     pub(super) shed: Option<Vec<PeerId>>,
+    /// What a pulse said that came before the stream worked.
+    pub(super) load: Option<Load>,
 }
 
 /// Most hints kept.
@@ -242,7 +246,8 @@ impl Tree {
         let need = if attempt.any_object { None } else { need };
         // Whoever asks anew has given up its former session there.
         self.close_given_up(Some(peer));
-        self.send(peer, Message::Join { request, source, height, need, repair });
+        let lost = self.upstream.lost.filter(|lost| cx.links.silent(lost) || !cx.links.linked(lost));
+        self.send(peer, Message::Join { request, source, height, need, repair, lost });
     }
 
     /// The peer being asked cannot be the parent now.

@@ -68,6 +68,11 @@ impl Tree {
         self.children.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
     }
 
+    /// Whether a peer is a child that was not told to go.
+    pub(super) fn stays(&self, peer: &PeerId) -> bool {
+        self.children.get(peer).is_some_and(|child| child.shed.is_none())
+    }
+
     /// The last node of the longest branch below this one, as far as it is known.
     pub(super) fn last_below(&self) -> Option<PeerId> {
         let (peer, child) = self.children.iter().max_by_key(|(_, child)| child.height)?;
@@ -113,7 +118,8 @@ impl Tree {
         if let Some(leaf) = leaf.filter(|leaf| self.children.get(leaf).is_some_and(|child| child.shed.is_some())) {
             self.tell_to_go(leaf, vec![peer], ShedFor::Newcomer);
         }
-        self.next_pulse.get_or_insert(now);
+        // The children of a new fork are to borrow at once.
+        self.next_pulse = self.next_pulse.filter(|_| !self.is_narrow()).or(Some(now));
         self.push(Output::Serve { child: peer, ticket });
         self.event(Event::ChildJoined { child: peer });
     }
@@ -121,9 +127,11 @@ impl Tree {
     /// Called after every step: a child that has to go because the uplink is full gets what the others leave. Those that stay
     /// have everything then, and can feed it.
     pub(super) fn defer_children(&mut self) {
+        // A fork carries both until the one that it sends on has gone.
+        let carries_all = self.is_narrow() && !self.is_calling() && self.children.len() <= 2;
         let mut outputs = Vec::new();
         for (peer, child) in &mut self.children {
-            let deferred = child.is_open() && child.is_shed_for(ShedFor::Link);
+            let deferred = child.is_open() && child.is_shed_for(ShedFor::Link) && !carries_all;
             if std::mem::replace(&mut child.deferred, deferred) != deferred {
                 outputs.push(Output::Defer { child: *peer, ticket: child.ticket, deferred });
             }

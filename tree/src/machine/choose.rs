@@ -48,6 +48,9 @@ impl Tree {
             let Some(attempt) = self.upstream.attempt.as_ref() else {
                 return;
             };
+            if attempt.reason == MoveReason::Called {
+                return self.follow_call(now, cx);
+            }
             let only_better = matches!(attempt.reason, MoveReason::MovedUp | MoveReason::Withheld);
             if attempt.burst >= if only_better { MOVE_TRIES } else { self.config.burst } {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);

@@ -17,6 +17,12 @@ impl Tree {
         self.load
     }
 
+    /// Whether the track takes most of the uplinks above.
+    pub(super) fn is_tight(&self) -> bool {
+        let is_heavy = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
+        is_heavy || self.load.takes_all() || self.load.stripes.is_some()
+    }
+
     /// Whether somebody whom nobody feeds found no slot here since then.
     #[must_use]
     pub fn turned_away_since(&self, then: Instant) -> bool {
@@ -36,12 +42,21 @@ impl Tree {
         if before.uplink.is_none() {
             self.rest_while_fitting(now);
         }
-        if before.children_max != load.children_max {
+        let was_calling = before.stripes.is_some_and(|stripes| stripes.calling);
+        if was_calling && !self.is_calling() {
+            self.end_calls();
+        }
+        if load.stripes.is_some() {
+            self.tend_fork(now, cx);
+        }
+        if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
             // Those below are to know it before anybody comes to them.
             if self.next_pulse.is_some() {
                 self.pulse(now);
             }
             self.fit_children(now, cx);
+        } else if before.stripes != load.stripes && self.next_pulse.is_some() {
+            self.pulse(now);
         }
     }
 
@@ -54,7 +69,8 @@ impl Tree {
     /// What a child is told.
     pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
         let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
-        let load = Load { children_max, uplink: self.uplink.max(self.load.uplink), ..self.load };
+        let (uplink, stripes) = (self.uplink.max(self.load.uplink), self.stripes_below());
+        let load = Load { children_max, uplink, stripes, ..self.load };
         (load != Load::default()).then_some(load)
     }
 
@@ -79,13 +95,16 @@ impl Tree {
     /// Most children of this track, by what the uplink carries and what the origin says.
     #[must_use]
     pub fn children_max(&self) -> u16 {
+        if self.is_narrow() {
+            return self.narrow_children_max();
+        }
         self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
     }
 
     /// Children that may be here before another one is let in. Who has just heard what the uplinks above carry, and has not
     /// measured its own, goes by that at once.
     pub(super) fn admitted_max(&self) -> u16 {
-        let believed = self.load.uplink.filter(|_| self.uplink.is_none());
+        let believed = self.load.uplink.filter(|_| self.uplink.is_none() && !self.is_narrow());
         self.children_max().min(believed.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
     }
 
@@ -100,10 +119,17 @@ impl Tree {
         self.fit_children(now, cx);
     }
 
-    fn fit_children(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn fit_children(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if self.is_calling() {
+            return;
+        }
         let (staying, cap) = (self.staying(), self.children_max());
         if staying > cap {
             self.lay_out(now, cx, usize::from(staying - cap));
+            if self.is_narrow() {
+                // This node can lend now, so that the child that stays may fork and take the other one.
+                self.pulse(now);
+            }
         } else {
             let shed = self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link));
             shed.take(usize::from(cap - staying)).for_each(|child| child.shed = None);

@@ -4,10 +4,12 @@ mod admission;
 mod answer;
 mod attempt;
 mod backup;
+mod calls;
 mod children;
 mod choose;
 mod explain;
 mod fit;
+mod fork;
 mod layout;
 mod leaving;
 mod moves;
@@ -25,8 +27,8 @@ use std::{
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
-    admission::Join, backup::Backups, children::Child, explain::Recent, moves::Moves, upstream::Upstream,
-    volunteer::Summons, withheld::Pauses,
+    admission::Join, backup::Backups, calls::Calls, children::Child, explain::Recent, fork::Fork, moves::Moves,
+    upstream::Upstream, volunteer::Summons, withheld::Pauses,
 };
 use crate::{
     Config, Context, DetachReason, Event, Input, Load, Message, MoveReason, Output, Right, ShedFor, Source, State,
@@ -60,6 +62,8 @@ pub struct Tree {
     moves: Moves,
     pauses: Pauses,
     summons: Summons,
+    calls: Calls,
+    fork: Fork,
     /// What the track puts on links.
     load: Load,
     /// Children of this track that the node's uplink carries, and what it carries, if that was measured.
@@ -123,6 +127,8 @@ impl Tree {
             moves: Moves::new(now),
             pauses: Pauses::new(now),
             summons: Summons::default(),
+            calls: Calls::default(),
+            fork: Fork::default(),
             load: Load::default(),
             fitting: u16::MAX,
             uplink: None,
@@ -189,6 +195,7 @@ impl Tree {
                 self.on_backup_lost(now, peer);
                 self.on_connect_failed(now, cx, peer);
                 self.on_summons_failed(now, peer);
+                self.calls.give_up(now, peer);
             }
             Input::Silent { peer } => self.on_silent(now, cx, peer),
             Input::Lost { peer } => {
@@ -203,7 +210,7 @@ impl Tree {
             Input::Lied { peer } => self.on_lied(now, cx, peer),
             Input::TableChanged => self.on_table_changed(now, cx),
             Input::CapacityChanged => self.on_capacity_changed(now, cx),
-            Input::Load(load) if self.is_origin() => self.on_load(now, cx, load),
+            Input::Load(load) if self.is_origin() => self.on_own_load(now, cx, load),
             Input::Load(_) => {}
             Input::Fit { children_max, uplink } => self.on_fit(now, cx, children_max, uplink),
             Input::SlowChild { peer } => self.on_slow_child(now, peer),
@@ -251,6 +258,7 @@ impl Tree {
             self.moves.deadline(),
             self.pauses.at,
             self.summons.at,
+            self.calls.deadline(),
             self.idle_until,
         ];
         own.into_iter().flatten().chain(self.children.values().filter_map(Child::deadline)).min()
@@ -263,8 +271,8 @@ impl Tree {
 
     fn on_message(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, message: Message) {
         match message {
-            Message::Join { request, source, height, need, repair } => {
-                self.on_join(now, cx, from, Join { request, source, height, need, repair });
+            Message::Join { request, source, height, need, repair, lost } => {
+                self.on_join(now, cx, from, Join { request, source, height, need, repair, lost });
             }
             Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings } => {
                 let age = OriginAge::from_ms(now, origin_age_ms);
@@ -282,6 +290,7 @@ impl Tree {
                     known: 0,
                     brings: false,
                     shed: None,
+                    load: None,
                 };
                 self.on_accept(now, cx, request, opening);
             }
@@ -293,6 +302,8 @@ impl Tree {
                 self.on_pulse(now, from, OriginAge::from_ms(now, origin_age_ms));
                 if self.parent() == Some(from) {
                     self.on_load(now, cx, load.unwrap_or_default());
+                } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
+                    opening.load = load;
                 }
             }
             Message::Height { height, last } => {
@@ -302,6 +313,8 @@ impl Tree {
             }
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
             Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
+            Message::Call { source, load, below } => self.on_call(now, cx, from, source, (load, below)),
+            Message::NotComing => self.calls.give_up(now, from),
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
         }
@@ -370,6 +383,7 @@ impl Tree {
             }
             return self.push(Output::Left);
         }
+        self.tend_calls(now, cx);
         self.defer_children();
         self.tell_children(cx);
         self.tell_parent();

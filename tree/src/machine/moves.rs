@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::table::{Publication, Status};
 
 use super::{Part, Tree, choose::Wish};
-use crate::{Context, MoveReason, Source, State, candidates};
+use crate::{Context, LENDERS_MAX, MoveReason, Source, State, Stripes, candidates};
 
 /// When to look for what.
 #[derive(Debug)]
@@ -135,8 +135,7 @@ impl Tree {
         let Some((source, depth)) = self.source.zip(self.upstream.last_depth) else {
             return;
         };
-        // Of a track that takes all there is, depth costs a moment and each move a pause for all below.
-        if self.load.takes_all() || self.is_near_enough(cx, source, depth) {
+        if self.is_near_enough(cx, source, depth) {
             return;
         }
         if now < self.moves.not_before {
@@ -168,11 +167,17 @@ impl Tree {
     }
 
     /// Where uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree shifts in waves.
-    /// There a node stays unless it is more than twice as deep as a binary tree of all followers would be.
+    /// There a node stays unless it is more than twice as deep as a binary tree of all followers would be; in a striped
+    /// tree, unless it is a whole fork deeper than that need be.
     fn is_near_enough(&self, cx: &Context<'_>, source: Source, depth: u8) -> bool {
-        let tight = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= FEW_CHILDREN);
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
-        tight && u32::from(depth) <= 2 * followers.max(1).ilog2()
+        if let Some(Stripes { lenders, calling, .. }) = self.load.stripes {
+            let lenders = lenders.min(LENDERS_MAX);
+            return calling || usize::from(depth) <= Stripes::depth(lenders, followers) + usize::from(lenders);
+        }
+        let few = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= FEW_CHILDREN);
+        // Of a track that takes all there is, depth costs a moment and each move a pause for all below.
+        self.load.takes_all() || few && u32::from(depth) <= 2 * followers.max(1).ilog2()
     }
 
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8) -> bool {

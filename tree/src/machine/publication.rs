@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Part, Tree, upstream::Upstream, volunteer::Summons};
+use super::{Part, Tree, calls::Calls, upstream::Upstream, volunteer::Summons};
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
@@ -49,6 +49,7 @@ impl Tree {
         self.upstream = Upstream { attempt, ..Default::default() };
         self.backups.list.clear();
         self.summons = Summons::default();
+        self.calls = Calls::default();
         self.ring = None;
         self.age = None;
     }

@@ -74,6 +74,12 @@ pub enum NotAsked {
     Lied,
 }
 
+impl NotAsked {
+    const fn is_misbehaviour(self) -> bool {
+        matches!(self, Self::Lied | Self::Lost(DetachReason::Withheld))
+    }
+}
+
 impl fmt::Display for NotAsked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -144,6 +150,11 @@ impl Upstream {
         self.not_asked(now, peers, peer).is_some()
     }
 
+    /// Whether a peer has lied, or withheld objects, lately.
+    pub(super) fn distrusts(&self, now: Instant, peer: &PeerId) -> bool {
+        self.exclusions.get(peer).is_some_and(|exclusion| now < exclusion.until && exclusion.why.is_misbehaviour())
+    }
+
     /// Why a peer is not asked, and for how long yet.
     pub(super) fn not_asked(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
         let exclusion = self.exclusions.get(peer)?;
@@ -206,7 +217,11 @@ impl Tree {
             DetachReason::Silent => self.upstream.given_up = Some((parent.peer, parent.ticket)),
             _ => self.upstream.exclude_while_row_stands(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
         }
-        self.seek(now, cx, why);
+        // Where uplinks carry one child, the place that the parent leaves may be the only one. It was taken a moment ago.
+        let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| self.is_tight());
+        let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
+        self.upstream.exclusions.retain(|peer, exclusion| Some(*peer) != grandparent || !was_full(exclusion));
+        self.seek_among(now, cx, why, grandparent.into_iter().collect());
     }
 
     pub(super) fn on_upstream_gone(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, reason: DetachReason) {
@@ -221,10 +236,7 @@ impl Tree {
     }
 
     pub(super) fn on_link_up(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
-        let forgiven = |exclusion: &Exclusion| {
-            let misbehaved = matches!(exclusion.why, NotAsked::Lied | NotAsked::Lost(DetachReason::Withheld));
-            exclusion.row.is_none() && !misbehaved
-        };
+        let forgiven = |exclusion: &Exclusion| exclusion.row.is_none() && !exclusion.why.is_misbehaviour();
         if self.upstream.exclusions.get(&peer).is_some_and(forgiven) {
             self.upstream.exclusions.remove(&peer);
         }
@@ -244,7 +256,8 @@ impl Tree {
         if self.doubts() {
             self.cancel_attempt(cx);
         }
-        if self.leaving.is_none() {
+        // Full links are often silent for a moment, and have no room for a second parent: there the node waits until it is sure.
+        if self.leaving.is_none() && !self.is_tight() {
             self.seek_among(now, cx, MoveReason::ParentSilent, named);
         }
     }

@@ -124,11 +124,12 @@ impl Tree {
         self.malformed
     }
 
-    /// Everyone whose link this tree uses: parent, children, backups, and whoever is being asked.
+    /// Everyone whose link this tree uses: parent, lenders, children, backups, and whoever is being asked.
     #[must_use]
     pub fn link_peers(&self) -> BTreeSet<PeerId> {
         let asked = self.upstream.attempt.as_ref().and_then(|attempt| attempt.phase.peer());
-        let upstream = self.parent().into_iter().chain(asked).chain(self.summons.asked);
+        let upstream =
+            self.parent().into_iter().chain(asked).chain(self.summons.asked).chain(self.lenders().iter().copied());
         upstream.chain(self.children.keys().copied()).chain(self.backups.list.iter().copied()).collect()
     }
 

@@ -75,6 +75,7 @@ impl Tree {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
             || !fed
+            || self.is_calling()
             || self.upstream.attempt.is_some()
             || !self.may_seek()
             || self.state != State::Attached

@@ -75,7 +75,8 @@ fn repair_slots_are_for_repairs_only() {
         solo.take(peer(number));
     }
     assert_eq!(solo.ask(peer(20), join(1)), Err(RefuseReason::Full));
-    let repair = |request| Message::Join { request, source: Some(SOURCE), height: 0, need: None, repair: true };
+    let repair =
+        |request| Message::Join { request, source: Some(SOURCE), height: 0, need: None, repair: true, lost: None };
     assert!(solo.ask(peer(20), repair(2)).is_ok());
     assert!(solo.ask(peer(21), repair(3)).is_ok());
     assert_eq!(solo.ask(peer(22), repair(4)), Err(RefuseReason::Full));
@@ -119,7 +120,8 @@ fn root_slots_bound_the_origin() {
 fn whole_subtree_has_to_fit() {
     let config = Config { max_depth: 6, ..Config::default() };
     let mut solo = Solo::member(3, 8, config);
-    let tall = |height| Message::Join { request: 1, source: Some(SOURCE), height, need: None, repair: false };
+    let tall =
+        |height| Message::Join { request: 1, source: Some(SOURCE), height, need: None, repair: false, lost: None };
     assert!(solo.ask(peer(10), tall(2)).is_ok());
     assert_eq!(solo.ask(peer(10), tall(3)), Err(RefuseReason::TooDeep));
     assert_eq!(solo.ask(peer(10), tall(u8::MAX)), Err(RefuseReason::TooDeep));
@@ -181,7 +183,7 @@ fn detached_and_stale_nodes_accept_nobody() {
 #[test]
 fn asker_is_refused_only_if_what_it_needs_is_gone() {
     let mut solo = Solo::member(2, 8, Config::default());
-    let need = |need| Message::Join { request: 1, source: Some(SOURCE), height: 0, need, repair: false };
+    let need = |need| Message::Join { request: 1, source: Some(SOURCE), height: 0, need, repair: false, lost: None };
     assert_eq!(solo.ask(peer(10), need(Some(5))), Err(RefuseReason::Behind), "it holds nothing yet");
     solo.input(Input::Ring { oldest: 5, next: 9 });
     assert_eq!(solo.ask(peer(10), need(Some(4))), Err(RefuseReason::Behind));
@@ -195,7 +197,7 @@ fn asker_of_a_newer_publication_is_refused() {
     let mut solo = Solo::member(2, 8, Config::default());
     let of = |epoch| {
         let source = Some(Source { epoch, ..SOURCE });
-        Message::Join { request: 1, source, height: 0, need: Some(0), repair: false }
+        Message::Join { request: 1, source, height: 0, need: Some(0), repair: false, lost: None }
     };
     assert_eq!(solo.ask(peer(10), of(SOURCE.epoch + 1)), Err(RefuseReason::OldSource));
     assert!(solo.ask(peer(10), of(SOURCE.epoch - 1)).is_ok(), "it learns of the newer one here");

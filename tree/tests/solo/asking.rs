@@ -326,8 +326,11 @@ fn subscriber_that_begins_to_publish_is_the_origin_then() {
     assert_eq!((solo.tree.state(), solo.tree.depth(), solo.tree.parent()), (State::Origin, Some(0), None));
     assert!(solo.sent(peer(100), Message::Detach { ticket: 7, reason: DetachReason::OriginChanged }));
     assert!(
-        solo.ask(peer(100), Message::Join { request: 1, source: Some(SOURCE), height: 0, need: None, repair: false })
-            .is_ok()
+        solo.ask(
+            peer(100),
+            Message::Join { request: 1, source: Some(SOURCE), height: 0, need: None, repair: false, lost: None }
+        )
+        .is_ok()
     );
 }
 

@@ -1,7 +1,7 @@
 //! Whatever peers send, in whatever order: no panic, no slot too many, no broken invariant.
 
 use banyan_gossip::PeerId;
-use banyan_tree::{Config, DetachReason, Input, LinkSettings, Message, RefuseReason, Source};
+use banyan_tree::{Config, DetachReason, Input, LinkSettings, Load, Message, RefuseReason, Source, Stripes};
 use proptest::{collection::vec, prelude::*};
 
 use crate::kit::{SOURCE, Solo, ms, peer};
@@ -30,18 +30,21 @@ fn number() -> impl Strategy<Value = u64> {
     prop_oneof![4 => Just(OWN), 1 => any::<u64>()]
 }
 
+fn load() -> impl Strategy<Value = Load> {
+    let stripes = (height(), any::<[bool; 2]>(), height(), height())
+        .prop_map(|(lenders, [live, calling], spare, borrow)| Stripes { lenders, live, calling, spare, borrow });
+    (number(), prop::option::of(0..3_u16), prop::option::of(number()), prop::option::of(stripes))
+        .prop_map(|(rate, children_max, uplink, stripes)| Load { rate, children_max, uplink, full: false, stripes })
+}
+
 fn message() -> impl Strategy<Value = Message> {
     let join = (any::<u64>(), prop::option::of(source()), height(), prop::option::of(0..9_u64), any::<bool>());
     let accept = (number(), 1..9_u64, vec(any_peer(), 0..5), source(), any::<u64>());
     let detach = prop_oneof![Just(DetachReason::Loop), Just(DetachReason::OriginChanged), Just(DetachReason::Shed)];
     let refuse = prop_oneof![Just(RefuseReason::Full), Just(RefuseReason::Behind), Just(RefuseReason::Crossing)];
     prop_oneof![
-        join.prop_map(|(request, source, height, need, repair)| Message::Join {
-            request,
-            source,
-            height,
-            need,
-            repair
+        (join, prop::option::of(any_peer())).prop_map(|((request, source, height, need, repair), lost)| {
+            Message::Join { request, source, height, need, repair, lost }
         }),
         accept.prop_map(|(request, ticket, path, source, origin_age_ms)| Message::Accept {
             request,
@@ -62,7 +65,13 @@ fn message() -> impl Strategy<Value = Message> {
             source,
             backups
         }),
-        any::<u64>().prop_map(|origin_age_ms| Message::Pulse { origin_age_ms, load: None }),
+        (number(), prop::option::of(load())).prop_map(|(origin_age_ms, load)| Message::Pulse { origin_age_ms, load }),
+        (source(), load(), vec(any_peer(), 0..5)).prop_map(|(source, load, below)| Message::Call {
+            source,
+            load,
+            below
+        }),
+        Just(Message::NotComing),
         (height(), prop::option::of(any_peer())).prop_map(|(height, last)| Message::Height { height, last }),
         (number(), detach).prop_map(|(ticket, reason)| Message::Detach { ticket, reason }),
         vec(any_peer(), 0..4).prop_map(|try_instead| Message::Shed { try_instead }),

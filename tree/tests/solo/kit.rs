@@ -46,7 +46,7 @@ pub(crate) fn peer(number: u8) -> PeerId {
 pub(crate) const SOURCE: Source = Source { epoch: 3, origin: PeerId::from_key_bytes([1; 32]) };
 
 pub(crate) fn join(request: u64) -> Message {
-    Message::Join { request, source: Some(SOURCE), height: 0, need: None, repair: false }
+    Message::Join { request, source: Some(SOURCE), height: 0, need: None, repair: false, lost: None }
 }
 
 pub(crate) fn path_message(path: &[PeerId]) -> Message {
@@ -156,7 +156,7 @@ impl Solo {
             tracks: entry.map(|entry| (self.tree.track().clone(), entry)).into_iter().collect(),
             library: None,
             uplink: self.uplinks.get(&peer).copied(),
-            more: None,
+            more: Some(banyan_gossip::TrackDigest::default()),
         };
         self.table.merge_row(self.now, SignedOp::new(Op::Row(row), [0; 64]));
     }

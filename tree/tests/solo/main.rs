@@ -5,5 +5,6 @@ mod asking;
 mod hostile;
 mod kit;
 mod rules;
+mod stripes;
 mod volunteers;
 mod withheld;

@@ -33,6 +33,9 @@ fn track(style: Style, why: &WhyTrack) -> String {
     if !why.root_path.is_empty() {
         lines.push(("path", list(&why.root_path, " → ") + " → here"));
     }
+    if !why.lenders.is_empty() {
+        lines.push(("stripes", format!("from the parent and from {}", list(&why.lenders, ", "))));
+    }
     if why.role.is_some() {
         lines.push(("backups", list(&why.backups, ", ")));
         lines.push(("children", list(&why.children, ", ")));
@@ -266,6 +269,7 @@ mod tests {
             parent: Some(name("a")),
             depth: Some(1),
             root_path: vec![name("a")],
+            lenders: vec![],
             backups: vec![name("b")],
             children: vec![],
             uplink_bytes_per_s: Some(12_500_000),
@@ -298,6 +302,8 @@ AGO        WHAT HAPPENED
 1 min 1 s  t: parent to a------- at depth 1 (joined, 1 try, 3.0 ms)
 ";
         assert_eq!(track(Style::PLAIN, &sample()), expected);
+        let striped = WhyTrack { lenders: vec![name("c"), name("d")], ..sample() };
+        assert!(track(Style::PLAIN, &striped).contains("\nstripes   from the parent and from c, d\n"));
     }
 
     #[test]

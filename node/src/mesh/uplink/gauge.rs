@@ -53,6 +53,8 @@ pub(in crate::mesh) struct Uplink {
     /// Bytes a second that it carries, if it was measured, and when children were last sent away.
     pub(super) carries: Option<u64>,
     cut: Option<Instant>,
+    /// When probes found what it carries, as long as children have not shown it.
+    pub(super) sounded: Option<Instant>,
     /// When it was last measured, and how many bytes a second all tracks sent to each child as far as that was known.
     shared_out: Option<(Instant, u64)>,
     /// Room that is offered beyond what was measured or believed, when it was, and how often that was in vain.
@@ -122,6 +124,7 @@ impl Uplink {
             calm_since: now,
             carries: None,
             cut: None,
+            sounded: None,
             shared_out: None,
             bonus: 0,
             bonus_at: now,
@@ -163,7 +166,8 @@ impl Uplink {
         }
         let carried: BTreeSet<&TrackName> = traffic.tracks.iter().map(|carried| &carried.track).collect();
         self.paces.retain(|track, _| carried.contains(track));
-        let (mut courses, mut bytes) = (BTreeMap::new(), traffic.packages);
+        let lent: u64 = traffic.tracks.iter().map(|carried| carried.lent).sum();
+        let (mut courses, mut bytes) = (BTreeMap::new(), traffic.packages + lent);
         for (track, flow) in flows() {
             let Some(need) = need(track) else {
                 bytes += flow.bytes;
@@ -274,6 +278,7 @@ impl Uplink {
             (self.bonus, self.vain) = (0, self.vain + 1);
         }
         (self.carries, self.cut, self.proven) = (Some(rate), Some(now), self.proven.min(rate));
+        self.sounded = None;
         // Those that stay have yet to catch up: that is not their links' fault.
         self.courses.values_mut().for_each(|course| course.lags = None);
     }

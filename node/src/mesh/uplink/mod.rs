@@ -8,11 +8,12 @@
 //! nobody away on a guess.
 //!
 //! A track that is published as fast as it goes has no rate to fit. Its origin says instead how many children everyone
-//! feeds: one, so that each link carries it once each way, and two when a chain would be too long.
+//! feeds: one, so that each link carries it once each way. Where a chain would be too long, the track is striped (`shape.rs`).
 
 mod course;
 mod gauge;
 mod headroom;
+mod shape;
 mod share;
 mod sounding;
 #[cfg(test)]
@@ -21,17 +22,18 @@ mod train;
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, Role, TrackEntry, TrackName, table::Publication};
-use banyan_tree::{Load, SHARE, State, Tree};
+use banyan_gossip::{PeerId, Role, TrackEntry, TrackName};
+use banyan_tree::{Load, Right, SHARE, State, Stripes, Tree};
 
 pub(super) use gauge::Uplink;
 use gauge::{DOUBTFUL_FOR, DOUBTFUL_FOR_EACH, Expected};
 pub(super) use headroom::Headroom;
 use headroom::Step;
+use shape::Followers;
 use share::{CALM, Use};
 pub(super) use sounding::Sounding;
 
-use super::{Event, Mesh, Output, trees::Trees};
+use super::{CAPACITY_CEILING, Event, Mesh, Output, trees::Trees};
 use crate::relay::Mode;
 
 /// What went out of one node since the last sample, to other machines.
@@ -54,6 +56,8 @@ pub struct Carried {
     pub held: Duration,
     /// What its children got.
     pub flows: Vec<Flow>,
+    /// Bytes that were lent to nodes further down.
+    pub lent: u64,
 }
 
 /// What one child got since the last sample.
@@ -82,6 +86,20 @@ impl Mesh {
         self.uplink.carries()
     }
 
+    /// The peers that this node is to borrow stripes of a track from now: its linked lenders, and its parent for what they fail
+    /// to bring.
+    #[must_use]
+    pub fn lenders(&self, track: &TrackName) -> Vec<PeerId> {
+        let Some(tree) = self.trees.get(track).filter(|tree| !tree.lenders().is_empty()) else { return Vec::new() };
+        tree.lenders().iter().copied().chain(tree.parent()).filter(|peer| self.links.link(peer).is_some()).collect()
+    }
+
+    /// Whether a peer is linked, and this node's rules let it have stripes of a track.
+    #[must_use]
+    pub fn may_borrow(&self, track: &TrackName, peer: &PeerId) -> bool {
+        self.links.link(peer).is_some() && self.slots.capacity() > 0 && self.allows(Right::Subscribe, track, peer)
+    }
+
     /// Takes a sample of what went out, and fits the trees to the uplink.
     pub(super) fn on_traffic(&mut self, now: Instant, traffic: &Traffic) {
         self.sound(now);
@@ -92,8 +110,9 @@ impl Mesh {
         let (mut slow, mut measured) = self.uplink.note(now, traffic, need, expected);
         if let Some(carries) = self.sounding.found.take().filter(|_| self.uplink.carries.is_none()) {
             self.uplink.on_sounded(carries, need);
-            measured = true;
+            (self.uplink.sounded, measured) = (Some(now), true);
         }
+        self.row_changed |= self.compare_sounding(now);
         let is_full = self.check_headroom(now);
         measured |= is_full;
         if is_full || self.headroom.is_checking() {
@@ -138,11 +157,11 @@ impl Mesh {
     fn check_headroom(&mut self, now: Instant) -> bool {
         match self.headroom.step(now, self.uplink.doubt(now), &mut self.rng) {
             Some(Step::Send(train)) => train.probes().for_each(|(to, probe)| self.send(to, probe)),
-            Some(Step::Full(carries)) if !self.uplink.is_settling(now) => {
+            Some(Step::Full(carries)) => {
                 self.uplink.on_full(now, carries);
                 return true;
             }
-            _ => {}
+            None => {}
         }
         false
     }
@@ -197,19 +216,27 @@ impl Mesh {
     fn load_of(&self, now: Instant, track: &TrackName) -> Option<Load> {
         let tree = self.trees.get(track).filter(|tree| tree.state() == State::Origin)?;
         let (pace, before) = (self.uplink.paces.get(track)?, tree.load());
+        let followers = |load: &Load| Followers::of(self.table(), track, load, self.config.tree.max_depth);
+        let live = self.terms_of(track, tree.source()?).mode == Mode::Live;
+        let striped = |lenders| Stripes { lenders, live, ..Stripes::default() };
+        let lenders = before.stripes.map(|stripes| stripes.lenders);
         if pace.flat_out.is_some() {
-            let source = tree.source()?;
-            let followers =
-                self.table().publication(track, source.epoch, source.origin).map_or(0, Publication::attached);
-            let chain = followers <= usize::from(self.config.tree.max_depth);
-            return Some(Load { children_max: Some(if chain { 1 } else { 2 }), ..Load::default() });
+            let (children, lenders) = followers(&Load::default()).flat_out(lenders);
+            return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
         }
         // Small changes are no news; but a child more or less may depend on a few percent more.
         let rate = pace.rate(now);
         let is_news = rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9;
         let rate = if is_news { rate } else { before.rate };
         let full = before.full || self.uplink.is_strained();
-        Some(Load { rate, full, ..Load::default() })
+        let load = Load { rate, full, ..Load::default() };
+        // Most tracks are so light that nobody need count their followers.
+        let own = self.uplink.carries().filter(|own| rate > own / u64::from(CAPACITY_CEILING));
+        let lenders = own.and_then(|own| {
+            let followers = followers(&load);
+            followers.lenders(rate, followers.uplink.unwrap_or(own), lenders)
+        });
+        Some(Load { stripes: lenders.map(striped), ..load })
     }
 
     fn use_of(&self, now: Instant, track: &TrackName, tree: &Tree) -> Use {
@@ -219,7 +246,8 @@ impl Mesh {
         let seen = || self.uplink.paces.get(track).map_or(0, |pace| pace.rate(now));
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },
-            staying: tree.staying(),
+            // Lenders carry most of the second child of a fork.
+            staying: tree.staying() - u16::from(tree.is_narrow() && tree.staying() > 1),
             least: u16::from(tree.state() == State::Origin),
             reliable: terms.is_some_and(|terms| terms.mode == Mode::Reliable),
             believed: load.uplink,

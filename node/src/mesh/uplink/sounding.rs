@@ -5,12 +5,12 @@
 //! of a full uplink above it sends a few hundred KiB to a peer, as a [`Train`] of probes.
 //! The peer may have little room itself: what seems to carry less than expected is tried with others.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 use banyan_tree::{State, Tree};
 
-use super::train::Train;
+use super::{shape, train::Train};
 use crate::mesh::{Mesh, message::Probed};
 
 /// Most peers that are tried.
@@ -19,6 +19,9 @@ const TRIES: usize = 2;
 const ENOUGH: u64 = 8;
 /// Part of what is expected that is as good as that.
 const GOOD: f64 = 0.8;
+
+/// For so long what was found is compared with what others find.
+const COMPARED_FOR: Duration = Duration::from_secs(10);
 
 /// How far it is.
 #[derive(Debug, Default)]
@@ -71,6 +74,21 @@ impl Mesh {
         if self.sounding.train.is_none() && !self.sounding.is_done {
             self.try_next(now, expected);
         }
+    }
+
+    /// Corrects a measure that is too rough for a heavy track by those of the others. Returns whether it did.
+    pub(super) fn compare_sounding(&mut self, now: Instant) -> bool {
+        let Some(own) = self.uplink().filter(|_| self.uplink.sounded.is_some_and(|at| now < at + COMPARED_FOR)) else {
+            return false;
+        };
+        let rate = self.trees.values().map(|tree| tree.load().rate).max().unwrap_or(0);
+        if own / 4 >= rate {
+            return false;
+        }
+        let usual = shape::usual_uplink(self.table().iter_live());
+        let corrected = shape::corrected(own, usual, rate);
+        self.uplink.carries = Some(corrected);
+        corrected != own
     }
 
     fn try_next(&mut self, now: Instant, expected: u64) {

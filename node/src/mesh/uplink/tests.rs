@@ -47,7 +47,7 @@ impl Star {
                 flows.push(Flow { child: peer(self.first + child as u8), bytes: bytes as u64, behind, reach: None });
             }
             let arrived = (need as f64 * step.as_secs_f64()) as u64;
-            let carried = Carried { track: track("cam"), arrived, held: Duration::ZERO, flows };
+            let carried = Carried { track: track("cam"), arrived, held: Duration::ZERO, flows, lent: 0 };
             let (slow, measured) = self.uplink.note(
                 self.now,
                 &Traffic { tracks: vec![carried], packages: 0 },
@@ -197,8 +197,13 @@ fn a_publisher_that_waits_most_of_the_time_publishes_as_fast_as_it_goes() {
     let flow = Flow { child: peer(1), bytes: 1, behind: Duration::ZERO, reach: None };
     let mut note = |at: u64, held: u64, flows: &[Flow]| {
         let (now, step) = (start + Duration::from_millis(at), SAMPLE_EVERY);
-        let carried =
-            Carried { track: track("file"), arrived: 1, held: Duration::from_millis(held), flows: flows.to_vec() };
+        let carried = Carried {
+            track: track("file"),
+            arrived: 1,
+            held: Duration::from_millis(held),
+            flows: flows.to_vec(),
+            lent: 0,
+        };
         pace.note(now, now - step, &carried);
         pace.flat_out.is_some()
     };

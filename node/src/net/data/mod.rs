@@ -8,12 +8,16 @@ use std::{io, time::Duration};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::{frames::ReadError, writing::WriteError};
+use super::{
+    frames::ReadError,
+    writing::{WriteError, unless_stalled},
+};
 use crate::relay::{
     FrameError, Opening,
     feed::NotAnAck,
     opening::{OPENING_BYTES_MAX, OpeningError},
     pull::PullError,
+    stripes::MergeError,
 };
 
 /// How long an opening may take.
@@ -33,6 +37,10 @@ pub(crate) enum DataError {
     Feed(#[from] NotAnAck),
     #[error(transparent)]
     Pull(#[from] PullError),
+    #[error(transparent)]
+    Merge(#[from] MergeError),
+    #[error("the peer sent a frame that does not belong to a loan")]
+    NoLoan,
     #[error("the parent is not of this publication: it says another mode than the origin")]
     OtherTerms,
     #[error("this node follows another epoch meanwhile")]
@@ -74,6 +82,15 @@ impl From<WriteError> for DataError {
             WriteError::Closed => Self::Closed,
         }
     }
+}
+
+/// Sends bytes, unless the peer stops taking them.
+pub(super) async fn write_flushed(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), DataError> {
+    let write = async {
+        stream.write_all(bytes).await.map_err(WriteError::Io)?;
+        stream.flush().await.map_err(WriteError::Io)
+    };
+    Ok(unless_stalled(write).await?)
 }
 
 pub(crate) async fn write_opening(stream: &mut (impl AsyncWrite + Unpin), opening: &Opening) -> Result<(), DataError> {

@@ -5,7 +5,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_gossip::{Ed25519Keys, MeshName, TrackName};
+use banyan_gossip::{Ed25519Keys, MeshName, PeerId, TrackName};
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;
@@ -14,10 +14,11 @@ use super::*;
 use crate::{
     net::{
         activity::Activity,
+        borrow::Loans,
         feed::{Child, feed},
         line::{Line, SharedTrack},
         pace::SharedPace,
-        pull::{PullEvents, Wanted, pull},
+        pull::{Inputs, PullEvents, Wanted, pull},
     },
     relay::{
         Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig, epochs::Publication, frame,
@@ -38,6 +39,10 @@ impl PullEvents for Told {
     }
 
     fn gap(&mut self, _: u64, _: u64) {}
+}
+
+fn inputs(leave: oneshot::Receiver<Option<u64>>) -> Inputs {
+    Inputs { leave, answers: Loans::new(PeerId::from_key_bytes([1; 32])).1 }
 }
 
 fn wanted(shared: &SharedTrack) -> Wanted {
@@ -63,8 +68,15 @@ async fn fed(
     shared.lock().epochs.follow(Instant::now(), PUBLICATION);
     let ((told, opened), (leave, left)) = (oneshot::channel(), oneshot::channel());
     let (config, wanted) = (TrackConfig::default(), wanted(&shared));
-    let pulling =
-        tokio::spawn(pull(shared, config, wanted, down.compat(), Arc::clone(&activity), left, Told(Some(told))));
+    let pulling = tokio::spawn(pull(
+        shared,
+        config,
+        wanted,
+        down.compat(),
+        Arc::clone(&activity),
+        inputs(left),
+        Told(Some(told)),
+    ));
     let opening = read_opening(&mut up, true).await.expect("is said");
     let child = Child::new(Arc::clone(&line), None, &opening);
     let feeding = tokio::spawn(feed(child, up, activity, Arc::default(), SharedPace::new(Instant::now()), false));
@@ -161,8 +173,15 @@ async fn a_parent_that_is_left_has_no_say_in_what_is_missing() {
     shared.lock().epochs.follow(Instant::now(), PUBLICATION);
     let ((told, opened), (leave, left)) = (oneshot::channel(), oneshot::channel());
     let (wanted, told) = (wanted(&shared), Told(Some(told)));
-    let pulling =
-        tokio::spawn(pull(Arc::clone(&shared), TrackConfig::default(), wanted, down, Arc::default(), left, told));
+    let pulling = tokio::spawn(pull(
+        Arc::clone(&shared),
+        TrackConfig::default(),
+        wanted,
+        down,
+        Arc::default(),
+        inputs(left),
+        told,
+    ));
     read_opening(&mut up, true).await.expect("is said");
     let mut bytes = BytesMut::new();
     Frame::Start { from: 0, newest: 0, reliable: true, epoch: EPOCH, late: None }.encode(&mut bytes);

@@ -35,7 +35,7 @@ impl Stream {
     }
 
     /// From now on, what comes for the stream's connection wakes whoever reads the stream, without another task between.
-    /// Until the stream is dropped, that task must read on soon whenever it is woken.
+    /// Until the stream is dropped, that task must read on soon whenever it is woken, or pause by a read into an empty buffer.
     pub(crate) const fn drive(&mut self) {
         self.drives = true;
     }

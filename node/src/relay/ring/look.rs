@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Cursor, Held, Ring};
+use super::{Cursor, Held, Position, Ring};
 use crate::relay::frame::{self, Chunk};
 
 impl Cursor {
@@ -38,6 +38,21 @@ impl Ring {
             }
         }
         Some(found)
+    }
+
+    /// The frames of the chunk at a place, or of so many whole objects from there on; `None` unless they are held and have
+    /// this length. Runs need not be cut here as they are at the node that asks.
+    #[must_use]
+    pub fn wire_at(&self, position: Position, count: u32, bytes: usize) -> Option<Bytes> {
+        let entry = self.entries.get(self.index_of(position.id) + position.chunk as usize)?;
+        if let Held::Chunk(chunk) = &entry.what
+            && (entry.position(), chunk.count) == (position, count)
+        {
+            return (chunk.wire.len() == bytes).then(|| chunk.wire.clone());
+        }
+        let objects = self.objects(position.id, position.id.checked_add(count.into())?)?;
+        let frames: Vec<&[u8]> = objects.iter().map(|object| &object.wire[..]).collect();
+        (frames.iter().map(|frame| frame.len()).sum::<usize>() == bytes).then(|| frames.concat().into())
     }
 
     /// Whether something that a reader has yet to get is not held any more.

@@ -1,5 +1,6 @@
 //! The tracks of the node: publishing, subscribing, and what becomes of them in time.
 
+mod loans;
 mod routes;
 mod traffic;
 
@@ -11,6 +12,7 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::Tree;
+use tokio::task::AbortHandle;
 
 pub(super) use self::routes::Publication;
 use self::routes::{Feeding, Pulling};
@@ -71,7 +73,11 @@ pub(super) struct LocalTrack {
     sent: BTreeMap<PeerId, Arc<Sent>>,
     /// What was sent to those that are fed no more.
     sent_before: Volume,
-    /// When the tree was told of it.
+    /// Who borrows stripes here, what all of them ever got, and how many bytes that were at the last sample of traffic.
+    borrowers: Vec<(PeerId, AbortHandle)>,
+    lent: Arc<Sent>,
+    lent_sampled: u64,
+    /// When the tree was told what was sent.
     reported: Instant,
     /// The epoch, and what had arrived of it and for how long its publisher had waited at the last sample of traffic.
     sampled: (u64, u64, Duration),
@@ -108,6 +114,9 @@ impl LocalTrack {
             feeds: BTreeMap::new(),
             sent: BTreeMap::new(),
             sent_before: Volume::default(),
+            borrowers: Vec::new(),
+            lent: Arc::default(),
+            lent_sampled: 0,
             reported: now,
             sampled: (0, 0, Duration::ZERO),
             waiting: BTreeMap::new(),
@@ -122,7 +131,7 @@ impl LocalTrack {
         }
     }
 
-    /// What was sent to all children ever, and to each that is fed now.
+    /// What was sent to all children and borrowers ever, and to each that is fed now.
     fn forwarded(&mut self) -> (Volume, Vec<(PeerId, Volume)>) {
         let feeds = &self.feeds;
         let before = &mut self.sent_before;
@@ -134,7 +143,7 @@ impl LocalTrack {
             kept
         });
         let children: Vec<_> = self.sent.iter().map(|(child, sent)| (*child, sent.volume())).collect();
-        (children.iter().fold(*before, |sum, (_, volume)| sum.plus(*volume)), children)
+        (children.iter().fold(before.plus(self.lent.volume()), |sum, (_, volume)| sum.plus(*volume)), children)
     }
 
     /// What the parent had already when the stream from it opened.
@@ -157,11 +166,9 @@ impl LocalTrack {
 
 impl Drop for LocalTrack {
     fn drop(&mut self) {
-        for task in
-            self.pulls.values().map(|pulling| &pulling.task).chain(self.feeds.values().map(|feeding| &feeding.task))
-        {
-            task.abort();
-        }
+        self.pulls.values().for_each(|pulling| pulling.task.abort());
+        self.feeds.values().for_each(|feeding| feeding.task.abort());
+        self.borrowers.iter().for_each(|(_, task)| task.abort());
     }
 }
 
@@ -361,6 +368,7 @@ impl Core {
                 self.mesh.handle_input(now, mesh::Input::Ring { track: track.clone(), oldest, next });
             }
         }
+        self.tend_loans(track);
         self.report_forwarded(now, track);
         self.report_repair(track);
         self.yield_if_overtaken(now, track);

@@ -17,10 +17,11 @@ use super::super::{Core, FromTask};
 use crate::{
     mesh,
     net::{
+        borrow::Loans,
         feed::{self, Child},
         host::{Multiaddr, Stream},
         line::Line,
-        pull::{self, PullEvents, Wanted},
+        pull::{self, Inputs, PullEvents, Wanted},
     },
     relay::{Opening, Terms, epochs, pull::Begin, track::ReaderId},
 };
@@ -71,6 +72,7 @@ pub(super) struct Pulling {
     leave: oneshot::Sender<Option<u64>>,
     /// Where the stream began, once it is open.
     pub(super) begin: Option<Begin>,
+    pub(super) loans: Loans,
 }
 
 impl Core {
@@ -95,6 +97,8 @@ impl Core {
         let shared = Arc::clone(&local.shared);
         shared.lock().epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
         let (name, (leave, left)) = (track.clone(), oneshot::channel());
+        let (loans, answers) = Loans::new(parent);
+        let inputs = Inputs { leave: left, answers };
         let task = tokio::spawn(async move {
             let report = Report { tasks: tasks.clone(), track: name.clone(), peer: parent, ticket };
             let open = async {
@@ -106,7 +110,7 @@ impl Core {
             let reason = match timeout(OPEN_TIMEOUT, open).await {
                 Ok(Ok(mut stream)) => {
                     stream.drive();
-                    let error = pull::pull(shared, config, wanted, stream, activity, left, report).await;
+                    let error = pull::pull(shared, config, wanted, stream, activity, inputs, report).await;
                     if error.is_lie() {
                         let (track, peer) = (name.clone(), parent);
                         let _ = tasks.send(FromTask::ParentLied { track, peer }).await;
@@ -118,12 +122,11 @@ impl Core {
             };
             let _ = tasks.send(FromTask::PullEnded { track: name, peer: parent, ticket, reason }).await;
         });
-        local.pulls.insert((parent, ticket), Pulling { task: task.abort_handle(), leave, begin: None });
+        local.pulls.insert((parent, ticket), Pulling { task: task.abort_handle(), leave, begin: None, loans });
     }
 
     pub(in crate::net::core) fn addresses_of(&self, peer: &PeerId) -> Vec<Multiaddr> {
-        let row = self.mesh.table().row(peer);
-        row.into_iter().flat_map(|row| &row.addresses).filter_map(|address| address.parse().ok()).collect()
+        addresses_of(&self.mesh, peer)
     }
 
     pub(in crate::net::core) fn close_pull(&mut self, track: &TrackName, parent: PeerId, ticket: u64, owed: bool) {
@@ -152,6 +155,9 @@ impl Core {
     // --- Feeding children --------------------------------------------------------------------
 
     pub(in crate::net::core) fn on_child_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
+        if opening.is_loan() {
+            return self.on_loan_opening(peer, stream, &opening);
+        }
         let (track, ticket) = (opening.track.clone(), opening.ticket);
         let Some(local) = self.tracks.get_mut(&track) else {
             return;
@@ -221,6 +227,11 @@ impl Core {
             self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer, ticket });
         }
     }
+}
+
+pub(super) fn addresses_of(mesh: &mesh::Mesh, peer: &PeerId) -> Vec<Multiaddr> {
+    let row = mesh.table().row(peer);
+    row.into_iter().flat_map(|row| &row.addresses).filter_map(|address| address.parse().ok()).collect()
 }
 
 /// What a pull tells the core.

@@ -57,6 +57,8 @@ impl LocalTrack {
             let (behind, reach) = feeding.behind(now);
             Some(Flow { child: *child, bytes, behind: behind.max(sent.unsent_for(now)), reach })
         });
-        Carried { track: track.clone(), arrived, held, flows: flows.collect() }
+        let lent = self.lent.volume().bytes;
+        let lent = lent - std::mem::replace(&mut self.lent_sampled, lent);
+        Carried { track: track.clone(), arrived, held, flows: flows.collect(), lent }
     }
 }

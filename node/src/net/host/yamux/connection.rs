@@ -44,7 +44,7 @@ thread_local! {
 }
 
 /// Reads a stream such that what comes for its connection wakes the reader directly. Until the stream is
-/// dropped, its task must poll it soon whenever it is woken.
+/// dropped, its task must poll it soon whenever it is woken, or pause by a read into an empty buffer.
 pub(in super::super) fn driving<T>(read: impl FnOnce() -> T) -> T {
     DRIVING.set(true);
     let result = read();

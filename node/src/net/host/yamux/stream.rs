@@ -45,6 +45,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Substream<C> {
         Self { id, shared, drives: false }
     }
 
+    fn stop_driving(&mut self) {
+        if std::mem::take(&mut self.drives) {
+            self.shared.take_back();
+            self.shared.task.wake();
+        }
+    }
+
     /// Does something for which the socket has to take more; if it does not yet, the task is woken when it does.
     fn poll_socket(&self, cx: &Context<'_>, mut act: impl FnMut() -> Poll<io::Result<()>>) -> Poll<io::Result<()>> {
         let result = act();
@@ -59,6 +66,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Substream<C> {
 impl<C: AsyncRead + AsyncWrite + Unpin> AsyncRead for Substream<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         if buffer.is_empty() {
+            self.stop_driving();
             return Poll::Ready(Ok(0));
         }
         let this = &mut *self;

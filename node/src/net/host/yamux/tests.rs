@@ -188,6 +188,19 @@ async fn linked() -> ((Test, Driving), (Test, Driving)) {
     ((a, Driving(stream)), (b, Driving(came)))
 }
 
+#[tokio::test]
+async fn a_reader_that_pauses_leaves_the_connection_to_its_task() {
+    let ((mut a, _first), (mut b, mut driver)) = linked().await;
+    assert!(futures::poll!(driver.read(&mut [0])).is_pending());
+    driver.read(&mut []).await.map(drop).expect("pauses");
+    let accepted = tokio::spawn(async move { drop(accept(&mut b).await) });
+    tokio::task::yield_now().await;
+    let mut second = open(&mut a).await;
+    second.write_all(b"!").await.expect("written");
+    second.flush().await.expect("sent");
+    tokio::time::timeout(std::time::Duration::from_secs(60), accepted).await.expect("it is woken").expect("accepted");
+}
+
 /// Sends much while as much comes, says so, and reads on: what was sent need not have left yet.
 async fn exchange(stream: Driving, done: oneshot::Sender<()>) {
     let (mut reading, mut writing) = stream.split();

@@ -1,0 +1,141 @@
+//! Which shape the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
+
+use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
+use banyan_tree::{LENDERS_MAX, Load, SHARE, SHARE_ALONE, Stripes};
+
+/// Part of the depth limit that is left for repairs.
+const REPAIR_DEPTH_PART: usize = 5;
+
+/// Bytes a second that the better uplinks carry, of those that were measured.
+pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u64> {
+    let mut uplinks: Vec<u64> = rows.filter_map(|row| row.uplink).collect();
+    uplinks.sort_unstable();
+    uplinks.get(uplinks.len() * 3 / 4).copied()
+}
+
+/// What an uplink is taken to carry for a track of this rate. Probes that share a link with a heavy track, or with other probes,
+/// find as little as half of what is there, and a buffer on the way lets them find more. A light track gets a child more or less by
+/// that; with a heavy one the node would feed nobody. So it goes by the usual uplink.
+pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
+    let is_heavy = |usual: u64| Load::fitting(rate, SHARE * usual as f64, 0.0) < 2;
+    let is_rough =
+        |usual: u64| (usual / 3..usual.saturating_mul(2)).contains(&probed) && usual.abs_diff(probed) > usual / 5;
+    usual.filter(|usual| is_heavy(*usual) && is_rough(*usual)).unwrap_or(probed)
+}
+
+/// Who follows a track, as far as its shape depends on that.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Followers {
+    /// Those that can feed another, and those that cannot.
+    feeders: usize,
+    leaves: usize,
+    /// Whether one runs an earlier build, which knows no stripes.
+    has_old: bool,
+    /// See [`usual_uplink`].
+    pub(super) uplink: Option<u64>,
+    max_depth: usize,
+}
+
+impl Followers {
+    pub(super) fn of(table: &PeerTable, track: &TrackName, load: &Load, max_depth: u8) -> Self {
+        let follows = |row: &&Row| row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member);
+        let uplink = usual_uplink(table.iter_live().filter(follows));
+        let mut followers = Self { uplink, max_depth: max_depth.into(), ..Self::default() };
+        for row in table.iter_live().filter(follows) {
+            if row.capacity > 0 && row.uplink.is_none_or(|own| load.fits_alone(corrected(own, uplink, load.rate))) {
+                followers.feeders += 1;
+            } else {
+                followers.leaves += 1;
+            }
+            followers.has_old |= row.more.is_none();
+        }
+        followers
+    }
+
+    const fn all(&self) -> usize {
+        self.feeders + self.leaves
+    }
+
+    const fn fit_a_chain(&self) -> bool {
+        self.all() <= self.max_depth && self.leaves <= 1
+    }
+
+    /// The most lenders for each fork with which everybody has a place.
+    fn lenders_max(&self) -> Option<u8> {
+        let fit = |lenders: &u8| {
+            let ends = 1 + self.feeders / (2 * usize::from(lenders + 1));
+            let depth = self.max_depth - self.max_depth / REPAIR_DEPTH_PART;
+            self.leaves <= ends && Stripes::depth(*lenders, self.all()) <= depth
+        };
+        (1..=LENDERS_MAX).rev().find(fit)
+    }
+
+    /// Of a track that takes all there is: how many children everybody feeds, and how many lenders a fork needs. `before` are
+    /// the lenders so far.
+    pub(super) fn flat_out(&self, before: Option<u8>) -> (u16, Option<u8>) {
+        if before.is_none() && self.fit_a_chain() {
+            return (1, None);
+        }
+        match self.lenders_max().filter(|_| !self.has_old) {
+            Some(most) => (1, Some(before.unwrap_or(most).min(most))),
+            None => (u16::try_from(self.all().div_ceil(self.feeders + 1)).unwrap_or(u16::MAX).max(2), None),
+        }
+    }
+
+    /// How many lenders a fork needs on a track of this rate; `None` if stripes are not needed, or do not help.
+    pub(super) fn lenders(&self, rate: u64, uplink: u64, before: Option<u8>) -> Option<u8> {
+        let takes = |lenders: u8| Stripes::sent(lenders, rate) as f64 / uplink as f64;
+        // Stripes stay until three children fit: a rate near the limit would rebuild the tree again and again.
+        let whole = Load::fitting(rate, SHARE * uplink as f64, 0.0);
+        let needed = before.map_or(whole < 2 && !self.fit_a_chain() && !self.has_old, |_| whole < 3);
+        if !needed {
+            return None;
+        }
+        let least = (1..=LENDERS_MAX).find(|lenders| takes(*lenders) <= SHARE_ALONE).or(before)?;
+        Some(before.unwrap_or(LENDERS_MAX).min(self.lenders_max().unwrap_or(least)).max(least))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn followers(feeders: usize, leaves: usize) -> Followers {
+        Followers { feeders, leaves, max_depth: 32, ..Followers::default() }
+    }
+
+    #[test]
+    fn a_file_goes_along_a_chain_while_that_holds_everybody() {
+        assert_eq!(followers(31, 1).flat_out(None), (1, None));
+        assert_eq!(followers(33, 0).flat_out(None), (1, Some(3)));
+        assert_eq!(followers(1000, 0).flat_out(Some(3)), (1, Some(2)));
+        assert_eq!(followers(10, 0).flat_out(Some(2)), (1, Some(2)), "nobody is moved because others have left");
+        assert_eq!(Followers { has_old: true, ..followers(33, 0) }.flat_out(None), (2, None));
+    }
+
+    #[test]
+    fn each_node_that_feeds_nobody_needs_an_end_of_the_tree() {
+        assert_eq!(followers(9, 2).flat_out(None), (1, Some(3)));
+        assert_eq!(followers(6, 5).flat_out(None), (2, None));
+        assert_eq!(followers(0, 11).flat_out(None), (11, None));
+    }
+
+    #[test]
+    fn a_track_is_striped_if_two_children_do_not_fit_and_stripes_do() {
+        let lenders = |rate| followers(200, 0).lenders(rate, 100, None);
+        assert_eq!([30, 40, 75, 80].map(lenders), [None, Some(3), Some(3), None]);
+        assert_eq!(followers(20, 0).lenders(60, 100, None), None);
+    }
+
+    #[test]
+    fn only_for_a_heavy_track_a_rough_measure_gives_way_to_the_usual_one() {
+        assert_eq!([20, 50, 95, 150, 900].map(|probed| corrected(probed, Some(100), 60)), [20, 100, 95, 100, 900]);
+        assert_eq!(corrected(50, Some(100), 20), 50);
+    }
+
+    #[test]
+    fn a_rate_that_wavers_keeps_its_stripes() {
+        let lenders = |rate| followers(200, 0).lenders(rate, 100, Some(1));
+        assert_eq!([20, 30, 60, 70, 90].map(lenders), [None, Some(1), Some(1), Some(2), Some(1)]);
+    }
+}

@@ -1,0 +1,203 @@
+//! The borrower's side of loans: a parent's frames, with the chunks that it leaves out fetched from lenders (see
+//! [`crate::relay::stripes`]).
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use bytes::{Bytes, BytesMut};
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::{
+    sync::{mpsc, watch},
+    task::AbortHandle,
+    time::{sleep, sleep_until, timeout},
+};
+
+use super::{
+    data::{DataError, OPENING_TIMEOUT, write_flushed, write_opening},
+    frames::Frames,
+    host::{Host, Multiaddr},
+};
+use crate::relay::{
+    Decoder, Frame, Opening, Terms,
+    stripes::{Merger, Stub},
+};
+
+/// Answers of lenders that wait to be merged; beyond it their streams are not read.
+const ANSWERS_MAX: usize = 32;
+/// Between the end of a loan and the next try.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The loans of one pull, as the core task holds them. They end with the pull.
+#[derive(Debug)]
+pub(crate) struct Loans {
+    tasks: BTreeMap<PeerId, AbortHandle>,
+    answers: mpsc::Sender<Answer>,
+}
+
+/// What the loans of a pull bring.
+#[derive(Debug)]
+pub(crate) struct Answers {
+    parent: PeerId,
+    answers: mpsc::Receiver<Answer>,
+}
+
+#[derive(Debug)]
+enum Answer {
+    /// A stream is open. The [`Merger`] bounds the stubs that wait for it.
+    Opened(PeerId, mpsc::UnboundedSender<Stub>),
+    Lent(PeerId, Bytes),
+}
+
+impl Loans {
+    pub(crate) fn new(parent: PeerId) -> (Self, Answers) {
+        let (sender, answers) = mpsc::channel(ANSWERS_MAX);
+        (Self { tasks: BTreeMap::new(), answers: sender }, Answers { parent, answers })
+    }
+
+    /// Borrows from a peer from now on, if that is not done already.
+    pub(crate) fn open(&mut self, peer: PeerId, host: &Host, way: impl FnOnce() -> (Vec<Multiaddr>, Opening)) {
+        self.tasks.entry(peer).or_insert_with(|| {
+            let (host, answers, (addresses, opening)) = (host.clone(), self.answers.clone(), way());
+            let task = tokio::spawn(async move {
+                while !answers.is_closed() {
+                    if let Ok(Ok(stream)) = timeout(OPENING_TIMEOUT, host.open_data(peer, addresses.clone())).await {
+                        let Err(error) = borrow(peer, stream, &opening, &answers).await;
+                        tracing::debug!(track = %opening.track, lender = %peer, %error, "a loan ended");
+                    }
+                    sleep(RETRY).await;
+                }
+            });
+            task.abort_handle()
+        });
+    }
+
+    /// Ends the loans of all other peers.
+    pub(crate) fn keep(&mut self, wanted: impl Fn(&PeerId) -> bool) {
+        self.tasks.iter().filter(|(peer, _)| !wanted(peer)).for_each(|(_, task)| task.abort());
+        self.tasks.retain(|peer, _| wanted(peer));
+    }
+}
+
+async fn borrow(
+    peer: PeerId,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    opening: &Opening,
+    answers: &mpsc::Sender<Answer>,
+) -> Result<Infallible, DataError> {
+    write_opening(&mut stream, opening).await?;
+    let (from_lender, mut to_lender) = stream.split();
+    let (asks, mut asked) = mpsc::unbounded_channel();
+    answers.send(Answer::Opened(peer, asks)).await.map_err(|_| DataError::Left)?;
+    let read = async {
+        let mut frames = Frames::new(from_lender, Arc::default(), Decoder::default());
+        while let Frame::Lent(wire) = frames.next().await? {
+            answers.send(Answer::Lent(peer, wire)).await.map_err(|_| DataError::Left)?;
+        }
+        Err(DataError::NoLoan)
+    };
+    let write = async {
+        let (mut stubs, mut bytes) = (Vec::new(), BytesMut::new());
+        while asked.recv_many(&mut stubs, ANSWERS_MAX).await > 0 {
+            stubs.drain(..).for_each(|stub| Frame::Borrow(stub).encode(&mut bytes));
+            write_flushed(&mut to_lender, &bytes.split()).await?;
+        }
+        Err(DataError::Left)
+    };
+    tokio::select! {
+        ended = read => ended,
+        ended = write => ended,
+    }
+}
+
+/// The frames of a parent, without stubs.
+pub(super) struct Merged<S> {
+    frames: Frames<S>,
+    merger: Merger,
+    answers: mpsc::Receiver<Answer>,
+    asks: BTreeMap<PeerId, mpsc::UnboundedSender<Stub>>,
+    lenders: watch::Sender<u8>,
+}
+
+impl<S: AsyncRead + Unpin> Merged<S> {
+    /// Also returns how many lenders there are, for the parent to be told.
+    pub(super) fn new(frames: Frames<S>, terms: Terms, answers: Answers) -> (Self, watch::Receiver<u8>) {
+        let (Answers { parent, answers }, (lenders, told)) = (answers, watch::channel(0));
+        (Self { frames, merger: Merger::new(parent, terms), answers, asks: BTreeMap::new(), lenders }, told)
+    }
+
+    /// Cancel by dropping: no frame is lost.
+    pub(super) async fn next(&mut self) -> Result<Frame, DataError> {
+        loop {
+            if let Some(frame) = self.ready()? {
+                return Ok(frame);
+            }
+            if self.merger.is_full() {
+                self.frames.pause().await;
+            }
+            let due = self.merger.poll_timeout();
+            tokio::select! {
+                biased;
+                Some(answer) = self.answers.recv() => self.on_answer(answer),
+                frame = self.frames.next(), if !self.merger.is_full() => self.merger.push(frame?),
+                peer = closed(&self.asks) => {
+                    self.asks.remove(&peer);
+                    self.merger.on_closed(peer);
+                }
+                () = async { sleep_until(due.unwrap_or_else(Instant::now).into()).await }, if due.is_some() => {}
+            }
+            self.ask()?;
+        }
+    }
+
+    /// The next frame, if it is here already.
+    pub(super) fn ready(&mut self) -> Result<Option<Frame>, DataError> {
+        loop {
+            if let Some(frame) = self.merger.pop() {
+                return Ok(Some(frame));
+            }
+            let frame = if self.merger.is_full() { None } else { self.frames.ready()? };
+            match frame {
+                Some(frame) if matches!(frame, Frame::Stub(_)) || !self.merger.is_empty() => self.merger.push(frame),
+                frame => return Ok(frame),
+            }
+            self.ask()?;
+        }
+    }
+
+    fn on_answer(&mut self, answer: Answer) {
+        match answer {
+            Answer::Opened(peer, asks) => {
+                self.asks.insert(peer, asks);
+                self.merger.on_closed(peer);
+            }
+            Answer::Lent(peer, wire) if self.asks.contains_key(&peer) => self.merger.on_lent(peer, wire),
+            Answer::Lent(..) => {}
+        }
+    }
+
+    fn ask(&mut self) -> Result<(), DataError> {
+        while let Some((peer, stub)) = self.merger.poll_ask(Instant::now())? {
+            // A loan that has ended is noticed by `closed`.
+            let _ = self.asks.get(&peer).map(|asks| asks.send(stub));
+        }
+        let lenders = self.merger.lenders();
+        self.lenders.send_if_modified(|told| std::mem::replace(told, lenders) != lenders);
+        Ok(())
+    }
+}
+
+/// Waits until one of the loans has ended.
+async fn closed(asks: &BTreeMap<PeerId, mpsc::UnboundedSender<Stub>>) -> PeerId {
+    let ends = asks.iter().map(|(peer, asks)| {
+        Box::pin(async {
+            asks.closed().await;
+            *peer
+        })
+    });
+    if asks.is_empty() { std::future::pending().await } else { futures::future::select_all(ends).await.0 }
+}

@@ -1,0 +1,53 @@
+//! The loans of striped tracks: from ancestors, and to nodes further down.
+
+use std::sync::Arc;
+
+use banyan_gossip::{PeerId, TrackName};
+
+use super::super::Core;
+use crate::{
+    net::{host::Stream, lend::lend},
+    relay::{Mode, Opening},
+};
+
+/// Most peers that borrow one track from this node: the two children of a fork, and others while the tree changes.
+const BORROWERS_MAX: usize = 8;
+
+impl Core {
+    /// A peer wants to borrow.
+    pub(super) fn on_loan_opening(&mut self, peer: PeerId, stream: Stream, opening: &Opening) {
+        let track = opening.track.clone();
+        let is_striped = self.mesh.tree(&track).is_some_and(|tree| tree.load().stripes.is_some());
+        let Some(local) = self.tracks.get_mut(&track).filter(|_| is_striped && self.mesh.may_borrow(&track, &peer))
+        else {
+            return;
+        };
+        let line = local.shared.line().filter(|line| line.epoch == opening.epoch);
+        let Some(line) = line.filter(|_| local.borrowers.len() < BORROWERS_MAX) else { return };
+        let yields = (line.lock().mode() == Mode::Reliable && !stream.is_same_machine()).then(|| self.library.pace());
+        let sent = Arc::clone(&local.lent);
+        let task = tokio::spawn(async move {
+            let Err(error) = lend(&line, stream, &sent, yields).await;
+            tracing::debug!(%track, borrower = %peer, %error, "a loan ended");
+        });
+        local.borrowers.push((peer, task.abort_handle()));
+    }
+
+    /// Borrows from those whom the tree names, and lends only to those who may follow the track.
+    pub(super) fn tend_loans(&mut self, track: &TrackName) {
+        let (Some(tree), Some(local)) = (self.mesh.tree(track), self.tracks.get_mut(track)) else { return };
+        let ended =
+            local.borrowers.extract_if(.., |(peer, task)| task.is_finished() || !self.mesh.may_borrow(track, peer));
+        ended.for_each(|(_, task)| task.abort());
+        let Some((parent, source)) = tree.parent().zip(tree.source()) else { return };
+        let Some((_, pulling)) = local.pulls.iter_mut().find(|((peer, _), _)| *peer == parent) else { return };
+        let lenders = self.mesh.lenders(track);
+        // Stubs may still be on their way when the last lender goes: the parent answers them.
+        pulling.loans.keep(|peer| *peer == parent || lenders.contains(peer));
+        for peer in lenders {
+            let way =
+                || (super::routes::addresses_of(&self.mesh, &peer), Opening::of_loan(track.clone(), source.epoch));
+            pulling.loans.open(peer, &self.host, way);
+        }
+    }
+}

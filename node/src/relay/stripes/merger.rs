@@ -1,0 +1,211 @@
+//! The borrower's side: who is asked for which stub, and the stream put together again.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use bytes::Bytes;
+
+use super::Stub;
+use crate::relay::{Frame, Integrity, Mode, Terms};
+
+/// While so many bytes or frames wait for a chunk before them, the parent's stream is not read.
+const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
+const HELD_FRAMES_MAX: usize = 8192;
+/// A lender that has owed a chunk for so long is passed over until it owes nothing, and others are asked.
+const PATIENCE: Duration = Duration::from_millis(750);
+
+/// Why the parent's stream cannot go on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the parent left out a chunk that neither it nor a lender sends")]
+pub struct MergeError;
+
+/// Puts borrowed chunks into the stream of one parent.
+///
+/// Pass it the parent's frames unless it [is full](Merger::is_full), and what lenders answer. Then send what
+/// [`Merger::poll_ask`] gives, and take frames with [`Merger::pop`].
+#[derive(Debug)]
+pub struct Merger {
+    parent: PeerId,
+    /// Whether a chunk that nobody has any more may become a gap.
+    skips: bool,
+    held: VecDeque<Held>,
+    held_bytes: usize,
+    /// Frames that were taken: the number of the first one in `held`.
+    taken: u64,
+    /// Numbers of the stubs for which somebody is to be asked.
+    unasked: VecDeque<u64>,
+    /// The parent is among them, and is asked last.
+    lenders: BTreeMap<PeerId, Lender>,
+}
+
+#[derive(Debug)]
+struct Held {
+    frame: Frame,
+    bytes: usize,
+    /// Who was asked for it, if it is a stub.
+    asked: Vec<PeerId>,
+}
+
+#[derive(Debug, Default)]
+struct Lender {
+    /// Numbers of the stubs that it is to answer, in order, and when it was asked.
+    owes: VecDeque<(u64, Instant)>,
+    /// Bytes that it was asked for more than the others.
+    ahead: u64,
+    is_late: bool,
+}
+
+impl Merger {
+    /// A merger without lenders.
+    #[must_use]
+    pub fn new(parent: PeerId, terms: Terms) -> Self {
+        Self {
+            parent,
+            skips: terms.mode == Mode::Live && terms.integrity == Integrity::None,
+            held: VecDeque::new(),
+            held_bytes: 0,
+            taken: 0,
+            unasked: VecDeque::new(),
+            lenders: BTreeMap::new(),
+        }
+    }
+
+    /// How many lenders the parent may count on; none unless it can be asked itself.
+    #[must_use]
+    pub fn lenders(&self) -> u8 {
+        let others = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
+        if self.lenders.contains_key(&self.parent) { others.count() as u8 } else { 0 }
+    }
+
+    /// Whether no frame waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// Whether the parent has to wait.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.held_bytes >= HELD_BYTES_MAX || self.held.len() >= HELD_FRAMES_MAX
+    }
+
+    /// Takes the parent's next frame.
+    pub fn push(&mut self, frame: Frame) {
+        let mut bytes = frame.wire_bytes();
+        if let Frame::Stub(stub) = &frame {
+            bytes = stub.bytes as usize;
+            self.unasked.push_back(self.taken + self.held.len() as u64);
+        }
+        self.held_bytes += bytes;
+        self.held.push_back(Held { frame, bytes, asked: Vec::new() });
+    }
+
+    /// Takes what a peer sends on the stream of a loan. Its first answer is to no stub, and says that it lends.
+    pub fn on_lent(&mut self, from: PeerId, wire: Bytes) {
+        let lender = self.lenders.entry(from).or_default();
+        let Some((number, _)) = lender.owes.pop_front() else { return };
+        lender.is_late &= !lender.owes.is_empty();
+        let Some((held, stub)) = self.stub(number) else { return };
+        match stub.filled(wire) {
+            Some(chunk) => held.frame = Frame::Chunk(chunk),
+            None => self.ask_another(from, number),
+        }
+    }
+
+    /// The stream of a loan has ended.
+    pub fn on_closed(&mut self, peer: PeerId) {
+        for (number, _) in self.lenders.remove(&peer).unwrap_or_default().owes {
+            self.ask_another(peer, number);
+        }
+    }
+
+    /// When [`Merger::poll_ask`] wants to be called although nothing has come.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.next_late().map(|(at, _)| at)
+    }
+
+    /// The next stub to send to a lender.
+    ///
+    /// # Errors
+    /// [`MergeError`]: close the parent's stream.
+    pub fn poll_ask(&mut self, now: Instant) -> Result<Option<(PeerId, Stub)>, MergeError> {
+        self.pass_over_the_late(now);
+        while let Some(number) = self.unasked.pop_front() {
+            let Some((asked, stub)) = self.stub(number).map(|(held, stub)| (held.asked.clone(), stub)) else {
+                continue;
+            };
+            let chosen = self.choose(now, number, &stub, &asked);
+            let skips = self.skips && self.lenders.contains_key(&self.parent);
+            let Some((held, _)) = self.stub(number) else { continue };
+            match chosen {
+                Some(peer) => {
+                    held.asked.push(peer);
+                    return Ok(Some((peer, stub)));
+                }
+                None if skips => {
+                    held.frame = Frame::Gap { from: stub.position.id, to: stub.position.id + u64::from(stub.count) };
+                }
+                None => return Err(MergeError),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The next frame of the stream, unless it is still to be borrowed.
+    pub fn pop(&mut self) -> Option<Frame> {
+        if matches!(self.held.front()?.frame, Frame::Stub(_)) {
+            return None;
+        }
+        let held = self.held.pop_front()?;
+        self.taken += 1;
+        self.held_bytes -= held.bytes;
+        Some(held.frame)
+    }
+
+    /// Gives a stub to whoever was asked for the fewest bytes, and not for this one.
+    fn choose(&mut self, now: Instant, number: u64, stub: &Stub, asked: &[PeerId]) -> Option<PeerId> {
+        let parent = self.parent;
+        let is_open = |lender: &Lender| !lender.is_late && lender.owes.len() < 2 * HELD_FRAMES_MAX;
+        let open = self.lenders.iter_mut().filter(|(peer, lender)| is_open(lender) && !asked.contains(peer));
+        let (&peer, lender) = open.min_by_key(|(peer, lender)| (**peer == parent, lender.ahead))?;
+        let least = lender.ahead;
+        lender.ahead += u64::from(stub.bytes);
+        lender.owes.push_back((number, now));
+        self.lenders.values_mut().for_each(|lender| lender.ahead = lender.ahead.saturating_sub(least));
+        Some(peer)
+    }
+
+    /// The frame of this number, if it is still a stub.
+    fn stub(&mut self, number: u64) -> Option<(&mut Held, Stub)> {
+        let held = self.held.get_mut(usize::try_from(number.checked_sub(self.taken)?).ok()?)?;
+        let Frame::Stub(stub) = held.frame else { return None };
+        Some((held, stub))
+    }
+
+    /// A peer does not bring a chunk: somebody else is asked, unless that was done.
+    fn ask_another(&mut self, peer: PeerId, number: u64) {
+        if self.stub(number).is_some_and(|(held, _)| held.asked.last() == Some(&peer)) {
+            self.unasked.push_back(number);
+        }
+    }
+
+    /// Who is late next, and when. The parent never is: the tree watches it.
+    fn next_late(&self) -> Option<(Instant, PeerId)> {
+        let watched = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
+        watched.filter_map(|(peer, lender)| Some((lender.owes.front()?.1 + PATIENCE, *peer))).min()
+    }
+
+    fn pass_over_the_late(&mut self, now: Instant) {
+        while let Some((_, peer)) = self.next_late().filter(|(at, _)| *at <= now) {
+            let lender = self.lenders.entry(peer).or_default();
+            lender.is_late = true;
+            for (number, _) in lender.owes.clone() {
+                self.ask_another(peer, number);
+            }
+        }
+    }
+}

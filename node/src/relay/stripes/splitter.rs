@@ -1,0 +1,48 @@
+//! The fork's side: which chunks a child is to borrow.
+
+use banyan_tree::LENDERS_MAX;
+
+use super::Stub;
+use crate::relay::Frame;
+
+/// A smaller chunk is sent as it is: to borrow it would take as many bytes.
+const STUB_FROM_BYTES: usize = 256;
+
+/// Replaces chunks of one stream by stubs.
+///
+/// Of *n* lenders each sends a child 1 / (2*n* + 2) of the bytes. With two such children, fork and lenders send equally much.
+#[derive(Debug, Default)]
+pub(in crate::relay) struct Splitter {
+    lenders: u8,
+    /// Bytes that are still to be left out, times 2*n* + 2.
+    owed: i64,
+    /// How many chunks of its object are before the next one.
+    index: u32,
+}
+
+impl Splitter {
+    /// The child has so many lenders now.
+    pub(in crate::relay) fn set_lenders(&mut self, lenders: u8) {
+        (self.lenders, self.owed) = (lenders.min(LENDERS_MAX), 0);
+    }
+
+    /// The frame, or its stub. Every frame of the stream passes here.
+    pub(in crate::relay) fn split(&mut self, frame: Frame) -> Frame {
+        if let Frame::Retract(place) = frame {
+            self.index = place.chunk;
+        }
+        let Frame::Chunk(chunk) = &frame else { return frame };
+        let index = if chunk.first { 0 } else { self.index };
+        self.index = index + 1;
+        if self.lenders == 0 || chunk.wire.len() < STUB_FROM_BYTES {
+            return frame;
+        }
+        let (bytes, lenders) = (chunk.wire.len() as i64, i64::from(self.lenders));
+        self.owed += bytes * lenders;
+        if self.owed <= 0 {
+            return frame;
+        }
+        self.owed -= bytes * (2 * lenders + 2);
+        Frame::Stub(Stub::of(index, chunk))
+    }
+}

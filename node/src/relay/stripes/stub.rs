@@ -1,0 +1,60 @@
+//! What stands in a stream for a chunk that is to be borrowed.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::relay::{
+    frame::{CHUNK_BYTES_MAX, CHUNKS_MAX, Chunk, HEADER_BYTES},
+    ring::Position,
+};
+
+/// Names a chunk, or a run of objects, and vouches for its bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stub {
+    pub(in crate::relay) position: Position,
+    /// As in [`Chunk`].
+    pub(in crate::relay) count: u32,
+    pub(in crate::relay) last: bool,
+    /// Length of the frames, headers included.
+    pub(in crate::relay) bytes: u32,
+    hash: [u8; 32],
+}
+
+impl Stub {
+    /// Payload bytes of its frame.
+    pub(in crate::relay) const BYTES: usize = 45;
+
+    /// The stub of a chunk that has so many of its object before it.
+    pub(in crate::relay) fn of(index: u32, chunk: &Chunk) -> Self {
+        let (position, hash) = (Position { id: chunk.id, chunk: index }, blake3::hash(&chunk.wire).into());
+        Self { position, count: chunk.count, last: chunk.last, bytes: chunk.wire.len() as u32, hash }
+    }
+
+    /// The chunk, if these are its bytes.
+    pub(super) fn filled(&self, wire: Bytes) -> Option<Chunk> {
+        let is_same = wire.len() == self.bytes as usize && blake3::hash(&wire) == self.hash;
+        let Position { id, chunk: index } = self.position;
+        let chunk = Chunk { id, count: self.count, first: index == 0, last: self.last, wire };
+        // The hash only shows that parent and lender agree.
+        (is_same && chunk.is_well_formed()).then_some(chunk)
+    }
+
+    pub(in crate::relay) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u32(self.position.chunk);
+        out.put_u32(self.count);
+        out.put_u32(self.bytes);
+        out.put_u8(self.last.into());
+        out.put_slice(&self.hash);
+    }
+
+    /// Reads a payload of [`Stub::BYTES`]; `None` if no chunk can be like that.
+    pub(in crate::relay) fn decode(id: u64, mut payload: Bytes) -> Option<Self> {
+        let (chunk, count, bytes) = (payload.get_u32(), payload.get_u32(), payload.get_u32());
+        let (last, mut hash) = (payload.get_u8() != 0, [0; 32]);
+        payload.copy_to_slice(&mut hash);
+        let headers = (count as usize).checked_mul(HEADER_BYTES)?;
+        let fits = (headers..=HEADER_BYTES + CHUNK_BYTES_MAX).contains(&(bytes as usize)) && chunk < CHUNKS_MAX;
+        let is_run = count > 1 && chunk == 0 && last;
+        id.checked_add(count.into())?;
+        (fits && (count == 1 || is_run)).then_some(Self { position: Position { id, chunk }, count, last, bytes, hash })
+    }
+}

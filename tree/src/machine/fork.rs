@@ -1,0 +1,93 @@
+//! A node's part in a [striped](crate::Stripes) track: whether it may be a fork, whether it could lend, and whom it borrows from.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::{Tree, children::Child};
+use crate::{Context, LENDERS_MAX, Output, Stripes};
+
+/// How long a fork may lack a lender before it sends a child on. During a repair above it does so for a moment.
+const SHORT_FOR: Duration = Duration::from_millis(200);
+/// Between two dials of a lender.
+const DIAL_PAUSE: Duration = Duration::from_secs(1);
+/// Slots that a lender must have free: one for each child of the fork.
+const LENDER_SLOTS: u16 = 2;
+
+/// What a node remembers for this.
+#[derive(Debug, Default)]
+pub(super) struct Fork {
+    has_slots_to_lend: bool,
+    /// Since when it feeds more children than it has lenders for.
+    short_since: Option<Instant>,
+    dialled: Option<Instant>,
+}
+
+impl Tree {
+    /// The ancestors that this node borrows stripes from, topmost first; none unless its parent is a fork.
+    #[must_use]
+    pub fn lenders(&self) -> &[PeerId] {
+        let borrow = self.load.stripes.map_or(0, |stripes| stripes.borrow.min(LENDERS_MAX));
+        let above = self.root_path().split_last().map_or(&[][..], |(_, above)| above);
+        &above[above.len().saturating_sub(borrow.into())..]
+    }
+
+    /// Whether the track is striped, and this node's uplink carries one child of it but not two.
+    #[must_use]
+    pub fn is_narrow(&self) -> bool {
+        self.load.stripes.is_some() && self.whole_children() == 1
+    }
+
+    /// How many children the uplink carries without lenders.
+    pub(super) fn whole_children(&self) -> u16 {
+        let carried = || self.uplink.or(self.load.uplink).map_or(1, |uplink| self.load.fitting_into(uplink));
+        self.load.children_max.unwrap_or_else(carried).max(self.is_origin().into())
+    }
+
+    /// Most children of a [narrow](Self::is_narrow) node.
+    pub(super) fn narrow_children_max(&self) -> u16 {
+        let forks = |stripes: Stripes| stripes.spare >= stripes.lenders && self.carries_more();
+        self.fitting.min(1) * if self.load.stripes.is_some_and(forks) { 2 } else { 1 }
+    }
+
+    /// Whether the uplink carries what a fork or a lender sends, as far as that is known.
+    fn carries_more(&self) -> bool {
+        let lenders = self.load.stripes.map_or(0, |stripes| stripes.lenders);
+        self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
+    }
+
+    /// What the children are told.
+    pub(super) fn stripes_below(&self) -> Option<Stripes> {
+        let stripes = self.load.stripes?;
+        let (spare, called) = (stripes.spare.min(LENDERS_MAX), self.awaited_calls());
+        let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.carries_more();
+        // A child that is sent on is fed until it has gone, unless it only waits for its call.
+        let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
+        Some(Stripes {
+            spare: if lends { spare + 1 } else { 0 },
+            borrow: if self.is_narrow() && fed > 1 { spare } else { 0 },
+            ..stripes
+        })
+    }
+
+    pub(super) fn count_slots_to_lend(&mut self, cx: &Context<'_>) {
+        let leaving = u16::try_from(self.children.len()).unwrap_or(u16::MAX) - self.staying();
+        let allowed = !self.is_origin() || self.config.root_slots > LENDER_SLOTS;
+        self.fork.has_slots_to_lend = allowed && cx.slots.free().saturating_add(leaving) >= LENDER_SLOTS;
+    }
+
+    /// With every pulse of a striped track: links to the lenders, and no more children than they allow.
+    pub(super) fn tend_fork(&mut self, now: Instant, cx: &mut Context<'_>) {
+        self.count_slots_to_lend(cx);
+        let unlinked: Vec<PeerId> = self.lenders().iter().copied().filter(|peer| !cx.links.linked(peer)).collect();
+        if !unlinked.is_empty() && self.fork.dialled.is_none_or(|at| now >= at + DIAL_PAUSE) {
+            self.fork.dialled = Some(now);
+            unlinked.into_iter().for_each(|peer| self.push(Output::Connect { peer }));
+        }
+        let short = self.staying() > self.children_max() && self.children.values().all(Child::is_open);
+        self.fork.short_since = (short && !self.is_calling()).then(|| self.fork.short_since.unwrap_or(now));
+        if self.fork.short_since.take_if(|since| now >= *since + SHORT_FOR).is_some() {
+            self.fit_children(now, cx);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The shape of a tree whose uplinks carry one child each, and a part of another.
+//!
+//! A *fork* is a node that feeds two children although its uplink carries one. It sends each of them only a part of the track,
+//! a *stripe*. They borrow the other stripes from the *lenders*, the nodes right above the fork, which feed one child each.
+//! With three lenders every uplink carries the track 1¼ times, and the tree doubles its width every four levels.
+
+use serde::{Deserialize, Serialize};
+
+/// Most lenders of one fork.
+pub const LENDERS_MAX: u8 = 3;
+
+/// How a track is striped; passed down the tree with its [`Load`](crate::Load).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Stripes {
+    /// Lenders that a fork needs, as the origin says.
+    #[serde(rename = "l")]
+    pub lenders: u8,
+    /// Whether the track is live: then a node takes the place that it is called to even if it misses objects by that.
+    #[serde(rename = "v")]
+    pub live: bool,
+    /// Whether nodes are being called to new places. Meanwhile nobody is sent away.
+    #[serde(rename = "c")]
+    pub calling: bool,
+    /// How many nodes in a row, from the sender upwards, could lend.
+    #[serde(rename = "s")]
+    pub spare: u8,
+    /// The sender is a fork: borrow from so many nodes right above it.
+    #[serde(rename = "b")]
+    pub borrow: u8,
+}
+
+impl Stripes {
+    /// Bytes a second that a fork and each of so many lenders send of a track that has this rate.
+    #[must_use]
+    pub const fn sent(lenders: u8, rate: u64) -> u64 {
+        rate.saturating_add(rate / (lenders as u64 + 1))
+    }
+
+    /// The depth of a tree of so many followers that forks wherever it has so many lenders.
+    #[must_use]
+    pub const fn depth(lenders: u8, followers: usize) -> usize {
+        let (mut depth, mut placed) = (0, 0_usize);
+        while placed < followers {
+            depth += 1;
+            placed = placed.saturating_add(2_usize.saturating_pow((depth / (lenders as usize + 1)) as u32));
+        }
+        depth
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn twice_the_followers_take_one_more_fork() {
+        assert_eq!([0, 1, 3, 4, 5, 11, 12].map(|followers| Stripes::depth(3, followers)), [0, 1, 3, 4, 4, 7, 8]);
+        for lenders in 1..=LENDERS_MAX {
+            for followers in 50..2000 {
+                let more = Stripes::depth(lenders, 2 * followers) - Stripes::depth(lenders, followers);
+                assert!(more <= usize::from(lenders) + 1, "{lenders} lenders, {followers} followers");
+            }
+        }
+    }
+}

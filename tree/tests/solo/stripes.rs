@@ -1,0 +1,121 @@
+//! Forks, lenders and calls of a striped track.
+
+use banyan_gossip::PeerId;
+use banyan_tree::{CALLED_MAX, Config, Load, Message, Output, RefuseReason, Stripes};
+
+use crate::kit::{SOURCE, Solo, join, ms, peer};
+
+const STRIPES: Stripes = Stripes { lenders: 3, live: false, calling: false, spare: 0, borrow: 0 };
+
+fn load(stripes: Option<Stripes>) -> Load {
+    Load { children_max: Some(1), stripes, ..Load::default() }
+}
+
+fn pulse(solo: &mut Solo, stripes: Option<Stripes>) {
+    let parent = solo.tree.parent().expect("it is attached");
+    solo.message(parent, Message::Pulse { origin_age_ms: 0, load: Some(load(stripes)) });
+}
+
+fn messages(solo: &Solo) -> impl DoubleEndedIterator<Item = (PeerId, &Message)> {
+    solo.outputs.iter().filter_map(|output| match output {
+        Output::Send { to, message } => Some((*to, message)),
+        _ => None,
+    })
+}
+
+/// What the next pulse tells the children: how many could lend, and from how many to borrow.
+fn told(solo: &mut Solo) -> Option<(u8, u8)> {
+    solo.pass(ms(100));
+    messages(solo).rev().find_map(|(_, message)| match message {
+        Message::Pulse { load, .. } => load.as_ref()?.stripes.map(|stripes| (stripes.spare, stripes.borrow)),
+        _ => None,
+    })
+}
+
+fn call(below: Vec<PeerId>) -> Message {
+    Message::Call { source: SOURCE, load: load(Some(Stripes { calling: true, spare: 3, ..STRIPES })), below }
+}
+
+fn calls(solo: &Solo) -> Vec<(PeerId, Vec<PeerId>)> {
+    let call = |(to, message): (PeerId, &Message)| match message {
+        Message::Call { below, .. } => Some((to, below.clone())),
+        _ => None,
+    };
+    messages(solo).filter_map(call).collect()
+}
+
+#[test]
+fn a_node_feeds_a_second_child_only_while_it_has_lenders() {
+    let mut solo = Solo::member(5, 8, Config::default());
+    pulse(&mut solo, Some(Stripes { spare: 2, ..STRIPES }));
+    solo.take(peer(20));
+    assert_eq!(solo.ask(peer(21), join(1)), Err(RefuseReason::Full));
+    assert_eq!(told(&mut solo), Some((3, 0)));
+    pulse(&mut solo, Some(Stripes { spare: 3, ..STRIPES }));
+    solo.take(peer(21));
+    assert_eq!(solo.ask(peer(22), join(1)), Err(RefuseReason::Full));
+    assert_eq!(told(&mut solo), Some((0, 3)));
+    for staying in [2, 2, 1] {
+        pulse(&mut solo, Some(Stripes { spare: 2, ..STRIPES }));
+        assert_eq!(solo.tree.staying(), staying);
+        solo.pass(ms(100));
+    }
+}
+
+#[test]
+fn a_node_without_free_slots_does_not_lend() {
+    let mut solo = Solo::member(5, 2, Config::default());
+    solo.take(peer(20));
+    pulse(&mut solo, Some(Stripes { spare: 2, ..STRIPES }));
+    assert_eq!(told(&mut solo), Some((0, 0)));
+}
+
+#[test]
+fn the_lenders_are_those_right_above_the_parent() {
+    let mut solo = Solo::member(6, 8, Config::default());
+    for (borrow, lenders) in [(0, &[][..]), (2, &[102, 103]), (u8::MAX, &[101, 102, 103])] {
+        pulse(&mut solo, Some(Stripes { borrow, ..STRIPES }));
+        assert_eq!(solo.tree.lenders(), lenders.iter().copied().map(peer).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_fork_calls_two_and_the_next_one_for_whoever_does_not_come() {
+    let mut solo = Solo::member(2, 8, Config::default());
+    let [a, b, c, d, e, caller] = [20, 21, 22, 23, 24, 30].map(peer);
+    [a, b, c, d, e].into_iter().for_each(|peer| solo.row(peer, Some(1), Some(SOURCE.origin), 0));
+    solo.message(caller, call(vec![a, b, c, d, e]));
+    solo.accepted_by(caller, &[SOURCE.origin, caller], 8);
+    assert_eq!(calls(&solo), [(a, vec![c, e]), (b, vec![d])]);
+    assert_eq!(solo.ask(e, join(1)), Err(RefuseReason::Full), "both places are kept");
+    solo.outputs.clear();
+    solo.message(a, Message::NotComing);
+    assert_eq!(calls(&solo), [(c, vec![e])]);
+    solo.take(c);
+    solo.outputs.clear();
+    solo.pass(ms(1_500));
+    assert_eq!(calls(&solo), [(d, vec![])]);
+}
+
+#[test]
+fn a_node_follows_one_call_of_bounded_length_and_stays_if_it_is_refused() {
+    let mut solo = Solo::member(2, 8, Config::default());
+    solo.message(peer(30), call(vec![peer(20); CALLED_MAX + 1]));
+    assert_eq!((solo.tree.malformed(), solo.all_asked()), (1, vec![]));
+    solo.message(peer(30), call(vec![peer(20); CALLED_MAX]));
+    solo.refused_by(peer(30), RefuseReason::Full, &[peer(32)]);
+    solo.message(peer(31), call(Vec::new()));
+    assert!(solo.sent(peer(31), Message::NotComing));
+    assert_eq!((solo.asked(peer(31)), solo.asked(peer(32)), solo.tree.parent()), (None, None, Some(peer(100))));
+}
+
+#[test]
+fn in_a_chain_an_orphan_takes_the_place_of_its_silent_parent() {
+    let mut solo = Solo::member(2, 8, Config::default());
+    pulse(&mut solo, None);
+    solo.take(peer(20));
+    let orphan = |lost| Message::Join { request: 1, source: Some(SOURCE), height: 4, need: None, repair: true, lost };
+    assert_eq!(solo.ask(peer(21), orphan(Some(peer(22)))), Err(RefuseReason::Full));
+    assert!(solo.ask(peer(21), orphan(Some(peer(20)))).is_ok());
+    assert_eq!(solo.tree.staying(), 1);
+}
