@@ -7,6 +7,7 @@ use std::{
 
 use tempfile::TempDir;
 
+pub(crate) use super::network::Done;
 use super::{
     network::{command, namespace},
     node::{Node, Spec},
@@ -15,8 +16,6 @@ use super::{
 
 /// What goes wrong in a test.
 pub(crate) type Failed = Box<dyn Error + Send + Sync>;
-/// And what goes well.
-pub(crate) type Done<T = ()> = Result<T, Failed>;
 
 /// The port that every node listens on.
 pub(crate) const PORT: u16 = 4101;

@@ -63,6 +63,10 @@ fn main() -> ExitCode {
 }
 
 fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
+    if matches!(what, What::Faults(_)) && std::fs::File::open("/dev/net/tun").is_err() {
+        eprintln!("cannot make TAP devices here; skipped");
+        return Ok(ExitCode::from(network::SKIPPED));
+    }
     if matches!(what, What::Faults(_) | What::Links(_))
         && let Some(ended) = network::enter()?
     {

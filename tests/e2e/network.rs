@@ -14,7 +14,7 @@ pub(crate) type Done<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 /// Set in a process that has namespaces of its own.
 const INSIDE: &str = "BANYAN_TEST_INSIDE";
 /// What a test ends with that cannot be run here.
-const SKIPPED: u8 = 77;
+pub(crate) const SKIPPED: u8 = 77;
 /// A folder in memory that only such a process sees, and that is gone with it.
 pub(crate) const FOLDER: &str = "/run/banyan-test";
 
