@@ -3,8 +3,8 @@
 //! [`Download`] is the machine of one job. Each source is asked for spans of pieces that it delivers in about a
 //! quarter of a second at its own measured rate, two at a time, so that a fast source never waits for a slow one;
 //! all that is asked for or waits for the disk fits into one window. Pieces that few sources have come first (Legout
-//! and others, "Rarest first and choke algorithms are enough", 2006), the same as the piece before or at random
-//! among equals. Near the end a source with nothing left to do takes over what others have not begun, and then
+//! and others, "Rarest first and choke algorithms are enough", 2006), among equals in order, or at random
+//! while others fetch the package too. Near the end a source with nothing left to do takes over what others have not begun, and then
 //! repeats what they have, within a budget of duplicates.
 //!
 //! A piece comes from one source as a whole, so a piece with a wrong hash names who sent it. A source that sends

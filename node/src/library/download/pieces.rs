@@ -8,6 +8,16 @@ use crate::library::{bitfield::PieceSet, piece::Piece};
 /// random place on.
 const CANDIDATES: u32 = 4096;
 
+/// Which of the rarest pieces comes next.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Order {
+    /// This one if it is among them, so that disks read and write in one go.
+    After(Piece),
+    /// Any, each as likely. Nodes that fetch a package together would otherwise all ask for the piece after those that are
+    /// spread already, and the one source would send it to each of them.
+    Scattered,
+}
+
 /// Takes about 12 bytes a piece.
 #[derive(Debug)]
 pub(super) struct Pieces {
@@ -141,17 +151,27 @@ impl Pieces {
         have.iter().any(|piece| !self.stored.contains(piece))
     }
 
-    /// The next pieces to ask a source for that has these: a run of the rarest, of at most this many bytes. Goes
-    /// on at `next` if nothing is rarer, otherwise somewhere at random. Even one piece may be too many bytes.
-    pub(super) fn pick(&self, have: &PieceSet, bytes: u64, next: u32, rng: &mut fastrand::Rng) -> Option<Range<u32>> {
+    /// The next pieces to ask a source for that has these: a run of the rarest, of at most this many bytes. Even one piece may be
+    /// too many bytes.
+    pub(super) fn pick(
+        &self,
+        have: &PieceSet,
+        bytes: u64,
+        order: Order,
+        rng: &mut fastrand::Rng,
+    ) -> Option<Range<u32>> {
         let rarity = |piece: &Piece| self.holders[piece.0 as usize];
         let from = rng.u32(0..self.pool.len().max(1));
-        let candidates = self.pool.both_from(have, from).take(CANDIDATES as usize);
-        let mut first = candidates.min_by_key(rarity)?;
-        let next = Piece(next);
-        if self.pool.contains(next) && have.contains(next) && rarity(&next) <= rarity(&first) {
-            first = next;
-        }
+        let candidates = || self.pool.both_from(have, from).take(CANDIDATES as usize);
+        let rarest = candidates().min_by_key(rarity)?;
+        let is_as_rare = |piece: &Piece| rarity(piece) <= rarity(&rarest);
+        let first = match order {
+            Order::After(next) => {
+                Some(next).filter(|next| self.pool.contains(*next) && have.contains(*next) && is_as_rare(next))
+            }
+            Order::Scattered => candidates().filter(is_as_rare).min_by_key(|_| rng.u32(..)),
+        };
+        let first = first.unwrap_or(rarest);
         let mut room = bytes;
         let run = (first.0..self.pool.len()).map(Piece).take_while(|piece| {
             let size = u64::from(self.size(piece.0));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Download, Output, RequestId, source::Source};
+use super::{Download, Output, RequestId, pieces::Order, source::Source};
 use crate::library::{
     bitfield::PieceSet,
     piece::{PIECE_BYTES, Piece},
@@ -70,7 +70,9 @@ impl Download {
         let source = &self.sources[&peer];
         let room = self.config.window_bytes - self.in_flight_bytes();
         let due = (target - source.outstanding).min(target.div_ceil(self.config.pipeline.into()));
-        let pick = |bytes, rng: &mut _| self.pieces.pick(&source.have, bytes, source.next, rng);
+        let others_fetch = self.sources.values().any(|other| other.fault.is_none() && !other.have.is_full());
+        let order = if others_fetch { Order::Scattered } else { Order::After(Piece(source.next)) };
+        let pick = |bytes, rng: &mut _| self.pieces.pick(&source.have, bytes, order, rng);
         let mut rng = self.rng.fork();
         let picked = pick(due.min(room), &mut rng).or_else(|| {
             // The share may be less than a piece, of which a source always gets one.

@@ -136,6 +136,23 @@ fn a_pushed_package_reaches_twenty_nodes_in_little_more_than_the_time_of_one_cop
 }
 
 #[test]
+fn seven_that_fetch_together_take_little_more_than_the_time_of_one_copy() {
+    let link = GBIT / 10.0;
+    let mut sim = Sim::new(large_file(500), 1);
+    sim.add_full(link, link);
+    for node in 1..=7 {
+        sim.add_empty(link, link);
+        sim.download(node, Config::default());
+    }
+    for node in 1..=7 {
+        (0..=7).filter(|other| *other != node).for_each(|other| sim.connect(node, other));
+    }
+    sim.finish(Duration::from_secs(120));
+    println!("{:.2} × one copy", link / rate(&sim));
+    assert!(link / rate(&sim) <= 1.2, "{:.2} × one copy", link / rate(&sim));
+}
+
+#[test]
 fn a_slow_disk_holds_up_the_wire_and_is_named() {
     let (mut sim, receiver) = world(256, &[GBIT, GBIT], 1);
     sim.nodes[receiver].disk = GBIT / 4.0;
