@@ -57,4 +57,4 @@ pub use message::{BACKUPS_MAX, CALLED_MAX, Malformed, Message, PATH_MAX, RefuseR
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;
-pub use stripes::{LENDERS_MAX, Stripes};
+pub use stripes::{LENDER_SLOTS, LENDERS_MAX, Stripes};

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Most lenders of one fork.
 pub const LENDERS_MAX: u8 = 3;
+/// Slots that a lender must have free: one for each child of the fork.
+pub const LENDER_SLOTS: u16 = 2;
 
 /// How a track is striped; passed down the tree with its [`Load`](crate::Load).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

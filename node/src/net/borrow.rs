@@ -29,6 +29,8 @@ use crate::relay::{
 
 /// Answers of lenders that wait to be merged; beyond it their streams are not read.
 const ANSWERS_MAX: usize = 32;
+/// Stubs that wait to be sent to a lender; beyond it the loan ends.
+const ASKS_MAX: usize = 8192;
 /// Between the end of a loan and the next try.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -48,8 +50,8 @@ pub(crate) struct Answers {
 
 #[derive(Debug)]
 enum Answer {
-    /// A stream is open. The [`Merger`] bounds the stubs that wait for it.
-    Opened(PeerId, mpsc::UnboundedSender<Stub>),
+    /// A stream is open, and takes stubs.
+    Opened(PeerId, mpsc::Sender<Stub>),
     Lent(PeerId, Bytes),
 }
 
@@ -91,7 +93,7 @@ async fn borrow(
 ) -> Result<Infallible, DataError> {
     write_opening(&mut stream, opening).await?;
     let (from_lender, mut to_lender) = stream.split();
-    let (asks, mut asked) = mpsc::unbounded_channel();
+    let (asks, mut asked) = mpsc::channel(ASKS_MAX);
     answers.send(Answer::Opened(peer, asks)).await.map_err(|_| DataError::Left)?;
     let read = async {
         let mut frames = Frames::new(from_lender, Arc::default(), Decoder::default());
@@ -119,7 +121,7 @@ pub(super) struct Merged<S> {
     frames: Frames<S>,
     merger: Merger,
     answers: mpsc::Receiver<Answer>,
-    asks: BTreeMap<PeerId, mpsc::UnboundedSender<Stub>>,
+    asks: BTreeMap<PeerId, mpsc::Sender<Stub>>,
     lenders: watch::Sender<u8>,
 }
 
@@ -144,10 +146,7 @@ impl<S: AsyncRead + Unpin> Merged<S> {
                 biased;
                 Some(answer) = self.answers.recv() => self.on_answer(answer),
                 frame = self.frames.next(), if !self.merger.is_full() => self.merger.push(frame?),
-                peer = closed(&self.asks) => {
-                    self.asks.remove(&peer);
-                    self.merger.on_closed(peer);
-                }
+                peer = closed(&self.asks) => self.close(peer),
                 () = async { sleep_until(due.unwrap_or_else(Instant::now).into()).await }, if due.is_some() => {}
             }
             self.ask()?;
@@ -172,18 +171,24 @@ impl<S: AsyncRead + Unpin> Merged<S> {
     fn on_answer(&mut self, answer: Answer) {
         match answer {
             Answer::Opened(peer, asks) => {
+                self.close(peer);
                 self.asks.insert(peer, asks);
-                self.merger.on_closed(peer);
             }
             Answer::Lent(peer, wire) if self.asks.contains_key(&peer) => self.merger.on_lent(peer, wire),
             Answer::Lent(..) => {}
         }
     }
 
+    fn close(&mut self, peer: PeerId) {
+        self.asks.remove(&peer);
+        self.merger.on_closed(peer);
+    }
+
     fn ask(&mut self) -> Result<(), DataError> {
         while let Some((peer, stub)) = self.merger.poll_ask(Instant::now())? {
-            // A loan that has ended is noticed by `closed`.
-            let _ = self.asks.get(&peer).map(|asks| asks.send(stub));
+            if self.asks.get(&peer).is_none_or(|asks| asks.try_send(stub).is_err()) {
+                self.close(peer);
+            }
         }
         let lenders = self.merger.lenders();
         self.lenders.send_if_modified(|told| std::mem::replace(told, lenders) != lenders);
@@ -192,7 +197,7 @@ impl<S: AsyncRead + Unpin> Merged<S> {
 }
 
 /// Waits until one of the loans has ended.
-async fn closed(asks: &BTreeMap<PeerId, mpsc::UnboundedSender<Stub>>) -> PeerId {
+async fn closed(asks: &BTreeMap<PeerId, mpsc::Sender<Stub>>) -> PeerId {
     let ends = asks.iter().map(|(peer, asks)| {
         Box::pin(async {
             asks.closed().await;

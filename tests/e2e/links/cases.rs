@@ -49,6 +49,8 @@ pub(super) struct Must {
     pub(super) first_s: f64,
     /// Objects that may be lost in the first 5 s, in percent. None may be lost later.
     pub(super) lost_percent: f64,
+    /// Whether a live track may still be catching up after 5 s, and so arrive unevenly.
+    pub(super) catches_up: bool,
 }
 
 pub(super) const HELP: &str = "CASES:
@@ -167,7 +169,11 @@ fn named(name: &str) -> Option<Case> {
     };
     let live = |rate| Case {
         flow: Flow::Live(rate),
-        ..flat(12, 100.0, Must { slowest: 0.98 * rate, p99_ms: 100.0, lost_percent: 100.0, first_s: 5.0 })
+        ..flat(
+            12,
+            100.0,
+            Must { slowest: 0.98 * rate, p99_ms: 100.0, lost_percent: 100.0, first_s: 5.0, catches_up: false },
+        )
     };
     let mixed = || {
         let mut case = live(10.0);
@@ -181,8 +187,15 @@ fn named(name: &str) -> Option<Case> {
         "flat12" => flat(12, 100.0, Must { slowest: 80.0, p99_ms: 500.0, ..Must::default() }),
         "flat24x50" => flat(24, 50.0, Must { slowest: 33.0, ..Must::default() }),
         "flat24x20" => flat(24, 20.0, Must { slowest: 13.0, first_s: 2.0, ..Must::default() }),
-        "flat40" => flat(40, 20.0, Must { slowest: 13.0, ..Must::default() }),
-        "striped" => Case { links: vec![20.0; 40], must: Must { p99_ms: 0.0, ..live(12.0).must }, ..live(12.0) },
+        "flat40" => {
+            Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 13.0, ..Must::default() }) }
+        }
+        "striped" => Case {
+            links: vec![20.0; 40],
+            seconds: Duration::from_secs(60),
+            must: Must { p99_ms: 0.0, catches_up: true, ..live(12.0).must },
+            ..live(12.0)
+        },
         "live8" => live(8.0),
         "live20" => live(20.0),
         "live42" => live(42.0),

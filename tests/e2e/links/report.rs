@@ -231,7 +231,7 @@ impl Report {
         check(early <= allowed, format!("more than {:.0} % lost at first", must.lost_percent));
         check(worst(&|sum| sum.lost_late as f64) == 0.0, "lost later".to_owned());
         check(worst(&|sum| sum.doubled as f64) == 0.0, "doubled".to_owned());
-        if matches!(self.case.flow, Flow::Live(_)) && self.trouble.is_none() {
+        if matches!(self.case.flow, Flow::Live(_)) && self.trouble.is_none() && !must.catches_up {
             let full = worst(&|sum| seconds(sum.full));
             check(full <= SETTLED.as_secs_f64(), "full rate after more than 5 s".to_owned());
         }

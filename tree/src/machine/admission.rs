@@ -43,7 +43,7 @@ impl Tree {
         match taken {
             Ok(source) => self.accept(now, from, &join, source, leaf),
             Err(reason) => {
-                self.calls.give_up(now, from);
+                self.calls.give_up(from);
                 let entry = cx.peers.live(&from).and_then(|row| row.tracks.get(&self.track));
                 if reason == RefuseReason::Full && entry.is_none_or(|entry| entry.depth.is_none()) {
                     self.turned_away = Some(now);
@@ -149,7 +149,10 @@ impl Tree {
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
         // Both children of a fork that has gone find a place at its parent, which sends one of them on later.
-        let stands_in = join.lost.is_some_and(|lost| !self.stays(&lost)) && self.is_narrow() && self.staying() < 2;
+        let stands_in = join.lost.is_some_and(|lost| !self.stays(&lost))
+            && self.is_narrow()
+            && self.fitting > 0
+            && self.staying() < 2;
         let is_expected = self.calls.awaits(&from) || stands_in && self.awaited_calls() == 0;
         let free = if is_expected { free.min(self.free_root_slots()) } else { self.free_of(free) };
         if free == 0 { Err(RefuseReason::Full) } else { Ok(source) }

@@ -41,7 +41,7 @@ impl Tree {
             RefuseReason::Crossing | RefuseReason::Forbidden => MOMENT,
             // A leaf that feeds nobody may come there meanwhile, whose place it can take.
             RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => MOMENT,
-            _ => self.config.refused_for,
+            _ => self.unless_urgent(self.config.refused_for),
         };
         let expected = self.expects(from, request);
         if expected != Expected::Not {

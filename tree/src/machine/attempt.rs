@@ -256,6 +256,11 @@ impl Tree {
             return;
         };
         let phase = std::mem::replace(&mut attempt.phase, Phase::Waiting { until: now });
+        if let Phase::Opening(opening) = &phase
+            && let Some(named) = &opening.shed
+        {
+            attempt.hints = named.clone().into();
+        }
         if let Phase::Asked { peer, request, .. } = phase {
             self.upstream.late.push_back((peer, request));
             if self.upstream.late.len() > LATE_MAX {
@@ -264,7 +269,7 @@ impl Tree {
         }
         if let Some(peer) = phase.peer() {
             attempt.last_failure = Some(StuckReason::Unreachable);
-            self.upstream.exclude(now, peer, self.config.refused_for, NotAsked::Unreachable);
+            self.upstream.exclude(now, peer, self.unless_urgent(self.config.refused_for), NotAsked::Unreachable);
         }
         if let Phase::Opening(opening) = phase {
             self.give_back(cx, &opening);

@@ -5,27 +5,34 @@
 //! hands each a half. A node keeps its former parent until the new one feeds it. Whoever is not called, or does not come, is
 //! sent on afterwards like any child that does not fit.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{PeerId, Role};
 
 use super::{Tree, children::Shed};
-use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source};
+use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
 
-/// How long the origin says that nodes are being called: at least, and at most while its former children wait for their calls.
-const CALLING_LEAST: Duration = Duration::from_secs(4);
-const CALLING_FOR: Duration = Duration::from_secs(10);
+/// How long the origin says that nodes are being called: for each level of the tree, and at most.
+const CALLING_OF_LEVEL: Duration = Duration::from_millis(300);
+const CALLING_FOR: Duration = Duration::from_secs(8);
 /// How long a peer may take to come before the next one is called instead.
 const COME_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// The calls that a node has made and heard.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// When this node began to call, or last followed a call.
+    /// When this node last began to call.
     last: Option<Instant>,
-    /// The call that it is following: what it is told there, and who is to be below it.
-    heard: Option<(Load, Vec<PeerId>)>,
+    /// At the origin: when the time of calls is over.
+    until: Option<Instant>,
+    /// The call that it is following: whose it is, what it is told there, and who is to be below it.
+    heard: Option<(PeerId, Load, Vec<PeerId>)>,
     made: Vec<Call>,
+    /// Who did not come, and was put at the end of the list. That is done once.
+    put_back: BTreeSet<PeerId>,
 }
 
 /// A place that is kept for a peer.
@@ -34,6 +41,7 @@ struct Call {
     peer: PeerId,
     below: Vec<PeerId>,
     is_sent: bool,
+    is_declined: bool,
     until: Instant,
 }
 
@@ -47,8 +55,8 @@ impl Calls {
     }
 
     /// The peer does not come.
-    pub(super) fn give_up(&mut self, now: Instant, peer: PeerId) {
-        self.made.iter_mut().filter(|call| call.peer == peer).for_each(|call| call.until = now);
+    pub(super) fn give_up(&mut self, peer: PeerId) {
+        self.made.iter_mut().filter(|call| call.peer == peer).for_each(|call| call.is_declined = true);
     }
 
     fn is_recent(&self, now: Instant) -> bool {
@@ -57,7 +65,9 @@ impl Calls {
 }
 
 impl Tree {
-    pub(super) fn is_calling(&self) -> bool {
+    /// Whether the followers are being called to their places in a striped tree.
+    #[must_use]
+    pub fn is_calling(&self) -> bool {
         self.load.stripes.is_some_and(|stripes| stripes.calling)
     }
 
@@ -72,20 +82,22 @@ impl Tree {
         let Some(stripes) = &mut load.stripes else {
             return self.on_load(now, cx, load);
         };
-        // A chain stays as it is, and forks where newcomers join it.
-        let misshapen = before.map_or(self.children.len() > 1, |before| before < stripes.lenders);
+        // A chain that holds most followers stays as it is, and forks where newcomers join it.
+        let is_no_chain = || self.children.len() > 1 || 2 * usize::from(self.height()) < self.followers(cx).len();
+        let misshapen = before.map_or_else(is_no_chain, |before| before < stripes.lenders);
         let begins = misshapen && !self.calls.is_recent(now);
-        let waited_for = self.children.len() > self.staying().into() && self.is_calling() && self.calls.is_recent(now);
-        stripes.calling = begins || waited_for || self.calls.last.is_some_and(|at| now < at + CALLING_LEAST);
+        let lenders = stripes.lenders;
+        stripes.calling = begins || self.calls.until.is_some_and(|until| now < until);
         self.on_load(now, cx, load);
         if begins {
-            self.calls.last = Some(now);
             let followers = self.followers(cx);
+            let levels = Stripes::depth(lenders, followers.len()) as u32;
             self.call_below(now, cx, followers);
+            self.calls.until = Some(now + CALLING_FOR.min(CALLING_OF_LEVEL * levels));
         }
     }
 
-    /// All who follow the track, the deepest first: by the time that a relay is called, its children have left it.
+    /// All who follow the track, the deepest first, and last those without a place: they hold no objects to feed others with.
     fn followers(&self, cx: &Context<'_>) -> Vec<PeerId> {
         let entries = cx.peers.iter_live().filter_map(|row| Some((row.peer, row.tracks.get(&self.track)?)));
         let mut members: Vec<_> = entries.filter(|(_, entry)| entry.role == Role::Member).collect();
@@ -95,18 +107,26 @@ impl Tree {
 
     /// This node has its place: it shares out those who are to be below it.
     fn call_below(&mut self, now: Instant, cx: &Context<'_>, mut peers: Vec<PeerId>) {
-        // Present children get calls of their own, and meanwhile what the new ones leave.
-        let shed = Shed { until: now + CALLING_FOR + self.config.shed_patience, why: ShedFor::Link };
-        self.children.values_mut().for_each(|child| child.shed = child.shed.or(Some(shed)));
+        self.children.keys().copied().collect::<Vec<_>>().iter().for_each(|child| self.let_wait(now, child));
         self.count_slots_to_lend(cx);
+        let mut listed = BTreeSet::from([self.me]);
         // A node of an earlier build, whose row has no digest, would not understand the call.
-        peers.retain(|peer| *peer != self.me && cx.peers.live(peer).is_some_and(|row| row.more.is_some()));
+        peers.retain(|peer| listed.insert(*peer) && cx.peers.live(peer).is_some_and(|row| row.more.is_some()));
+        // Own children go early, which frees this uplink; and the first of them need not move.
         peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
         let places = if self.is_narrow() { self.narrow_children_max() } else { self.whole_children() };
-        let places = usize::from(places.min(cx.slots.capacity())).min(peers.len());
-        self.calls.made.clear();
+        // Even if it has just found its uplink too narrow: nobody else would call them.
+        let places = usize::from(places.max(1).min(cx.slots.capacity())).min(peers.len());
+        self.calls = Calls { last: Some(now), ..Calls::default() };
         for place in 0..places {
             self.call_first(now, cx, peers.iter().copied().skip(place).step_by(places).collect());
+        }
+    }
+
+    /// A child gets a call of its own from somebody, and meanwhile what the called ones leave.
+    fn let_wait(&mut self, now: Instant, child: &PeerId) {
+        if let Some(child) = self.children.get_mut(child) {
+            child.shed.get_or_insert(Shed { until: now + CALLING_FOR + self.config.shed_patience, why: ShedFor::Link });
         }
     }
 
@@ -121,7 +141,7 @@ impl Tree {
         if !cx.links.linked(&peer) {
             self.push(Output::Connect { peer });
         }
-        self.calls.made.push(Call { peer, below, is_sent: false, until: now + COME_WITHIN });
+        self.calls.made.push(Call { peer, below, is_sent: false, is_declined: false, until: now + COME_WITHIN });
     }
 
     /// Called after every step: sends the calls whose links are up, and calls others for those who do not come.
@@ -129,14 +149,14 @@ impl Tree {
         let Some(source) = self.source.filter(|_| self.is_calling() && self.leaving.is_none()) else {
             return self.calls.made.clear();
         };
-        for mut call in std::mem::take(&mut self.calls.made) {
-            match self.children.get(&call.peer) {
-                Some(child) if child.is_open() && call.is_sent => {}
-                None if call.until <= now => self.call_first(now, cx, call.below),
-                child => {
-                    call.until = if child.is_some() { now + COME_WITHIN } else { call.until };
-                    self.calls.made.push(call);
-                }
+        for mut call in self.calls.made.extract_if(.., |call| call.is_declined || call.until <= now).collect::<Vec<_>>()
+        {
+            if call.is_declined || !self.children.contains_key(&call.peer) {
+                self.let_wait(now, &call.peer);
+                call.below.extend(self.calls.put_back.insert(call.peer).then_some(call.peer));
+                self.call_first(now, cx, call.below);
+            } else if self.children.get(&call.peer).is_some_and(|child| !child.is_open()) {
+                self.calls.made.push(Call { until: now + COME_WITHIN / 4, ..call });
             }
         }
         while let Some(call) = self.calls.made.iter_mut().find(|call| !call.is_sent && cx.links.linked(&call.peer)) {
@@ -162,10 +182,17 @@ impl Tree {
         (load, below): (Load, Vec<PeerId>),
     ) {
         let is_call = self.source == Some(source) && load.stripes.is_some_and(|stripes| stripes.calling);
-        if !is_call || !self.may_seek() || self.calls.is_recent(now) || self.upstream.distrusts(now, &from) {
+        let feeds = cx.slots.capacity() > 0 && self.uplink.is_none_or(|uplink| load.fits_alone(uplink));
+        let is_in_the_way = !feeds && !below.is_empty();
+        if !is_call
+            || is_in_the_way
+            || !self.may_seek()
+            || self.calls.is_recent(now)
+            || self.upstream.distrusts(now, &from)
+        {
             return self.send(from, Message::NotComing);
         }
-        (self.calls.last, self.calls.heard) = (Some(now), Some((load, below)));
+        self.calls.heard = Some((from, load, below));
         self.cancel_attempt(cx);
         match self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
             Some(parent) => {
@@ -180,7 +207,7 @@ impl Tree {
     pub(super) fn follow_call(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else { return };
         if let Some(caller) = attempt.hints.pop_front().filter(|_| attempt.burst == 0) {
-            let stripes = self.calls.heard.as_ref().and_then(|(load, _)| load.stripes);
+            let stripes = self.calls.heard.as_ref().and_then(|(_, load, _)| load.stripes);
             attempt.any_object = stripes.is_some_and(|stripes| stripes.live);
             return self.approach(now, cx, caller);
         }
@@ -195,7 +222,7 @@ impl Tree {
 
     /// This node has a parent. If it was following a call, it calls those who are to be below it.
     pub(super) fn on_came(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if let Some((load, below)) = self.calls.heard.take().filter(|_| self.calls.is_recent(now)) {
+        if let Some((_, load, below)) = self.calls.heard.take().filter(|(caller, ..)| self.parent() == Some(*caller)) {
             self.on_load(now, cx, load);
             self.call_below(now, cx, below);
         }

@@ -150,7 +150,8 @@ impl Tree {
         let due = self.children.iter().filter(|(_, child)| child.deadline().is_some_and(|at| at <= now));
         for (peer, open) in due.map(|(peer, child)| (*peer, child.is_open())).collect::<Vec<_>>() {
             // To be fed by a link that is too slow is better than not to be fed.
-            if let (1, Some(child)) = (self.children.len(), self.children.get_mut(&peer))
+            if self.children.len() <= 1 + usize::from(self.is_narrow())
+                && let Some(child) = self.children.get_mut(&peer)
                 && open
                 && child.is_shed_for(ShedFor::Link)
             {

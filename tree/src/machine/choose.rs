@@ -76,6 +76,7 @@ impl Tree {
 
     /// Nobody can be asked now.
     fn rest(&mut self, now: Instant, cx: &mut Context<'_>, reason: StuckReason) {
+        let (first, longest) = (self.config.backoff.0, self.unless_urgent(self.config.backoff.1));
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
@@ -86,7 +87,6 @@ impl Tree {
         if attempt.reason == MoveReason::Withheld {
             return self.end_doubt(now, cx);
         }
-        let (first, longest) = self.config.backoff;
         let full = first.saturating_mul(1 << self.upstream.failures.min(10)).min(longest);
         // Half fixed, half drawn: those who wait together do not come back together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;

@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{Context, Load, Message, ShedFor};
+use crate::{Context, Load, Message, ShedFor, Stripes};
 
 /// How long a child whose link is slow feeds nobody.
 const SLOW_FOR: Duration = Duration::from_secs(60);
+/// See [`Tree::unless_urgent`].
+const URGENT_WAIT: Duration = Duration::from_millis(500);
 
 impl Tree {
     /// What the track puts on links, as the origin says.
@@ -21,6 +23,13 @@ impl Tree {
     pub(super) fn is_tight(&self) -> bool {
         let is_heavy = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
         is_heavy || self.load.takes_all() || self.load.stripes.is_some()
+    }
+
+    /// A wait of a search, cut short where others suffer from it: there may be only one place in the tree, and until this
+    /// node has it, it overfills its parent's uplink, or leaves its children unfed.
+    pub(super) fn unless_urgent(&self, wait: Duration) -> Duration {
+        let is_urgent = self.is_tight() && (self.parent().is_some() || !self.children.is_empty());
+        if is_urgent { wait.min(URGENT_WAIT) } else { wait }
     }
 
     /// Whether somebody whom nobody feeds found no slot here since then.
@@ -68,9 +77,12 @@ impl Tree {
 
     /// What a child is told.
     pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
-        let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
         let (uplink, stripes) = (self.uplink.max(self.load.uplink), self.stripes_below());
-        let load = Load { children_max, uplink, stripes, ..self.load };
+        let mut load = Load { children_max: self.own_children_max(), uplink, stripes, ..self.load };
+        if self.is_slow(now, child) {
+            // It is so far behind that lenders would no longer hold what it asks for.
+            (load.children_max, load.stripes) = (Some(0), stripes.map(|stripes| Stripes { borrow: 0, ..stripes }));
+        }
         (load != Load::default()).then_some(load)
     }
 

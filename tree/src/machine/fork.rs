@@ -5,14 +5,12 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::{Tree, children::Child};
-use crate::{Context, LENDERS_MAX, Output, Stripes};
+use crate::{Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes};
 
 /// How long a fork may lack a lender before it sends a child on. During a repair above it does so for a moment.
 const SHORT_FOR: Duration = Duration::from_millis(200);
 /// Between two dials of a lender.
 const DIAL_PAUSE: Duration = Duration::from_secs(1);
-/// Slots that a lender must have free: one for each child of the fork.
-const LENDER_SLOTS: u16 = 2;
 
 /// What a node remembers for this.
 #[derive(Debug, Default)]
@@ -36,6 +34,13 @@ impl Tree {
     #[must_use]
     pub fn is_narrow(&self) -> bool {
         self.load.stripes.is_some() && self.whole_children() == 1
+    }
+
+    /// The levels below this node, by the delay that they may add to a reliable track. Those of a striped one count eightfold:
+    /// its links are busy only while something waits at forks and lenders.
+    #[must_use]
+    pub fn delay_levels(&self) -> u8 {
+        self.height().saturating_mul(if self.load.stripes.is_some() { 8 } else { 1 })
     }
 
     /// How many children the uplink carries without lenders.

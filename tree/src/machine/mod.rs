@@ -195,7 +195,7 @@ impl Tree {
                 self.on_backup_lost(now, peer);
                 self.on_connect_failed(now, cx, peer);
                 self.on_summons_failed(now, peer);
-                self.calls.give_up(now, peer);
+                self.calls.give_up(peer);
             }
             Input::Silent { peer } => self.on_silent(now, cx, peer),
             Input::Lost { peer } => {
@@ -314,7 +314,7 @@ impl Tree {
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
             Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
             Message::Call { source, load, below } => self.on_call(now, cx, from, source, (load, below)),
-            Message::NotComing => self.calls.give_up(now, from),
+            Message::NotComing => self.calls.give_up(from),
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
         }

@@ -50,6 +50,7 @@ impl Tree {
         self.backups.list.clear();
         self.summons = Summons::default();
         self.calls = Calls::default();
+        self.load.stripes = None;
         self.ring = None;
         self.age = None;
     }

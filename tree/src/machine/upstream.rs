@@ -107,6 +107,8 @@ pub(crate) const EXCLUSIONS_MAX: usize = 512;
 /// How long a parent whose link or stream broke is left alone, unless it comes back by itself.
 /// Others are preferred anyway; this is for meshes where there is nobody else.
 const BROKEN_FOR: Duration = Duration::from_millis(200);
+/// How long a stream is still waited for whose parent has sent this node on. On a full uplink it may starve for seconds.
+const SHED_OPENING: Duration = Duration::from_millis(200);
 /// How long a peer that lied is left alone, whatever it does.
 const LIED_FOR: Duration = Duration::from_secs(600);
 
@@ -318,6 +320,7 @@ impl Tree {
             // On a full link the message may come before the first object.
             if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
                 opening.shed = Some(try_instead);
+                opening.deadline = opening.deadline.min(now + SHED_OPENING);
             }
             return;
         };

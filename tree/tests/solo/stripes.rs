@@ -90,11 +90,11 @@ fn a_fork_calls_two_and_the_next_one_for_whoever_does_not_come() {
     assert_eq!(solo.ask(e, join(1)), Err(RefuseReason::Full), "both places are kept");
     solo.outputs.clear();
     solo.message(a, Message::NotComing);
-    assert_eq!(calls(&solo), [(c, vec![e])]);
+    assert_eq!(calls(&solo), [(c, vec![e, a])]);
     solo.take(c);
     solo.outputs.clear();
     solo.pass(ms(1_500));
-    assert_eq!(calls(&solo), [(d, vec![])]);
+    assert_eq!(calls(&solo), [(d, vec![b])]);
 }
 
 #[test]
@@ -104,9 +104,11 @@ fn a_node_follows_one_call_of_bounded_length_and_stays_if_it_is_refused() {
     assert_eq!((solo.tree.malformed(), solo.all_asked()), (1, vec![]));
     solo.message(peer(30), call(vec![peer(20); CALLED_MAX]));
     solo.refused_by(peer(30), RefuseReason::Full, &[peer(32)]);
+    assert_eq!((solo.asked(peer(32)), solo.tree.parent()), (None, Some(peer(100))));
     solo.message(peer(31), call(Vec::new()));
-    assert!(solo.sent(peer(31), Message::NotComing));
-    assert_eq!((solo.asked(peer(31)), solo.asked(peer(32)), solo.tree.parent()), (None, None, Some(peer(100))));
+    solo.accepted_by(peer(31), &[SOURCE.origin, peer(31)], 8);
+    solo.message(peer(33), call(Vec::new()));
+    assert!(solo.sent(peer(33), Message::NotComing));
 }
 
 #[test]

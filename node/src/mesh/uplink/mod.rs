@@ -118,6 +118,8 @@ impl Mesh {
         if is_full || self.headroom.is_checking() {
             slow.clear();
         }
+        // Those that wait for their calls lag by design.
+        slow.retain(|(track, _)| !self.trees.get(track).is_some_and(Tree::is_calling));
         for (track, peer) in slow {
             let known = self.trees.get(&track).is_some_and(|tree| tree.is_slow(now, &peer));
             self.tree_input(now, &track, banyan_tree::Input::SlowChild { peer });

@@ -1,7 +1,7 @@
 //! Which shape the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
 
 use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
-use banyan_tree::{LENDERS_MAX, Load, SHARE, SHARE_ALONE, Stripes};
+use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE, SHARE_ALONE, Stripes};
 
 /// Part of the depth limit that is left for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
@@ -31,6 +31,8 @@ pub(super) struct Followers {
     leaves: usize,
     /// Whether one runs an earlier build, which knows no stripes.
     has_old: bool,
+    /// Feeders that offer too few slots to lend beside a child.
+    small: usize,
     /// See [`usual_uplink`].
     pub(super) uplink: Option<u64>,
     max_depth: usize,
@@ -44,6 +46,7 @@ impl Followers {
         for row in table.iter_live().filter(follows) {
             if row.capacity > 0 && row.uplink.is_none_or(|own| load.fits_alone(corrected(own, uplink, load.rate))) {
                 followers.feeders += 1;
+                followers.small += usize::from(row.capacity <= LENDER_SLOTS);
             } else {
                 followers.leaves += 1;
             }
@@ -58,6 +61,10 @@ impl Followers {
 
     const fn fit_a_chain(&self) -> bool {
         self.all() <= self.max_depth && self.leaves <= 1
+    }
+
+    const fn can_stripe(&self) -> bool {
+        !self.has_old && self.small <= self.feeders / 10
     }
 
     /// The most lenders for each fork with which everybody has a place.
@@ -76,7 +83,7 @@ impl Followers {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);
         }
-        match self.lenders_max().filter(|_| !self.has_old) {
+        match self.lenders_max().filter(|_| self.can_stripe()) {
             Some(most) => (1, Some(before.unwrap_or(most).min(most))),
             None => (u16::try_from(self.all().div_ceil(self.feeders + 1)).unwrap_or(u16::MAX).max(2), None),
         }
@@ -87,7 +94,7 @@ impl Followers {
         let takes = |lenders: u8| Stripes::sent(lenders, rate) as f64 / uplink as f64;
         // Stripes stay until three children fit: a rate near the limit would rebuild the tree again and again.
         let whole = Load::fitting(rate, SHARE * uplink as f64, 0.0);
-        let needed = before.map_or(whole < 2 && !self.fit_a_chain() && !self.has_old, |_| whole < 3);
+        let needed = before.map_or(whole < 2 && !self.fit_a_chain() && self.can_stripe(), |_| whole < 3);
         if !needed {
             return None;
         }
@@ -111,6 +118,7 @@ mod tests {
         assert_eq!(followers(1000, 0).flat_out(Some(3)), (1, Some(2)));
         assert_eq!(followers(10, 0).flat_out(Some(2)), (1, Some(2)), "nobody is moved because others have left");
         assert_eq!(Followers { has_old: true, ..followers(33, 0) }.flat_out(None), (2, None));
+        assert_eq!(Followers { small: 33, ..followers(33, 0) }.flat_out(None), (2, None));
     }
 
     #[test]

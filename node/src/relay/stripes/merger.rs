@@ -16,6 +16,10 @@ const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
 const HELD_FRAMES_MAX: usize = 8192;
 /// A lender that has owed a chunk for so long is passed over until it owes nothing, and others are asked.
 const PATIENCE: Duration = Duration::from_millis(750);
+/// A chunk that nobody has is asked for again after this pause, so often. During a repair above, the rings of a signed track drop
+/// what is not sealed yet, and get it anew.
+const RETRY: Duration = Duration::from_millis(100);
+const RETRIES_MAX: u8 = 15;
 
 /// Why the parent's stream cannot go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -37,6 +41,8 @@ pub struct Merger {
     taken: u64,
     /// Numbers of the stubs for which somebody is to be asked.
     unasked: VecDeque<u64>,
+    /// Nobody is asked before then.
+    retry_at: Option<Instant>,
     /// The parent is among them, and is asked last.
     lenders: BTreeMap<PeerId, Lender>,
 }
@@ -47,6 +53,7 @@ struct Held {
     bytes: usize,
     /// Who was asked for it, if it is a stub.
     asked: Vec<PeerId>,
+    retries: u8,
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +76,7 @@ impl Merger {
             held_bytes: 0,
             taken: 0,
             unasked: VecDeque::new(),
+            retry_at: None,
             lenders: BTreeMap::new(),
         }
     }
@@ -100,7 +108,7 @@ impl Merger {
             self.unasked.push_back(self.taken + self.held.len() as u64);
         }
         self.held_bytes += bytes;
-        self.held.push_back(Held { frame, bytes, asked: Vec::new() });
+        self.held.push_back(Held { frame, bytes, asked: Vec::new(), retries: 0 });
     }
 
     /// Takes what a peer sends on the stream of a loan. Its first answer is to no stub, and says that it lends.
@@ -125,7 +133,7 @@ impl Merger {
     /// When [`Merger::poll_ask`] wants to be called although nothing has come.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.next_late().map(|(at, _)| at)
+        self.next_late().map(|(at, _)| at).into_iter().chain(self.retry_at).min()
     }
 
     /// The next stub to send to a lender.
@@ -134,7 +142,12 @@ impl Merger {
     /// [`MergeError`]: close the parent's stream.
     pub fn poll_ask(&mut self, now: Instant) -> Result<Option<(PeerId, Stub)>, MergeError> {
         self.pass_over_the_late(now);
-        while let Some(number) = self.unasked.pop_front() {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.forget_who_was_asked();
+        }
+        while self.retry_at.is_none()
+            && let Some(number) = self.unasked.pop_front()
+        {
             let Some((asked, stub)) = self.stub(number).map(|(held, stub)| (held.asked.clone(), stub)) else {
                 continue;
             };
@@ -149,7 +162,12 @@ impl Merger {
                 None if skips => {
                     held.frame = Frame::Gap { from: stub.position.id, to: stub.position.id + u64::from(stub.count) };
                 }
-                None => return Err(MergeError),
+                None if held.retries == RETRIES_MAX => return Err(MergeError),
+                None => {
+                    held.retries += 1;
+                    self.retry_at = Some(now + RETRY);
+                    self.unasked.push_front(number);
+                }
             }
         }
         Ok(None)
@@ -190,6 +208,12 @@ impl Merger {
     fn ask_another(&mut self, peer: PeerId, number: u64) {
         if self.stub(number).is_some_and(|(held, _)| held.asked.last() == Some(&peer)) {
             self.unasked.push_back(number);
+        }
+    }
+
+    fn forget_who_was_asked(&mut self) {
+        for number in self.unasked.clone() {
+            self.stub(number).into_iter().for_each(|(held, _)| held.asked.clear());
         }
     }
 

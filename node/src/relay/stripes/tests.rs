@@ -113,13 +113,20 @@ fn the_stream_is_whole_whatever_lenders_do() {
 }
 
 #[test]
-fn what_nobody_has_is_a_gap_of_a_live_track_and_ends_the_stream_of_a_reliable_one() {
-    for (mode, outcome) in [(Mode::Live, Ok(Some(Frame::Gap { from: 5, to: 6 }))), (Mode::Reliable, Err(MergeError))] {
-        let (mut merger, stub, now) = (merger(mode, 1), Stub::of(0, &chunk(5)), Instant::now());
+fn what_nobody_has_is_a_gap_of_a_live_track_and_ends_the_stream_of_a_reliable_one_after_a_while() {
+    let gap = Ok(Some(Frame::Gap { from: 5, to: 6 }));
+    for (mode, retries, outcome) in [(Mode::Live, 0, gap), (Mode::Reliable, 15, Err(MergeError))] {
+        let (mut merger, stub, mut now) = (merger(mode, 1), Stub::of(0, &chunk(5)), Instant::now());
         merger.push(Frame::Stub(stub));
-        for lender in [1, PARENT] {
-            assert_eq!(merger.poll_ask(now), Ok(Some((peer(lender), stub))));
-            merger.on_lent(peer(lender), Bytes::new());
+        for round in 0..=retries {
+            if round > 0 {
+                assert_eq!(merger.poll_ask(now), Ok(None));
+                now = merger.poll_timeout().expect("it tries again");
+            }
+            for lender in [1, PARENT] {
+                assert_eq!(merger.poll_ask(now), Ok(Some((peer(lender), stub))));
+                merger.on_lent(peer(lender), Bytes::new());
+            }
         }
         assert_eq!(merger.poll_ask(now).map(|_| merger.pop()), outcome);
     }

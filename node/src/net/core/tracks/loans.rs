@@ -10,8 +10,9 @@ use crate::{
     relay::{Mode, Opening},
 };
 
-/// Most peers that borrow one track from this node: the two children of a fork, and others while the tree changes.
-const BORROWERS_MAX: usize = 8;
+/// Most loans of one track: to the two children of a fork, and to others while the tree changes. A peer that moves has two.
+const LOANS_MAX: usize = 8;
+const LOANS_OF_PEER_MAX: usize = 2;
 
 impl Core {
     /// A peer wants to borrow.
@@ -23,7 +24,8 @@ impl Core {
             return;
         };
         let line = local.shared.line().filter(|line| line.epoch == opening.epoch);
-        let Some(line) = line.filter(|_| local.borrowers.len() < BORROWERS_MAX) else { return };
+        let has = local.borrowers.iter().filter(|(borrower, _)| *borrower == peer).count();
+        let Some(line) = line.filter(|_| local.borrowers.len() < LOANS_MAX && has < LOANS_OF_PEER_MAX) else { return };
         let yields = (line.lock().mode() == Mode::Reliable && !stream.is_same_machine()).then(|| self.library.pace());
         let sent = Arc::clone(&local.lent);
         let task = tokio::spawn(async move {

@@ -175,7 +175,7 @@ impl Core {
         let owner = link.map(|link| (child, link.instance()));
         let tasks = self.tasks.clone();
         let pace = self.library.pace();
-        let height = self.mesh.tree(&track).map_or(0, Tree::height);
+        let levels = self.mesh.tree(&track).map_or(0, Tree::delay_levels);
         let local = self.local_track(&track);
         let waiting = local.waiting.remove(&(child, ticket));
         let line = local.shared.line();
@@ -199,7 +199,9 @@ impl Core {
         });
         let feeding = Feeding { task: task.abort_handle(), line: Arc::clone(&line), reader, remote, written };
         local.feeds.insert((child, ticket), feeding);
-        line.lock().set_way(local.crosses_links(), height);
+        line.lock().set_way(local.crosses_links(), levels);
+        // The publisher may have waited for its first child.
+        line.acks.ring();
     }
 
     /// A child comes last, or not any more.

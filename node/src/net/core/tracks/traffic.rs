@@ -38,7 +38,7 @@ impl LocalTrack {
             let (epoch, bytes, waited) = self.sampled;
             let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
             let mut state = line.lock();
-            state.set_way(self.crosses_links(), tree.map_or(0, Tree::height));
+            state.set_way(self.crosses_links(), tree.map_or(0, Tree::delay_levels));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
             self.sampled = (line.epoch, state.counters().bytes, line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
