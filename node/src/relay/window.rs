@@ -10,22 +10,25 @@
 
 use std::time::{Duration, Instant};
 
-/// The first and the smallest window.
-const FIRST_BYTES: usize = 256 * 1024;
+/// The first window goes to all children of a tree that does not fit its uplinks yet, and news of their moves waits behind it.
+pub(super) const FIRST_BYTES: usize = 64 * 1024;
+/// The smallest of those that follow.
 const LEAST_BYTES: usize = 128 * 1024;
 /// The delay may be this many times the least, and so much more.
 const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
 /// Relays let acknowledgements wait for each other, and so much more passes at each level.
-const DELAY_OF_LEVEL: Duration = Duration::from_millis(10);
-/// By how much the window grows and shrinks in a round, once the delay was too long for the first time.
+const DELAY_OF_LEVEL: Duration = Duration::from_millis(4);
+/// By how much the window grows at least, and shrinks, in a round, once the delay was too long for the first time.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
-/// The least delay is that of this time, or of twice as much.
-const LEAST_OF: Duration = Duration::from_secs(8);
+/// The least delay is that of this part of the time between two probes, or of twice as much.
+const LEAST_OF: f64 = 0.8;
 /// From time to time this part of the window is tried.
 const PROBE_PART: f64 = 0.25;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
+/// A probe takes two rounds: on a long way it is made only after so many.
+const PROBE_ROUNDS: u32 = 50;
 
 /// Nothing has been consumed for this time, and so many times the least delay: somebody has gone.
 const STILL: Duration = Duration::from_millis(100);
@@ -134,8 +137,9 @@ impl Window {
     }
 
     fn end_round(&mut self, now: Instant, delay: Duration, limited: bool) {
+        let period = (self.usual.unwrap_or_default() * PROBE_ROUNDS).clamp(PROBE_EVERY, 3 * PROBE_EVERY);
         let since = *self.since.get_or_insert(now);
-        if now.saturating_duration_since(since) >= LEAST_OF {
+        if now.saturating_duration_since(since) >= period.mul_f64(LEAST_OF) {
             (self.least, self.since) = ((Duration::MAX, self.least.0), Some(now));
         }
         self.least.0 = self.least.0.min(delay);
@@ -155,15 +159,18 @@ impl Window {
             return;
         }
         let least = self.least.0.min(self.least.1);
-        if delay > least.mul_f64(DELAY_FACTOR) + DELAY_MORE + DELAY_OF_LEVEL * u32::from(self.levels) {
+        let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MORE + DELAY_OF_LEVEL * u32::from(self.levels);
+        if delay > allowed {
             self.opening = false;
             self.resize(DECREASE);
         } else {
-            self.resize(if self.opening { 2.0 } else { GROWTH });
+            // The delay grows no faster than the window; and on a long way a round takes most of a second.
+            let room = allowed.div_duration_f64(delay).sqrt().clamp(GROWTH, 2.0);
+            self.resize(if self.opening { 2.0 } else { room });
         }
         let probe_at = *self.probe_at.get_or_insert(now + PROBE_EVERY);
         if now >= probe_at {
-            self.probe_at = Some(now + PROBE_EVERY);
+            self.probe_at = Some(now + period);
             self.probing = Some((self.bytes, 1));
             self.resize(PROBE_PART);
         }

@@ -81,3 +81,21 @@ fn the_first_object_is_there_until_nobody_is_awaited_any_more() {
         assert!(track.may_publish(50_000));
     }
 }
+
+#[test]
+fn a_publisher_stays_within_the_first_window_until_a_child_comes_or_the_wait_is_over() {
+    let now = Instant::now();
+    for comes in [true, false] {
+        let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
+        track.set_awaited(true);
+        track.expect_child(now);
+        track.publish(now, &vec![0; 60_000]);
+        assert!(!track.may_publish(10_000));
+        if comes {
+            track.open_reader(now, ReaderKind::Child, Start::Oldest);
+        } else {
+            assert!(track.handle_timeout(now));
+        }
+        assert!(track.may_publish(10_000));
+    }
+}

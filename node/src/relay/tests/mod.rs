@@ -313,6 +313,7 @@ proptest! {
 fn a_publisher_of_a_reliable_track_waits_for_the_slowest_reader() {
     let now = Instant::now();
     let mut node = Node::new(Track::new_origin(small_config(), Mode::Reliable), now, Start::Oldest);
+    node.track.set_way(false, 0);
     let mut published = 0;
     while node.track.may_publish(10_000) {
         node.track.publish(now, &object(published, 10_000));

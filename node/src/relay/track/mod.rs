@@ -98,6 +98,8 @@ pub struct Track {
     paused: bool,
     /// Somebody who followed the track before it began has no place in its tree yet.
     awaited: bool,
+    /// Until when the origin waits for its first child.
+    expects_child: Option<Instant>,
     readers: BTreeMap<ReaderId, Reader>,
     next_reader: u64,
     /// Claims of lost readers.
@@ -158,6 +160,7 @@ impl Track {
             gap_end: None,
             paused: false,
             awaited: false,
+            expects_child: None,
             readers: BTreeMap::new(),
             next_reader: 0,
             holds: Vec::new(),

@@ -6,6 +6,7 @@ use super::{Mode, Track};
 use crate::relay::{
     marks::Mark,
     seal::{Group, TAIL_BYTES_MAX},
+    window::FIRST_BYTES,
 };
 
 impl Track {
@@ -18,7 +19,12 @@ impl Track {
     /// The same at this time: a reader that has gone holds nobody up while there is room for what it may still need.
     #[must_use]
     pub fn may_publish_at(&self, now: Instant, length: usize) -> bool {
-        self.has_room(length, self.window.bytes_at(now))
+        // A tree that is still forming stands still without anybody having gone; and a publisher that waits anyway has no pace to keep.
+        if self.awaited || self.hurried {
+            self.may_publish(length)
+        } else {
+            self.has_room(length, self.window.bytes_at(now))
+        }
     }
 
     fn has_room(&self, length: usize, window: usize) -> bool {
@@ -27,8 +33,8 @@ impl Track {
         }
         let fits = |bytes, most| bytes == 0 || bytes + length <= most;
         let kept = if self.awaited { self.ring.bytes() } else { 0 };
-        self.mode == Mode::Live
-            || fits(self.owed_bytes(), window.min(self.ring.share())) && fits(kept, self.config.window_bytes)
+        let kept_max = if self.expects_child.is_some() { FIRST_BYTES } else { self.config.window_bytes };
+        self.mode == Mode::Live || fits(self.owed_bytes(), window.min(self.ring.share())) && fits(kept, kept_max)
     }
 
     /// Publishes the next object. Returns its id.
@@ -99,6 +105,12 @@ impl Track {
     pub fn set_awaited(&mut self, awaited: bool) {
         self.awaited = awaited;
         self.keep(self.acked());
+    }
+
+    /// Followers are on their way: until the first is here, or until then, no more of an awaited reliable track is published than
+    /// the first window. Without a reader nothing else holds the publisher back, and all children would be sent megabytes at once.
+    pub const fn expect_child(&mut self, until: Instant) {
+        self.expects_child = Some(until);
     }
 
     /// See [`Track::set_awaited`].

@@ -200,6 +200,7 @@ impl Track {
             skip_to: None,
         };
         self.readers.insert(name, reader);
+        self.expects_child.take_if(|_| kind == ReaderKind::Child);
         self.keep(self.acked());
         (name, id)
     }
@@ -430,6 +431,7 @@ impl Track {
         }
         self.follow_acks();
         self.follow_delay(now);
-        before != (self.holds.len(), self.readers.values().filter(|reader| reader.cut_off).count())
+        self.expects_child.take_if(|until| *until <= now).is_some()
+            || before != (self.holds.len(), self.readers.values().filter(|reader| reader.cut_off).count())
     }
 }
