@@ -41,6 +41,11 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     report.set("missed_in_repairs", (world.ledger().missed - missed) as f64);
     report.set_some("depth_after_repairs", after.get("depth_max"));
     super::demand(world, report, "missed_in_repairs", 0.0);
+    let slow = links::above_a_fork(world, 1);
+    world.set_rate(slow, links::LINK / 20, links::LINK / 20);
+    flow.settling.excuse(slow);
+    flow.settle(world, &mut after);
+    report.set_some("settled_after_slow_lender_s", after.get("settled_s"));
 }
 
 fn rush(world: &mut World, params: &Params, report: &mut Report) {

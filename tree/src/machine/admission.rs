@@ -213,6 +213,10 @@ impl Tree {
             settings: self.config.settings,
         };
         self.send(from, message);
+        if self.is_tight() {
+            // Others may ask it the moment that it is fed: it has to know by then how few fit.
+            self.send(from, self.pulse_message(now, &from));
+        }
     }
 
     /// Whom else a peer may ask: children that are attached, rather those with free slots by their

@@ -28,6 +28,8 @@ pub(super) struct Calls {
     last: Option<Instant>,
     /// At the origin: when the time of calls is over.
     until: Option<Instant>,
+    /// The former publication was striped, and all its followers need a place again.
+    was_striped: bool,
     /// The call that it is following: whose it is, what it is told there, and who is to be below it.
     heard: Option<(PeerId, Load, Vec<PeerId>)>,
     made: Vec<Call>,
@@ -46,6 +48,10 @@ struct Call {
 }
 
 impl Calls {
+    pub(super) fn of_new_publication(was_striped: bool) -> Self {
+        Self { was_striped, ..Self::default() }
+    }
+
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.made.iter().map(|call| call.until).min()
     }
@@ -82,9 +88,9 @@ impl Tree {
         let Some(stripes) = &mut load.stripes else {
             return self.on_load(now, cx, load);
         };
-        // A chain that holds most followers stays as it is, and forks where newcomers join it.
-        let is_no_chain = || self.children.len() > 1 || 2 * usize::from(self.height()) < self.followers(cx).len();
-        let misshapen = before.map_or_else(is_no_chain, |before| before < stripes.lenders);
+        // A chain stays as it is, and forks where newcomers join it: the rows of a crowd may still be on their way.
+        let is_no_chain = self.children.len() > 1 || self.calls.was_striped;
+        let misshapen = before.map_or(is_no_chain, |before| before < stripes.lenders);
         let begins = misshapen && !self.calls.is_recent(now);
         let lenders = stripes.lenders;
         stripes.calling = begins || self.calls.until.is_some_and(|until| now < until);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{Context, Load, Message, ShedFor, Stripes};
+use crate::{Context, Load, Message, ShedFor};
 
 /// How long a child whose link is slow feeds nobody.
 const SLOW_FOR: Duration = Duration::from_secs(60);
@@ -78,11 +78,8 @@ impl Tree {
     /// What a child is told.
     pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
         let (uplink, stripes) = (self.uplink.max(self.load.uplink), self.stripes_below());
-        let mut load = Load { children_max: self.own_children_max(), uplink, stripes, ..self.load };
-        if self.is_slow(now, child) {
-            // It is so far behind that lenders would no longer hold what it asks for.
-            (load.children_max, load.stripes) = (Some(0), stripes.map(|stripes| Stripes { borrow: 0, ..stripes }));
-        }
+        let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
+        let load = Load { children_max, uplink, stripes, ..self.load };
         (load != Load::default()).then_some(load)
     }
 

@@ -49,8 +49,7 @@ impl Tree {
         self.upstream = Upstream { attempt, ..Default::default() };
         self.backups.list.clear();
         self.summons = Summons::default();
-        self.calls = Calls::default();
-        self.load.stripes = None;
+        self.calls = Calls::of_new_publication(self.load.stripes.take().is_some());
         self.ring = None;
         self.age = None;
     }
