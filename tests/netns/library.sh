@@ -410,7 +410,7 @@ join_room() {
 }
 
 run_room() {
-    local mib=${MIB:-500} mbit=${MBIT:-100} host begun took copy source=8 where
+    local mib=${MIB:-500} mbit=${MBIT:-100} host begun took copy source=8 where server
     build $(for host in {1..8}; do echo "${mbit}mbit"; done)
     if [[ -n ${EXE:-} ]]; then
         source "$(dirname "$0")/../wine.sh"
@@ -429,6 +429,11 @@ run_room() {
         join_room "$host"
     done
     for host in "${hosts[@]}"; do wait_for 60 "host $host to know the others" knows_seven "$host"; done
+    # The server of Wine 8 spins as long as a socket has unread data, and would take the processor from the node that is to read it.
+    # It has a session of its own, to which Linux may give as much time as to all eight nodes together.
+    for server in $(pgrep wineserver); do
+        [[ ! -e /proc/$server/autogroup ]] || echo 15 >"/proc/$server/autogroup"
+    done
     say "eight nodes have found each other"
     mkdir -p "$work/h$source.games/game"
     head -c "${mib}M" /dev/urandom >"$work/h$source.games/game/data.bin"
@@ -443,6 +448,7 @@ run_room() {
     wait_for 300 "half to be there" at_half_of_page
     kill_host 3
     say "killed host 3 at half"
+    wait_for 30 "host 3 to be gone" eval '! program 3 status >/dev/null 2>&1'
     join_room 3
     for host in 1 2 4 5 6 7; do wait_for 300 "host $host to have the game" has_game "$host"; done
     took=$(awk "BEGIN { printf \"%.1f\", $EPOCHREALTIME - $begun }")
