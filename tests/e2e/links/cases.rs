@@ -187,8 +187,9 @@ fn named(name: &str) -> Option<Case> {
         "flat12" => flat(12, 100.0, Must { slowest: 80.0, p99_ms: 500.0, ..Must::default() }),
         "flat24x50" => flat(24, 50.0, Must { slowest: 33.0, ..Must::default() }),
         "flat24x20" => flat(24, 20.0, Must { slowest: 13.0, first_s: 2.0, ..Must::default() }),
+        // Two children each would give 9.5.
         "flat40" => {
-            Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 13.0, ..Must::default() }) }
+            Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 10.5, ..Must::default() }) }
         }
         "striped" => Case {
             links: vec![20.0; 40],
