@@ -18,7 +18,7 @@ const LEAST_BYTES: usize = 128 * 1024;
 const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
 /// Relays let acknowledgements wait for each other, and so much more passes at each level.
-const DELAY_OF_LEVEL: Duration = Duration::from_millis(4);
+const DELAY_OF_LEVEL: Duration = Duration::from_millis(10);
 /// By how much the window grows at least, and shrinks, in a round, once the delay was too long for the first time.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;

@@ -36,11 +36,11 @@ impl Tree {
         self.load.stripes.is_some() && self.whole_children() == 1
     }
 
-    /// The levels below this node, by the delay that they may add to a reliable track. Those of a striped one count eightfold:
+    /// The levels below this node, by the delay that they may add to a reliable track. Those of a striped one count threefold:
     /// its links are busy only while something waits at forks and lenders.
     #[must_use]
     pub fn delay_levels(&self) -> u8 {
-        self.height().saturating_mul(if self.load.stripes.is_some() { 8 } else { 1 })
+        self.height().saturating_mul(if self.load.stripes.is_some() { 3 } else { 1 })
     }
 
     /// How many children the uplink carries without lenders.
