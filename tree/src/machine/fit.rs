@@ -25,10 +25,10 @@ impl Tree {
         is_heavy || self.load.takes_all() || self.load.stripes.is_some()
     }
 
-    /// A wait of a search, cut short where others suffer from it: there may be only one place in the tree, and until this
-    /// node has it, it overfills its parent's uplink, or leaves its children unfed.
+    /// A wait of a search, cut short where it does harm: there may be only one place in the tree, and until this
+    /// node has it, it overfills its parent's uplink, or its claim on a reliable track runs out.
     pub(super) fn unless_urgent(&self, wait: Duration) -> Duration {
-        let is_urgent = self.is_tight() && (self.parent().is_some() || !self.children.is_empty());
+        let is_urgent = self.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
         if is_urgent { wait.min(URGENT_WAIT) } else { wait }
     }
 
