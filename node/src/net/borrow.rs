@@ -145,7 +145,11 @@ impl<S: AsyncRead + Unpin> Merged<S> {
             tokio::select! {
                 biased;
                 Some(answer) = self.answers.recv() => self.on_answer(answer),
-                frame = self.frames.next(), if !self.merger.is_full() => self.merger.push(frame?),
+                frame = self.frames.next(), if !self.merger.is_full() => {
+                    if let Some(frame) = self.unless_held(frame?) {
+                        return Ok(frame);
+                    }
+                }
                 peer = closed(&self.asks) => self.close(peer),
                 () = async { sleep_until(due.unwrap_or_else(Instant::now).into()).await }, if due.is_some() => {}
             }
@@ -160,12 +164,21 @@ impl<S: AsyncRead + Unpin> Merged<S> {
                 return Ok(Some(frame));
             }
             let frame = if self.merger.is_full() { None } else { self.frames.ready()? };
-            match frame {
-                Some(frame) if matches!(frame, Frame::Stub(_)) || !self.merger.is_empty() => self.merger.push(frame),
-                frame => return Ok(frame),
+            let Some(frame) = frame else { return Ok(None) };
+            if let Some(frame) = self.unless_held(frame) {
+                return Ok(Some(frame));
             }
             self.ask()?;
         }
+    }
+
+    /// Gives a frame to the merger if it is a stub or follows one. So a track without stripes passes the merger by.
+    fn unless_held(&mut self, frame: Frame) -> Option<Frame> {
+        if self.merger.is_empty() && !matches!(frame, Frame::Stub(_)) {
+            return Some(frame);
+        }
+        self.merger.push(frame);
+        None
     }
 
     fn on_answer(&mut self, answer: Answer) {
