@@ -97,6 +97,7 @@ Banyan beside what else one could use, on the same work and in one run: [on link
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner
+cargo build --release                                           # the program that `links` measures
 bench=tests/bench/target/release/bench
 
 sudo $bench links --out docs            # machines whose links have a rate; needs Linux, iproute2, uftp and udpcast
