@@ -47,7 +47,8 @@ impl Load {
     }
 
     /// How many children of this track fit into an uplink that carries so many bytes a second, and nothing else.
-    pub(crate) fn fitting_into(&self, uplink: u64) -> u16 {
+    #[must_use]
+    pub fn fitting_into(&self, uplink: u64) -> u16 {
         Self::fitting(self.rate, SHARE * uplink as f64, SHARE_ALONE * uplink as f64)
     }
 

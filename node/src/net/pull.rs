@@ -1,6 +1,7 @@
 //! The child's side of a data stream: pulls a track from a parent.
 
 use std::{
+    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -34,6 +35,7 @@ use crate::relay::{
 /// void. It need not be a lie: a packet may be lost again and again.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
 const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
+
 /// What a pulling child tells the node.
 pub(crate) trait PullEvents {
     /// The parent serves: the stream works.
@@ -70,13 +72,9 @@ pub(crate) async fn pull(
     inputs: Inputs,
     events: impl PullEvents,
 ) -> DataError {
-    match try_pull(&shared, config, &wanted, stream, activity, inputs, events).await {
-        Ok(never) => match never {},
-        Err(error) => error,
-    }
+    let Err(error) = try_pull(&shared, config, &wanted, stream, activity, inputs, events).await;
+    error
 }
-
-enum Never {}
 
 async fn try_pull(
     shared: &SharedTrack,
@@ -86,7 +84,7 @@ async fn try_pull(
     activity: Arc<Activity>,
     Inputs { leave, answers }: Inputs,
     mut events: impl PullEvents,
-) -> Result<Never, DataError> {
+) -> Result<Infallible, DataError> {
     let (ticket, epoch) = (wanted.ticket, wanted.scope.epoch);
     let (from, header) = {
         let state = shared.lock();
@@ -123,7 +121,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
     mut frames: Merged<S>,
     mut events: impl PullEvents,
     leaving: &AtomicBool,
-) -> Result<Never, DataError> {
+) -> Result<Infallible, DataError> {
     let mut source = Source { line, pull };
     loop {
         let first = if source.pull.waits_for_seal() {
@@ -200,7 +198,7 @@ async fn write_acks(
     mut lenders: watch::Receiver<u8>,
     patience: Duration,
     leaves: &AtomicBool,
-) -> Result<Never, DataError> {
+) -> Result<Infallible, DataError> {
     let mut acks = Acks::default();
     let mut bytes = BytesMut::new();
     // What has to be consumed before this node leaves, and until when it waits for that.

@@ -175,12 +175,10 @@ impl Mesh {
         let nodes = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
         let children: Vec<PeerId> =
             self.trees.values().flat_map(|tree| tree.children().map(|(peer, _)| peer)).collect();
-        let mut known: Vec<u64> = children.iter().filter_map(|peer| self.table().live(peer)?.uplink).collect();
-        known.sort_unstable();
+        let measured = || children.iter().filter_map(|peer| self.table().live(peer)).filter(|row| row.uplink.is_some());
         Expected {
             believed,
-            // A peer that was busy makes an uplink look narrower than it is.
-            known: known.get(known.len() * 3 / 4).copied().filter(|_| 4 * known.len() >= 3 * children.len()),
+            known: shape::usual_uplink(measured()).filter(|_| 4 * measured().count() >= 3 * children.len()),
             needs: uses().map(|of| u64::from(of.staying) * of.rate).sum(),
             news: DOUBTFUL_FOR_EACH.saturating_mul(nodes).min(DOUBTFUL_FOR),
         }

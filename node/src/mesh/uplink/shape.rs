@@ -1,12 +1,13 @@
 //! Which shape the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
 
 use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
-use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE, SHARE_ALONE, Stripes};
+use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes};
 
 /// Part of the depth limit that is left for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
 
-/// Bytes a second that the better uplinks carry, of those that were measured.
+/// Bytes a second that the better uplinks carry, of those that were measured. A peer that was busy makes an uplink look
+/// narrower than it is.
 pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u64> {
     let mut uplinks: Vec<u64> = rows.filter_map(|row| row.uplink).collect();
     uplinks.sort_unstable();
@@ -17,7 +18,7 @@ pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u6
 /// find as little as half of what is there, and a buffer on the way lets them find more. A light track gets a child more or less by
 /// that; with a heavy one the node would feed nobody. So it goes by the usual uplink.
 pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
-    let is_heavy = |usual: u64| Load::fitting(rate, SHARE * usual as f64, 0.0) < 2;
+    let is_heavy = |usual: u64| Load { rate, ..Load::default() }.fitting_into(usual) < 2;
     let is_rough =
         |usual: u64| (usual / 3..usual.saturating_mul(2)).contains(&probed) && usual.abs_diff(probed) > usual / 5;
     usual.filter(|usual| is_heavy(*usual) && is_rough(*usual)).unwrap_or(probed)
@@ -93,7 +94,7 @@ impl Followers {
     pub(super) fn lenders(&self, rate: u64, uplink: u64, before: Option<u8>) -> Option<u8> {
         let takes = |lenders: u8| Stripes::sent(lenders, rate) as f64 / uplink as f64;
         // Stripes stay until three children fit: a rate near the limit would rebuild the tree again and again.
-        let whole = Load::fitting(rate, SHARE * uplink as f64, 0.0);
+        let whole = Load { rate, ..Load::default() }.fitting_into(uplink);
         let needed = before.map_or(whole < 2 && !self.fit_a_chain() && self.can_stripe(), |_| whole < 3);
         if !needed {
             return None;
