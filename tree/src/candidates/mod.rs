@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use banyan_gossip::{
-    PeerId, Row, TrackEntry, TrackName,
+    PeerId, Role, Row, TrackEntry, TrackName,
     table::{PeerTable, Publication, Status},
 };
 
@@ -190,8 +190,9 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, survey: &mut 
 /// Whether a peer offers no slot of the track although it has more than it keeps for repairs: its uplink carries no further
 /// child, not in a repair either.
 fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
-    let offers_none = || row.tracks.get(query.track).is_some_and(|entry| entry.free == 0);
-    row.uplink.is_some() && row.free > query.config.repair_slots && offers_none()
+    // An origin may have a limit of its own. The others measure nothing on a track that takes all there is.
+    let is_full = |entry: &TrackEntry| entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member);
+    row.free > query.config.repair_slots && row.tracks.get(query.track).is_some_and(is_full)
 }
 
 /// Those who feed this node on other tracks and could do so on this one. Rows that count no slot as free are not in the index.

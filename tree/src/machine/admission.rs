@@ -136,7 +136,8 @@ impl Tree {
         if depth + 1 + usize::from(join.height) > usize::from(self.config.max_depth).min(PATH_MAX) {
             return Err(RefuseReason::TooDeep);
         }
-        let oldest = self.ring.map(|(oldest, _)| oldest);
+        // An empty ring is of use to nobody in a hurry. But a chain that is being built has no other place.
+        let oldest = self.ring.filter(|(_, next)| *next > 0 || self.load.takes_all()).map(|(oldest, _)| oldest);
         // Ids of another publication mean nothing here.
         let behind = match (join.need.filter(|_| join.source == Some(source)), oldest) {
             (None, _) => false,

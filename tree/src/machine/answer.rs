@@ -23,7 +23,7 @@ enum Expected {
 
 /// How long a peer is left alone whose answer may soon be another one: it moves below this node, or its rules forbid it,
 /// and it may just not know yet what this node says of itself; or all its slots are taken, and it makes room for who
-/// feeds others.
+/// feeds others; or its fragment is being repaired, which its row does not show.
 const MOMENT: Duration = Duration::from_millis(500);
 
 impl Tree {
@@ -38,7 +38,7 @@ impl Tree {
     ) {
         let origin = self.source.map(|source| source.origin);
         let period = match reason {
-            RefuseReason::Crossing | RefuseReason::Forbidden => MOMENT,
+            RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => MOMENT,
             // A leaf that feeds nobody may come there meanwhile, whose place it can take.
             RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => MOMENT,
             _ => self.unless_urgent(self.config.refused_for),

@@ -83,6 +83,8 @@ pub(super) const HINTS_MAX: usize = 16;
 const LATE_MAX: usize = 4;
 /// How long a link may take to come up while the stream waits; then somebody else is asked.
 const CONNECT_IN_REPAIR: Duration = Duration::from_millis(500);
+/// How long a node that is sent on in a chain waits for an answer. If it asks elsewhere, it takes another one's place.
+const ANSWER_IN_CHAIN: Duration = Duration::from_millis(300);
 /// What a link without a measured round-trip time is granted.
 const RTT_GRANT: Duration = Duration::from_millis(100);
 
@@ -228,14 +230,18 @@ impl Tree {
 
     pub(super) fn ask(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let height = self.height();
-        let need = self.ring.map(|(_, next)| next);
+        let need = self.ring.map(|(_, next)| next).filter(|next| *next > 0);
         let (source, request) = (self.source, self.rng.u64(1..));
         let Some(reason) = self.upstream.attempt.as_ref().map(|attempt| attempt.reason) else {
             return;
         };
         let repair = self.is_repair(reason);
         let rtt = cx.links.rtt(&peer).unwrap_or(RTT_GRANT);
-        let patience = if repair { self.config.repair_timeout + rtt } else { self.config.join_timeout };
+        let patience = match reason {
+            MoveReason::Shed if self.load.takes_all() => ANSWER_IN_CHAIN + rtt,
+            _ if repair => self.config.repair_timeout + rtt,
+            _ => self.config.join_timeout,
+        };
         self.upstream.late.retain(|(asked, _)| *asked != peer);
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;

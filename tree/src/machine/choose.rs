@@ -56,7 +56,9 @@ impl Tree {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);
                 return self.rest(now, cx, reason);
             }
-            let gives_in = attempt.behind >= BEHIND_MAX && !attempt.any_object && !only_better;
+            // A file with a gap is of no use, and who is sent on is still fed.
+            let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
+            let gives_in = attempt.behind >= BEHIND_MAX && !attempt.any_object && !takes_no_gap;
             let reason = match self.pick(now, cx) {
                 Ok(peer) if !gives_in => return self.approach(now, cx, peer),
                 Ok(_) => StuckReason::Refused(RefuseReason::Behind),
@@ -65,7 +67,7 @@ impl Tree {
             let Some(attempt) = self.upstream.attempt.as_mut() else {
                 return;
             };
-            if attempt.behind == 0 || attempt.any_object || only_better {
+            if attempt.behind == 0 || attempt.any_object || takes_no_gap {
                 return self.rest(now, cx, reason);
             }
             // Nobody holds what this node needs: the best that is left is to go on with a gap.
@@ -88,6 +90,8 @@ impl Tree {
             return self.end_doubt(now, cx);
         }
         let full = first.saturating_mul(1 << self.upstream.failures.min(10)).min(longest);
+        // News in the table ends waits early, so a young search may have failed many times.
+        let full = full.min(first + now.saturating_duration_since(attempt.started));
         // Half fixed, half drawn: those who wait together do not come back together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
         attempt.phase = Phase::Waiting { until: now + wait };
@@ -179,11 +183,13 @@ impl Tree {
             return Survey::default();
         };
         let only_better = attempt.reason == MoveReason::MovedUp;
+        // Where uplinks carry one child, the free places are mostly below the parent that sends this node on.
+        let goes_down = attempt.reason == MoveReason::Shed && self.is_tight();
         let wish = Wish {
             source,
             repair: self.is_repair(attempt.reason),
             deepest: attempt.deepest,
-            avoid: if only_better { None } else { self.parent().or(self.upstream.lost) },
+            avoid: if only_better || goes_down { None } else { self.parent().or(self.upstream.lost) },
             desperate: !only_better,
         };
         let mut rng = self.rng.fork();

@@ -22,7 +22,15 @@ impl Tree {
             let uplink = row.and_then(|row| row.uplink);
             let each = uplink.map_or(each, |carries| each.min(self.load.fitting_into(carries)));
             let fits = if feeds { each.min(row.map_or(each, |row| row.capacity)) } else { 0 };
-            Ranked { feeds, known: uplink.is_some(), height: child.height, fed, fits, peer: *peer }
+            Ranked {
+                feeds,
+                open: child.is_open(),
+                known: uplink.is_some(),
+                height: child.height,
+                fed,
+                fits,
+                peer: *peer,
+            }
         };
         let mut ranked: Vec<Ranked> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(rank).collect();
@@ -38,6 +46,11 @@ impl Tree {
         let mut places = Places::default();
         ranked.iter().for_each(|staying| places.add(0, staying));
         for child in going {
+            if !child.open {
+                // It is told no place, so nobody can be sent after it.
+                self.shed_child(now, cx, child.peer, Vec::new(), ShedFor::Link);
+                continue;
+            }
             let (level, named) = places.take();
             let named = if named.is_empty() { self.elsewhere(now, cx, child.peer) } else { named };
             self.shed_child(now, cx, child.peer, named, ShedFor::Link);
@@ -72,6 +85,8 @@ impl Tree {
 struct Ranked {
     /// Whether it can feed others.
     feeds: bool,
+    /// Whether its stream is open. One that is only expected may never come.
+    open: bool,
     /// Whether it knows what its uplink carries.
     known: bool,
     height: u8,

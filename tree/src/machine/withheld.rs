@@ -62,7 +62,7 @@ impl Tree {
             self.pauses.usual = pause.max(self.pauses.usual.mul_f64(0.9)).min(USUAL_MAX);
             self.begin_pause(now);
         }
-        self.ring = (next > 0).then_some((oldest, next));
+        self.ring = Some((oldest, next));
     }
 
     /// Something came, or there is another parent.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod asking;
+mod chains;
 mod hostile;
 mod kit;
 mod rules;

@@ -110,14 +110,3 @@ fn a_node_follows_one_call_of_bounded_length_and_stays_if_it_is_refused() {
     solo.message(peer(33), call(Vec::new()));
     assert!(solo.sent(peer(33), Message::NotComing));
 }
-
-#[test]
-fn in_a_chain_an_orphan_takes_the_place_of_its_silent_parent() {
-    let mut solo = Solo::member(2, 8, Config::default());
-    pulse(&mut solo, None);
-    solo.take(peer(20));
-    let orphan = |lost| Message::Join { request: 1, source: Some(SOURCE), height: 4, need: None, repair: true, lost };
-    assert_eq!(solo.ask(peer(21), orphan(Some(peer(22)))), Err(RefuseReason::Full));
-    assert!(solo.ask(peer(21), orphan(Some(peer(20)))).is_ok());
-    assert_eq!(solo.tree.staying(), 1);
-}

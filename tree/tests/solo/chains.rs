@@ -1,0 +1,99 @@
+//! Trees in which everybody feeds one child, so that there is only one free place.
+
+use banyan_gossip::{Presence, Role, TrackEntry};
+use banyan_tree::{Config, Input, Load, Message, RefuseReason};
+
+use crate::kit::{SOURCE, Solo, join, ms, peer};
+
+fn load() -> Load {
+    Load { children_max: Some(1), ..Load::default() }
+}
+
+/// The child of peer 100.
+fn in_chain() -> Solo {
+    let mut solo = Solo::member(2, 8, Config::default());
+    solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load: Some(load()) });
+    solo
+}
+
+#[test]
+fn in_a_chain_an_orphan_takes_the_place_of_its_silent_parent() {
+    let mut solo = in_chain();
+    solo.take(peer(20));
+    let orphan = |lost| Message::Join { request: 1, source: Some(SOURCE), height: 4, need: None, repair: true, lost };
+    assert_eq!(solo.ask(peer(21), orphan(Some(peer(22)))), Err(RefuseReason::Full));
+    assert!(solo.ask(peer(21), orphan(Some(peer(20)))).is_ok());
+    assert_eq!(solo.tree.staying(), 1);
+}
+
+#[test]
+fn who_is_sent_on_asks_the_end_of_the_chain_first_and_waits_for_its_answer() {
+    let mut solo = in_chain();
+    for level in 1..=20 {
+        let entry = TrackEntry {
+            role: Role::Member,
+            origin: Some(SOURCE.origin),
+            epoch: SOURCE.epoch,
+            depth: Some(1 + level),
+            parent: Some(peer(99 + level)),
+            children: u16::from(level < 20),
+            free: u16::from(level == 20),
+            volunteer: false,
+        };
+        solo.any_row(peer(100 + level), Presence::Alive, 4, Some(entry));
+    }
+    solo.message(peer(100), Message::Shed { try_instead: Vec::new() });
+    solo.pass(ms(200));
+    assert_eq!(solo.all_asked(), [peer(120)]);
+}
+
+#[test]
+fn a_child_that_is_only_expected_neither_stays_nor_is_named() {
+    let mut solo = Solo::origin(8, Config::default());
+    solo.take(peer(20));
+    solo.take(peer(21));
+    solo.ask(peer(22), join(1)).expect("a free slot");
+    solo.input(Input::Load(load()));
+    assert!(solo.sent(peer(20), Message::Shed { try_instead: vec![peer(21)] }));
+    assert_eq!((solo.tree.staying(), solo.tree.slots_held()), (1, 2));
+}
+
+#[test]
+fn a_relay_that_waits_for_the_first_object_takes_a_child_that_has_it() {
+    let mut solo = in_chain();
+    let ahead = Message::Join { request: 1, source: Some(SOURCE), height: 0, need: Some(4), repair: true, lost: None };
+    assert_eq!(solo.ask(peer(20), ahead.clone()), Err(RefuseReason::Behind), "it may begin anywhere");
+    solo.input(Input::Ring { oldest: 0, next: 0 });
+    assert!(solo.ask(peer(20), ahead).is_ok());
+}
+
+#[test]
+fn a_newcomer_soon_asks_again_where_a_fragment_was_being_repaired() {
+    let mut solo = Solo::new(50, 0, Config::default());
+    solo.input(Input::Subscribe);
+    solo.pass(ms(60_000));
+    solo.row(SOURCE.origin, Some(0), None, 0);
+    solo.row(peer(20), Some(1), Some(SOURCE.origin), 1);
+    solo.input(Input::TableChanged);
+    solo.pass(ms(50));
+    solo.refused_by(peer(20), RefuseReason::Detached, &[]);
+    solo.outputs.clear();
+    for _ in 0..8 {
+        solo.pass(ms(50));
+        solo.input(Input::TableChanged);
+    }
+    solo.pass(ms(1_000));
+    assert_eq!(solo.all_asked(), [peer(20)]);
+}
+
+#[test]
+fn who_is_sent_on_does_not_settle_for_a_gap_in_a_file() {
+    let mut solo = in_chain();
+    solo.input(Input::Ring { oldest: 0, next: 9 });
+    solo.row(peer(20), Some(2), Some(peer(100)), 1);
+    solo.message(peer(100), Message::Shed { try_instead: vec![peer(20)] });
+    solo.refused_by(peer(20), RefuseReason::Behind, &[]);
+    solo.outputs.clear();
+    solo.pass(ms(1_200));
+    assert_eq!(solo.asked(peer(20)).map(|(_, _, need, _)| need), Some(Some(9)));
+}
