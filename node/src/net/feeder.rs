@@ -104,7 +104,7 @@ struct Sending<S> {
     parts: Parts,
     flushed: bool,
     filled: Instant,
-    /// How many bytes it was then.
+    /// How many bytes it was then; 0 before the first time.
     filled_bytes: usize,
     sent: Arc<Sent>,
     /// Told how long each batch of a live track takes to be on its way.
@@ -155,7 +155,8 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
     fn offer(&self, now: Instant, line: &Line) {
         let done = self.sending.try_lock().is_ok_and(|mut sending| {
-            if !sending.is_idle() || now.saturating_duration_since(sending.filled) < QUIET {
+            if !sending.is_idle() || sending.filled_bytes == 0 || now.saturating_duration_since(sending.filled) < QUIET
+            {
                 return false;
             }
             let (bytes, filled) = sending.fill(now, line, OFFER_BYTES);
@@ -186,6 +187,8 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         if self.filled_bytes > BUSY_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
+        // The start goes alone. On a full link it would be lost with the objects in its record, and the child would give up.
+        let budget_bytes = if self.filled_bytes == 0 { 0 } else { budget_bytes };
         let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
             sent.count(&frame);
             #[cfg(test)]
