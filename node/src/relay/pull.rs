@@ -9,6 +9,7 @@ use super::{
     epochs::Late,
     ring::{Position, Push},
     seal::{Forged, Scope, Seal, TooMuch, Unsealed},
+    track::ReaderKind,
 };
 
 /// Acknowledgements wait this long for more, unless much has piled up.
@@ -256,8 +257,8 @@ impl Acks {
         }
         if let Some(told) = self.told {
             let piled_up = track.ring().bytes_from(told).saturating_sub(track.ring().bytes_from(acked));
-            let due =
-                *self.due.get_or_insert(now + if self.slow && !track.is_hurried() { COALESCE_SLOW } else { COALESCE });
+            let due = self.due.unwrap_or_else(|| self.next_due(now, track));
+            self.due = Some(due);
             if piled_up < COALESCE_BYTES && now < due {
                 return AckStep::At(due);
             }
@@ -267,12 +268,22 @@ impl Acks {
         (self.told, self.told_at, self.due) = (Some(acked), Some(now), None);
         AckStep::Send(Frame::Ack(acked))
     }
+
+    fn next_due(&self, now: Instant, track: &Track) -> Instant {
+        match self.told_at.filter(|_| track.is_hurried()) {
+            // The leaves set the pace. If each relay waited as well, each level would add as much to the delay.
+            Some(last) if track.readers(ReaderKind::Child) > 0 => last + COALESCE / 4,
+            Some(last) => last + COALESCE,
+            None if self.slow => now + COALESCE_SLOW,
+            None => now + COALESCE,
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::relay::frame;
+    use crate::relay::{Start, frame};
 
     fn push(now: Instant, track: &mut Track, id: u64, length: usize) {
         let mut pull = Pull::new(1);
@@ -317,6 +328,22 @@ mod tests {
             sent += u32::from(matches!(acks.poll(now, &track), AckStep::Send(_)));
         }
         assert!((sent - before) as usize >= 1000 * 64 * 1024 / COALESCE_BYTES, "{}", sent - before);
+    }
+
+    #[test]
+    fn a_relay_passes_acknowledgements_on_at_once_while_the_publisher_waits() {
+        let mut now = Instant::now();
+        let (mut acks, mut track) = (Acks::default(), Track::new(TrackConfig::default(), Mode::Reliable, 0));
+        track.set_hurried(true);
+        let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
+        acks.poll(now, &track);
+        for (id, pause) in (0..).zip([COALESCE, COALESCE / 2, Duration::ZERO]) {
+            now += pause;
+            push(now, &mut track, id, 10);
+            track.read(child);
+            track.ack(now, child, id + 1);
+            assert_eq!(acks.poll(now, &track) == AckStep::Send(Frame::Ack(id + 1)), !pause.is_zero());
+        }
     }
 
     #[test]

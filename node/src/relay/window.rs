@@ -17,8 +17,8 @@ const LEAST_BYTES: usize = 128 * 1024;
 /// The delay may be this many times the least, and so much more.
 const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
-/// Relays let acknowledgements wait for each other, and so much more passes at each level.
-const DELAY_OF_LEVEL: Duration = Duration::from_millis(10);
+/// On busy links, objects and acknowledgements wait a little at each level.
+const DELAY_OF_LEVEL: Duration = Duration::from_millis(6);
 /// By how much the window grows at least, and shrinks, in a round, once the delay was too long for the first time.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;

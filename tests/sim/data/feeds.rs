@@ -26,8 +26,8 @@ pub(super) struct Feeding {
     pub(super) given: u64,
 }
 
-/// Bytes that are sent in one go.
-const BATCH_BYTES: usize = 64 * 1024;
+/// Bytes that are sent in one go. They arrive together, as a record of TLS does.
+const BATCH_BYTES: usize = 16 * 1024;
 
 impl World {
     pub(crate) fn on_opening(&mut self, host: u32, other: u32, conn: ConnId, bytes: &[u8]) {
