@@ -1,9 +1,11 @@
 //! Real nodes: whoever follows a track before it begins gets all of it, and an end is an end only if the publisher has come to it.
 
-use banyan_node::{End, From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber};
+use banyan_node::{
+    End, From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, relay::TrackConfig,
+};
 use bytes::Bytes;
 
-use crate::kit::{eventually, mesh, receive_all, track, within};
+use crate::kit::{attached, eventually, mesh, receive_all, track, within};
 
 async fn acquainted(nodes: &[Node]) {
     for node in nodes {
@@ -177,4 +179,34 @@ async fn of_two_publications_in_quick_succession_whoever_waits_gets_the_first() 
             assert_eq!(first, "first", "{name}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orphan_that_looks_for_a_place_for_longer_than_its_claim_lasts_misses_nothing() {
+    const OBJECT: usize = 64 * 1024;
+    let config = TrackConfig::default();
+    let objects = 3 * config.ring.bytes_max / OBJECT;
+    let nodes = mesh(3, |_, builder| builder.root_slots(1)).await;
+    acquainted(&nodes).await;
+    let mut publisher = publish(&nodes[0], "file", Mode::Reliable).await;
+    let _relay = subscribe(&nodes[1], "file", From::Oldest).await;
+    attached(&nodes[0], "file", 2).await;
+    let mut orphan = subscribe(&nodes[2], "file", From::Oldest).await;
+    attached(&nodes[0], "file", 3).await;
+
+    nodes[0].set_capacity(0).await.expect("runs");
+    nodes[1].shutdown().await;
+    attached(&nodes[0], "file", 1).await;
+    let send = async {
+        for _ in 0..objects {
+            publisher.send(vec![0; OBJECT].into()).await.expect("sends");
+        }
+        publisher.finish().await.expect("finishes");
+    };
+    let receive = async {
+        tokio::time::sleep(2 * config.hold).await;
+        nodes[0].set_capacity(1).await.expect("runs");
+        receive_all(&mut orphan).await
+    };
+    assert_eq!(tokio::join!(send, receive).1.len(), objects);
 }

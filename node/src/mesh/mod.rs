@@ -33,6 +33,7 @@ mod tests;
 mod trees;
 pub mod uplink;
 mod volunteer;
+mod whereabouts;
 pub mod why;
 
 use std::{
@@ -59,6 +60,7 @@ pub use session::{Session, supersedes};
 use trees::Trees;
 use uplink::{Headroom, Sounding, Uplink};
 use volunteer::Askers;
+pub use whereabouts::Whereabouts;
 
 /// Gossip, trees and links of one node.
 pub struct Mesh {

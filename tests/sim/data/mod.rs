@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::TrackName;
 use banyan_node::{
-    mesh::Input,
+    mesh::{Input, Whereabouts},
     relay::{Epochs, Opening},
 };
 
@@ -37,6 +37,7 @@ pub(crate) struct LocalTrack {
     /// Streams of those who borrow here, and the bytes that they got since traffic was last sampled.
     borrowers: BTreeMap<ConnId, Line>,
     lent: u64,
+    whereabouts: Whereabouts,
     told: (u64, u64, u64),
     sampled: Sampled,
 }
@@ -114,7 +115,8 @@ impl World {
             return;
         };
         if let Some(line) = local.epochs.line() {
-            let news = line.lock().handle_timeout(now);
+            let mut news = local.whereabouts.tend(now, &process.mesh, track, line.epoch, &mut line.lock());
+            news |= line.lock().handle_timeout(now);
             let (epoch, (oldest, next)) = (line.epoch, line.bounds());
             let brought: Vec<_> = if trial { line.lock().brought().collect() } else { Vec::new() };
             let bounds = (epoch, oldest, next);

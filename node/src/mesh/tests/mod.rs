@@ -4,6 +4,7 @@ mod bounds;
 mod many_tracks;
 mod power_cut;
 mod volunteers;
+mod whereabouts;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

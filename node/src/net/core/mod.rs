@@ -423,7 +423,10 @@ impl Core {
                 if let Some(local) = self.tracks.get_mut(&track) {
                     local.note_begin(peer, ticket, begin);
                 }
-                self.mesh.handle_input(Instant::now(), mesh::Input::ParentOpened { track, peer, ticket });
+                let now = Instant::now();
+                self.mesh.handle_input(now, mesh::Input::ParentOpened { track: track.clone(), peer, ticket });
+                // Others may ask for a place at once: the tree has to know where the ring begins.
+                self.tend_track(now, &track);
             }
             FromTask::PullEnded { track, peer, ticket, reason } => self.on_pull_ended(track, peer, ticket, reason),
             FromTask::ParentLied { track, peer } => {

@@ -6,6 +6,7 @@
 //! and the origin publishes at most [`TrackConfig::window_bytes`] beyond stable. So whatever an
 //! orphan still needs is in the ring of whichever parent it finds. A child that vanishes keeps its
 //! claim for [`TrackConfig::hold`], the time it has to turn up elsewhere; one that falls silent on an open stream, likewise.
+//! The origin waits longer for one that says that it is still looking ([`Track::set_orphans`]).
 //!
 //! A live track has no acknowledgements: rings keep the recent past, and a reader that falls
 //! behind it gets a gap.
@@ -98,6 +99,10 @@ pub struct Track {
     paused: bool,
     /// Somebody who followed the track before it began has no place in its tree yet.
     awaited: bool,
+    /// Somebody who had a place looks for another: nothing more becomes stable.
+    orphans: bool,
+    /// The tree is being built.
+    forming: bool,
     /// Until when the origin waits for its first child.
     expects_child: Option<Instant>,
     readers: BTreeMap<ReaderId, Reader>,
@@ -160,6 +165,8 @@ impl Track {
             gap_end: None,
             paused: false,
             awaited: false,
+            orphans: false,
+            forming: false,
             expects_child: None,
             readers: BTreeMap::new(),
             next_reader: 0,

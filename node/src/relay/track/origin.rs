@@ -28,7 +28,7 @@ impl Track {
     }
 
     fn has_room(&self, length: usize, window: usize) -> bool {
-        if self.ring.tail_bytes() >= TAIL_BYTES_MAX {
+        if self.ring.tail_bytes() >= TAIL_BYTES_MAX || self.forming && self.hurried {
             return false;
         }
         let fits = |bytes, most| bytes == 0 || bytes + length <= most;
@@ -113,6 +113,26 @@ impl Track {
         self.expects_child = Some(until);
     }
 
+    /// Says whether the tree is being built. A publisher that would fill all links waits meanwhile: each step of building
+    /// would queue behind its objects. Returns whether that is news.
+    pub const fn set_forming(&mut self, forming: bool) -> bool {
+        std::mem::replace(&mut self.forming, forming) != forming
+    }
+
+    /// Says whether somebody who had a place in the tree looks for another. Meanwhile nothing more becomes stable, so every ring
+    /// keeps what it needs. Returns whether that is news.
+    pub fn set_orphans(&mut self, orphans: bool) -> bool {
+        let is_news = std::mem::replace(&mut self.orphans, orphans) != orphans;
+        self.follow_acks();
+        is_news
+    }
+
+    /// Whether a publisher with a pace of its own is held up by orphans, if at all. That says nothing of the links.
+    #[must_use]
+    pub const fn waits_for_orphans(&self) -> bool {
+        self.orphans && !self.hurried
+    }
+
     /// See [`Track::set_awaited`].
     #[must_use]
     pub const fn is_awaited(&self) -> bool {
@@ -128,7 +148,7 @@ impl Track {
     /// At the origin, stable is what all readers have acknowledged.
     pub(super) fn follow_acks(&mut self) {
         let acked = self.acked();
-        if self.origin && acked > self.stable {
+        if self.origin && !self.orphans && acked > self.stable {
             self.stable = acked;
             self.stable_bytes = self.ring.appended() - self.ring.bytes_from(acked) as u64;
         }

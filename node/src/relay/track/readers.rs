@@ -17,6 +17,9 @@ use crate::relay::{
 /// Most claims of lost readers kept at a time; the oldest gives way.
 const HOLDS_MAX: usize = 64;
 
+/// For so long after a child was lost, what is known of its place may be older than that.
+const NEWS: Duration = Duration::from_millis(300);
+
 /// A child that is so far behind the newest object lets those wait that are deferred.
 const LAG: Duration = Duration::from_millis(100);
 
@@ -106,7 +109,7 @@ pub(super) struct Hold {
     owner: Option<Owner>,
     /// It has consumed what is below this id.
     acked: u64,
-    until: Instant,
+    since: Instant,
 }
 
 impl Reader {
@@ -263,13 +266,31 @@ impl Track {
         // Also one that had consumed everything: it needs what comes until it is back.
         let mut later = self.readers.range(name..).map(|(_, other)| other);
         let is_back = reader.owner.is_some() && later.any(|other| other.owner == reader.owner && other.has_claim());
-        if hold && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
+        // The origin's last child may have moved into a loop, and a publisher without readers outruns every ring at once.
+        let was_last = reader.kind == ReaderKind::Child && self.is_origin_alone();
+        if (hold || was_last && self.hurried) && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
             if self.holds.len() == HOLDS_MAX {
                 self.holds.remove(0);
             }
-            self.holds.push(Hold { owner: reader.owner, acked: reader.acked, until: now + self.config.hold });
+            self.holds.push(Hold { owner: reader.owner, acked: reader.acked, since: now });
         }
         self.follow_acks();
+    }
+
+    /// Whether this is the origin, and no child holds it back.
+    fn is_origin_alone(&self) -> bool {
+        self.origin && !self.readers.values().any(|reader| reader.kind == ReaderKind::Child && reader.has_claim())
+    }
+
+    /// Ends the claims of lost children that have a place elsewhere, if the publisher waits for them. Returns whether there were any.
+    pub fn release_claims(&mut self, now: Instant, is_placed: impl Fn(&PeerId) -> bool) -> bool {
+        if !self.hurried || self.is_origin_alone() {
+            return false;
+        }
+        let before = self.holds.len();
+        self.holds.retain(|hold| now < hold.since + NEWS || !hold.owner.is_some_and(|(peer, _)| is_placed(&peer)));
+        self.follow_acks();
+        self.holds.len() < before
     }
 
     /// A deferred child of a live track gets nothing while another one is behind: the link does not carry all of them.
@@ -414,7 +435,7 @@ impl Track {
     /// publisher may be waiting. Returns whether readers or the parent have to know.
     pub fn handle_timeout(&mut self, now: Instant) -> bool {
         let before = (self.holds.len(), self.readers.values().filter(|reader| reader.cut_off).count());
-        self.holds.retain(|hold| hold.until > now);
+        self.holds.retain(|hold| now < hold.since + self.config.hold);
         self.ring.evict(now);
         if self.mode == Mode::Live {
             self.skip_behind(now);

@@ -24,8 +24,7 @@ impl Core {
             return;
         };
         let line = local.shared.line().filter(|line| line.epoch == opening.epoch);
-        let has = local.borrowers.iter().filter(|(borrower, _)| *borrower == peer).count();
-        let Some(line) = line.filter(|_| local.borrowers.len() < LOANS_MAX && has < LOANS_OF_PEER_MAX) else { return };
+        let Some(line) = line.filter(|_| has_room(&local.borrowers, peer)) else { return };
         let yields = (line.lock().mode() == Mode::Reliable && !stream.is_same_machine()).then(|| self.library.pace());
         let sent = Arc::clone(&local.lent);
         let task = tokio::spawn(async move {
@@ -51,5 +50,28 @@ impl Core {
                 || (super::routes::addresses_of(&self.mesh, &peer), Opening::of_loan(track.clone(), source.epoch));
             pulling.loans.open(peer, &self.host, way);
         }
+    }
+}
+
+/// Whether a peer may have a loan beside these.
+fn has_room<T>(loans: &[(PeerId, T)], peer: PeerId) -> bool {
+    loans.len() < LOANS_MAX && loans.iter().filter(|(borrower, _)| *borrower == peer).count() < LOANS_OF_PEER_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loans_are_limited_for_each_peer_and_for_all() {
+        let mut loans = Vec::new();
+        let granted = [1, 2, 3, 4, 5].map(|number| {
+            let (peer, before) = (PeerId::from_key_bytes([number; 32]), loans.len());
+            for _ in 0..10 {
+                loans.extend(has_room(&loans, peer).then_some((peer, ())));
+            }
+            loans.len() - before
+        });
+        assert_eq!(granted, [2, 2, 2, 2, 0]);
     }
 }

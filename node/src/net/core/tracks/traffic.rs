@@ -42,6 +42,9 @@ impl LocalTrack {
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
             self.sampled = (line.epoch, state.counters().bytes, line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
+            if state.waits_for_orphans() {
+                held = Duration::ZERO;
+            }
             let deferred = state.has_deferred();
             drop(state);
             // Nobody else tells those who come last that the others have everything.
