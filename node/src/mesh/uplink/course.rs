@@ -66,6 +66,11 @@ impl Course {
         bytes
     }
 
+    /// Whether it is behind, even if it is catching up at the moment.
+    pub(super) fn is_late(&self) -> bool {
+        self.behind.back().is_some_and(|(_, behind)| *behind >= LATE)
+    }
+
     /// Bytes that it got in the last second.
     pub(super) fn rate(&self) -> u64 {
         self.got.iter().map(|(_, bytes)| bytes).sum()

@@ -288,19 +288,21 @@ impl Uplink {
         self.cut.is_some_and(|at| now.saturating_duration_since(at) < SETTLING)
     }
 
-    /// Whether children lag, but too few to show that the uplink is full.
-    pub(super) fn doubt(&self, now: Instant) -> Option<Doubt> {
-        let since = self.courses.values().filter_map(|course| course.lags).min()?;
-        let lasts = now.saturating_duration_since(since) >= DOUBT_AFTER;
+    /// Whether children lag, but too few to show that the uplink is full. A doubt that `is_checked` lasts while anybody is late: on a
+    /// full link children starve and catch up by turns.
+    pub(super) fn doubt(&self, now: Instant, is_checked: bool) -> Option<Doubt> {
+        let lags_long = |course: &Course| course.lags.is_some_and(|since| now >= since + DOUBT_AFTER);
+        let lasts = self.courses.values().any(|course| if is_checked { course.is_late() } else { lags_long(course) });
         if !lasts || self.courses.len() < DOUBT_CHILDREN || self.full_since.is_some() || self.is_settling(now) {
             return None;
         }
-        let children = |lagging: bool| -> BTreeSet<PeerId> {
-            let courses = self.courses.iter().filter(|(_, course)| course.lags.is_some() == lagging);
+        let children = |late: bool| -> BTreeSet<PeerId> {
+            let courses = self.courses.iter().filter(|(_, course)| course.is_late() == late);
             courses.map(|((_, child), _)| *child).collect()
         };
-        let keeping_up = children(false).difference(&children(true)).copied().collect();
-        Some(Doubt { out: self.rate_out(now, FULL_MAX), keeping_up }).filter(|doubt| doubt.out > 0)
+        let late = children(true);
+        let keeping_up = children(false).difference(&late).copied().collect();
+        Some(Doubt { out: self.rate_out(now, FULL_MAX), keeping_up, late: late.len() }).filter(|doubt| doubt.out > 0)
     }
 
     /// Of an only child nobody can tell whose link is slow. If it lags for long the uplink counts as full, so that the child

@@ -17,6 +17,8 @@ const TRIES: usize = 2;
 /// the link of a child may be far narrower than the uplink.
 const ROOM: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
+/// If several are late, a train has to get so many times that. It can push others aside, and take a third of a full link.
+const SEVERAL_LATE: f64 = 3.0;
 /// The pause after a check. It doubles while the same lag goes on and there is room.
 const PAUSE: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 2;
@@ -26,8 +28,9 @@ const DOUBLINGS_MAX: u32 = 2;
 pub(super) struct Doubt {
     /// Bytes a second that go out.
     pub(super) out: u64,
-    /// The children that do not lag.
+    /// The children that are not late, and how many are.
     pub(super) keeping_up: Vec<PeerId>,
+    pub(super) late: usize,
 }
 
 /// The state of the checks.
@@ -82,11 +85,13 @@ impl Headroom {
             Some((check, _)) => doubt.and(Some(check))?,
             None if self.is_checking() || self.not_before.is_some_and(|at| now < at) => return None,
             None => {
-                let Some(Doubt { out, keeping_up }) = doubt.filter(|doubt| doubt.keeping_up.len() >= TRIES) else {
+                let Some(Doubt { out, keeping_up, late }) = doubt.filter(|doubt| doubt.keeping_up.len() >= TRIES)
+                else {
                     self.vain = 0;
                     return None;
                 };
-                let room = (out as f64 * ROOM.min(ROOM_CHILDREN / keeping_up.len() as f64)) as u64;
+                let times = if late > 1 { SEVERAL_LATE } else { 1.0 };
+                let room = (times * out as f64 * ROOM.min(ROOM_CHILDREN / keeping_up.len() as f64)) as u64;
                 Check { out, room, untried: rng.choose_multiple(keeping_up, TRIES) }
             }
         };
@@ -110,14 +115,15 @@ mod tests {
     const OUT: u64 = 12_000_000;
 
     /// Two minutes of doubt, in which trains get these parts of `OUT` in turn. Returns how many were sent, and the verdict.
-    fn check(parts: &[f64]) -> (usize, Option<u64>) {
+    fn check(late: usize, parts: &[f64]) -> (usize, Option<u64>) {
         let (mut headroom, mut rng, start) = (Headroom::default(), fastrand::Rng::with_seed(1), Instant::now());
         let (mut trains, mut answers) = (0, Vec::<(Instant, PeerId, Probed)>::new());
         for now in (0..1_200).map(|sample| start + SAMPLE_EVERY * sample) {
             for (at, from, answer) in answers.extract_if(.., |(at, ..)| *at <= now) {
                 headroom.on_answer(at, from, &answer);
             }
-            match headroom.step(now, Some(Doubt { out: OUT, keeping_up: (0..20).map(peer).collect() }), &mut rng) {
+            match headroom.step(now, Some(Doubt { out: OUT, keeping_up: (0..20).map(peer).collect(), late }), &mut rng)
+            {
                 Some(Step::Full(carries)) => return (trains, Some(carries)),
                 Some(Step::Send(train)) => {
                     let (rate, mut at) = (parts[trains % parts.len()] * OUT as f64, now);
@@ -141,7 +147,7 @@ mod tests {
     #[test]
     fn a_check_ends_without_a_verdict_when_nobody_lags_any_more() {
         let (mut headroom, mut rng, now) = (Headroom::default(), fastrand::Rng::with_seed(1), Instant::now());
-        let doubt = Doubt { out: OUT, keeping_up: (0..20).map(peer).collect() };
+        let doubt = Doubt { out: OUT, keeping_up: (0..20).map(peer).collect(), late: 1 };
         assert!(matches!(headroom.step(now, Some(doubt), &mut rng), Some(Step::Send(_))));
         assert!(headroom.step(now + PAUSE, None, &mut rng).is_none() && !headroom.is_checking());
     }
@@ -149,13 +155,19 @@ mod tests {
     #[test]
     fn an_uplink_is_full_if_two_children_that_keep_up_can_get_little_more() {
         for part in [0.001, 0.04, 0.13] {
-            assert_eq!(check(&[part]), (2, Some(OUT)), "{part}");
+            assert_eq!(check(1, &[part]), (2, Some(OUT)), "{part}");
         }
     }
 
     #[test]
+    fn while_several_are_late_a_train_that_gets_a_third_shows_no_room() {
+        assert_eq!(check(3, &[0.33]), (2, Some(OUT)));
+        assert_eq!(check(3, &[0.6]), (8, None));
+    }
+
+    #[test]
     fn an_uplink_with_room_is_checked_less_and_less_often() {
-        assert_eq!(check(&[0.17]), (8, None));
-        assert_eq!(check(&[0.04, 3.0]), (16, None), "one child has little room itself");
+        assert_eq!(check(1, &[0.17]), (8, None));
+        assert_eq!(check(1, &[0.04, 3.0]), (16, None), "one child has little room itself");
     }
 }

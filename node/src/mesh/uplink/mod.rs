@@ -157,7 +157,7 @@ impl Mesh {
 
     /// Returns whether the uplink has turned out to be full although few children lag.
     fn check_headroom(&mut self, now: Instant) -> bool {
-        match self.headroom.step(now, self.uplink.doubt(now), &mut self.rng) {
+        match self.headroom.step(now, self.uplink.doubt(now, self.headroom.is_checking()), &mut self.rng) {
             Some(Step::Send(train)) => train.probes().for_each(|(to, probe)| self.send(to, probe)),
             Some(Step::Full(carries)) => {
                 self.uplink.on_full(now, carries);

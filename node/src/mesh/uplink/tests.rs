@@ -99,10 +99,13 @@ fn a_child_with_a_slow_link_is_found_and_the_others_stay() {
 fn before_one_of_many_children_is_blamed_the_uplink_is_doubted() {
     let mut star = Star::new(24);
     assert_eq!(star.run(Duration::from_secs(2), 4 * MBIT, 200 * MBIT, &[]), (None, None));
-    assert!(star.uplink.doubt(star.now).is_none());
+    assert!(star.uplink.doubt(star.now, false).is_none());
     assert_eq!(star.run(Duration::from_secs(1), 4 * MBIT, 200 * MBIT, &[MBIT]), (None, None));
-    let doubt = star.uplink.doubt(star.now).expect("one lags");
+    let doubt = star.uplink.doubt(star.now, false).expect("one lags");
     assert_eq!((doubt.out / MBIT, doubt.keeping_up), (93, (1..24).map(peer).collect()));
+    star.run(Duration::from_millis(600), 4 * MBIT, 200 * MBIT, &[5 * MBIT]);
+    let doubts = [false, true].map(|is_checked| star.uplink.doubt(star.now, is_checked).is_some());
+    assert_eq!(doubts, [false, true], "it catches up, and is still late");
 }
 
 #[test]
