@@ -104,6 +104,12 @@ pub(crate) fn add_host(host: usize, device: &str) -> Done {
     command(&format!("ip -n {namespace} route add default dev eth0"))
 }
 
+/// Chooses the congestion control of a host's TCP connections to the other hosts.
+#[allow(dead_code, reason = "the benchmark beside other systems does not")]
+pub(crate) fn set_congestion_control(host: usize, name: &str) -> Done {
+    command(&format!("ip -n {} route replace 10.78.0.0/24 dev eth0 congctl {name}", namespace(host)))
+}
+
 /// Frees the name of a host. Its namespace goes with its last process.
 pub(crate) fn remove_host(host: usize) {
     let _ = command(&format!("ip netns del {}", namespace(host)));

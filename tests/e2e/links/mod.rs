@@ -53,6 +53,9 @@ pub(crate) struct Args {
     /// Size of an object
     #[arg(long, value_name = "BYTES", default_value_t = 16 * 1024, value_parser = clap::value_parser!(u32).range(16..=1 << 24))]
     size: u32,
+    /// Congestion control of the hosts' TCP, such as cubic or bbr; that of this system if none is named
+    #[arg(long, value_name = "NAME")]
+    tcp: Option<String>,
     /// More arguments for `banyan run` on every host, such as "--root-slots 2"
     #[arg(long, value_name = "ARGUMENTS", allow_hyphen_values = true, default_value = "")]
     run_args: String,
@@ -105,6 +108,9 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
     // What is declared first is dropped last: nodes end before their hosts do.
     let _stations = if case.shared { Some(Stations::new(case.links.len(), case.links[0])?) } else { None };
     let network = if case.shared { None } else { Some(Network::new(&case.links)?) };
+    if let Some(name) = &args.tcp {
+        (1..=case.links.len()).try_for_each(|host| network::set_congestion_control(host, name))?;
+    }
     let nodes = start(banyan, case, args, &folder)?;
     let epoch = Instant::now();
     let receivers: Vec<Receiver> =
