@@ -86,7 +86,7 @@ pub enum Input {
         /// What it said.
         message: Message,
     },
-    /// A control link is up.
+    /// A control link is up, or has taken the place of another one to the same process.
     LinkUp {
         /// To whom.
         peer: PeerId,

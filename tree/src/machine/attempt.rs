@@ -256,6 +256,19 @@ impl Tree {
         self.send(peer, Message::Join { request, source, height, need, repair, lost });
     }
 
+    /// A new link has taken the place of the one over which the peer was asked, and question or answer may be lost with that.
+    /// The peer gets no more time by it.
+    pub(super) fn ask_again(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
+        let deadline = match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
+            Some(Phase::Asked { peer: asked, until, .. }) if *asked == peer => *until,
+            _ => return,
+        };
+        self.ask(now, cx, peer);
+        if let Some(Attempt { phase: Phase::Asked { until, .. }, .. }) = &mut self.upstream.attempt {
+            *until = deadline;
+        }
+    }
+
     /// The peer being asked cannot be the parent now.
     pub(super) fn fail_target(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else {

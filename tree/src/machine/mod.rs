@@ -183,6 +183,7 @@ impl Tree {
                 Err(_) => self.malformed += 1,
             },
             Input::LinkUp { peer } => {
+                self.ask_again(now, cx, peer);
                 self.on_link_up(now, cx, peer);
                 self.on_volunteer_linked(peer);
             }

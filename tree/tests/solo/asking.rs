@@ -28,10 +28,23 @@ fn one_request_is_outstanding_at_a_time() {
     let mut solo = seeker(&[10, 11, 12]);
     solo.pass(ms(999));
     solo.input(Input::TableChanged);
-    solo.input(Input::LinkUp { peer: peer(11) });
+    let other = if solo.all_asked() == [peer(11)] { peer(12) } else { peer(11) };
+    solo.input(Input::LinkUp { peer: other });
     assert_eq!(solo.all_asked().len(), 1);
     solo.pass(ms(1));
     assert_eq!(solo.all_asked().len(), 2, "no answer within 1 s: the next one");
+}
+
+/// Two nodes that dial each other at once have a link, and then another in its place.
+#[test]
+fn a_request_is_repeated_over_a_new_link_and_gets_no_more_time() {
+    let mut solo = seeker(&[10, 11]);
+    let first = solo.all_asked()[0];
+    solo.pass(ms(600));
+    solo.input(Input::LinkUp { peer: first });
+    assert_eq!(solo.all_asked(), [first, first]);
+    solo.pass(ms(400));
+    assert_eq!(solo.all_asked().len(), 3);
 }
 
 #[test]
