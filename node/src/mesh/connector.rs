@@ -95,13 +95,13 @@ struct Bootstrap {
     dialling: bool,
     backoff: Option<Backoff>,
     next: Instant,
-    /// The node has joined by it, and dials it to see whether another part of the mesh is there.
-    visit: bool,
+    /// The node has joined by it, through this peer, and dials it to see whether another part of the mesh is there.
+    visit: Option<PeerId>,
 }
 
 impl Bootstrap {
     const fn new(now: Instant) -> Self {
-        Self { peer: None, dialling: false, backoff: None, next: now, visit: false }
+        Self { peer: None, dialling: false, backoff: None, next: now, visit: None }
     }
 }
 
@@ -218,7 +218,7 @@ impl Connector {
         self.discovered.remove(&peer);
         let mut visit = false;
         if let Some(entry) = bootstrap.and_then(|index| self.bootstraps.get_mut(index)) {
-            visit = entry.visit && known;
+            visit = entry.visit.is_some() && known;
             *entry = Bootstrap { peer: Some(peer), backoff: entry.backoff, ..Bootstrap::new(now) };
         }
         self.wake(now);
@@ -351,6 +351,10 @@ impl Connector {
         let (least, most) = VISIT_AFTER;
         let pause = self.config.revisit * u32::try_from(peers.live_len()).unwrap_or(most).clamp(least, most);
         for (index, entry) in self.bootstraps.iter_mut().enumerate() {
+            // A second connection would take the place of the link, and of the tracks that depend on it.
+            if let Some(peer) = entry.visit.take_if(|peer| !entry.dialling && links.link(peer).is_some()) {
+                (entry.peer, entry.next) = (Some(peer), now);
+            }
             let there = entry.peer.is_some_and(|peer| peer == self.me || links.link(&peer).is_some());
             if there || entry.dialling || entry.next > now {
                 continue;
@@ -359,7 +363,7 @@ impl Connector {
             if entry.peer.is_some() && !links.is_empty() {
                 // Drawn, so that those who joined together do not come back together.
                 entry.next = now + pause / 2 + pause.mul_f64(self.rng.f64());
-                (entry.peer, entry.visit, entry.backoff) = (None, true, None);
+                (entry.visit, entry.backoff) = (entry.peer.take(), None);
                 continue;
             }
             entry.dialling = true;

@@ -355,6 +355,21 @@ fn a_bootstrap_node_is_soon_let_off_by_those_who_joined_and_then_only_visited() 
 }
 
 #[test]
+fn a_bootstrap_node_is_not_visited_by_those_that_it_feeds() {
+    let mut world = World::new(30, |_| {});
+    world.run(Duration::from_secs(15));
+    world.publish_and_subscribe(0);
+    world.run(Duration::from_secs(2));
+    let origin = world.order[0];
+    let children: Vec<PeerId> =
+        world.mesh(0).tree(&track()).expect("it publishes").children().map(|(peer, _)| peer).collect();
+    assert!(children.len() > 20, "{} children", children.len());
+    world.dials.clear();
+    world.run(Duration::from_secs(100));
+    assert!(!world.dials.iter().any(|(from, to)| *to == origin && children.contains(from)));
+}
+
+#[test]
 fn no_supplementary_links_when_they_are_switched_off() {
     let mut world = World::new(6, |config| config.connector.max_links = 0);
     world.run(Duration::from_secs(30));
