@@ -69,7 +69,7 @@ impl Tree {
     }
 
     /// While a tree is fitted to its uplinks many places are free for a moment that others are sent to. Whoever has just been
-    /// moved, by itself or with a parent, looks for a better one later.
+    /// moved, by itself or down with a parent, looks for a better one later.
     pub(super) fn rest_while_fitting(&mut self, now: Instant) {
         if self.load.uplink.is_some() {
             self.moves.not_before = self.moves.not_before.max(now + FITTING);
@@ -135,14 +135,14 @@ impl Tree {
         let Some((source, depth)) = self.source.zip(self.upstream.last_depth) else {
             return;
         };
-        if self.is_near_enough(cx, source, depth) {
+        let Some(parent_max) = self.worthwhile_parent_depth(cx, source, depth) else {
             return;
-        }
+        };
         if now < self.moves.not_before {
             return self.wake_upkeep_at(self.moves.not_before);
         }
         // A new parent at `depth - 1 - gain` gains that many levels.
-        let gaining = |gain: u8| depth.checked_sub(gain.saturating_add(1));
+        let gaining = |gain: u8| depth.checked_sub(gain.saturating_add(1)).map(|deepest| deepest.min(parent_max));
         if let Some(deepest) =
             gaining(self.config.move_gain).filter(|deepest| self.has_place(now, cx, source, *deepest))
         {
@@ -166,18 +166,28 @@ impl Tree {
         }
     }
 
+    /// How deep a new parent may be at most for a move to be worth it; `None` if none is.
+    ///
     /// Where uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree shifts in waves.
-    /// There a node stays unless it is more than twice as deep as a binary tree of all followers would be; in a striped
-    /// tree, unless it is a whole fork deeper than that need be.
-    fn is_near_enough(&self, cx: &Context<'_>, source: Source, depth: u8) -> bool {
+    /// There a node moves only if it is more than twice as deep as a binary tree of all followers would be, and only to where it
+    /// no longer is. In a striped tree it moves if it is a whole fork deeper than that need be.
+    fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
         if let Some(Stripes { lenders, calling, .. }) = self.load.stripes {
             let lenders = lenders.min(LENDERS_MAX);
-            return calling || usize::from(depth) <= Stripes::depth(lenders, followers) + usize::from(lenders);
+            let is_far = usize::from(depth) > Stripes::depth(lenders, followers) + usize::from(lenders);
+            return (is_far && !calling).then_some(u8::MAX);
         }
-        let few = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= FEW_CHILDREN);
         // Of a track that takes all there is, depth costs a moment and each move a pause for all below.
-        self.load.takes_all() || few && u32::from(depth) <= 2 * followers.max(1).ilog2()
+        if self.load.takes_all() {
+            return None;
+        }
+        if self.load.uplink.is_none_or(|uplink| self.load.fitting_into(uplink) > FEW_CHILDREN) {
+            return Some(u8::MAX);
+        }
+        let near = u8::try_from(2 * followers.max(1).ilog2()).unwrap_or(u8::MAX);
+        // Who feeds nobody would lose its new place to the next one who does.
+        (depth > near && self.admitted_max() > 0).then_some(near.saturating_sub(1))
     }
 
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8) -> bool {

@@ -355,7 +355,8 @@ impl Tree {
                 if attached {
                     self.upstream.last_depth = u8::try_from(path.len()).ok();
                 }
-                let moved = parent.path != path;
+                // A move up above this node is no part of fitting.
+                let moved = parent.path != path && path.len() >= parent.path.len();
                 (parent.path, parent.siblings) = (path, siblings);
                 if moved {
                     self.rest_while_fitting(now);

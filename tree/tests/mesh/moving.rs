@@ -28,16 +28,43 @@ fn node_moves_up_two_levels_without_an_interruption() {
     }
 }
 
+/// A chain in which everybody has heard that uplinks carry so many children.
+fn fitted_chain(length: u16, children: u16) -> World {
+    let mut world = chain(7, length);
+    world.input(0, Input::Load(Load { rate: 1_000, ..Load::default() }));
+    world.input(0, Input::Fit { children_max: children, uplink: Some(1_500 * u64::from(children)) });
+    world.run(s(2));
+    world
+}
+
 #[test]
 fn where_uplinks_carry_few_children_only_a_node_that_is_far_down_moves_up() {
     for (children, length, moves) in [(3, 4, 0), (3, 8, 1), (30, 4, 1)] {
-        let mut world = chain(7, length);
-        world.input(0, Input::Load(Load { rate: 1_000, ..Load::default() }));
-        world.input(0, Input::Fit { children_max: children, uplink: Some(1_500 * u64::from(children)) });
-        world.run(s(2));
+        let mut world = fitted_chain(length, children);
         world.set_capacity(0, 2);
         world.run(s(15));
         assert_eq!(moves_up(&world), moves, "{children} children fit, a chain of {length}");
+    }
+}
+
+#[test]
+fn where_uplinks_carry_few_children_nobody_moves_to_a_place_that_is_still_far_down() {
+    for (parent, moves) in [(6, 0), (5, 1)] {
+        let mut world = fitted_chain(12, 3);
+        world.set_capacity(parent, 2);
+        world.run(s(15));
+        assert_eq!(moves_up(&world), moves, "a place below {parent}");
+    }
+}
+
+#[test]
+fn a_node_whose_uplink_carries_nobody_does_not_move_up() {
+    for (children_max, moves) in [(0, 0), (1, 1)] {
+        let mut world = fitted_chain(7, 3);
+        world.input(7, Input::Fit { children_max, uplink: Some(500 + 1_000 * u64::from(children_max)) });
+        world.set_capacity(0, 2);
+        world.run(s(15));
+        assert_eq!(moves_up(&world), moves, "{children_max} children fit");
     }
 }
 
