@@ -16,8 +16,10 @@ use crate::relay::{Mode, Track, epochs::YOUNG};
 
 /// How long the origin waits for an orphan.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// After a wait that has run out, it waits for nobody for so long: followers that come and go must not stop a track.
-const REST: Duration = Duration::from_secs(30);
+/// Followers that come and go must not stop a track. So all waits add up to no more than this, and each is forgotten in so many
+/// times as long as it took.
+const WAITED_MAX: Duration = Duration::from_secs(20);
+const FORGOTTEN_IN: u32 = 3;
 /// How long a new tree counts as being built at most.
 const FORMING_MAX: Duration = Duration::from_secs(2);
 
@@ -30,8 +32,12 @@ pub struct Whereabouts {
     placed: BTreeMap<PeerId, Option<Instant>>,
     /// When the last wait for an orphan ends.
     until: Option<Instant>,
-    /// When the origin began to wait, until that is over, and the rest after it.
-    began: Option<Instant>,
+    /// How long the origin has waited, less what is forgotten.
+    waited: Duration,
+    /// That was too long: it waits for nobody until a whole wait fits again.
+    rests: bool,
+    /// When it was last decided whether to wait, and how.
+    decided: Option<(Instant, bool)>,
 }
 
 impl Whereabouts {
@@ -62,12 +68,15 @@ impl Whereabouts {
     }
 
     fn waits(&mut self, now: Instant) -> bool {
-        self.began.take_if(|began| now >= *began + PATIENCE + REST);
-        if self.began.is_some_and(|began| now >= began + PATIENCE) {
-            return false;
+        if let Some((at, waited)) = self.decided {
+            let passed = now.saturating_duration_since(at);
+            self.waited = if waited { self.waited + passed } else { self.waited.saturating_sub(passed / FORGOTTEN_IN) };
         }
-        self.began = self.until.filter(|until| now < *until).map(|_| self.began.unwrap_or(now));
-        self.began.is_some()
+        self.waited = self.waited.min(WAITED_MAX);
+        self.rests = self.waited == WAITED_MAX || self.rests && self.waited + PATIENCE > WAITED_MAX;
+        let waits = !self.rests && self.until.is_some_and(|until| now < until);
+        self.decided = Some((now, waits));
+        waits
     }
 
     fn read_table(&mut self, now: Instant, mesh: &Mesh, track: &TrackName, epoch: u64) {
@@ -98,14 +107,26 @@ impl Whereabouts {
 mod tests {
     use super::*;
 
-    #[test]
-    fn orphans_without_end_hold_a_track_up_for_a_quarter_of_the_time() {
+    /// The seconds of an hour in which the origin waits, if there are orphans in some.
+    fn waited(has_orphans: impl Fn(u64) -> bool) -> Vec<u64> {
         let (mut whereabouts, start) = (Whereabouts::default(), Instant::now());
         let waits = |second: &u64| {
             let now = start + Duration::from_secs(*second);
-            whereabouts.until = Some(now + PATIENCE);
+            whereabouts.until = has_orphans(*second).then(|| now + PATIENCE);
             whereabouts.waits(now)
         };
-        assert!((0..80).filter(waits).eq((0..10).chain(40..50)));
+        (0..3_600).filter(waits).collect()
+    }
+
+    #[test]
+    fn orphans_without_end_hold_a_track_up_for_a_quarter_of_the_time() {
+        for seconds in [waited(|_| true), waited(|second| second % 10 < 9)] {
+            assert!((850..=950).contains(&seconds.len()), "{}", seconds.len());
+        }
+    }
+
+    #[test]
+    fn an_orphan_gets_its_time_although_another_has_just_had_its_own() {
+        assert!(waited(|second| second < 19).into_iter().eq(0..19));
     }
 }
