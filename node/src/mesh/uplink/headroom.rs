@@ -17,8 +17,10 @@ const TRIES: usize = 2;
 /// the link of a child may be far narrower than the uplink.
 const ROOM: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
-/// If several are late, a train has to get so many times that. It can push others aside, and take a third of a full link.
-const SEVERAL_LATE: f64 = 3.0;
+/// If several are late and a train meets a queue, it has to get so many times that. It can push others aside, and take a third of a
+/// full link.
+const CROWDED: u64 = 3;
+const QUEUE: Duration = Duration::from_millis(8);
 /// The pause after a check. It doubles while the same lag goes on and there is room.
 const PAUSE: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 2;
@@ -48,7 +50,15 @@ struct Check {
     /// Bytes a second that went out before the trains, and that a train gets at least if there is room.
     out: u64,
     room: u64,
+    late: usize,
     untried: Vec<PeerId>,
+}
+
+impl Check {
+    fn shows_room(&self, train: &Train) -> bool {
+        let is_crowded = self.late > 1 && train.queued() >= QUEUE;
+        train.rate() > if is_crowded { CROWDED * self.room } else { self.room }
+    }
 }
 
 /// What a check asks of its caller.
@@ -76,7 +86,7 @@ impl Headroom {
     /// Begins a check if there is a doubt, or goes on with one.
     pub(super) fn step(&mut self, now: Instant, doubt: Option<Doubt>, rng: &mut fastrand::Rng) -> Option<Step<'_>> {
         let mut check = match self.check.take_if(|(_, train)| train.is_over(now)) {
-            Some((check, train)) if train.rate() > check.room => {
+            Some((check, train)) if check.shows_room(&train) => {
                 self.not_before = Some(now + PAUSE * (1 << self.vain));
                 self.vain = (self.vain + 1).min(DOUBLINGS_MAX);
                 return None;
@@ -90,9 +100,8 @@ impl Headroom {
                     self.vain = 0;
                     return None;
                 };
-                let times = if late > 1 { SEVERAL_LATE } else { 1.0 };
-                let room = (times * out as f64 * ROOM.min(ROOM_CHILDREN / keeping_up.len() as f64)) as u64;
-                Check { out, room, untried: rng.choose_multiple(keeping_up, TRIES) }
+                let room = (out as f64 * ROOM.min(ROOM_CHILDREN / keeping_up.len() as f64)) as u64;
+                Check { out, room, late, untried: rng.choose_multiple(keeping_up, TRIES) }
             }
         };
         let Some(child) = check.untried.pop() else {
@@ -115,7 +124,7 @@ mod tests {
     const OUT: u64 = 12_000_000;
 
     /// Two minutes of doubt, in which trains get these parts of `OUT` in turn. Returns how many were sent, and the verdict.
-    fn check(late: usize, parts: &[f64]) -> (usize, Option<u64>) {
+    fn check(late: usize, queue: Duration, parts: &[f64]) -> (usize, Option<u64>) {
         let (mut headroom, mut rng, start) = (Headroom::default(), fastrand::Rng::with_seed(1), Instant::now());
         let (mut trains, mut answers) = (0, Vec::<(Instant, PeerId, Probed)>::new());
         for now in (0..1_200).map(|sample| start + SAMPLE_EVERY * sample) {
@@ -126,7 +135,7 @@ mod tests {
             {
                 Some(Step::Full(carries)) => return (trains, Some(carries)),
                 Some(Step::Send(train)) => {
-                    let (rate, mut at) = (parts[trains % parts.len()] * OUT as f64, now);
+                    let (rate, mut at) = (parts[trains % parts.len()] * OUT as f64, now + queue);
                     for (to, message) in train.probes() {
                         let Control::Probe(probe) = message else { panic!("{message:?}") };
                         at += Duration::from_secs_f64(probe.padding.len() as f64 / rate);
@@ -155,19 +164,24 @@ mod tests {
     #[test]
     fn an_uplink_is_full_if_two_children_that_keep_up_can_get_little_more() {
         for part in [0.001, 0.04, 0.13] {
-            assert_eq!(check(1, &[part]), (2, Some(OUT)), "{part}");
+            assert_eq!(check(1, 2 * QUEUE, &[part]), (2, Some(OUT)), "{part}");
         }
     }
 
     #[test]
     fn while_several_are_late_a_train_that_gets_a_third_shows_no_room() {
-        assert_eq!(check(3, &[0.33]), (2, Some(OUT)));
-        assert_eq!(check(3, &[0.6]), (8, None));
+        assert_eq!(check(3, 2 * QUEUE, &[0.33]), (2, Some(OUT)));
+        assert_eq!(check(3, 2 * QUEUE, &[0.6]), (8, None));
+        assert_eq!(
+            check(3, Duration::ZERO, &[0.33]),
+            (8, None),
+            "without a queue, that is what the child's link carries"
+        );
     }
 
     #[test]
     fn an_uplink_with_room_is_checked_less_and_less_often() {
-        assert_eq!(check(1, &[0.17]), (8, None));
-        assert_eq!(check(1, &[0.04, 3.0]), (16, None), "one child has little room itself");
+        assert_eq!(check(1, 2 * QUEUE, &[0.17]), (8, None));
+        assert_eq!(check(1, 2 * QUEUE, &[0.04, 3.0]), (16, None), "one child has little room itself");
     }
 }

@@ -84,6 +84,12 @@ impl Train {
         self.answered == self.pieces || now.saturating_duration_since(self.sent) >= patience
     }
 
+    /// How much longer the first probes took than their bytes explain: the time in queues on the way.
+    pub(super) fn queued(&self) -> Duration {
+        let sending = Duration::from_secs_f64(f64::from(UNTIMED) * PIECE as f64 / self.rate().max(1) as f64);
+        self.begun.map_or(PATIENCE, |begun| begun.here.saturating_duration_since(self.sent).saturating_sub(sending))
+    }
+
     /// Bytes a second that got there. However the answers came together, all of it took so long.
     pub(super) fn rate(&self) -> u64 {
         let per_second = |pieces: u32, took: Duration| {
