@@ -117,6 +117,12 @@ impl Pace {
         wait
     }
 
+    /// Most bytes to send in one go, while the rate is limited: a live object would wait behind more, however seldom that is sent.
+    #[must_use]
+    pub fn burst_bytes(&self) -> Option<usize> {
+        self.rate.map(|rate| (rate * LONG.as_secs_f64() / 2.0) as usize)
+    }
+
     /// Whether packages were sent lately.
     fn is_sending(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.window.0) < WAIT_MAX + WINDOW

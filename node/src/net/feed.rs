@@ -12,7 +12,7 @@ use super::{
     feeder::{Feeder, Fill, Sent},
     line::Line,
     pace::SharedPace,
-    writing::unless_stalled,
+    writing::{BATCH_BYTES, unless_stalled},
 };
 use crate::relay::{
     Decoder, Feed, Frame, Mode, Opening, feed,
@@ -106,7 +106,7 @@ async fn write_frames(
         // this task has nothing to do.
         yield_now().await;
         let times = feeder.bell.times();
-        match feeder.fill(line) {
+        match feeder.fill(line, yields.as_ref().map_or(BATCH_BYTES, SharedPace::batch_bytes)) {
             Fill::Some(bytes) => {
                 if let Some(pace) = &yields {
                     pace.wait_for_live(bytes as u64).await;

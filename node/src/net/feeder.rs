@@ -134,12 +134,12 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
     }
 
     /// Takes what there is from the line, unless something is still to be sent.
-    pub(super) fn fill(&self, line: &Line) -> Fill {
+    pub(super) fn fill(&self, line: &Line, budget_bytes: usize) -> Fill {
         let mut sending = self.lock();
         if !sending.is_idle() {
             return Fill::Some(0);
         }
-        match sending.fill(Instant::now(), line, BATCH_BYTES) {
+        match sending.fill(Instant::now(), line, budget_bytes) {
             (bytes @ 1.., _) => Fill::Some(bytes),
             (0, filled) if filled.cut_off => Fill::CutOff,
             (0, _) => Fill::None,

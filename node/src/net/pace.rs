@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::sleep;
 
-use super::system::lock;
+use super::{system::lock, writing::BATCH_BYTES};
 use crate::library::pace::Pace;
 
 /// The pace of a node's packages; clones share it.
@@ -46,6 +46,11 @@ impl SharedPace {
         if !wait.is_zero() {
             sleep(wait).await;
         }
+    }
+
+    /// Most bytes of a reliable track to send in one go.
+    pub(in crate::net) fn batch_bytes(&self) -> usize {
+        lock(&self.0.pace).burst_bytes().map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES))
     }
 
     /// Bytes of packages that went since this was last asked.
