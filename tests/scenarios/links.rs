@@ -20,10 +20,11 @@ const OBJECT: usize = (LINK / 200) as usize;
 
 /// Everybody is up to date by then.
 const SETTLED_MAX: Nanos = 15 * SECOND;
-/// For so long afterwards nobody moves, but to try whether more fits.
+/// For so long afterwards nobody moves.
 const REST: Nanos = 20 * SECOND;
-/// Changes of parents that each node may need, on average.
-const MOVES_MAX: f64 = 4.0;
+/// Changes of parents that each node may need on average, and the most restless one.
+const MOVES_MEAN: f64 = 4.0;
+const MOVES_MAX: f64 = 8.0;
 
 /// Hosts with the program's settings that know each other, whose links have these rates.
 pub(super) fn mesh(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u64; 2]) {
@@ -50,12 +51,14 @@ pub(super) const fn mixed(host: u32) -> [u64; 2] {
     [if host % 3 == 2 { LINK / 5 } else { LINK }, LINK]
 }
 
-/// Lets the live track of host 0 flow, and sees who is behind.
+/// Lets tracks flow, and sees who is behind.
 #[derive(Debug)]
 pub(super) struct Flow {
-    track: TrackName,
-    /// Objects a second.
+    /// The tracks with the hosts that publish them, the newest last.
+    tracks: Vec<(u32, TrackName)>,
+    /// Objects a second, of each.
     rate: u64,
+    /// When the newest track began.
     began: Nanos,
     next_object: Nanos,
     pub(super) settling: Settling,
@@ -63,11 +66,18 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// A track that takes a fifth of a link.
+    /// The track of host 0, which takes a fifth of a link.
     pub(super) fn new(world: &World, params: &Params) -> Self {
         let now = world.now();
         let settling = Settling::default();
-        Self { track: setup::track(), rate: 40, began: now, next_object: now, settling, timeline: params.timeline }
+        Self {
+            tracks: vec![(0, setup::track())],
+            rate: 40,
+            began: now,
+            next_object: now,
+            settling,
+            timeline: params.timeline,
+        }
     }
 
     /// The same with another part of a link.
@@ -75,8 +85,17 @@ impl Flow {
         Self { rate: 2 * percent, ..self }
     }
 
+    /// One more live track begins, and all other hosts follow it.
+    pub(super) fn add(&mut self, world: &mut World, origin: u32) {
+        let track: TrackName = format!("more/{}", self.tracks.len()).parse().expect("it is valid");
+        assert!(world.publish(origin, &track, Mode::Live), "host {origin} publishes");
+        (0..world.hosts.len() as u32).filter(|host| *host != origin).for_each(|host| world.subscribe(host, &track));
+        self.tracks.push((origin, track));
+        self.began = world.now();
+    }
+
     fn overbooked(&self, world: &World) -> Vec<u32> {
-        world.overbooked(&self.track, self.rate * OBJECT as u64)
+        world.overbooked(self.tracks.iter().map(|(_, track)| (track, self.rate * OBJECT as u64)))
     }
 
     pub(super) fn run(&mut self, world: &mut World, time: Nanos) {
@@ -84,35 +103,38 @@ impl Flow {
         while world.now() < end {
             let second = (world.now() - self.began) / SECOND;
             if world.now() >= self.next_object {
-                world.publish_object(0, &self.track, OBJECT);
+                for (origin, track) in &self.tracks {
+                    world.publish_object(*origin, track, OBJECT);
+                }
                 self.next_object += SECOND / self.rate;
             }
             world.run(self.next_object.min(end) - world.now());
-            self.settling.look(world, &self.track);
+            self.settling.look(world, self.tracks.iter().map(|(_, track)| track));
             if self.timeline && (world.now() - self.began) / SECOND > second {
-                self.show(world);
+                self.tracks.iter().for_each(|(_, track)| self.show(world, track));
             }
         }
     }
 
     /// One line about the last second.
-    fn show(&self, world: &World) {
-        let behind = world.behind(&self.track);
+    fn show(&self, world: &World, track: &TrackName) {
+        let behind = world.behind(track);
+        let parent = |host: u32| world.host_of(&world.mesh(host)?.tree(track)?.parent()?);
         let late: Vec<_> = behind.iter().filter(|(_, behind)| *behind > 800 * MS).collect();
         let words = |(host, behind): &&(u32, Nanos)| {
-            let parent = setup::parent(world, *host).map_or_else(|| "nobody".to_owned(), |parent| parent.to_string());
+            let parent = parent(*host).map_or_else(|| "nobody".to_owned(), |parent| parent.to_string());
             format!("{host} of {parent} by {} ms", behind / MS)
         };
         // Whoever hangs on one of them is late, too.
         let is_head = |(host, _): &&&(u32, Nanos)| {
-            setup::parent(world, *host).is_none_or(|parent| late.iter().all(|(other, _)| *other != parent))
+            parent(*host).is_none_or(|parent| late.iter().all(|(other, _)| *other != parent))
         };
         let named: Vec<String> = late.iter().filter(is_head).take(4).map(words).collect();
         let mut moves: BTreeMap<String, usize> = BTreeMap::new();
         for change in world.measure.moves_since(world.now().saturating_sub(SECOND)) {
             *moves.entry(change.reason.to_string()).or_default() += 1;
         }
-        let trees = || world.running().filter_map(|(host, mesh)| Some((host, mesh, mesh.tree(&self.track)?)));
+        let trees = || world.running().filter_map(|(host, mesh)| Some((host, mesh, mesh.tree(track)?)));
         let depth = trees().filter_map(|(.., tree)| tree.depth()).max();
         let alone = trees().filter(|(.., tree)| tree.depth().is_none()).count();
         let measured: Vec<String> = trees()
@@ -143,7 +165,8 @@ impl Flow {
         }
         report.set("missed", world.ledger().missed as f64);
         let Some(at) = settled else {
-            let late = world.behind(&self.track).iter().filter(|(_, behind)| *behind > 800 * MS).count();
+            let behind = self.tracks.iter().flat_map(|(_, track)| world.behind(track));
+            let late = behind.filter(|(_, behind)| *behind > 800 * MS).count();
             world.violated(&format!("{late} are behind {} s after the first object", 2 * SETTLED_MAX / SECOND));
         };
         report.set("settled_s", (at - began) as f64 / 1e9);
@@ -153,15 +176,19 @@ impl Flow {
         report.set("moves_max", moves.first().map_or(0, |(_, count)| *count) as f64);
         world.report_depth(report, 5);
         super::demand(world, report, "settled_s", SETTLED_MAX as f64 / 1e9);
-        super::demand(world, report, "moves_mean", MOVES_MAX);
+        super::demand(world, report, "moves_mean", MOVES_MEAN);
+        super::demand(world, report, "moves_max", MOVES_MAX);
     }
 
     /// Demands that nothing moves any more.
     pub(super) fn rest(&mut self, world: &mut World, report: &mut Report) {
+        self.run(world, (self.began + SETTLED_MAX).saturating_sub(world.now()));
         let (began, missed) = (world.now(), world.ledger().missed);
         self.run(world, REST);
         report.set("moves_at_rest", world.measure.moves_since(began).count() as f64);
         report.set("missed_at_rest", (world.ledger().missed - missed) as f64);
+        super::demand(world, report, "moves_at_rest", 0.0);
+        super::demand(world, report, "missed_at_rest", 0.0);
         if self.settling.settled_at(world.now()).is_none_or(|at| at > began) {
             world.violated("some are behind again");
         }

@@ -23,6 +23,7 @@ mod quiet;
 mod random;
 mod rolling_restart;
 mod setup;
+mod sharing;
 mod slow_relay;
 mod split;
 mod starved;
@@ -95,6 +96,9 @@ pub const ALL: &[Scenario] = &[
     live_mixed::SCENARIO,
     live_rush::SCENARIO,
     slow_relay::SCENARIO,
+    sharing::TRACKS,
+    sharing::MODES,
+    sharing::MEDIUM,
     striped::SCENARIO,
     striped::RUSH,
     flat_out::SCENARIO,

@@ -148,7 +148,7 @@ pub enum Event {
         /// The child.
         peer_id: String,
     },
-    /// Somebody finds no place in a track that this node publishes: the mesh does not carry that much to everybody.
+    /// The mesh does not carry a track that this node publishes to everybody.
     TooMuch {
         /// The track.
         track: String,

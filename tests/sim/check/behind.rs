@@ -24,8 +24,9 @@ pub struct Settling {
 
 impl Settling {
     /// Looks how far behind everybody is; often, while objects flow.
-    pub fn look(&mut self, world: &World, track: &TrackName) {
-        let behind: Vec<_> = world.behind(track).into_iter().filter(|(host, _)| !self.excused.contains(host)).collect();
+    pub fn look<'a>(&mut self, world: &World, tracks: impl IntoIterator<Item = &'a TrackName>) {
+        let behind = tracks.into_iter().flat_map(|track| world.behind(track));
+        let behind: Vec<_> = behind.filter(|(host, _)| !self.excused.contains(host)).collect();
         let in_time = behind.iter().filter(|(_, behind)| *behind < LATE).count();
         let settled = in_time * 100 >= behind.len() * SHARE;
         self.since = if settled { Some(self.since.unwrap_or(world.now())) } else { None };

@@ -115,8 +115,18 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
     let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
+    if origin_has_room_for_all(query) {
+        keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
+    }
     survey.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
     survey
+}
+
+/// Whether the origin could feed the whole mesh itself. Then there is no herd to spread; and on Wi-Fi a relay takes the air twice.
+fn origin_has_room_for_all(query: &Query<'_>) -> bool {
+    let entry = query.peers.live(&query.source.origin).and_then(|row| row.tracks.get(query.track));
+    let slots = entry.map_or(0, |entry| usize::from(entry.free) + usize::from(entry.children));
+    !query.repair && query.peers.live_len() <= slots + 1
 }
 
 /// Draws up to `count` candidates evenly from all that have a slot and a clean chain: where whoever

@@ -18,7 +18,7 @@ const END: f64 = 0.9;
 const BUFFER_BYTES: u64 = 128 * 1024;
 /// A publisher that has to wait for this part of [`COURSE`] publishes as fast as it goes.
 const HELD: f64 = 0.5;
-/// It does no longer once it had to wait for less than a tenth for so long.
+/// It does no longer once it had to wait for less than a tenth for so long, if its rate fits the tree that it had before.
 const UNHELD_FOR: Duration = Duration::from_secs(10);
 /// The moments that count as long as a track has no whole second behind it.
 const NEWEST: Duration = Duration::from_millis(300);
@@ -95,6 +95,11 @@ pub(super) struct Pace {
     /// Since when the track is published as fast as it goes, and when the publisher last had to wait.
     pub(super) flat_out: Option<Instant>,
     held_at: Option<Instant>,
+    /// Most children that the track had here.
+    children_max: u64,
+    /// Bytes that they got in the second that is under way, and in the busiest of all.
+    sent: u64,
+    sent_max: u64,
 }
 
 impl Pace {
@@ -114,8 +119,12 @@ impl Pace {
                     self.seconds.pop_front();
                 }
                 self.seconds.push_back((since, carried.arrived));
+                self.sent = 0;
             }
         }
+        self.sent += carried.flows.iter().map(|flow| flow.bytes).sum::<u64>();
+        self.sent_max = self.sent_max.max(self.sent);
+        self.children_max = self.children_max.max(carried.flows.len() as u64);
         while self.held.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) >= COURSE) {
             self.held.pop_front();
         }
@@ -127,7 +136,9 @@ impl Pace {
         if held >= COURSE.mul_f64(0.1) {
             self.held_at = Some(now);
         }
-        if self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= UNHELD_FOR) {
+        // If only the chain carries it, the tree would be flattened, hold the publisher up, and become a chain again.
+        let is_unheld = self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= UNHELD_FOR);
+        if self.flat_out.is_some() && is_unheld && self.rate(now) * self.children_max <= self.sent_max {
             self.flat_out = None;
         }
     }

@@ -12,6 +12,7 @@ use super::{
     Traffic,
     course::{Course, LATE, Pace},
     headroom::Doubt,
+    hunger::Hunger,
 };
 
 /// An uplink that is full for so long is measured; sooner if more children than fit are expected anyway, by what those
@@ -67,9 +68,7 @@ pub(in crate::mesh) struct Uplink {
     sent_away: Option<(PeerId, u32)>,
     /// The only child whose link was last found to be slow.
     blamed: Option<PeerId>,
-    /// Tracks of this node that somebody found no place in, when that was last looked for.
-    pub(super) hungry: BTreeSet<TrackName>,
-    pub(super) hungry_checked: Instant,
+    pub(super) hunger: Hunger,
     /// What the trees were told.
     pub(super) told: BTreeMap<TrackName, (u16, Option<u64>)>,
 }
@@ -132,8 +131,7 @@ impl Uplink {
             proven: 0,
             sent_away: None,
             blamed: None,
-            hungry: BTreeSet::new(),
-            hungry_checked: now,
+            hunger: Hunger::default(),
             told: BTreeMap::new(),
         }
     }

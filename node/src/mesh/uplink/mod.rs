@@ -13,6 +13,7 @@
 mod course;
 mod gauge;
 mod headroom;
+mod hunger;
 mod shape;
 mod share;
 mod sounding;
@@ -22,8 +23,8 @@ mod train;
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, Role, TrackEntry, TrackName};
-use banyan_tree::{Load, Right, SHARE, State, Stripes, Tree};
+use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::{Load, Right, State, Stripes, Tree};
 
 pub(super) use gauge::Uplink;
 use gauge::{DOUBTFUL_FOR, DOUBTFUL_FOR_EACH, Expected};
@@ -75,9 +76,6 @@ pub struct Flow {
 
 /// Time between two samples at least.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-
-/// Between two looks for who finds no place; who did both times is told of.
-const HUNGRY_CHECK: Duration = Duration::from_secs(10);
 
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
@@ -152,7 +150,7 @@ impl Mesh {
         if let Some(carries) = uplink.filter(|_| share_out && moved > 0) {
             self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
         }
-        self.watch_hungry(now);
+        self.watch_hunger(now);
     }
 
     /// Returns whether the uplink has turned out to be full although few children lag.
@@ -179,36 +177,8 @@ impl Mesh {
         Expected {
             believed,
             known: shape::usual_uplink(measured()).filter(|_| 4 * measured().count() >= 3 * children.len()),
-            needs: uses().map(|of| u64::from(of.staying) * of.rate).sum(),
+            needs: uses().map(|of| of.takes()).fold(0, u64::saturating_add),
             news: DOUBTFUL_FOR_EACH.saturating_mul(nodes).min(DOUBTFUL_FOR),
-        }
-    }
-
-    /// Tells the publisher what would fit if somebody has found no place for a while.
-    fn watch_hungry(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.uplink.hungry_checked) < HUNGRY_CHECK {
-            return;
-        }
-        self.uplink.hungry_checked = now;
-        let hungry = |(track, tree): (&TrackName, &Tree)| {
-            let (source, load) = (tree.source()?, tree.load());
-            let rows = || self.table().iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
-            let waits = |entry: &TrackEntry| entry.role == Role::Member && entry.depth.is_none();
-            let waiting = rows().filter(|(_, entry)| waits(entry)).count();
-            if tree.state() != State::Origin || load.rate == 0 || waiting == 0 {
-                return None;
-            }
-            // Who was never full carries what the others do at least.
-            let own = self.uplink.carries()?;
-            let followers = rows().filter(|(row, _)| row.peer != source.origin).count();
-            let all: u64 = rows().map(|(row, _)| row.uplink.unwrap_or(own)).sum();
-            let fits = (SHARE * (all / followers.max(1) as u64).min(own) as f64) as u64;
-            (fits < load.rate).then(|| (track.clone(), load.rate, fits))
-        };
-        let found: Vec<_> = self.trees.iter().filter_map(hungry).collect();
-        let tell = std::mem::replace(&mut self.uplink.hungry, found.iter().map(|(track, ..)| track.clone()).collect());
-        for (track, rate, fits) in found.into_iter().filter(|(track, ..)| tell.contains(track)) {
-            self.outputs.push_back(Output::Event(Event::TooMuch(track, rate, fits)));
         }
     }
 

@@ -177,6 +177,43 @@ fn tracks_share_an_uplink_and_reliable_ones_give_way_first() {
 }
 
 #[test]
+fn a_track_that_comes_second_gets_its_part() {
+    let mut uplink = Uplink::new(Instant::now());
+    uplink.carries = Some(100 * MBIT);
+    let share = |first: Use, second: Use| uplink.share(&[first, second], false);
+    let (live, reliable) = (uses(9 * MBIT, 7), Use { reliable: true, ..uses(9 * MBIT, 7) });
+    assert_eq!(share(live, uses(11 * MBIT, 0)), [7, 3]);
+    assert_eq!(share(live, uses(11 * MBIT, 3)), [4, 3], "together they took too much");
+    assert_eq!(share(reliable, uses(11 * MBIT, 0)), [7, 6], "what is live comes first");
+    assert_eq!(share(reliable, uses(11 * MBIT, 6)), [1, 6]);
+    assert_eq!(share(uses(90 * MBIT, 1), uses(MBIT / 10, 0)), [1, 20], "a light track passes beside a heavy one");
+}
+
+#[test]
+fn what_is_believed_of_an_uplink_holds_for_the_tracks_that_are_published_here() {
+    let (followed, own) =
+        (Use { believed: Some(100 * MBIT), ..uses(20 * MBIT, 0) }, Use { least: 1, ..uses(20 * MBIT, 23) });
+    assert_eq!(Uplink::new(Instant::now()).share(&[followed, own], true)[1], 3);
+}
+
+#[test]
+fn a_chain_stays_while_the_star_would_not_carry_the_rate() {
+    let (mut now, mut pace) = (Instant::now(), Pace::default());
+    let mut is_flat_out = |arrived: u64, children: usize, held: Duration| {
+        let flows = vec![Flow { child: peer(1), bytes: arrived, behind: Duration::ZERO, reach: None }; children];
+        let carried = Carried { track: track("feed"), arrived, held, flows, lent: 0 };
+        for _ in 0..300 {
+            now += SAMPLE_EVERY;
+            pace.note(now, now - SAMPLE_EVERY, &carried);
+        }
+        pace.flat_out.is_some()
+    };
+    assert!(is_flat_out(100, 10, SAMPLE_EVERY));
+    assert!(is_flat_out(200, 1, Duration::ZERO));
+    assert!(!is_flat_out(90, 1, Duration::ZERO));
+}
+
+#[test]
 fn room_is_tried_only_when_somebody_needs_it_and_less_often_each_time() {
     let start = Instant::now();
     let mut uplink = Uplink::new(start);
