@@ -183,10 +183,10 @@ impl Flow {
     /// Demands that nothing moves any more.
     pub(super) fn rest(&mut self, world: &mut World, report: &mut Report) {
         self.run(world, (self.began + SETTLED_MAX).saturating_sub(world.now()));
-        let (began, missed) = (world.now(), world.ledger().missed);
+        let (began, missed) = (world.now(), self.settling.missed(world));
         self.run(world, REST);
         report.set("moves_at_rest", world.measure.moves_since(began).count() as f64);
-        report.set("missed_at_rest", (world.ledger().missed - missed) as f64);
+        report.set("missed_at_rest", (self.settling.missed(world) - missed) as f64);
         super::demand(world, report, "moves_at_rest", 0.0);
         super::demand(world, report, "missed_at_rest", 0.0);
         if self.settling.settled_at(world.now()).is_none_or(|at| at > began) {

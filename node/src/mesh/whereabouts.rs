@@ -107,26 +107,26 @@ impl Whereabouts {
 mod tests {
     use super::*;
 
-    /// The seconds of an hour in which the origin waits, if there are orphans in some.
+    /// The tenths of a second of an hour in which the origin waits, if there are orphans in some seconds.
     fn waited(has_orphans: impl Fn(u64) -> bool) -> Vec<u64> {
         let (mut whereabouts, start) = (Whereabouts::default(), Instant::now());
-        let waits = |second: &u64| {
-            let now = start + Duration::from_secs(*second);
-            whereabouts.until = has_orphans(*second).then(|| now + PATIENCE);
+        let waits = |tenth: &u64| {
+            let now = start + Duration::from_millis(100 * tenth);
+            whereabouts.until = has_orphans(tenth / 10).then(|| now + PATIENCE);
             whereabouts.waits(now)
         };
-        (0..3_600).filter(waits).collect()
+        (0..36_000).filter(waits).collect()
     }
 
     #[test]
     fn orphans_without_end_hold_a_track_up_for_a_quarter_of_the_time() {
-        for seconds in [waited(|_| true), waited(|second| second % 10 < 9)] {
-            assert!((850..=950).contains(&seconds.len()), "{}", seconds.len());
+        for tenths in [waited(|_| true), waited(|second| second % 10 < 9)] {
+            assert!((8_500..=9_500).contains(&tenths.len()), "{}", tenths.len());
         }
     }
 
     #[test]
     fn an_orphan_gets_its_time_although_another_has_just_had_its_own() {
-        assert!(waited(|second| second < 19).into_iter().eq(0..19));
+        assert!(waited(|second| second < 19).into_iter().eq(0..190));
     }
 }

@@ -37,6 +37,12 @@ impl Settling {
         self.excused.push(host);
     }
 
+    /// Objects that hosts have missed which are not excused.
+    #[must_use]
+    pub fn missed(&self, world: &World) -> u64 {
+        world.ledger().missed_by.iter().filter(|(host, _)| !self.excused.contains(host)).map(|(_, missed)| missed).sum()
+    }
+
     /// What was seen so far does not count.
     pub const fn restart(&mut self) {
         self.since = None;

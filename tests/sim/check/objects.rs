@@ -22,6 +22,8 @@ pub struct Ledger {
     pub delivered: u64,
     /// Objects that subscribers were told they missed.
     pub missed: u64,
+    /// The same by host.
+    pub(super) missed_by: BTreeMap<u32, u64>,
 }
 
 #[derive(Debug)]
@@ -151,6 +153,7 @@ impl World {
     pub(crate) fn on_gap(&mut self, host: u32, track: &TrackName, epoch: u64, from: u64, to: u64) {
         let ledger = &mut self.checks.ledger;
         ledger.missed += to - from;
+        *ledger.missed_by.entry(host).or_default() += to - from;
         if let Err(what) = ledger.take(host, track, epoch, from, to) {
             self.violated(&format!("{what} (a gap)"));
         }

@@ -234,7 +234,7 @@ fn room_is_tried_only_when_somebody_needs_it_and_less_often_each_time() {
 #[test]
 fn a_publisher_that_waits_most_of_the_time_publishes_as_fast_as_it_goes() {
     let (start, mut pace) = (Instant::now(), Pace::default());
-    let flow = Flow { child: peer(1), bytes: 1, behind: Duration::ZERO, reach: None };
+    let flow = Flow { child: peer(1), bytes: 10, behind: Duration::ZERO, reach: None };
     let mut note = |at: u64, held: u64, flows: &[Flow]| {
         let (now, step) = (start + Duration::from_millis(at), SAMPLE_EVERY);
         let carried = Carried {
