@@ -16,12 +16,14 @@ pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u6
 
 /// What an uplink is taken to carry for a track of this rate. Probes that share a link with a heavy track, or with other probes,
 /// find as little as half of what is there, and a buffer on the way lets them find more. A light track gets a child more or less by
-/// that; with a heavy one the node would feed nobody. So it goes by the usual uplink.
+/// that; with a heavy one the node would feed nobody. So it goes by the usual uplink. That may be too low itself while few have
+/// measured: a node gives up a greater measure only if it would feed more than one child by it.
 pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
-    let is_heavy = |usual: u64| Load { rate, ..Load::default() }.fitting_into(usual) < 2;
+    let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
+    let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
     let is_rough =
         |usual: u64| (usual / 3..usual.saturating_mul(2)).contains(&probed) && usual.abs_diff(probed) > usual / 5;
-    usual.filter(|usual| is_heavy(*usual) && is_rough(*usual)).unwrap_or(probed)
+    usual.filter(|usual| matters(*usual) && is_rough(*usual)).unwrap_or(probed)
 }
 
 /// Who follows a track, as far as its shape depends on that.
@@ -138,8 +140,13 @@ mod tests {
 
     #[test]
     fn only_for_a_heavy_track_a_rough_measure_gives_way_to_the_usual_one() {
-        assert_eq!([20, 50, 95, 150, 900].map(|probed| corrected(probed, Some(100), 60)), [20, 100, 95, 100, 900]);
+        assert_eq!([20, 50, 95, 150, 900].map(|probed| corrected(probed, Some(100), 45)), [20, 100, 95, 100, 900]);
         assert_eq!(corrected(50, Some(100), 20), 50);
+    }
+
+    #[test]
+    fn a_measure_that_carries_one_child_is_not_lowered_to_those_of_others() {
+        assert_eq!([47, 73].map(|usual| corrected(92, Some(usual), 60)), [92, 92]);
     }
 
     #[test]
