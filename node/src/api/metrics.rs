@@ -79,7 +79,7 @@ fn mesh(registry: &mut Registry, figures: &Figures) {
     );
     registry.register("slots_used", "Slots taken by children, or kept for one", ConstGauge::new(i64::from(used)));
     if let Some(carries) = status.uplink_bytes_per_s {
-        let help = "Bytes per second that the uplink carries; left out if it was never full";
+        let help = "Bytes per second that the uplink carries; left out until it was measured";
         registry.register("uplink_bytes_per_second", help, ConstGauge::new(i64::try_from(carries).unwrap_or(i64::MAX)));
     }
     registry.register("tracks", "Tracks that this node publishes or follows", ConstGauge::new(integer(tracks.len())));

@@ -34,6 +34,7 @@ mod source;
 mod sse;
 mod subscribe;
 mod top;
+mod uplink;
 mod usage;
 mod wait;
 mod waiting;

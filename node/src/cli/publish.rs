@@ -20,6 +20,7 @@ use super::{
     render,
     signals::Signals,
     source::{Source, is_lasting},
+    uplink,
 };
 use crate::{
     api::{framing::Framing, query},
@@ -101,11 +102,19 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     let object_size = object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
     let query = format!("framing={framing}&mode={mode}&integrity={integrity}{object_size}");
     let path = format!("/v1/tracks/{track}/publish?{query}");
+    tokio::select! {
+        outcome = run_until_ended(&client, path, &source) => outcome,
+        never = uplink::warn_of_too_much(&client, track) => match never {},
+    }
+}
+
+/// Publishes a source, anew each time that it comes back.
+async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outcome {
     let (mut signals, mut pauses) = (Signals::listen()?, source.pauses());
     let (mut has_run, mut said) = (false, String::new());
     loop {
         let begun = Instant::now();
-        let Some(Broken { error, had_begun }) = run(&client, path.clone(), &source, &mut signals).await? else {
+        let Some(Broken { error, had_begun }) = run(client, path.clone(), source, &mut signals).await? else {
             return Ok(());
         };
         has_run |= had_begun;

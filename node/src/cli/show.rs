@@ -10,9 +10,9 @@ use super::{
     args::{At, Format, Show},
     client::Client,
     exit::{Failure, Outcome},
-    render::{self, graph, style::Style},
-    sse,
-    watch::{Read, read},
+    render::{self, Labels, graph, style::Style},
+    sse, uplink,
+    watch::{Read, read, read_with},
 };
 use crate::{
     Since,
@@ -92,7 +92,16 @@ const EVENTS_EXAMPLES: &str = "EXAMPLES:
 
 pub(crate) async fn status(args: Read) -> Outcome {
     let lines = |status: &Status| items(Status::SCHEMA, std::slice::from_ref(status));
-    read(&args, "/v1/status", render::views::status, lines).await
+    let loads = async |client: &Client| uplink::loads(client, None).await;
+    let table = |style, status: &Status, loads: &String| render::views::status(style, status) + loads;
+    read_with(&args, "/v1/status", loads, table, lines).await
+}
+
+/// The labels of a node and of its peers.
+pub(super) async fn labels(client: &Client) -> Outcome<Labels> {
+    let (own, others): (Status, Peers) = (client.view("/v1/status").await?, client.view("/v1/peers").await?);
+    let all = others.peers.into_iter().map(|peer| (peer.peer_id, peer.label)).chain([(own.peer_id, own.label)]);
+    Ok(Labels(all.filter_map(|(id, label)| Some((id, label?))).collect()))
 }
 
 pub(crate) async fn peers(args: Read) -> Outcome {
@@ -121,7 +130,10 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
         let lines = |offload: &OffloadView| items("banyan.offload_peer/v1", &offload.peers);
         return read(&args, &path, render::offload::offload, lines).await;
     }
-    read(&args, &path, render::tree::tree, |tree: &TreeView| items("banyan.tree_node/v1", &tree.nodes)).await
+    let lines = |tree: &TreeView| items("banyan.tree_node/v1", &tree.nodes);
+    let load = async |client: &Client| uplink::loads(client, Some(&track)).await;
+    let table = |style, tree: &TreeView, load: &String| render::tree::tree(style, tree) + load;
+    read_with(&args, &path, load, table, lines).await
 }
 
 pub(crate) async fn events(args: Events) -> Outcome {

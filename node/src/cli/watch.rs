@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::{
     args::{Format, Show},
+    client::Client,
     exit::Outcome,
     render::style::Style,
     show::{client, document, print},
@@ -51,36 +52,57 @@ pub(crate) async fn read_part<T: View + DeserializeOwned + Clone>(
     table: impl Fn(Style, &T) -> String,
     lines: impl Fn(&T) -> String,
 ) -> Outcome {
+    show(args, path, cut, async |_| Ok(()), |style, view, ()| table(style, view), lines).await
+}
+
+/// As [`read`], for a table that needs `more` from the node than the view.
+pub(crate) async fn read_with<T: View + DeserializeOwned + Clone, M>(
+    args: &Read,
+    path: &str,
+    more: impl AsyncFn(&Client) -> Outcome<M>,
+    table: impl Fn(Style, &T, &M) -> String,
+    lines: impl Fn(&T) -> String,
+) -> Outcome {
+    show(args, path, |_| {}, more, table, lines).await
+}
+
+async fn show<T: View + DeserializeOwned + Clone, M>(
+    args: &Read,
+    path: &str,
+    cut: impl Fn(&mut T),
+    more: impl AsyncFn(&Client) -> Outcome<M>,
+    table: impl Fn(Style, &T, &M) -> String,
+    lines: impl Fn(&T) -> String,
+) -> Outcome {
     let client = client(&args.show)?;
-    let text = |view: &T| match args.show.format {
-        Format::Table => table(Style::of_stdout(), view),
-        Format::Json => document(view.clone()),
-        Format::Jsonl => lines(view),
-    };
-    let view = async || {
+    let look = async || {
         let mut view: T = client.view(path).await?;
         cut(&mut view);
-        Outcome::Ok(view)
+        let text = match args.show.format {
+            Format::Table => table(Style::of_stdout(), &view, &more(&client).await?),
+            Format::Json => document(view.clone()),
+            Format::Jsonl => lines(&view),
+        };
+        Outcome::Ok((view, text))
     };
     if !args.watch {
-        return print(&text(&view().await?));
+        return print(&look().await?.1);
     }
     let redraw = args.show.format == Format::Table && io::stdout().is_terminal();
     let mut seen = BTreeSet::new();
     loop {
-        let view = view().await?;
+        let (view, text) = look().await?;
         if redraw {
-            print(&screen(&text(&view), rows()))?;
+            print(&screen(&text, rows()))?;
         } else if args.show.format == Format::Jsonl {
-            let text = lines(&view);
             let now: Vec<(Value, &str)> = text.lines().map(|line| (timeless(line), line)).collect();
             let news = now.iter().filter(|(value, _)| !seen.contains(&value.to_string()));
             print(&news.map(|(_, line)| format!("{line}\n")).collect::<String>())?;
             seen = now.into_iter().map(|(value, _)| value.to_string()).collect();
         } else {
-            let document = timeless(&document(view.clone())).to_string();
+            let document = timeless(&document(view)).to_string();
             if !seen.contains(&document) {
-                print(&text(&view))?;
+                print(&text)?;
                 seen = BTreeSet::from([document]);
             }
         }

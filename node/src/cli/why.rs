@@ -4,8 +4,8 @@ use super::{
     exit::Outcome,
     library::percent_encode,
     render,
-    show::items,
-    watch::{Read, read},
+    show::{items, labels},
+    watch::{Read, read_with},
 };
 use crate::views::{View, why::Why};
 
@@ -30,5 +30,5 @@ VERDICTS:
 
 pub(crate) async fn why(args: Args) -> Outcome {
     let lines = |why: &Why| items(Why::SCHEMA, std::slice::from_ref(why));
-    read(&args.read, &format!("/v1/why/{}", percent_encode(&args.what)), render::why::why, lines).await
+    read_with(&args.read, &format!("/v1/why/{}", percent_encode(&args.what)), labels, render::why::why, lines).await
 }

@@ -36,6 +36,9 @@ export function bytes(count) {
 
 export const rate = (count) => `${bytes(count)}/s`;
 
+/** Bytes a second in the unit that links are known by. */
+export const mbit = (count) => `${(count / 125000).toFixed(count < 1243750 ? 1 : 0)} Mbit/s`;
+
 export function duration(seconds) {
   if (seconds < 60) return `${Math.round(seconds)} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;

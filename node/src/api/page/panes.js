@@ -1,6 +1,6 @@
 // Tables and the feed of events.
 
-import { bytes, duration, element, rate, shortId } from './node.js';
+import { bytes, duration, element, mbit, rate, shortId } from './node.js';
 
 const EVENTS_MAX = 300;
 const TITLES_MAX = 500;
@@ -53,6 +53,7 @@ export class Panes {
         [button(track)], [state, STATES[state] ?? ''], [`${members}`, 'n'],
         [here ? (here.role === here.state ? here.role : `${here.role}, ${here.state}`) : '–', here ? '' : 'dim'],
         [rates ? rate(rates.bytes) : '', 'n'], [rates ? rate(rates.sent_bytes) : '', 'n'],
+        [here?.needs_bytes_per_s ? mbit(here.needs_bytes_per_s) : '', 'n'],
         [here ? `${here.missing}` : '', here?.missing ? 'n warn' : 'n dim'],
       ]);
     this.peersTable = new Table(at('peers'), (peer) => peer.peer_id,
@@ -82,6 +83,7 @@ export class Panes {
     const facts = { mesh: status.mesh, peers: status.peers, links: status.links,
       slots: `${status.capacity - status.slots_free} of ${status.capacity} used`, up: duration(status.uptime_s),
       version: status.version };
+    if (status.uplink_bytes_per_s) facts.uplink = mbit(status.uplink_bytes_per_s);
     this.at('facts').replaceChildren(...Object.entries(facts).map(([name, value]) =>
       element('div', {}, element('dt', {}, name), element('dd', {}, `${value}`))));
   }
@@ -152,9 +154,9 @@ export class Panes {
       repaired: () => [`${facts.track}: repaired, objects flow again after ${ms(facts.gap_ms)} (${facts.reason})`, 'good'],
       stuck: () => [`${facts.track}: no parent: ${facts.reason}`, 'bad'],
       child_shed: () => [`${facts.track}: ${peer} is sent to ${facts.to.map((to) => this.nameOf(to)).join(' or ') || 'others'}: ${facts.reason}`, ''],
-      uplink_full: () => [`the uplink is full at ${rate(facts.bytes_per_s)}: ${facts.moved} children were sent to others`, ''],
+      uplink_full: () => [`the uplink is full at ${mbit(facts.bytes_per_s)}: ${facts.moved} children were sent to others`, ''],
       slow_child: () => [`${facts.track}: the link of ${peer} is too slow to feed others`, 'bad'],
-      too_much: () => [`${facts.track}: ${rate(facts.bytes_per_s)} do not reach everybody, ${rate(facts.fits_bytes_per_s)} would`, 'bad'],
+      too_much: () => [`${facts.track}: ${mbit(facts.bytes_per_s)} do not reach everybody, ${mbit(facts.fits_bytes_per_s)} would`, 'bad'],
       child_joined: () => [`${facts.track}: feeds ${peer}`, ''],
       child_left: () => [`${facts.track}: feeds ${peer} no more: ${facts.reason}`, ''],
       origin_changed: () => [`${facts.track}: published by ${this.nameOf(facts.origin)}`, ''],

@@ -1,6 +1,6 @@
 // Draws a tree by level; nodes glide to their new places when it changes.
 
-import { element, shortId } from './node.js';
+import { element, mbit, shortId } from './node.js';
 
 const GLIDE_MS = 160; // time constant
 const MOVED_MS = 5000;
@@ -317,7 +317,8 @@ export class Tree {
     const { node } = item;
     const path = [...this.path].reverse().map((id) => nameOf(this.items.get(id).node));
     const depth = node.attached ? `depth ${node.depth}` : 'not attached';
-    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth} · feeds ${node.children}, offers ${node.capacity} slots · `;
+    const uplink = node.uplink_bytes_per_s ? ` · uplink ${mbit(node.uplink_bytes_per_s)}` : '';
+    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth} · feeds ${node.children}, offers ${node.capacity} slots${uplink} · `;
     this.details.replaceChildren(element('b', {}, nameOf(node)), told, element('span', {}, path.join(' → ')), ' · ',
       element('code', {}, node.peer_id));
   }

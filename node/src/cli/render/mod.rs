@@ -21,6 +21,17 @@ pub(crate) fn short(peer_id: &str) -> &str {
     &peer_id[start..]
 }
 
+/// The labels of peers, by their ids.
+#[derive(Debug, Default)]
+pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);
+
+impl Labels {
+    /// What a peer is called.
+    pub(crate) fn name<'a>(&'a self, peer_id: &'a str) -> &'a str {
+        self.0.get(peer_id).map_or(short(peer_id), String::as_str)
+    }
+}
+
 /// A number of bytes for people.
 pub(crate) fn amount(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];

@@ -23,9 +23,7 @@ pub(crate) fn status(style: Style, status: &Status) -> String {
             ("slots", format!("{} of {} free", status.slots_free, status.capacity)),
             (
                 "uplink",
-                status
-                    .uplink_bytes_per_s
-                    .map_or("never full so far".to_owned(), |bytes| format!("carries {}", mbit(bytes))),
+                status.uplink_bytes_per_s.map_or("not measured".to_owned(), |bytes| format!("carries {}", mbit(bytes))),
             ),
             ("relay", status.relay.clone()),
             ("links", status.links.to_string()),

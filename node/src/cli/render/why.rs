@@ -1,7 +1,8 @@
 //! Why a peer, or this node's place in a track, is as it is.
 
 use super::{
-    events::sentence,
+    Labels,
+    events::{sentence, sentence_with},
     mbit, milliseconds,
     repairs::called,
     seconds,
@@ -15,14 +16,14 @@ use crate::views::{
     why::{Candidate, LinkDetail, NoLink, PeerDetail, PeerTrack, Search, Why, WhyTrack},
 };
 
-pub(crate) fn why(style: Style, why: &Why) -> String {
+pub(crate) fn why(style: Style, why: &Why, labels: &Labels) -> String {
     match why {
-        Why::Track(why) => track(style, why),
+        Why::Track(why) => track(style, why, labels),
         Why::Peer(why) => peer(style, why),
     }
 }
 
-fn track(style: Style, why: &WhyTrack) -> String {
+fn track(style: Style, why: &WhyTrack, labels: &Labels) -> String {
     let mut lines = vec![("track", why.track.clone()), ("here", here(why))];
     if let Some(origin) = &why.origin {
         lines.push(("origin", called(origin)));
@@ -58,7 +59,8 @@ fn track(style: Style, why: &WhyTrack) -> String {
         }
     }
     if !why.moves.is_empty() {
-        let rows: Vec<_> = why.moves.iter().map(|past| vec![ago(past.ago_ms), sentence(&past.event)]).collect();
+        let told = |event| sentence_with(event, |peer| labels.name(peer).to_owned());
+        let rows: Vec<_> = why.moves.iter().map(|past| vec![ago(past.ago_ms), told(&past.event)]).collect();
         text.push('\n');
         text.push_str(&table(style, &["AGO", "WHAT HAPPENED"], &rows));
     }
@@ -299,11 +301,12 @@ b          refused  1      2     0.5 ms  0.500   it refused: full, for 1500 ms y
 and 2 more
 
 AGO        WHAT HAPPENED
-1 min 1 s  t: parent to a------- at depth 1 (joined, 1 try, 3.0 ms)
+1 min 1 s  t: parent to a at depth 1 (joined, 1 try, 3.0 ms)
 ";
-        assert_eq!(track(Style::PLAIN, &sample()), expected);
+        let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
+        assert_eq!(track(Style::PLAIN, &sample(), &labels), expected);
         let striped = WhyTrack { lenders: vec![name("c"), name("d")], ..sample() };
-        assert!(track(Style::PLAIN, &striped).contains("\nstripes   from the parent and from c, d\n"));
+        assert!(track(Style::PLAIN, &striped, &labels).contains("\nstripes   from the parent and from c, d\n"));
     }
 
     #[test]

@@ -339,7 +339,7 @@ impl Canvas<'_, '_> {
             ("● ◉ ○", "origin, relay, leaf"),
             ("◎ ◌", "volunteer, not attached"),
             ("3/8", "children fed, slots offered"),
-            ("95 Mbit/s", "what the uplink carries, once it was full"),
+            ("95 Mbit/s", "what the uplink carries, once measured"),
         ];
         let bold = Style::new().add_modifier(Modifier::BOLD);
         let line = |(key, what): (&'static str, &'static str)| {

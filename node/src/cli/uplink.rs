@@ -1,0 +1,108 @@
+//! What `status`, `tree` and `publish` say about the uplink.
+
+use std::{cmp::Reverse, collections::BTreeSet, convert::Infallible, time::Duration};
+
+use banyan_gossip::TrackName;
+use tokio::time::sleep;
+
+use super::{
+    client::Client,
+    exit::{Outcome, one_line},
+    render::{events::sentence, mbit, style::Style, table::table},
+    show::labels,
+    sse::Events,
+};
+use crate::{
+    Since,
+    views::{Event, TrackHere, Tracks},
+};
+
+/// A track that needs fewer bytes a second matters to no link.
+const LIGHT: u64 = 12_500;
+/// The heaviest tracks that are listed, and the children that are named for each.
+const TRACKS_MAX: usize = 10;
+const NAMES_MAX: usize = 6;
+/// For so long a child that was sent away is named.
+const MOVED_FOR: Duration = Duration::from_secs(600);
+/// A publisher asks so often. To follow the events instead, each of hundreds would hold a second connection.
+const ASK_EVERY: Duration = Duration::from_secs(4);
+
+/// A table of what tracks need of the node's uplink, and who was sent to others for it. Empty if all are light.
+pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<String> {
+    let Tracks { tracks, .. } = client.view("/v1/tracks").await?;
+    let wanted = tracks.iter().filter(|track| only.is_none_or(|only| only.as_str() == track.track));
+    let parts = wanted.filter_map(|track| Some((&track.track, track.here.as_ref()?)));
+    let mut heavy: Vec<_> = parts.filter(|(_, here)| takes_all(here) || here.needs_bytes_per_s >= LIGHT).collect();
+    if heavy.is_empty() {
+        return Ok(String::new());
+    }
+    heavy.sort_by_key(|(_, here)| Reverse((takes_all(here), here.needs_bytes_per_s)));
+    let (sent_away, labels) = (sent_away(client).await?, labels(client).await?);
+    let row = |(track, here): (&String, &TrackHere)| {
+        let moved = sent_away.iter().filter(|(of, child)| of == track && !here.children.contains(child));
+        vec![
+            track.clone(),
+            if takes_all(here) { "all there is".to_owned() } else { mbit(here.needs_bytes_per_s) },
+            here.children.len().to_string(),
+            here.children_max.map_or("-".to_owned(), |most| most.to_string()),
+            names(moved.map(|(_, child)| labels.name(child)).collect()),
+        ]
+    };
+    let rows: Vec<_> = heavy.into_iter().take(TRACKS_MAX).map(row).collect();
+    let head = ["TRACK", "A CHILD NEEDS", "FED HERE", "FIT", "SENT TO OTHERS"];
+    Ok(format!("\n{}", table(Style::of_stdout(), &head, &rows)))
+}
+
+/// Whether the track is published as fast as it goes: it has no rate, and yet children are limited.
+const fn takes_all(here: &TrackHere) -> bool {
+    here.needs_bytes_per_s == 0 && here.children_max.is_some()
+}
+
+/// Tracks and children that the uplink did not carry of late.
+async fn sent_away(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
+    let (mut events, mut found) = (Events::open_since(client, Since::Ago(MOVED_FOR), false).await?, BTreeSet::new());
+    while let Some(view) = events.next().await? {
+        if let Event::ChildShed { track, peer_id, reason, .. } = view.event
+            && reason == "uplink_full"
+        {
+            found.insert((track, peer_id));
+        }
+    }
+    Ok(found)
+}
+
+fn names(mut all: Vec<&str>) -> String {
+    all.sort_unstable();
+    one_line(&match all.len() {
+        0 => "-".to_owned(),
+        1..=NAMES_MAX => all.join(" "),
+        count => format!("{} and {} more", all[..NAMES_MAX].join(" "), count - NAMES_MAX),
+    })
+}
+
+/// Warns on standard error whenever the mesh does not carry this track. That the node is gone is left to the publication to say.
+pub(super) async fn warn_of_too_much(client: &Client, published: &TrackName) -> Infallible {
+    let mut since = Since::Ago(ASK_EVERY);
+    loop {
+        sleep(ASK_EVERY).await;
+        let Ok(mut events) = Events::open_since(client, since, false).await else { continue };
+        while let Ok(Some(view)) = events.next().await {
+            since = Since::After(view.seq);
+            if matches!(&view.event, Event::TooMuch { track, .. } if track == published.as_str()) {
+                eprintln!("warning: {}", sentence(&view.event));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_many_children_the_first_are_named() {
+        assert_eq!(names(vec![]), "-");
+        assert_eq!(names(vec!["b", "a"]), "a b");
+        assert_eq!(names("h g f e d c b a".split(' ').collect()), "a b c d e f and 2 more");
+    }
+}
