@@ -69,9 +69,6 @@ pub(crate) struct Merged {
 
 /// Dead rows that a draw of a live one passes over.
 const PASSED_MAX: usize = 64;
-/// A draw takes one of so many rows after a random id. With just the first, a row whose id is close to the one before it would
-/// hardly ever be drawn.
-const NEIGHBOURS: usize = 16;
 
 impl PeerTable {
     /// An empty table. The salt is secret, and decides in which order equal candidates of a track come.
@@ -149,8 +146,7 @@ impl PeerTable {
         start[..16].copy_from_slice(&rng.u128(least..=greatest.saturating_add(gap)).to_be_bytes());
         let start = PeerId::from_key_bytes(start);
         let circle = self.entries.range(start..).chain(self.entries.range(..start));
-        let skipped = rng.usize(..NEIGHBOURS.min(self.entries.len()));
-        let near = circle.skip(skipped).take(PASSED_MAX).find(|(_, entry)| entry.is_live());
+        let near = circle.take(PASSED_MAX).find(|(_, entry)| entry.is_live());
         let far = || self.iter_live().nth(rng.usize(..self.derived.live.max(1)));
         near.and_then(|(_, entry)| entry.row()).or_else(far)
     }

@@ -134,18 +134,6 @@ proptest! {
 }
 
 #[test]
-fn a_row_whose_id_is_close_to_another_is_drawn_as_often_as_the_others() {
-    let (mut table, mut rng) = (PeerTable::new(1), fastrand::Rng::with_seed(1));
-    for index in [0, 100, 101, 255] {
-        let Some(Op::Row(mut row)) = random_row(&mut rng, index).op().cloned() else { panic!("made as a row") };
-        row.presence = Presence::Alive;
-        table.merge_row(Instant::now(), SignedOp::new(Op::Row(row), [0; 64]));
-    }
-    let drawn = (0..1_000).filter(|_| table.sample_live(&mut rng).is_some_and(|row| row.peer == peer(101))).count();
-    assert!((200..300).contains(&drawn), "{drawn}");
-}
-
-#[test]
 fn equal_candidates_come_in_another_order_for_every_node() {
     let orders = [1, 2, 3].map(|salt| {
         let mut table = PeerTable::new(salt);

@@ -56,6 +56,16 @@ fn who_finds_every_slot_taken_asks_somebody_with_slots_to_spare() {
 }
 
 #[test]
+fn the_only_one_with_slots_is_asked_also_if_its_id_is_next_to_another() {
+    let (mut solo, mut key) = (starving(), [60; 32]);
+    key[15] += 1;
+    solo.bystander(peer(60), 0, RelayPolicy::WhenAsked);
+    solo.bystander(PeerId::from_key_bytes(key), 9, RelayPolicy::WhenAsked);
+    solo.pass(ms(500));
+    assert_eq!(summoned(&solo).first(), Some(&PeerId::from_key_bytes(key)));
+}
+
+#[test]
 fn the_always_willing_are_asked_first() {
     for _ in 0..20 {
         let mut solo = starving();
