@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Eight hosts on links of 10 Mbit/s, and no setting. A track fills the publisher's uplink, and the commands say so. A second track
-# gets its part. Of a third one that no link carries, the publisher is told what would fit.
+# Eight hosts on links of 10 Mbit/s, and no setting. A track fills the publisher's uplink, a second one gets its part, and the
+# commands say so. Of a third one that no link carries, the publisher is told what would fit.
 #
 #   tests/netns/uplinks.sh [path to banyan]
 #
@@ -46,13 +46,14 @@ done
 
 begin first
 wait_for 60 "everybody to keep up" keeps_up first
-load='first +[0-9.]+ Mbit/s +[1-4] +[1-4] +h[2-8]'
-wait_for 60 "status to name uplink, need and moves" says "uplink +carries [0-9.]+ Mbit/s.*$load" 1 status
-wait_for 60 "tree to name them" says "uplink [0-9.]+ Mbit/s.*$load" 1 tree first
 
 begin second
 wait_for 60 "everybody to keep up with the second track" keeps_up second
 wait_for 60 "everybody to keep up with the first one again" keeps_up first
+# Not sooner: of a single track, enough children may have left by themselves.
+load='(first|second) +[0-9.]+ Mbit/s +[1-4] +[1-4] +h[2-8]'
+wait_for 60 "status to name uplink, need and moves" says "uplink +carries [0-9.]+ Mbit/s.*$load" 1 status
+wait_for 60 "tree to name uplink and need" says "uplink [0-9.]+ Mbit/s.*first +[0-9.]+ Mbit/s" 1 tree first
 on 1 tree first
 on 1 status
 
