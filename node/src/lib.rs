@@ -13,18 +13,13 @@
 // The API and the command line use what a node alone does not.
 #![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]
 
-pub mod admission;
-mod batch;
-pub mod count;
+pub use banyan_proto::{admission, count, mesh, relay, streams, views};
+
 pub mod library;
 pub mod media;
-pub mod mesh;
-pub mod relay;
 pub mod rtmp;
 #[cfg(feature = "video")]
 pub mod rtsp;
-pub mod streams;
-pub mod views;
 
 #[cfg(feature = "net")]
 pub mod api;

@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::unstable::COPY_BELOW_BYTES;
 use futures::AsyncWrite;
 
 use super::{
@@ -26,9 +27,9 @@ use super::{
     writing::{BATCH_BYTES, Parts, WriteError},
 };
 use crate::{
-    batch::{Batch, COPY_BELOW_BYTES},
     mesh::offload::Volume,
     relay::{Feed, Frame, feed::Filled},
+    streams::Batch,
 };
 
 /// What [`Feeder::fill`] found.

@@ -15,6 +15,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_proto::unstable::SharedLine;
 
 use super::{
     activity::Stopwatch,
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::relay::{
     Epochs, Start, Track,
-    epochs::{self, Late, PlaceId},
+    epochs::{Late, PlaceId},
     track::{ReaderId, ReaderKind},
 };
 
@@ -139,7 +140,7 @@ impl Drop for Offered<'_> {
     }
 }
 
-impl epochs::Line for Arc<Line> {
+impl SharedLine for Line {
     fn epoch(&self) -> u64 {
         self.epoch
     }

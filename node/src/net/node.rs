@@ -8,6 +8,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::unstable::ms;
 use futures::{Stream, stream};
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
@@ -32,7 +33,6 @@ use crate::{
     views::{
         Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
         checkup::Ping,
-        ms,
         repairs::Repairs,
         why::{PeerDetail, Why},
     },

@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use futures::{AsyncWrite, AsyncWriteExt, TryFutureExt};
 use tokio::time::timeout;
 
-use crate::batch::Batch;
+use crate::streams::Batch;
 
 /// Bytes written before a stream is flushed and more is looked for. Measured on one core: 16 KiB objects
 /// went at 205 MiB/s with one write an object, at ten times that in batches.

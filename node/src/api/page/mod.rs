@@ -52,7 +52,7 @@ pub(super) fn file(kind: &'static str, text: &'static str) -> impl IntoResponse 
 mod tests {
     #[test]
     fn page_follows_every_kind_of_event() {
-        let views = include_str!("../../views/events.rs");
+        let views = include_str!("../../../proto/src/views/events.rs");
         let kinds = views.lines().filter_map(|line| line.trim().strip_prefix("Self::")?.split_once("{ .. } => \""));
         let kinds: Vec<&str> = kinds.filter_map(|(_, kind)| kind.strip_suffix("\",")).collect();
         assert!(kinds.len() >= 19, "{kinds:?}");

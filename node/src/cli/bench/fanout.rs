@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     args,
     feed::{Clock, Feed},
-    report::{per_second, rounded},
+    report::{delivery_of, per_second, rounded},
     show,
     tally::Tally,
     verdict,
@@ -29,7 +29,7 @@ use crate::{
         signals::Signals,
     },
     platform::process,
-    views::reports::{BenchResults, Delivery, Fanout},
+    views::reports::{BenchResults, Fanout},
 };
 
 /// Time for all nodes to be attached.
@@ -158,7 +158,7 @@ impl Mesh {
             size: args.load.size,
             rate: args.load.rate,
             sent,
-            delivery: Delivery::of(&total, seconds, 1.0 / receivers as f64),
+            delivery: delivery_of(&total, seconds, 1.0 / receivers as f64),
             mb_per_s_all: per_second(total.bytes as f64 / 1e6, seconds),
             cpu_s: rounded(cpu_s),
             cpu_s_per_gib: (total.bytes > 0).then(|| rounded(cpu_s / (total.bytes as f64 / GIB))),

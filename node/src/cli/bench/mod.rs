@@ -34,7 +34,7 @@ pub(crate) async fn bench(bench: Bench) -> Outcome {
 fn show(format: ReportFormat, interrupted: bool, results: BenchResults) -> Outcome {
     let report = BenchReport { interrupted, results };
     match format {
-        ReportFormat::Table => print(&report.text(Style::of_stdout())),
+        ReportFormat::Table => print(&report::text(&report, Style::of_stdout())),
         ReportFormat::Json => print(&document(report)),
     }
 }

@@ -10,35 +10,31 @@ use crate::{
     views::reports::{BenchReport, BenchResults, Delivery, Fanout, LatencyMs, Publish, Subscribe},
 };
 
-impl Delivery {
-    /// Rates count this share of the objects.
-    pub(super) fn of(tally: &Tally, seconds: f64, share: f64) -> Self {
-        Self {
-            received: tally.objects,
-            lost: tally.lost,
-            doubled: tally.doubled,
-            seconds: rounded(seconds),
-            objects_per_s: per_second(tally.objects as f64 * share, seconds),
-            mb_per_s: per_second(tally.bytes as f64 / 1e6 * share, seconds),
-            latency_ms: LatencyMs::of(&tally.latency),
-        }
+/// Rates count this share of the objects.
+pub(super) fn delivery_of(tally: &Tally, seconds: f64, share: f64) -> Delivery {
+    Delivery {
+        received: tally.objects,
+        lost: tally.lost,
+        doubled: tally.doubled,
+        seconds: rounded(seconds),
+        objects_per_s: per_second(tally.objects as f64 * share, seconds),
+        mb_per_s: per_second(tally.bytes as f64 / 1e6 * share, seconds),
+        latency_ms: latency_of(&tally.latency),
     }
 }
 
-impl LatencyMs {
-    fn of(nanoseconds: &Histogram) -> Self {
-        let ms = |found: Option<u64>| found.map(|ns| rounded(ns as f64 / 1e6));
-        Self { p50: ms(nanoseconds.percentile(50)), p99: ms(nanoseconds.percentile(99)), max: ms(nanoseconds.max()) }
-    }
+fn latency_of(nanoseconds: &Histogram) -> LatencyMs {
+    let ms = |found: Option<u64>| found.map(|ns| rounded(ns as f64 / 1e6));
+    LatencyMs { p50: ms(nanoseconds.percentile(50)), p99: ms(nanoseconds.percentile(99)), max: ms(nanoseconds.max()) }
+}
 
-    fn text(self) -> String {
-        let ms = |found: Option<f64>| match found {
-            Some(ms) if ms < 10.0 => format!("{ms:.2} ms"),
-            Some(ms) => milliseconds(ms),
-            None => "-".to_owned(),
-        };
-        format!("p50 {}, p99 {}, longest {}", ms(self.p50), ms(self.p99), ms(self.max))
-    }
+fn latency_text(latency: LatencyMs) -> String {
+    let ms = |found: Option<f64>| match found {
+        Some(ms) if ms < 10.0 => format!("{ms:.2} ms"),
+        Some(ms) => milliseconds(ms),
+        None => "-".to_owned(),
+    };
+    format!("p50 {}, p99 {}, longest {}", ms(latency.p50), ms(latency.p99), ms(latency.max))
 }
 
 /// Rounded to thousandths.
@@ -51,74 +47,66 @@ pub(super) fn per_second(amount: f64, seconds: f64) -> f64 {
     if seconds > 0.0 { rounded(amount / seconds) } else { 0.0 }
 }
 
-impl BenchReport {
-    /// The report for people.
-    pub(super) fn text(&self, style: Style) -> String {
-        let mut lines = match &self.results {
-            BenchResults::Fanout(found) => found.lines(),
-            BenchResults::Publish(found) => found.lines(),
-            BenchResults::Subscribe(found) => found.lines(),
-        };
-        if self.interrupted {
-            lines.push(("note", "it was interrupted".to_owned()));
-        }
-        pairs(style, &lines)
+/// The report for people.
+pub(super) fn text(report: &BenchReport, style: Style) -> String {
+    let mut lines = match &report.results {
+        BenchResults::Fanout(found) => fanout_lines(found),
+        BenchResults::Publish(found) => publish_lines(found),
+        BenchResults::Subscribe(found) => subscribe_lines(found),
+    };
+    if report.interrupted {
+        lines.push(("note", "it was interrupted".to_owned()));
     }
+    pairs(style, &lines)
 }
 
 /// Names and values, one pair a line.
 type Lines = Vec<(&'static str, String)>;
 
-impl Fanout {
-    fn lines(&self) -> Lines {
-        let receivers = self.nodes.saturating_sub(1);
-        let rate = rate(self.delivery.objects_per_s, self.delivery.mb_per_s);
-        let mut lines = vec![
-            ("tree", format!("{receivers} receivers, deepest level {}, capacity {}", self.depth, self.capacity)),
-            ("sent", sent(self.sent, self.size, self.delivery.seconds, self.mode, self.rate)),
-            ("each", rate),
-            ("all", format!("{:.1} MB/s", self.mb_per_s_all)),
-            ("latency", self.delivery.latency_ms.text()),
-            ("received", self.delivery.text()),
-        ];
-        let each = self.cpu_s_per_gib.map(|s| format!(", {s:.2} s per delivered GiB")).unwrap_or_default();
-        lines.push(("cpu", format!("{:.2} s{each}", self.cpu_s)));
-        lines.extend(self.memory_peak_bytes.map(|bytes| ("memory", format!("{} at most", amount(bytes)))));
-        lines
-    }
+fn fanout_lines(found: &Fanout) -> Lines {
+    let receivers = found.nodes.saturating_sub(1);
+    let rate = rate(found.delivery.objects_per_s, found.delivery.mb_per_s);
+    let mut lines = vec![
+        ("tree", format!("{receivers} receivers, deepest level {}, capacity {}", found.depth, found.capacity)),
+        ("sent", sent(found.sent, found.size, found.delivery.seconds, found.mode, found.rate)),
+        ("each", rate),
+        ("all", format!("{:.1} MB/s", found.mb_per_s_all)),
+        ("latency", latency_text(found.delivery.latency_ms)),
+        ("received", delivery_text(&found.delivery)),
+    ];
+    let each = found.cpu_s_per_gib.map(|s| format!(", {s:.2} s per delivered GiB")).unwrap_or_default();
+    lines.push(("cpu", format!("{:.2} s{each}", found.cpu_s)));
+    lines.extend(found.memory_peak_bytes.map(|bytes| ("memory", format!("{} at most", amount(bytes)))));
+    lines
 }
 
-impl Publish {
-    fn lines(&self) -> Lines {
-        vec![
-            ("track", self.track.clone()),
-            ("sent", sent(self.sent, self.size, self.seconds, self.mode, self.rate)),
-            ("rate", rate(self.objects_per_s, self.mb_per_s)),
-        ]
-    }
+fn publish_lines(found: &Publish) -> Lines {
+    vec![
+        ("track", found.track.clone()),
+        ("sent", sent(found.sent, found.size, found.seconds, found.mode, found.rate)),
+        ("rate", rate(found.objects_per_s, found.mb_per_s)),
+    ]
 }
 
-impl Subscribe {
-    fn lines(&self) -> Lines {
-        let mut lines = vec![
-            ("track", self.track.clone()),
-            ("received", format!("{}, {} in {:.1} s", self.delivery.text(), amount(self.bytes), self.delivery.seconds)),
-            ("rate", rate(self.delivery.objects_per_s, self.delivery.mb_per_s)),
-            ("latency", self.delivery.latency_ms.text()),
-        ];
-        if self.early > 0 {
-            let text =
-                format!("{} objects came before they were sent: the clocks differ, latency is wrong", self.early);
-            lines.push(("clocks", text));
-        }
-        lines
+fn subscribe_lines(found: &Subscribe) -> Lines {
+    let mut lines = vec![
+        ("track", found.track.clone()),
+        (
+            "received",
+            format!("{}, {} in {:.1} s", delivery_text(&found.delivery), amount(found.bytes), found.delivery.seconds),
+        ),
+        ("rate", rate(found.delivery.objects_per_s, found.delivery.mb_per_s)),
+        ("latency", latency_text(found.delivery.latency_ms)),
+    ];
+    if found.early > 0 {
+        let text = format!("{} objects came before they were sent: the clocks differ, latency is wrong", found.early);
+        lines.push(("clocks", text));
     }
+    lines
 }
 
-impl Delivery {
-    fn text(&self) -> String {
-        format!("{} objects, {} lost, {} doubled", self.received, self.lost, self.doubled)
-    }
+fn delivery_text(delivery: &Delivery) -> String {
+    format!("{} objects, {} lost, {} doubled", delivery.received, delivery.lost, delivery.doubled)
 }
 
 fn sent(objects: u64, size: usize, seconds: f64, mode: Mode, rate: Option<u32>) -> String {
@@ -139,7 +127,7 @@ mod tests {
         let mut latency = Histogram::default();
         [100_000, 200_000, 12_345_678].into_iter().for_each(|ns| latency.record(ns));
         let tally = Tally { objects: 3000, bytes: 3_072_000, lost: 2, doubled: 1, latency, ..Tally::default() };
-        Delivery::of(&tally, 2.0, 0.5)
+        delivery_of(&tally, 2.0, 0.5)
     }
 
     fn fanout() -> BenchReport {
@@ -207,7 +195,7 @@ mod tests {
         assert_eq!((delivery.objects_per_s, delivery.mb_per_s), (750.0, 0.768));
         assert_eq!(delivery.latency_ms.max, Some(12.346));
         assert_eq!(per_second(5.0, 0.0), 0.0);
-        assert_eq!(Delivery::of(&Tally::default(), 0.0, 1.0).latency_ms, LatencyMs { p50: None, p99: None, max: None });
+        assert_eq!(delivery_of(&Tally::default(), 0.0, 1.0).latency_ms, LatencyMs { p50: None, p99: None, max: None });
     }
 
     #[test]
@@ -222,14 +210,14 @@ received  3000 objects, 2 lost, 1 doubled
 cpu       0.25 s, 87.40 s per delivered GiB
 memory    32.0 MiB at most
 ";
-        assert_eq!(fanout().text(Style::PLAIN), expected);
+        assert_eq!(text(&fanout(), Style::PLAIN), expected);
         let expected = "\
 track  a
 sent   10 objects of 100 bytes in 0.5 s, live
 rate   20 objects/s, 0.0 MB/s
 note   it was interrupted
 ";
-        assert_eq!(publish().text(Style::PLAIN), expected);
+        assert_eq!(text(&publish(), Style::PLAIN), expected);
         let expected = "\
 track     a
 received  3000 objects, 2 lost, 1 doubled, 2.9 MiB in 2.0 s
@@ -237,6 +225,6 @@ rate      750 objects/s, 0.8 MB/s
 latency   p50 0.20 ms, p99 12 ms, longest 12 ms
 clocks    7 objects came before they were sent: the clocks differ, latency is wrong
 ";
-        assert_eq!(subscribe(7).text(Style::PLAIN), expected);
+        assert_eq!(text(&subscribe(7), Style::PLAIN), expected);
     }
 }

@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{args, feed::Clock, show, tally::Tally, verdict};
+use super::{args, feed::Clock, report::delivery_of, show, tally::Tally, verdict};
 use crate::{
     api::framing::ObjectReader,
     cli::{
@@ -16,7 +16,7 @@ use crate::{
         exit::{Exit, Failure, Outcome},
         signals::Signals,
     },
-    views::reports::{BenchResults, Delivery, Subscribe},
+    views::reports::{BenchResults, Subscribe},
 };
 
 /// Pause before a track that has ended is looked at again.
@@ -92,7 +92,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let seconds = end_ns.saturating_sub(tally.first_ns.unwrap_or(end_ns)) as f64 / 1e9;
     // The first object starts the clock; the rates are those of the others.
     let share = (tally.objects - 1) as f64 / tally.objects as f64;
-    let delivery = Delivery::of(&tally, seconds, share);
+    let delivery = delivery_of(&tally, seconds, share);
     let found = Subscribe { track: track.to_string(), bytes: tally.bytes, early: tally.early, delivery };
     show(format, interrupted, BenchResults::Subscribe(found))?;
     outcome?;

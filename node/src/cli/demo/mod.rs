@@ -38,7 +38,7 @@ pub(crate) async fn demo(args: Args) -> Outcome {
     let report = result?;
     let complete = report.sha256_ok;
     match args.format {
-        ReportFormat::Text => print(&format!("\n{}", report.text(narrator.style)))?,
+        ReportFormat::Text => print(&format!("\n{}", report::text(&report, narrator.style)))?,
         ReportFormat::Json => print(&document(report))?,
     }
     if complete {

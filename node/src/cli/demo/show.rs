@@ -13,6 +13,7 @@ use super::{
     cluster::{BOOTSTRAP, Cluster, PUBLISHER},
     feed::{Feed, Sent},
     narrator::Narrator,
+    report::percentiles,
     tally::Receiver,
     victim::Choice,
     watch::{Sampler, Watch},
@@ -23,10 +24,7 @@ use crate::{
         exit::{Exit, Failure, Outcome},
         render::{self, milliseconds, style::Paint},
     },
-    views::{
-        Event, EventView, Tracks, TreeView,
-        reports::{DemoReport, RepairMs},
-    },
+    views::{Event, EventView, Tracks, TreeView, reports::DemoReport},
 };
 
 /// The track that is shown.
@@ -284,9 +282,9 @@ impl<'a> Show<'a> {
             dropped,
             gaps: 0,
             repairs: self.repairs.len(),
-            repair_ms: RepairMs::of(self.repairs.clone()),
-            calm_ms: RepairMs::of(self.pauses.first().cloned().unwrap_or_default()),
-            gap_ms: RepairMs::of(self.pauses.iter().skip(1).flatten().copied().collect()),
+            repair_ms: percentiles(self.repairs.clone()),
+            calm_ms: percentiles(self.pauses.first().cloned().unwrap_or_default()),
+            gap_ms: percentiles(self.pauses.iter().skip(1).flatten().copied().collect()),
             depth_max: sampler.extremes().depth_max,
             children_max: sampler.extremes().children_max,
             capacity: self.args.capacity,

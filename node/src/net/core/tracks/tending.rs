@@ -6,6 +6,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_proto::unstable::ms;
 use banyan_tree::Tree;
 
 use super::{HEARD, LocalTrack, Repair};
@@ -21,7 +22,7 @@ use crate::{
         epochs::YOUNG,
         memory::{Holding, RINGS_BYTES_MAX, Shares},
     },
-    views::{Event, ms},
+    views::Event,
 };
 
 /// How long a node whose subscribers are done goes on feeding children that are not.

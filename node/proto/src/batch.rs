@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 /// Bytes shorter than this are copied together to one write; longer ones are shared.
-pub(crate) const COPY_BELOW_BYTES: usize = 16 * 1024;
+pub const COPY_BELOW_BYTES: usize = 16 * 1024;
 
 /// Frames on their way into one write: small ones lie together, large ones are shared.
 #[derive(Debug, Default)]

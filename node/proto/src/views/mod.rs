@@ -17,13 +17,15 @@ pub mod reports;
 pub mod schemas;
 pub mod why;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use events::{Event, EventView};
 pub use health::Health;
+
+pub(crate) use crate::unstable::ms;
 
 /// A view with the name of its schema.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -46,11 +48,6 @@ pub trait View: Serialize {
     {
         Envelope { schema: Self::SCHEMA.to_owned(), data: self }
     }
-}
-
-/// A duration as views show it: milliseconds with three decimals.
-pub(crate) fn ms(duration: Duration) -> f64 {
-    (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
 /// `GET /v1/status`.

@@ -1,0 +1,40 @@
+//! Items for the other crates of this workspace only. They may change in any release.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+pub use crate::batch::COPY_BELOW_BYTES;
+use crate::relay::{Start, Track, epochs::Line, track::ReaderId};
+
+/// A duration as views show it: milliseconds with three decimals.
+pub fn ms(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 1e6).round() / 1e3
+}
+
+/// The methods of [`Line`] for a type that is shared through an [`Arc`]: another crate may not implement `Line` for `Arc<T>` itself.
+pub trait SharedLine {
+    fn epoch(&self) -> u64;
+    fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;
+    fn open(&self, now: Instant, start: Start) -> ReaderId;
+    fn close(&self, now: Instant, reader: ReaderId);
+}
+
+impl<L: SharedLine> Line for Arc<L> {
+    fn epoch(&self) -> u64 {
+        L::epoch(self)
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T {
+        L::with(self, act)
+    }
+
+    fn open(&self, now: Instant, start: Start) -> ReaderId {
+        L::open(self, now, start)
+    }
+
+    fn close(&self, now: Instant, reader: ReaderId) {
+        L::close(self, now, reader);
+    }
+}
