@@ -8,7 +8,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source tests/wine.sh
 [[ -n $wine ]] || { echo "no Wine; skipped"; exit 77; }
-exe=$(ls -t target/windows/x86_64-pc-windows-gnu/debug/deps/banyan_node-*.exe | head -n 1)
 work=$(mktemp -d)
 export WINEPREFIX=$work/wine
 trap 'end_wine; rm -rf "$work"' EXIT
@@ -34,7 +33,10 @@ lacks=(
     # Not Wine's fault: these make names, file modes and archives that only Unix can make.
     net::fs_store::tests::names_that_only_windows_cannot_hold_stay_part_of_a_package
     net::library::root::tests::package_that_cannot_be_read_for_a_while_keeps_its_hashes
-    library::unpack::tests::zip_is_unpacked
+    unpack::tests::zip_is_unpacked
 )
-prepare_exe "$exe" "$work/exe"
-"$wine" "$work/exe/$(basename "$exe")" --test-threads 4 "${lacks[@]/#/--skip=}" "$@"
+for crate in banyan_library banyan_node; do
+    exe=$(ls -t target/windows/x86_64-pc-windows-gnu/debug/deps/"$crate"-*.exe | head -n 1)
+    prepare_exe "$exe" "$work/$crate"
+    "$wine" "$work/$crate/$(basename "$exe")" --test-threads 4 "${lacks[@]/#/--skip=}" "$@"
+done

@@ -15,7 +15,14 @@
 
 pub use banyan_proto::{admission, count, mesh, relay, streams, views};
 
-pub mod library;
+/// Packages without IO: manifests, pieces, catalogs, downloads and transactions. [`banyan_library`] describes how they fit together.
+pub mod library {
+    pub use banyan_library::{
+        bitfield, cancel, catalog, download, journal, manifest, pace, path, piece, push, scan, sentinel, serve, store,
+        transaction, unpack, wire,
+    };
+}
+
 pub mod media;
 pub mod rtmp;
 #[cfg(feature = "video")]

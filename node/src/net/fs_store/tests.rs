@@ -6,7 +6,7 @@ use crate::{
         manifest::Manifest,
         piece::Piece,
         scan::{self, Index},
-        store::{Access, Kind, Store, StoreError, conformance, remove_tree},
+        store::{Access, Kind, Store, StoreError, remove_tree},
         transaction::{Cancel, Library, LibraryId, Recovery},
         unpack::{Archives, Limits},
     },
@@ -20,7 +20,7 @@ fn store(dir: &tempfile::TempDir) -> FsStore {
 #[test]
 fn real_disk_keeps_the_contract() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    conformance::check(&store(&dir));
+    banyan_library::unstable::check_store(&store(&dir));
 }
 
 #[test]

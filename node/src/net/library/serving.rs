@@ -12,6 +12,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::is_zero;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
@@ -32,7 +33,7 @@ use crate::{
         manifest::{Manifest, PackageId},
         piece::Piece,
         serve::{BLOCK_BYTES, Output, Refused, Serve},
-        store::{Store, is_zero},
+        store::Store,
         wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
     },
     net::fs_store::FsFile,

@@ -1,0 +1,394 @@
+//! From a package's folder to its manifest.
+
+use super::{
+    manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError},
+    path::{InvalidPath, PackagePath},
+    piece::{FileHasher, PIECE_BYTES},
+    sentinel::{SENTINEL, is_called},
+    store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_all},
+};
+
+pub mod index;
+mod links;
+
+pub use index::Index;
+
+/// In a package whose disk does not keep modes: its manifest, which has them.
+pub(super) const KEPT_MANIFEST: &str = ".banyan-manifest";
+
+/// A folder that cannot be a package, or cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ScanError {
+    /// A name that no package may have.
+    #[error(transparent)]
+    Path(#[from] InvalidPath),
+    /// A name that is no text.
+    #[error("{0}: its name is not UTF-8; rename it")]
+    Name(String),
+    /// Neither file nor folder.
+    #[error("{0}: neither a file nor a folder")]
+    Kind(String),
+    /// A link that does not lead to a file or folder of the package.
+    #[error("{0}: a link that {1}; put in its place what it leads to")]
+    Link(String, &'static str),
+    /// More than a bound allows.
+    #[error("{0}: more than {1} {2}")]
+    TooMuch(String, usize, &'static str),
+    /// It was written to while it was read.
+    #[error("{0}: changed while it was read")]
+    Changed(String),
+    /// The files do not make up a package.
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    /// The disk fails.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// What lies in a package's folder, without what is the node's there.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// Its files, sorted by path.
+    pub files: Vec<Found>,
+    /// Folders in which nothing is.
+    pub empty_folders: Vec<String>,
+}
+
+/// A file of a package.
+#[derive(Debug)]
+pub struct Found {
+    /// Its path in the package.
+    pub path: PackagePath,
+    /// Where it is in the store: elsewhere if a link leads to it, or if the sentinel is spelt otherwise.
+    pub place: String,
+    /// What is known of it.
+    pub metadata: Metadata,
+}
+
+/// What the package in `dir` consists of. Links that stay in it are taken for what they lead to.
+///
+/// # Errors
+/// [`ScanError`].
+pub fn contents<S: Store>(store: &S, dir: &str) -> Result<Contents, ScanError> {
+    let mut walk = Walk { store, top: dir, within: Vec::new(), folders: 0, contents: Contents::default() };
+    walk.folder("", dir.to_owned())?;
+    let mut contents = walk.contents;
+    contents.files.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+    Ok(contents)
+}
+
+/// The files of the package in `dir`, sorted.
+///
+/// # Errors
+/// [`ScanError`].
+#[deprecated(note = "`contents` also tells where files are and which folders are empty")]
+pub fn files<S: Store>(store: &S, dir: &str) -> Result<Vec<(PackagePath, Metadata)>, ScanError> {
+    Ok(contents(store, dir)?.files.into_iter().map(|found| (found.path, found.metadata)).collect())
+}
+
+/// Where a file of the package in `dir` is in the store.
+///
+/// # Errors
+/// [`ScanError::Link`]: it is not there.
+pub fn place<S: Store>(store: &S, dir: &str, path: &PackagePath) -> Result<String, ScanError> {
+    if path.as_str() == SENTINEL
+        && let Some(name) = find_sentinel(store, dir, SENTINEL)?
+    {
+        return Ok(path_of(dir, &name));
+    }
+    Ok(links::follow(store, dir, dir, path.as_str())?.0)
+}
+
+/// The name of the sentinel in a folder, which may be spelt in any case. `None`: there is none, or more than one.
+///
+/// # Errors
+/// The disk fails.
+pub fn find_sentinel<S: Store>(store: &S, dir: &str, sentinel: &str) -> Result<Option<String>, StoreError> {
+    let is_file = |name: &str| match store.metadata(&path_of(dir, name)) {
+        Err(StoreError::WrongKind(..)) => Ok(false),
+        metadata => Ok(metadata?.is_some_and(|metadata| metadata.kind == Kind::File)),
+    };
+    if is_file(sentinel)? {
+        return Ok(Some(sentinel.to_owned()));
+    }
+    let entries = match store.list(dir) {
+        Err(StoreError::NotFound(_) | StoreError::WrongKind(..)) => return Ok(None),
+        entries => entries?,
+    };
+    let mut alike = entries.into_iter().filter(|entry| entry.nameable && is_called(&entry.name, sentinel));
+    match (alike.next(), alike.next()) {
+        (Some(entry), None) if is_file(&entry.name)? => Ok(Some(entry.name)),
+        _ => Ok(None),
+    }
+}
+
+/// A walk through a package's folder.
+struct Walk<'a, S> {
+    store: &'a S,
+    top: &'a str,
+    /// The folders that it is in, as they are called in the store.
+    within: Vec<String>,
+    /// Seen so far.
+    folders: usize,
+    contents: Contents,
+}
+
+impl<S: Store> Walk<'_, S> {
+    /// Visits a folder of the package, which is at `place` in the store.
+    fn folder(&mut self, below: &str, place: String) -> Result<(), ScanError> {
+        if self.within.len() > TREE_DEPTH_MAX {
+            return Err(ScanError::TooMuch(path_of(self.top, below), TREE_DEPTH_MAX, "nested folders"));
+        }
+        self.folders += 1;
+        if self.folders > FILES_MAX {
+            return Err(ScanError::TooMuch(self.top.to_owned(), FILES_MAX, "folders"));
+        }
+        let entries = self.store.list(&place)?;
+        let sentinel = if below.is_empty() { find_sentinel(self.store, &place, SENTINEL)? } else { None };
+        let before = (self.contents.files.len(), self.contents.empty_folders.len());
+        self.within.push(place.clone());
+        for entry in entries {
+            let at = path_of(&place, &entry.name);
+            if !entry.nameable {
+                return Err(ScanError::Name(at));
+            }
+            let name = if Some(&entry.name) == sentinel.as_ref() { SENTINEL } else { &entry.name };
+            let path = PackagePath::new(&path_of(below, name))?;
+            if path.is_reserved() {
+                continue;
+            }
+            // What has gone meanwhile is not part of it.
+            let Some(metadata) = self.store.metadata(&at)? else { continue };
+            self.visit(path, at, metadata)?;
+        }
+        self.within.pop();
+        if before == (self.contents.files.len(), self.contents.empty_folders.len()) && !below.is_empty() {
+            self.contents.empty_folders.push(below.to_owned());
+        }
+        Ok(())
+    }
+
+    fn visit(&mut self, path: PackagePath, place: String, metadata: Metadata) -> Result<(), ScanError> {
+        match metadata.kind {
+            Kind::Dir if self.within.contains(&place) => {
+                Err(ScanError::Link(path_of(self.top, path.as_str()), "leads to a folder that it is in"))
+            }
+            Kind::Dir => self.folder(path.as_str(), place),
+            Kind::File if self.contents.files.len() == FILES_MAX => {
+                Err(ScanError::TooMuch(self.top.to_owned(), FILES_MAX, "files"))
+            }
+            Kind::File => {
+                self.contents.files.push(Found { path, place, metadata });
+                Ok(())
+            }
+            Kind::Other => {
+                let (place, metadata) = links::follow_link(self.store, self.top, &place)?;
+                self.visit(path, place, metadata)
+            }
+        }
+    }
+}
+
+/// Hashes the package in `dir`, apart from the files that the index knows. `now_ns` is the time since
+/// 1970 on the clock that stamps the files. `progress` is told of bytes that were hashed, and stops
+/// the scan by `false`, which ends it with [`ScanError::Changed`].
+///
+/// # Errors
+/// [`ScanError`]. What was hashed before is in the index.
+pub fn scan<S: Store>(
+    store: &S,
+    dir: &str,
+    index: &mut Index,
+    now_ns: i128,
+    mut progress: impl FnMut(u64) -> bool,
+) -> Result<Manifest, ScanError> {
+    let Contents { files, empty_folders } = contents(store, dir)?;
+    let modes = kept_modes(store, dir, &files)?;
+    let mut entries = Vec::with_capacity(files.len() + empty_folders.len());
+    for Found { path, place, metadata } in &files {
+        let at = path_of(dir, path.as_str());
+        let hashes = match index.lookup(&at, metadata) {
+            Some(hashes) => hashes.clone(),
+            None => {
+                let file = store.open(place, Access::Read)?;
+                let (mut hasher, mut buffer, mut offset) = (FileHasher::new(), vec![0; PIECE_BYTES as usize], 0);
+                loop {
+                    let read = store.read_at(&file, offset, &mut buffer)?;
+                    if read == 0 {
+                        break;
+                    }
+                    hasher.update(&buffer[..read]);
+                    offset += read as u64;
+                    if offset > metadata.size || !progress(read as u64) {
+                        return Err(ScanError::Changed(at));
+                    }
+                }
+                if store.metadata(place)?.as_ref() != Some(metadata) || offset != metadata.size {
+                    return Err(ScanError::Changed(at));
+                }
+                let hashes = hasher.finish();
+                if path.as_str() == SENTINEL && index.has_changed(&at, &hashes) {
+                    index.set_folders(dir, true);
+                }
+                index.insert(&at, metadata, &hashes, now_ns);
+                hashes
+            }
+        };
+        let kept = modes.as_ref().and_then(|manifest| manifest.file(path)).map(|file| file.mode);
+        let mode = kept.unwrap_or(if metadata.executable { MODE_PROGRAM } else { MODE_FILE });
+        entries.push(FileEntry::new(path.clone(), mode, hashes));
+    }
+    index.retain(dir, |path| files.binary_search_by(|file| file.path.as_str().cmp(path)).is_ok());
+    if index.has_folders(dir) {
+        let room = FILES_MAX - entries.len();
+        entries.extend(empty_folders.iter().filter_map(|folder| FileEntry::empty_folder(folder)).take(room));
+    }
+    Ok(Manifest::new(entries)?)
+}
+
+/// The manifest of a package that was fetched to a disk which keeps no modes: there all files may be run, or none.
+fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<Manifest>, ScanError> {
+    let is_mixed = files.windows(2).any(|pair| pair[0].metadata.executable != pair[1].metadata.executable);
+    if is_mixed {
+        return Ok(None);
+    }
+    let bytes = match read_all(store, &path_of(dir, KEPT_MANIFEST), MANIFEST_BYTES_MAX as u64) {
+        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
+        bytes => bytes?,
+    };
+    Ok(bytes.and_then(|bytes| Manifest::decode(&bytes).ok()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{create_dirs, remove_tree, sim::SimStore, write_new};
+
+    const LATER: i128 = 1 << 60;
+
+    fn package(disk: &SimStore) {
+        for (path, bytes) in [
+            ("p/version.ini", &b"name=P\nversion=1\n"[..]),
+            ("p/a/big", &vec![7; 3 * PIECE_BYTES as usize + 1]),
+            ("p/a/empty", b""),
+            ("p/a-b", b"sorts between"),
+            ("p/local/x", b"installed"),
+            ("p/.banyan-package", b"marker"),
+        ] {
+            create_dirs(disk, crate::store::parent(path)).expect("makes");
+            write_new(disk, path, bytes).expect("writes");
+        }
+    }
+
+    #[test]
+    fn scan_hashes_only_what_has_changed() {
+        let disk = SimStore::new();
+        package(&disk);
+        let mut index = Index::default();
+        let mut hashed = 0;
+        let mut scan = |index: &mut Index| {
+            hashed = 0;
+            let manifest = scan(&disk, "p", index, LATER, |bytes| {
+                hashed += bytes;
+                true
+            });
+            (manifest.expect("scans"), hashed)
+        };
+        let (first, hashed) = scan(&mut index);
+        assert_eq!(hashed, first.bytes());
+        let paths: Vec<_> = first.files().iter().map(|file| file.path.as_str()).collect();
+        assert_eq!(paths, ["a-b", "a/big", "a/empty", "version.ini"]);
+        let mut index = Index::decode(&index.encode());
+        assert_eq!(scan(&mut index), (first.clone(), 0));
+        let file = disk.open("p/a-b", Access::Write).expect("opens");
+        disk.write_at(&file, 0, b"S").expect("writes");
+        let (second, hashed) = scan(&mut index);
+        assert_eq!(hashed, 13);
+        assert_ne!(first.id(), second.id());
+        remove_tree(&disk, "p/a").expect("removes");
+        assert_eq!(scan(&mut index).0.files().len(), 2);
+        assert_eq!(index.len(), 2, "what is gone leaves the index");
+    }
+
+    #[test]
+    fn file_that_has_just_changed_is_hashed_again() {
+        let disk = SimStore::new();
+        package(&disk);
+        let mut index = Index::default();
+        scan(&disk, "p", &mut index, 10, |_| true).expect("scans");
+        assert_eq!(index.len(), 0, "another write in the same tick of the clock would not show");
+    }
+
+    #[test]
+    fn empty_folders_are_a_part_of_the_package() {
+        let disk = SimStore::new();
+        package(&disk);
+        let bare = scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans");
+        create_dirs(&disk, "p/logs/old").expect("makes");
+        let with = scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans");
+        let folders: Vec<_> = (0..with.files().len()).filter_map(|file| with.empty_folder(file)).collect();
+        assert_eq!((folders, with.bytes()), (vec!["logs/old"], bare.bytes()));
+        assert_ne!(with.id(), bare.id());
+        // As a node leaves it that does not know of empty folders.
+        write_new(&disk, "p/logs/old/.banyan-folder", b"").expect("writes");
+        assert_eq!(scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id(), with.id());
+    }
+
+    #[test]
+    fn package_of_before_keeps_its_id_until_its_sentinel_changes() {
+        let disk = SimStore::new();
+        package(&disk);
+        let mut index = Index::default();
+        let bare = scan(&disk, "p", &mut index, LATER, |_| true).expect("scans");
+        create_dirs(&disk, "p/logs").expect("makes");
+        // An index without the row that says what it counts.
+        let rows = {
+            let bytes = index.encode();
+            let mut rows: Vec<ciborium::Value> = ciborium::from_reader(&bytes[32..]).expect("reads");
+            rows.remove(0);
+            let mut payload = Vec::new();
+            ciborium::into_writer(&rows, &mut payload).expect("writes");
+            [&blake3::hash(&payload).as_bytes()[..], &payload].concat()
+        };
+        let mut index = Index::decode(&rows);
+        assert_eq!(index.len(), 4);
+        for _ in 0..2 {
+            assert_eq!(scan(&disk, "p", &mut index, LATER, |_| true).expect("scans").id(), bare.id());
+            assert_eq!(scan(&disk, "p", &mut index.without_hashes(), 0, |_| true).expect("scans").id(), bare.id());
+            index = Index::decode(&index.encode());
+        }
+        let file = disk.open("p/version.ini", Access::Write).expect("opens");
+        disk.write_at(&file, 15, b"2").expect("writes");
+        let next = scan(&disk, "p", &mut index, LATER, |_| true).expect("scans");
+        assert!((0..next.files().len()).any(|file| next.empty_folder(file) == Some("logs")));
+        index.retain_packages(|_| false);
+        assert_eq!(index, Index::default());
+    }
+
+    #[test]
+    fn sentinel_may_be_spelt_in_any_case() {
+        let disk = SimStore::new();
+        package(&disk);
+        let id = scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id();
+        disk.rename("p/version.ini", "p/Version.INI").expect("renames");
+        assert_eq!(find_sentinel(&disk, "p", SENTINEL).expect("looks").as_deref(), Some("Version.INI"));
+        assert_eq!(scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id(), id);
+        let sentinel = PackagePath::new(SENTINEL).expect("valid");
+        assert_eq!(place(&disk, "p", &sentinel).expect("is there"), "p/Version.INI");
+        write_new(&disk, "p/version.ini", b"version=2").expect("writes");
+        let outcome = scan(&disk, "p", &mut Index::default(), LATER, |_| true);
+        assert!(matches!(outcome, Err(ScanError::Manifest(ManifestError::Collision(_)))), "{outcome:?}");
+    }
+
+    #[test]
+    fn package_with_a_bad_name_is_refused() {
+        let disk = SimStore::new();
+        package(&disk);
+        write_new(&disk, "p/CON", b"").expect("writes");
+        assert!(matches!(scan(&disk, "p", &mut Index::default(), LATER, |_| true), Err(ScanError::Path(_))));
+        disk.remove_file("p/CON").expect("removes");
+        write_new(&disk, "p/A-B", b"").expect("writes");
+        let error = scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect_err("one name on some systems");
+        assert!(matches!(error, ScanError::Manifest(_)));
+    }
+}

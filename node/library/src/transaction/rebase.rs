@@ -1,0 +1,66 @@
+//! A download whose source has changed the package meanwhile: what is the same in both need not come again.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{Area, Library, TransactionError, Work, layout};
+use crate::{
+    journal,
+    manifest::Manifest,
+    piece::Piece,
+    store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree, replace_file, sync_dirs, walk},
+};
+
+impl<S: Store> Library<S> {
+    /// Makes a paused download, if there is one, that of another version: the files that are whole and the same in both
+    /// stay.
+    ///
+    /// # Errors
+    /// The package is busy, or the disk fails.
+    pub fn rebase(self: &Arc<Self>, name: &str, manifest: &Manifest) -> Result<(), TransactionError> {
+        let _claim = self.claim(name, "a download")?;
+        let (store, work) = (&self.store, Work::new(Area::Get, name));
+        let Some(found) = self.download_manifest(&work)? else { return Ok(()) };
+        let Ok(old) = Manifest::decode(&found) else { return Ok(self.clean(&work)?) };
+        let journal = read_all(store, &work.journal(), journal::bytes_max(old.piece_count()))?.unwrap_or_default();
+        let have = journal::read(old.id(), old.piece_count(), &journal);
+        let new = work.fresh();
+        // What an attempt to put the old version in place may have left.
+        for own in [layout::INSTALLED_DIR, layout::SENTINEL_STAGED, &self.sentinel] {
+            remove_tree(store, &path_of(&new, own))?;
+        }
+        let mut kept = BTreeSet::new();
+        for (index, file) in old.files().iter().enumerate().filter(|(_, file)| !self.is_sentinel(file)) {
+            let same = manifest.files().binary_search_by(|other| other.path.cmp(&file.path)).ok();
+            let same = same.filter(|same| manifest.files()[*same].root == file.root && file.size > 0);
+            match same.filter(|_| old.pieces_of(index).all(|piece| have.contains(Piece(piece)))) {
+                Some(same) => kept.extend(manifest.pieces_of(same).map(Piece)),
+                None => remove_tree(store, &self.staged(name, file))?,
+            }
+        }
+        // Nothing of the old version may come back after a crash, not even an empty folder.
+        let mut dirs = BTreeSet::new();
+        if store.metadata(&new)?.is_some() {
+            walk(store, &new, &mut |path, kind| match kind {
+                Kind::Dir => match store.remove_dir(path) {
+                    Ok(()) => {
+                        dirs.remove(path);
+                        dirs.insert(parent(path).to_owned());
+                        Ok(())
+                    }
+                    Err(StoreError::NotEmpty(_)) => {
+                        dirs.insert(path.to_owned());
+                        Ok(())
+                    }
+                    Err(error) => Err(error),
+                },
+                Kind::File | Kind::Other => Ok(()),
+            })?;
+        }
+        sync_dirs(store, &work.dir, dirs.iter().map(String::as_str))?;
+        // Until the journal is that of the new version it tells of nothing.
+        replace_file(store, &work.manifest(), &manifest.encode())?;
+        let mut text = journal::header(manifest.id());
+        text.extend(journal::record(manifest.id(), text.len() as u64, kept));
+        Ok(replace_file(store, &work.journal(), &text)?)
+    }
+}

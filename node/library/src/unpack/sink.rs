@@ -1,0 +1,321 @@
+//! Where unpacked files go: checked and counted.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    io::{self, Read},
+};
+
+use super::{
+    Limits, PATH_BYTES_SUM_MAX, RATIO_FREE_BYTES, UnpackError, Unpacked,
+    links::{Copy, Links},
+};
+use crate::{
+    cancel::Cancel,
+    path::{Collision, OWN_PREFIX, PackagePath, check_collisions},
+    piece::Hash,
+    store::{Access, Store, StoreError, create_dirs, is_zero, parent, path_of},
+};
+
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// Takes what an unpacker finds.
+pub struct Sink<'a> {
+    target: &'a mut dyn Target,
+    limits: Limits,
+    /// Bytes that may still come.
+    room: u64,
+    bytes_max: u64,
+    files: BTreeMap<PackagePath, Made>,
+    /// Archives that files have come from.
+    archives: Vec<String>,
+    links: Links,
+    entries: u64,
+    path_bytes: u64,
+    cancel: &'a Cancel,
+}
+
+/// A file that was made.
+#[derive(Debug, Clone, Copy)]
+struct Made {
+    executable: bool,
+    /// Which of the archives it has come from; `None`: it is a file of the package.
+    archive: Option<u32>,
+    size: u64,
+    /// Of its content.
+    hash: Hash,
+}
+
+impl Made {
+    /// A file that nothing was written to yet.
+    const fn new(executable: bool, archive: Option<u32>) -> Self {
+        Self { executable, archive, size: 0, hash: [0; 32] }
+    }
+}
+
+/// The operations of a store that a sink needs.
+pub trait Target {
+    /// Makes a folder and those above it, if they are not there.
+    ///
+    /// # Errors
+    /// The disk fails.
+    fn create_dirs(&mut self, path: &str) -> Result<(), StoreError>;
+    /// Makes a file; what is written goes there.
+    ///
+    /// # Errors
+    /// The disk fails, or it is there.
+    fn create(&mut self, path: &str, executable: bool) -> Result<(), StoreError>;
+    /// Writes to the file made last.
+    ///
+    /// # Errors
+    /// The disk fails.
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
+    /// Sets the length of the file; what is added reads as zeros.
+    ///
+    /// # Errors
+    /// The disk is full or fails.
+    fn set_len(&mut self, bytes: u64) -> Result<(), StoreError>;
+    /// Reads a file that was made before; returns 0 only at its end. A target that cannot read takes no archives with
+    /// links.
+    ///
+    /// # Errors
+    /// The disk fails.
+    fn read(&mut self, path: &str, offset: u64, buffer: &mut [u8]) -> Result<usize, StoreError> {
+        let _ = (offset, buffer);
+        Err(StoreError::WrongKind(path.to_owned(), "file that can be read again"))
+    }
+}
+
+impl<'a> Sink<'a> {
+    /// A sink for a package of `packed` bytes.
+    #[must_use]
+    pub fn new(target: &'a mut dyn Target, limits: Limits, packed: u64, cancel: &'a Cancel) -> Self {
+        let by_ratio = packed.saturating_mul(limits.ratio_max).saturating_add(RATIO_FREE_BYTES);
+        let bytes_max = limits.bytes_max.min(by_ratio);
+        Self {
+            target,
+            limits,
+            room: bytes_max,
+            bytes_max,
+            files: BTreeMap::new(),
+            archives: Vec::new(),
+            links: Links::default(),
+            entries: 0,
+            path_bytes: 0,
+            cancel,
+        }
+    }
+
+    /// Most bytes that all of this may make out of an archive, with what describes the entries.
+    #[must_use]
+    pub fn decoded_max(&self) -> u64 {
+        self.bytes_max.saturating_add(self.limits.entries_max.saturating_mul(4096))
+    }
+
+    /// Makes a folder, and those above it. It may be there.
+    ///
+    /// # Errors
+    /// [`UnpackError`].
+    pub fn dir(&mut self, path: &str) -> Result<(), UnpackError> {
+        let path = self.admit(path)?;
+        Ok(self.target.create_dirs(path.as_str())?)
+    }
+
+    /// Makes a file and the folders above it. Returns its bytes.
+    ///
+    /// # Errors
+    /// [`UnpackError`]; `archive` names what is read, for the message.
+    pub fn file(
+        &mut self,
+        path: &str,
+        executable: bool,
+        archive: &str,
+        content: &mut dyn Read,
+    ) -> Result<u64, UnpackError> {
+        let path = self.admit(path)?;
+        let made = Made::new(executable, self.archive(path.as_str(), archive));
+        self.create(path.clone(), made)?;
+        self.fill(&path, |_, _, buffer| {
+            loop {
+                match content.read(buffer) {
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    read => return read.map_err(|error| UnpackError::reading(archive, error)),
+                }
+            }
+        })
+    }
+
+    /// A link in an archive, which leads to `to` from the folder `dir`. It becomes a copy of the files that it leads
+    /// to, once all are there.
+    ///
+    /// # Errors
+    /// [`UnpackError`].
+    pub fn link(&mut self, path: &str, dir: &str, to: &str, archive: &str) -> Result<(), UnpackError> {
+        let path = self.admit(path)?;
+        self.path_bytes += to.len() as u64;
+        let archive = self.archive("", archive);
+        self.links.add(path, dir, to, archive)
+    }
+
+    /// Number of the archive that a file comes from, unless it is a file of the package itself.
+    fn archive(&mut self, path: &str, archive: &str) -> Option<u32> {
+        if path == archive {
+            return None;
+        }
+        if self.archives.last().is_none_or(|last| last != archive) {
+            self.archives.push(archive.to_owned());
+        }
+        Some(self.archives.len() as u32 - 1)
+    }
+
+    fn create(&mut self, path: PackagePath, made: Made) -> Result<(), UnpackError> {
+        let dirs = self.target.create_dirs(parent(path.as_str()));
+        match dirs.and_then(|()| self.target.create(path.as_str(), made.executable)) {
+            Err(error @ (StoreError::Exists(_) | StoreError::WrongKind(..))) => {
+                Err(self.clash_with(&path, made).unwrap_or(UnpackError::Store(error)))
+            }
+            outcome => {
+                outcome?;
+                self.files.insert(path, made);
+                Ok(())
+            }
+        }
+    }
+
+    /// Writes what `read` gives to the file made last, which is `path`. Returns its bytes.
+    fn fill(
+        &mut self,
+        path: &PackagePath,
+        mut read: impl FnMut(&mut dyn Target, u64, &mut [u8]) -> Result<usize, UnpackError>,
+    ) -> Result<u64, UnpackError> {
+        let (mut buffer, mut offset, mut hole) = (vec![0; CHUNK_BYTES], 0, false);
+        let mut hasher = blake3::Hasher::new();
+        loop {
+            if self.cancel.is_cancelled() {
+                return Err(UnpackError::Cancelled);
+            }
+            let read = read(self.target, offset, &mut buffer)?;
+            if read == 0 {
+                if hole {
+                    self.target.set_len(offset)?;
+                }
+                let made = self.files.get_mut(path).expect("it was made");
+                (made.size, made.hash) = (offset, hasher.finalize().into());
+                return Ok(offset);
+            }
+            self.room = self.room.checked_sub(read as u64).ok_or(UnpackError::TooMuch(self.bytes_max, "bytes"))?;
+            hasher.update(&buffer[..read]);
+            hole = is_zero(&buffer[..read]);
+            if !hole {
+                self.target.write(offset, &buffer[..read])?;
+            }
+            offset += read as u64;
+        }
+    }
+
+    /// Makes the copies that links stand for. Returns all files, sorted.
+    pub(super) fn finish(mut self) -> Result<Vec<Unpacked>, UnpackError> {
+        let copies = std::mem::take(&mut self.links).copies(&self.files, self.limits.entries_max)?;
+        for Copy { path, from, archive } in copies {
+            self.count(&path)?;
+            let Made { executable, .. } = self.files[&from];
+            let path = PackagePath::new(&path)?;
+            self.create(path.clone(), Made::new(executable, archive))?;
+            self.fill(&path, |target, offset, buffer| Ok(target.read(from.as_str(), offset, buffer)?))?;
+        }
+        check_collisions(self.files.keys()).map_err(|Collision(a, b)| self.clash(&a, &b, self.files[&b]))?;
+        let unpacked = |(path, Made { size, hash, .. })| Unpacked { path, size, hash };
+        Ok(self.files.into_iter().map(unpacked).collect())
+    }
+
+    /// Who has made what is in the way of a file.
+    fn clash_with(&self, path: &PackagePath, made: Made) -> Option<UnpackError> {
+        let other = self.files.keys().find(|other| check_collisions([*other, path]).is_err())?;
+        Some(self.clash(other, path, made))
+    }
+
+    fn clash(&self, first: &PackagePath, second: &PackagePath, made: Made) -> UnpackError {
+        let from = |path: &PackagePath, made: Made| match made.archive {
+            Some(archive) => format!("{path} in {}", self.archives[archive as usize]),
+            None => format!("the file {path}"),
+        };
+        UnpackError::Clash { first: from(first, self.files[first]), second: from(second, made) }
+    }
+
+    fn admit(&mut self, path: &str) -> Result<PackagePath, UnpackError> {
+        if self.cancel.is_cancelled() {
+            return Err(UnpackError::Cancelled);
+        }
+        self.count(path)?;
+        let checked = PackagePath::new(path)?;
+        if path.to_ascii_lowercase().starts_with(OWN_PREFIX) {
+            return Err(UnpackError::Reserved(path.to_owned()));
+        }
+        Ok(checked)
+    }
+
+    fn count(&mut self, path: &str) -> Result<(), UnpackError> {
+        self.entries += 1;
+        if self.entries > self.limits.entries_max {
+            return Err(UnpackError::TooMuch(self.limits.entries_max, "files and folders"));
+        }
+        self.path_bytes += path.len() as u64;
+        if self.path_bytes > PATH_BYTES_SUM_MAX {
+            return Err(UnpackError::TooMuch(PATH_BYTES_SUM_MAX, "bytes of paths"));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Sink<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sink").field("entries", &self.entries).field("room", &self.room).finish_non_exhaustive()
+    }
+}
+
+/// A folder of a store.
+pub(super) struct StoreTarget<'a, S: Store> {
+    store: &'a S,
+    dir: &'a str,
+    file: Option<S::File>,
+    /// The file that is read again.
+    source: Option<(String, S::File)>,
+}
+
+impl<'a, S: Store> StoreTarget<'a, S> {
+    pub(super) const fn new(store: &'a S, dir: &'a str) -> Self {
+        Self { store, dir, file: None, source: None }
+    }
+}
+
+impl<S: Store> Target for StoreTarget<'_, S> {
+    fn create_dirs(&mut self, path: &str) -> Result<(), StoreError> {
+        if path.is_empty() { Ok(()) } else { create_dirs(self.store, &path_of(self.dir, path)) }
+    }
+
+    fn create(&mut self, path: &str, executable: bool) -> Result<(), StoreError> {
+        let file = self.store.open(&path_of(self.dir, path), Access::Create)?;
+        if executable {
+            self.store.set_executable(&file, true)?;
+        }
+        self.file = Some(file);
+        Ok(())
+    }
+
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
+        let file = self.file.as_ref().expect("a file is made before it is written");
+        self.store.write_at(file, offset, bytes)
+    }
+
+    fn set_len(&mut self, bytes: u64) -> Result<(), StoreError> {
+        let file = self.file.as_ref().expect("a file is made before it is written");
+        self.store.set_len(file, bytes)
+    }
+    fn read(&mut self, path: &str, offset: u64, buffer: &mut [u8]) -> Result<usize, StoreError> {
+        if self.source.as_ref().is_none_or(|(open, _)| open != path) {
+            self.source = Some((path.to_owned(), self.store.open(&path_of(self.dir, path), Access::Read)?));
+        }
+        let (_, file) = self.source.as_ref().expect("it was opened");
+        self.store.read_at(file, offset, buffer)
+    }
+}

@@ -1,0 +1,80 @@
+//! The files of a package, to read.
+
+use std::io::{Read, Seek};
+
+use super::UnpackError;
+use crate::{
+    path::PackagePath,
+    scan::{self, Contents, Found},
+    store::{ReadAt, Store, StoreError},
+};
+
+/// A file of a package.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourceFile {
+    /// Where it lies in the package.
+    pub path: PackagePath,
+    /// Its bytes.
+    pub size: u64,
+    /// Whether it is a program.
+    pub executable: bool,
+}
+
+/// What can be read at any place.
+pub trait ReadSeek: Read + Seek {}
+
+impl<T: Read + Seek> ReadSeek for T {}
+
+/// A package to unpack.
+pub trait Source {
+    /// Its files, sorted by path.
+    fn files(&self) -> &[SourceFile];
+
+    /// Its folders in which nothing is.
+    fn empty_folders(&self) -> &[String] {
+        &[]
+    }
+
+    /// Opens one of them.
+    ///
+    /// # Errors
+    /// The disk fails.
+    fn open<'a>(&'a self, file: &SourceFile) -> Result<Box<dyn ReadSeek + 'a>, UnpackError>;
+}
+
+/// A package in a store.
+pub(super) struct StoreSource<'a, S> {
+    store: &'a S,
+    files: Vec<SourceFile>,
+    /// Where each file is in the store.
+    places: Vec<String>,
+    empty_folders: Vec<String>,
+}
+
+impl<'a, S: Store> StoreSource<'a, S> {
+    pub(super) fn new(store: &'a S, dir: &str) -> Result<Self, UnpackError> {
+        let Contents { files, empty_folders } = scan::contents(store, dir)?;
+        let file = |Found { path, place, metadata }| {
+            (SourceFile { path, size: metadata.size, executable: metadata.executable }, place)
+        };
+        let (files, places) = files.into_iter().map(file).unzip();
+        Ok(Self { store, files, places, empty_folders })
+    }
+}
+
+impl<S: Store> Source for StoreSource<'_, S> {
+    fn files(&self) -> &[SourceFile] {
+        &self.files
+    }
+
+    fn empty_folders(&self) -> &[String] {
+        &self.empty_folders
+    }
+
+    fn open<'a>(&'a self, file: &SourceFile) -> Result<Box<dyn ReadSeek + 'a>, UnpackError> {
+        let index = self.files.binary_search_by(|other| other.path.cmp(&file.path));
+        let place = index.ok().and_then(|index| self.places.get(index));
+        let place = place.ok_or_else(|| StoreError::NotFound(file.path.to_string()))?;
+        Ok(Box::new(ReadAt::open(self.store, place)?))
+    }
+}
