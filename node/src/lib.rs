@@ -23,7 +23,11 @@ pub mod library {
     };
 }
 
-pub mod media;
+/// Audio and video without IO: start points for late viewers, and remuxing. [`banyan_media`] lists the containers.
+pub mod media {
+    pub use banyan_media::{Container, Cutter, Piece, remux};
+}
+
 pub mod rtmp;
 #[cfg(feature = "video")]
 pub mod rtsp;

@@ -8,6 +8,7 @@ use std::{
 
 use axum::response::Response;
 use banyan_gossip::TrackName;
+use banyan_media::unstable::Segments;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -18,7 +19,6 @@ use super::{
     super::{Shared, error::ApiError},
     answer,
     follow::{Samples, Source, Turn},
-    segments::Segments,
 };
 use crate::{Start, media::remux::RemuxError};
 

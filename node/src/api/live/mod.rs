@@ -16,7 +16,6 @@ mod follow;
 mod hls;
 mod pages;
 mod pour;
-mod segments;
 
 use std::convert::Infallible;
 

@@ -13,7 +13,7 @@ use super::{
 /// Give it what was read with [`Cutter::push`] and take pieces with [`Cutter::next_piece`] until there are none; at the
 /// end of the stream take the rest with [`Cutter::finish`]. It holds back only what it cannot decide about, at most
 /// [`HEADER_BYTES_MAX`](super::HEADER_BYTES_MAX) bytes of a header, or of a picture
-/// [`OBJECT_BYTES_MAX`](crate::relay::OBJECT_BYTES_MAX).
+/// [`OBJECT_BYTES_MAX`](banyan_proto::relay::OBJECT_BYTES_MAX).
 #[derive(Debug)]
 pub struct Cutter {
     piece_bytes_max: usize,

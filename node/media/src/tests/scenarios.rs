@@ -120,12 +120,12 @@ fn picture_is_one_piece_up_to_the_largest_object() {
         [&head[..], &vec![7; bytes - 8], &[0xFF, 0xD9]].concat()
     };
     let small = picture(10);
-    let (pieces, _) = cut(&[picture(crate::relay::OBJECT_BYTES_MAX), small.clone()].concat(), &[100_000; 100]);
+    let (pieces, _) = cut(&[picture(banyan_proto::relay::OBJECT_BYTES_MAX), small.clone()].concat(), &[100_000; 100]);
     assert_eq!(
         pieces.iter().map(|piece| piece.payload.len()).collect::<Vec<_>>(),
-        [crate::relay::OBJECT_BYTES_MAX, 10]
+        [banyan_proto::relay::OBJECT_BYTES_MAX, 10]
     );
-    let over = crate::relay::OBJECT_BYTES_MAX + 1;
+    let over = banyan_proto::relay::OBJECT_BYTES_MAX + 1;
     assert_eq!(find(&[picture(over), small].concat()).starts, [over]);
 }
 

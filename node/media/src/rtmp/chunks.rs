@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::RtmpError;
-use crate::media::remux::SAMPLE_BYTES_MAX;
+use crate::remux::SAMPLE_BYTES_MAX;
 
 /// Chunk streams that are told apart. Encoders use about four.
 const STREAMS_MAX: usize = 32;

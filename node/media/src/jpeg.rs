@@ -3,11 +3,12 @@
 //! A picture ends at the first end marker that stands outside its segments: those may hold pictures of their own. What
 //! lies between pictures, or is none, is plain.
 
+use banyan_proto::relay::OBJECT_BYTES_MAX;
+
 use super::{
     Format, Kind, Step,
     fields::{next_of, u16_at},
 };
-use crate::relay::OBJECT_BYTES_MAX;
 
 /// What a picture begins with: its start marker and the first byte of the next.
 const BEGINNING: [u8; 3] = [0xFF, 0xD8, 0xFF];

@@ -3,12 +3,13 @@
 //! Elements are looked at one after the other, whatever they are in, so that it makes no difference whether a segment or
 //! a cluster says how long it is. Where no known element stands, the stream is plain up to the next cluster or header.
 
+use banyan_proto::relay::OBJECT_BYTES_MAX;
+
 use super::{
     Format, HEADER_BYTES_MAX, Kind, Step,
     ebml::{Element, child, elements, number},
     fields::{next_of, u8_at},
 };
-use crate::relay::OBJECT_BYTES_MAX;
 
 /// Longest beginning of a stream that names its document type, in bytes.
 const EBML_BYTES_MAX: u64 = 1024;

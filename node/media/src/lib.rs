@@ -22,6 +22,8 @@
 //! What is unknown, or broken beyond finding back, flows as it was read. Marks depend on the stream alone, never on how
 //! it was cut when it was read. Each container is one file here, a `Format` that is shown the bytes that have no mark
 //! yet; the cutter keeps them, and sees that nobody holds more than a bound.
+//!
+//! Programs depend on `banyan-node`, which re-exports this crate in `media` and `rtmp`.
 
 mod annexb;
 mod buffer;
@@ -37,6 +39,8 @@ mod nal;
 mod ogg;
 mod psi;
 pub mod remux;
+pub mod rtmp;
+mod segments;
 mod ts;
 mod wav;
 
@@ -45,12 +49,17 @@ mod tests;
 
 use std::fmt;
 
+use banyan_proto::relay::{Mark, marks::HEADER_BYTES_MAX};
 use bytes::Bytes;
 
 pub use container::Container;
 pub use cutter::Cutter;
 
-use crate::relay::{Mark, marks::HEADER_BYTES_MAX};
+/// Items for the other crates of this workspace only. They may change in any release.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::segments::Segments;
+}
 
 /// A piece of a stream: a future object.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, fmt::Write};
 
 use bytes::Bytes;
 
-use crate::media::remux::{Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter};
+use crate::remux::{Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter};
 
 /// Segments are at least so long, in ticks. They end where a key frame begins.
 const SEGMENT_TICKS: i64 = TICKS_PER_S;
@@ -20,7 +20,7 @@ const KEPT_BYTES_MAX: usize = 24 * 1024 * 1024;
 
 /// Cuts a track into segments and keeps the newest.
 #[derive(Debug)]
-pub(super) struct Segments {
+pub struct Segments {
     kept: VecDeque<Segment>,
     /// The number of the next segment.
     next: u64,
@@ -56,7 +56,7 @@ enum Writer {
 
 impl Segments {
     /// The first segment gets this number.
-    pub(super) const fn new(next: u64) -> Self {
+    pub const fn new(next: u64) -> Self {
         Self {
             kept: VecDeque::new(),
             next,
@@ -70,16 +70,18 @@ impl Segments {
         }
     }
 
-    pub(super) const fn next_number(&self) -> u64 {
+    /// The number that the next segment will get.
+    pub const fn next_number(&self) -> u64 {
         self.next
     }
 
     /// Whether there is something to list.
-    pub(super) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         !self.kept.is_empty()
     }
 
-    pub(super) fn take(&mut self, event: Event) {
+    /// Adds a sample, or a change of streams.
+    pub fn take(&mut self, event: Event) {
         match event {
             Event::Streams(streams) => {
                 self.close();
@@ -104,7 +106,7 @@ impl Segments {
     }
 
     /// The track has come to its end.
-    pub(super) fn end(&mut self) {
+    pub fn end(&mut self) {
         self.close();
         self.ended = true;
     }
@@ -127,7 +129,7 @@ impl Segments {
     }
 
     /// The playlist. Segments lie below `base`, and `query` follows their names.
-    pub(super) fn playlist(&self, base: &str, query: &str) -> String {
+    pub fn playlist(&self, base: &str, query: &str) -> String {
         let (mut unlisted, mut ticks) = (self.kept.len(), 0);
         while unlisted > 0 && (self.kept.len() - unlisted < LISTED || ticks < 3 * self.target_s * TICKS_PER_S) {
             unlisted -= 1;
@@ -161,7 +163,7 @@ impl Segments {
     }
 
     /// A file that the playlist names, and its type.
-    pub(super) fn file(&self, name: &str) -> Option<(&'static str, Bytes)> {
+    pub fn file(&self, name: &str) -> Option<(&'static str, Bytes)> {
         let (number, kind) = name.split_once('.')?;
         let number: u64 = number.parse().ok()?;
         let of_number = |is_mp4: bool| {
@@ -214,7 +216,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::media::remux::Stream;
+    use crate::remux::Stream;
 
     fn streams(codec: Codec) -> Event {
         let video = Stream { codec, config: Bytes::new(), size: (64, 36), rate: 0, channels: 0 };
