@@ -5,6 +5,7 @@ mod capacity_zero;
 mod chain_of_four;
 mod churn;
 mod cold_crowd;
+mod costly;
 mod flapping_link;
 mod flash_crowd;
 mod flat_out;
@@ -17,8 +18,10 @@ mod links;
 mod live_equal;
 mod live_mixed;
 mod live_rush;
+mod many_publishers;
 mod many_tracks;
 mod origin_restart;
+mod overload;
 mod quiet;
 mod random;
 mod rolling_restart;
@@ -30,6 +33,7 @@ mod starved;
 mod striped;
 mod two_orphans;
 mod volunteers;
+mod waiting_crowd;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -48,6 +52,10 @@ pub struct Params {
     pub table_rows: Option<usize>,
     /// Tracks, where a scenario has several; what the tests use if not given.
     pub tracks: Option<usize>,
+    /// Cores that all hosts share, where computing costs time; the scenario's own choice if not given.
+    pub cores: Option<usize>,
+    /// Whether figures beyond the scenario's bounds are a violation, where computing costs time.
+    pub bounds: bool,
     /// Share of the interior that is killed, in percent, where a scenario kills.
     pub kill: u32,
     /// Check after every step also in large worlds.
@@ -102,6 +110,11 @@ pub const ALL: &[Scenario] = &[
     striped::SCENARIO,
     striped::RUSH,
     flat_out::SCENARIO,
+    waiting_crowd::SLOW_ORIGIN,
+    waiting_crowd::TWO_CORES,
+    many_publishers::SCENARIO,
+    many_publishers::FEW_SLOTS,
+    overload::SCENARIO,
     random::SCENARIO,
 ];
 
@@ -124,6 +137,8 @@ impl Params {
             wire: false,
             table_rows: None,
             tracks: None,
+            cores: None,
+            bounds: true,
             kill: 30,
             strict: false,
             log: false,
@@ -140,6 +155,15 @@ impl Params {
         }
         if let Some(rows) = self.table_rows {
             line += &format!(" --table-rows {rows}");
+        }
+        if let Some(tracks) = self.tracks {
+            line += &format!(" --tracks {tracks}");
+        }
+        if let Some(cores) = self.cores {
+            line += &format!(" --cores {cores}");
+        }
+        if !self.bounds {
+            line += " --no-bounds";
         }
         if self.wire {
             line += " --wire";

@@ -7,6 +7,9 @@ fn run(name: &str, params: Params) -> banyan_sim::measure::Report {
     scenario.run(&params).unwrap_or_else(|line| panic!("{line}"))
 }
 
+/// The scenarios in which computing costs time.
+const WITH_COSTS: [&str; 5] = ["waiting-crowd", "crowd-on-two-cores", "many-publishers", "few-slots", "overload"];
+
 macro_rules! scenarios {
     ($($test:ident: $name:literal,)*) => {
         $(
@@ -22,6 +25,7 @@ macro_rules! scenarios {
         #[test]
         fn every_scenario_is_run() {
             let tested = [$($name,)* "liar", "random"];
+            let tested = [&tested[..], &WITH_COSTS].concat();
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -89,6 +93,27 @@ fn random_faults_break_nothing() {
     for seed in 0..60 {
         let nodes = 3 + seed as usize % 10;
         run("random", Params { wire: seed % 4 == 0, ..Params::new(nodes, seed) });
+    }
+}
+
+/// Small enough to be checked after every step.
+#[test]
+fn runs_with_costs_keep_the_invariants_and_repeat() {
+    for name in WITH_COSTS {
+        let params = Params { tracks: Some(3), bounds: false, ..Params::new(8, 1) };
+        let [first, second] = [(); 2].map(|()| run(name, params.clone()).trace);
+        assert_eq!(first, second, "{name}");
+    }
+}
+
+#[test]
+fn a_crowd_waits_longer_for_fewer_cores() {
+    for seed in 1..=2 {
+        let [one, many] = [1, 24].map(|cores| {
+            let params = Params { cores: Some(cores), bounds: false, ..Params::new(24, seed) };
+            run("crowd-on-two-cores", params).get("attach_p99_ms").expect("it is measured")
+        });
+        assert!(one > many, "{one} ms on one core, {many} ms on a core each");
     }
 }
 

@@ -7,11 +7,13 @@ use banyan_node::mesh::{Mesh, Session};
 
 use crate::{
     conn::{ConnId, Packet},
-    data::LocalTrack,
+    data::{DataConnections, LocalTrack},
     disk::Disk,
     liar::Liar,
+    processor::Account,
     queue::Nanos,
     uplink::Downlink,
+    world::Handshake,
 };
 
 /// What a dial is for.
@@ -40,7 +42,10 @@ pub(crate) enum Arrival {
         other: u32,
         link: bool,
         packet: Packet,
+        size: usize,
     },
+    /// A flight of a handshake, where computing costs time.
+    Flight(Handshake),
     /// A dial by another host gets here: its hello.
     Dialled {
         from: u32,
@@ -74,14 +79,16 @@ pub struct Process {
     pub(crate) links: BTreeMap<u32, LinkEnd>,
     pub(crate) dials: BTreeMap<u64, DialFor>,
     pub(crate) tracks: BTreeMap<TrackName, LocalTrack>,
-    pub(crate) ticking: bool,
+    pub(crate) data_connections: DataConnections,
+    /// When the next tick is due, if the tracks are looked after.
+    pub(crate) tick_due: Option<Nanos>,
     pub(crate) traffic_sampled: Nanos,
     pub(crate) liar: Option<Box<Liar>>,
     /// When the timer that is set goes off.
     pub(crate) timer: Nanos,
 }
 
-/// Bytes and messages, by kind.
+/// Bytes, messages and processor time, by kind.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Traffic {
     /// Messages sent.
@@ -92,10 +99,18 @@ pub struct Traffic {
     pub gossip_bytes: u64,
     /// Of them, trees.
     pub tree_bytes: u64,
+    /// Of them, probes of the uplink.
+    pub probe_bytes: u64,
     /// Connections that this host dialled.
     pub dials: u64,
     /// Bytes of data streams.
     pub data_bytes: u64,
+    /// Connections that others dialled to this host, finished or not. Counted only with costs, as are the next two.
+    pub accepted: u64,
+    /// All bytes sent, with handshakes, ACKs, and the headers of Ethernet, IP, TCP, TLS and the multiplexer.
+    pub wire_bytes: u64,
+    /// Work done, in nanoseconds of a processor of ordinary speed.
+    pub processor_ns: Nanos,
 }
 
 /// One machine.
@@ -109,6 +124,7 @@ pub struct Host {
     pub process: Option<Process>,
     /// What it sent.
     pub traffic: Traffic,
+    pub(crate) account: Account,
     pub(crate) disk: Disk,
     /// Powered: a host without a process refuses connections, one without power says nothing.
     pub(crate) powered: bool,
@@ -131,12 +147,13 @@ pub struct Host {
 }
 
 impl Host {
-    pub(crate) fn new(peer: PeerId, wall_ms: u64) -> Self {
+    pub(crate) fn new(peer: PeerId, wall_ms: u64, machine: usize) -> Self {
         Self {
             peer,
             life: 0,
             process: None,
             traffic: Traffic::default(),
+            account: Account::new(machine),
             disk: Disk::default(),
             powered: true,
             stalled_until: 0,

@@ -1,4 +1,9 @@
-//! Keys that cost nothing: who signed stands in the signature.
+//! Keys without cryptography: the signer's id stands in the signature.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use banyan_gossip::{Keys, PeerId, Signed};
 
@@ -38,5 +43,35 @@ impl Keys for SimKeys {
 
     fn verify(&self, peer: &PeerId, _: &Signed<'_>, signature: &[u8; 64]) -> bool {
         signature.starts_with(peer.key_bytes())
+    }
+}
+
+/// Counts of signatures made and verified.
+#[derive(Debug, Default)]
+pub(crate) struct Signatures {
+    signed: AtomicU64,
+    verified: AtomicU64,
+}
+
+impl Signatures {
+    /// Returns both counts, and resets them.
+    pub(crate) fn take(&self) -> (u64, u64) {
+        (self.signed.swap(0, Relaxed), self.verified.swap(0, Relaxed))
+    }
+}
+
+/// [`SimKeys`] that count their use, so that it can be charged.
+#[derive(Debug)]
+pub(crate) struct CountedKeys(pub(crate) SimKeys, pub(crate) Arc<Signatures>);
+
+impl Keys for CountedKeys {
+    fn sign(&self, message: &Signed<'_>) -> [u8; 64] {
+        self.1.signed.fetch_add(1, Relaxed);
+        self.0.sign(message)
+    }
+
+    fn verify(&self, peer: &PeerId, message: &Signed<'_>, signature: &[u8; 64]) -> bool {
+        self.1.verified.fetch_add(1, Relaxed);
+        self.0.verify(peer, message, signature)
     }
 }

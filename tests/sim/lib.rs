@@ -8,6 +8,8 @@
 
 pub mod check;
 mod conn;
+pub mod cost_plot;
+mod costs;
 mod data;
 mod disk;
 pub mod faults;
@@ -18,6 +20,7 @@ mod links;
 pub mod measure;
 pub mod net;
 pub mod plot;
+mod processor;
 pub mod queue;
 #[path = "../scenarios/mod.rs"]
 pub mod scenarios;

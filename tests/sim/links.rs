@@ -21,7 +21,8 @@ impl World {
         match arrival {
             Arrival::Timer => self.on_timer(host),
             Arrival::Tick => self.on_tick(host),
-            Arrival::Packet { conn, other, link, packet } => self.on_packet(host, other, conn, link, packet),
+            Arrival::Packet { conn, other, link, packet, .. } => self.on_packet(host, other, conn, link, packet),
+            Arrival::Flight(handshake) => self.on_flight(host, handshake),
             Arrival::Dialled { from, from_life, dial, session } => {
                 self.on_dialled(host, from, from_life, dial, session);
             }
@@ -247,6 +248,7 @@ impl World {
         let (message, size) = self.encode(message);
         let traffic = &mut self.hosts[host as usize].traffic;
         traffic.messages += 1;
+        traffic.probe_bytes += if matches!(message, Control::Probe(_)) { size as u64 } else { 0 };
         traffic.bytes += size as u64;
         traffic.gossip_bytes += if gossip { size as u64 } else { 0 };
         traffic.tree_bytes += if tree { size as u64 } else { 0 };

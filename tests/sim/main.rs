@@ -4,6 +4,7 @@
 use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Instant};
 
 use banyan_sim::{
+    cost_plot,
     measure::Report,
     scenarios::{self, Params, Scenario},
     sweep,
@@ -14,7 +15,7 @@ use clap::{Parser, ValueEnum};
 #[derive(Debug, Parser)]
 #[command(name = "sim", version, after_help = "Scenarios:\n  see `sim list`; `sim sweep` writes docs/SIMULATION.md")]
 struct Args {
-    /// A scenario, `list`, or `sweep`.
+    /// A scenario, `list`, `sweep`, or `cost-plot`.
     scenario: String,
     /// Hosts; what the tests use if not given.
     #[arg(long)]
@@ -34,6 +35,12 @@ struct Args {
     /// Tracks, where a scenario has several.
     #[arg(long)]
     tracks: Option<usize>,
+    /// Cores that all hosts share, where computing costs time.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    cores: Option<u16>,
+    /// Where computing costs time: report the figures also if they are beyond the scenario's bounds.
+    #[arg(long)]
+    no_bounds: bool,
     /// Encode and decode every message.
     #[arg(long)]
     wire: bool,
@@ -49,11 +56,13 @@ struct Args {
     /// How to say it.
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
-    /// With `sweep`: the folder for SIMULATION.md and its plots. Else: a file for a plot of the values
-    /// over the seeds.
+    /// With `sweep`: the folder for SIMULATION.md and its plots. With `cost-plot`: the file to write.
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// With `sweep`: sizes, and seeds for each.
+    /// With `cost-plot`: a file with lines of `e2e crowd --json`, which is drawn under its name. May be repeated.
+    #[arg(long)]
+    real: Vec<PathBuf>,
+    /// With `sweep` and `cost-plot`: sizes, and seeds for each.
     #[arg(long, value_delimiter = ',', default_value = "10,30,100,300,1000,3000,10000")]
     sizes: Vec<usize>,
     /// Say nothing of runs that went well, only of how many there were.
@@ -86,6 +95,7 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         "sweep" => sweep(&args),
+        "cost-plot" => plot_costs(&args),
         name => match scenarios::find(name) {
             Some(scenario) => run(scenario, &args),
             None => {
@@ -124,6 +134,8 @@ fn run(scenario: &Scenario, args: &Args) -> ExitCode {
             wire: args.wire,
             table_rows: args.table_rows,
             tracks: args.tracks,
+            cores: args.cores.map(usize::from),
+            bounds: !args.no_bounds,
             kill: args.kill,
             strict: args.strict,
             log: args.log,
@@ -170,7 +182,17 @@ fn show(report: &Report, format: Format) {
 fn sweep(args: &Args) -> ExitCode {
     let folder = args.plot.clone().unwrap_or_else(|| PathBuf::from("docs"));
     let seeds = args.seeds.clone().unwrap_or(1..=5);
-    match sweep::run(&folder, &args.sizes, seeds, args.table_rows) {
+    exit_code(sweep::run(&folder, &args.sizes, seeds, args.table_rows))
+}
+
+fn plot_costs(args: &Args) -> ExitCode {
+    let file = args.plot.clone().unwrap_or_else(|| PathBuf::from("docs/simulation/costs.svg"));
+    let seeds = args.seeds.clone().unwrap_or(1..=3);
+    exit_code(cost_plot::run(&file, &args.real, &args.sizes, seeds, args.table_rows))
+}
+
+fn exit_code(result: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");

@@ -46,6 +46,8 @@ pub struct Measure {
     pub died: u64,
     /// When each host got an object last, and the longest time without one.
     pauses: BTreeMap<u32, (Nanos, Nanos)>,
+    /// Times from the publication of an object to its delivery.
+    latencies: VecDeque<Nanos>,
 }
 
 impl Measure {
@@ -88,6 +90,16 @@ impl Measure {
     pub(crate) fn on_object(&mut self, now: Nanos, host: u32) {
         let (last, longest) = self.pauses.entry(host).or_insert((now, 0));
         (*last, *longest) = (now, (now - *last).max(*longest));
+    }
+
+    pub(crate) fn on_latency(&mut self, latency: Nanos) {
+        keep(&mut self.latencies, latency);
+    }
+
+    /// Times from the publication of an object to its delivery, of the latest deliveries.
+    #[must_use]
+    pub fn latencies(&self) -> Vec<Nanos> {
+        self.latencies.iter().copied().collect()
     }
 
     /// Forgets the longest time without an object of each host.
@@ -211,8 +223,12 @@ impl World {
             bytes: sum.bytes + host.traffic.bytes,
             gossip_bytes: sum.gossip_bytes + host.traffic.gossip_bytes,
             tree_bytes: sum.tree_bytes + host.traffic.tree_bytes,
+            probe_bytes: sum.probe_bytes + host.traffic.probe_bytes,
             dials: sum.dials + host.traffic.dials,
             data_bytes: sum.data_bytes + host.traffic.data_bytes,
+            accepted: sum.accepted + host.traffic.accepted,
+            wire_bytes: sum.wire_bytes + host.traffic.wire_bytes,
+            processor_ns: sum.processor_ns + host.traffic.processor_ns,
         })
     }
 

@@ -14,6 +14,8 @@ pub struct Ledger {
     published: BTreeMap<(TrackName, u64), Publication>,
     /// By subscriber and epoch, the object that comes next: an epoch that is followed anew is no new one.
     readers: BTreeMap<(u32, TrackName, u64), u64>,
+    /// By subscriber and epoch, the count of objects delivered.
+    got: BTreeMap<(u32, TrackName, u64), u64>,
     /// When subscribers began.
     subscribed: BTreeMap<(u32, TrackName), Nanos>,
     /// The first object of each after the header, and when it came.
@@ -56,12 +58,14 @@ fn is_payload(epoch: u64, id: u64, bytes: &[u8]) -> bool {
 impl Ledger {
     pub(super) fn died(&mut self, host: u32) {
         self.readers.retain(|(at, ..), _| *at != host);
+        self.got.retain(|(at, ..), _| *at != host);
         self.first.retain(|(at, ..), _| *at != host);
         self.subscribed.retain(|(at, _), _| *at != host);
     }
 
     pub(crate) fn stopped(&mut self, host: u32, track: &TrackName) {
         self.readers.retain(|(at, of, _), _| (*at, of) != (host, track));
+        self.got.retain(|(at, of, _), _| (*at, of) != (host, track));
         self.first.retain(|(at, of, _), _| (*at, of) != (host, track));
         self.subscribed.remove(&(host, track.clone()));
     }
@@ -110,6 +114,12 @@ impl Ledger {
         self.readers.get(&(host, track.clone(), epoch)).copied()
     }
 
+    /// Objects of an epoch that a subscriber has not got: before its first one, in gaps, and after its last one.
+    #[must_use]
+    pub fn lacking(&self, host: u32, track: &TrackName, epoch: u64) -> u64 {
+        self.objects(track, epoch) - self.got.get(&(host, track.clone(), epoch)).copied().unwrap_or(0)
+    }
+
     /// Objects published under an epoch.
     #[must_use]
     pub fn objects(&self, track: &TrackName, epoch: u64) -> u64 {
@@ -136,8 +146,13 @@ impl World {
         self.measure.on_object(self.now, host);
         let ledger = &mut self.checks.ledger;
         ledger.delivered += 1;
+        *ledger.got.entry((host, track.clone(), epoch)).or_default() += 1;
         let known = id < ledger.objects(track, epoch) && is_payload(epoch, id, bytes);
-        if ledger.published.get(&(track.clone(), epoch)).is_some_and(|publication| id >= publication.header) {
+        let publication = ledger.published.get(&(track.clone(), epoch));
+        if let Some(published) = publication.and_then(|publication| publication.at.get(id as usize)) {
+            self.measure.on_latency(self.now - published);
+        }
+        if publication.is_some_and(|publication| id >= publication.header) {
             ledger.first.entry((host, track.clone(), epoch)).or_insert((self.now, id));
         }
         let taken = if known {

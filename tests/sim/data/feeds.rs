@@ -2,7 +2,7 @@
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::{
-    mesh::Input,
+    mesh::{Input, offload::Volume},
     relay::{
         TrackConfig,
         feed::{self, Feed},
@@ -24,6 +24,8 @@ pub(super) struct Feeding {
     pub(super) feed: Feed,
     /// Bytes given to the connection since traffic was last sampled.
     pub(super) given: u64,
+    /// All that the child was sent; each chunk counts as an object.
+    pub(super) sent: Volume,
 }
 
 /// Bytes that are sent in one go. They arrive together, as a record of TLS does.
@@ -31,6 +33,7 @@ const BATCH_BYTES: usize = 16 * 1024;
 
 impl World {
     pub(crate) fn on_opening(&mut self, host: u32, other: u32, conn: ConnId, bytes: &[u8]) {
+        self.charge_stream(host);
         let linked = self.process(host).is_some_and(|process| process.links.contains_key(&other));
         let Some(opening) = Opening::decode(bytes).ok().filter(|_| linked) else {
             return self.close_end(conn, host);
@@ -62,7 +65,7 @@ impl World {
         let matching = waiting.as_ref().zip(line).filter(|((_, opening), line)| opening.epoch == line.epoch);
         if let Some(((conn, opening), line)) = matching {
             let (conn, feed) = (*conn, Feed::answer(now, &mut line.lock(), opening));
-            local.feeds.insert(key, Feeding { conn, line, feed, given: 0 });
+            local.feeds.insert(key, Feeding { conn, line, feed, given: 0, sent: Volume::default() });
             return self.pump(host, conn);
         }
         if let Some((conn, _)) = waiting {
@@ -139,9 +142,8 @@ impl World {
         self.stir(host, &track);
     }
 
-    pub(super) fn feed_of(&mut self, host: u32, conn: ConnId) -> Option<(TrackName, (u32, u64))> {
-        let mut tracks = self.process(host)?.tracks.iter();
-        tracks.find_map(|(track, local)| {
+    pub(super) fn feed_of(&self, host: u32, conn: ConnId) -> Option<(TrackName, (u32, u64))> {
+        self.tracks_of(host, conn).find_map(|(track, local)| {
             let (key, _) = local.feeds.iter().find(|(_, feeding)| feeding.conn == conn)?;
             Some((track.clone(), *key))
         })
@@ -168,13 +170,16 @@ impl World {
             let Some(local) = self.track(host, &track) else {
                 return;
             };
-            let Some(Feeding { line, feed, given, .. }) = local.feeds.get_mut(&key) else {
+            let Some(Feeding { line, feed, given, sent, .. }) = local.feeds.get_mut(&key) else {
                 return;
             };
             let mut frames = Vec::new();
             let filled = feed.fill(&mut line.lock(), BATCH_BYTES, |frame| frames.push(frame));
             let size = frames.iter().map(Frame::wire_bytes).sum();
             *given += size as u64;
+            for chunk in frames.iter().filter(|frame| matches!(frame, Frame::Chunk(_))) {
+                *sent = sent.plus(Volume { objects: 1, bytes: chunk.wire_bytes() as u64 });
+            }
             if filled.acked {
                 self.poll_acks(host, &track);
             }

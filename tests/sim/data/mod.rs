@@ -1,5 +1,6 @@
 //! What the program does between its machine and the data streams: a host's tracks, and time.
 
+mod connections;
 mod feeds;
 mod line;
 mod loans;
@@ -8,7 +9,7 @@ mod pulls;
 mod subscriptions;
 mod traffic;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound};
 
 use banyan_gossip::TrackName;
 use banyan_node::{
@@ -16,9 +17,10 @@ use banyan_node::{
     relay::{Epochs, Opening},
 };
 
+pub(crate) use self::connections::DataConnections;
 use self::{feeds::Feeding, line::Line, pulls::Pulling, subscriptions::Subscription, traffic::Sampled};
 use crate::{
-    conn::ConnId,
+    conn::{ConnId, Use},
     host::Arrival,
     queue::{MS, Nanos},
     world::{Event, World},
@@ -30,6 +32,8 @@ pub(crate) struct LocalTrack {
     epochs: Epochs<Line>,
     subscription: Option<Subscription>,
     published: bool,
+    /// When the own publication began, as long as its first objects are kept for followers that are on their way.
+    awaited_since: Option<Nanos>,
     pulls: BTreeMap<(u32, u64), Pulling>,
     feeds: BTreeMap<(u32, u64), Feeding>,
     /// Streams of children that the tree has not judged yet.
@@ -40,14 +44,41 @@ pub(crate) struct LocalTrack {
     whereabouts: Whereabouts,
     told: (u64, u64, u64),
     sampled: Sampled,
+    /// When the mesh was last told what was forwarded.
+    reported: Nanos,
 }
 
 /// How often tracks are looked after.
 const TICK: Nanos = 50 * MS;
+/// The same while nothing happens on any track, where computing costs time.
+const QUIET_TICK: Nanos = 200 * MS;
+
+impl LocalTrack {
+    /// Whether nothing has come or gone since the last tick, and nobody is waited for.
+    fn is_quiet(&self) -> bool {
+        self.epochs.line().is_none_or(|line| {
+            let (oldest, next) = line.bounds();
+            let track = line.lock();
+            self.told == (line.epoch, oldest, next) && track.acked() >= next && !track.is_awaited()
+        })
+    }
+}
 
 impl World {
     fn track(&mut self, host: u32, track: &TrackName) -> Option<&mut LocalTrack> {
         self.process(host)?.tracks.get_mut(track)
+    }
+
+    /// The tracks of a host that a stream may belong to: one, or all if the stream is closed and forgotten.
+    fn tracks_of(&self, host: u32, conn: ConnId) -> impl Iterator<Item = (&TrackName, &LocalTrack)> {
+        let bound = match self.conns.get(conn).map(|conn| &conn.what) {
+            Some(Use::Data { track, .. }) => Bound::Included(track),
+            _ => Bound::Unbounded,
+        };
+        self.hosts[host as usize]
+            .process
+            .iter()
+            .flat_map(move |process| process.tracks.range::<TrackName, _>((bound, bound)))
     }
 
     fn local(&mut self, host: u32, track: &TrackName) {
@@ -56,7 +87,8 @@ impl World {
             return;
         };
         process.tracks.entry(track.clone()).or_default();
-        if !std::mem::replace(&mut process.ticking, true) {
+        if process.tick_due.is_none() {
+            process.tick_due = Some(now + TICK);
             self.queue.push(now + TICK, Event::Arrive { host, life, arrival: Arrival::Tick });
         }
     }
@@ -86,21 +118,30 @@ impl World {
     }
 
     pub(crate) fn on_tick(&mut self, host: u32) {
-        let (now, life) = (self.now, self.hosts[host as usize].life);
+        let (now, life, costs) = (self.now, self.hosts[host as usize].life, self.costs);
         let Some(process) = self.process(host) else {
             return;
         };
         let tracks: Vec<TrackName> = process.tracks.keys().cloned().collect();
-        process.ticking = !tracks.is_empty();
-        if process.ticking {
-            self.queue.push(now + TICK, Event::Arrive { host, life, arrival: Arrival::Tick });
+        let late = process.tick_due.take().filter(|_| costs).map_or(0, |due| now - due);
+        if !tracks.is_empty() {
+            let pause = if costs && process.tracks.values().all(LocalTrack::is_quiet) { QUIET_TICK } else { TICK };
+            process.tick_due = Some(now + pause);
+            self.queue.push(now + pause, Event::Arrive { host, life, arrival: Arrival::Tick });
         }
         for track in tracks {
             self.lapse_claims(host, &track);
+            self.tend_awaited(host, &track);
             self.tend(host, &track);
             self.tend_loans(host, &track);
+            if costs {
+                self.report_forwarded(host, track);
+            }
         }
-        self.sample_traffic(host);
+        self.sample_traffic(host, late);
+        if costs {
+            self.tend_connections(host);
+        }
     }
 
     fn tend(&mut self, host: u32, track: &TrackName) {

@@ -1,10 +1,19 @@
 //! What users publish, and what hosts hold of it.
 
+use std::time::Duration;
+
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Mark, Mode, Track, TrackConfig};
+use banyan_node::relay::{Mark, Mode, Track, TrackConfig, epochs::YOUNG};
 
 use super::Line;
-use crate::{check, world::World};
+use crate::{
+    check,
+    queue::{MS, Nanos},
+    world::World,
+};
+
+/// Time within which the origin of a new publication hears of those who wait for it.
+const HEARD: Nanos = 500 * MS;
 
 impl World {
     pub(crate) fn begin_publication(&mut self, host: u32, track: &TrackName, epoch: u64, mode: Mode) {
@@ -14,6 +23,36 @@ impl World {
             local.published = true;
             local.epochs.begin(now, Line::new(epoch, Track::new_origin(TrackConfig::default(), mode)));
         }
+        if self.costs {
+            self.await_followers(host, track, epoch);
+        }
+    }
+
+    /// Keeps the first objects of a publication for followers that take a while to come, as the program does.
+    fn await_followers(&mut self, host: u32, track: &TrackName, epoch: u64) -> Option<()> {
+        let (now, heard) = (self.now, self.instant() + Duration::from_nanos(HEARD));
+        let expected = self.mesh(host)?.is_awaited(track, epoch);
+        let local = self.track(host, track)?;
+        local.awaited_since = Some(now);
+        let mut ours = local.epochs.line()?.lock();
+        ours.set_awaited(true);
+        if expected {
+            ours.expect_child(heard);
+        }
+        Some(())
+    }
+
+    /// Ends the wait for followers when nobody is on the way, or the publication is too old.
+    pub(super) fn tend_awaited(&mut self, host: u32, track: &TrackName) -> Option<()> {
+        let age = self.now - self.track(host, track)?.awaited_since?;
+        let line = self.line(host, track)?.clone();
+        if age < HEARD || (Duration::from_nanos(age) < YOUNG && self.mesh(host)?.is_awaited(track, line.epoch)) {
+            return None;
+        }
+        line.lock().set_awaited(false);
+        self.track(host, track)?.awaited_since = None;
+        self.stir(host, track);
+        Some(())
     }
 
     /// Publishes the next object if the window has room. Returns its id.

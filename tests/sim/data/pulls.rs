@@ -74,9 +74,11 @@ impl World {
             conn.open[1] = runs;
             conn.pipes[1].last = handshake;
         }
-        let bytes = opening.encode();
-        let size = bytes.len() + 2;
-        self.transmit(conn, 1, Packet::Opening(bytes), size);
+        if self.costs {
+            self.open_when_connected(host, other, conn, opening.encode());
+        } else {
+            self.send_opening(host, conn, opening.encode());
+        }
         conn
     }
 
@@ -129,9 +131,8 @@ impl World {
         }
     }
 
-    pub(super) fn pull_of(&mut self, host: u32, conn: ConnId) -> Option<(TrackName, (u32, u64))> {
-        let mut tracks = self.process(host)?.tracks.iter();
-        tracks.find_map(|(track, local)| {
+    pub(super) fn pull_of(&self, host: u32, conn: ConnId) -> Option<(TrackName, (u32, u64))> {
+        self.tracks_of(host, conn).find_map(|(track, local)| {
             let (key, _) = local.pulls.iter().find(|(_, pulling)| pulling.conn == conn)?;
             Some((track.clone(), *key))
         })
@@ -178,8 +179,11 @@ impl World {
             return false;
         };
         pulling.pull = Some((Pull::new(key.1), line.clone()));
-        let (peer, ticket, track) = (self.peer(key.0), key.1, track.clone());
-        self.input(host, Input::ParentOpened { track, peer, ticket });
+        self.input(host, Input::ParentOpened { track: track.clone(), peer: self.peer(key.0), ticket: key.1 });
+        if self.costs {
+            // The next tick may be far, and others may ask for a place at once.
+            self.tend(host, track);
+        }
         true
     }
 

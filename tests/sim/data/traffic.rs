@@ -1,15 +1,23 @@
-//! Samples of what goes out, for the mesh to fit its trees to the uplink; only of hosts whose uplink has a rate.
+//! Samples of what goes out, for the mesh to fit its trees to the uplink; only of hosts whose uplink has a rate, or
+//! where computing costs time.
 
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
 use banyan_node::mesh::{
     Input,
+    offload::Volume,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 
 use super::LocalTrack;
-use crate::{queue::Nanos, world::World};
+use crate::{
+    queue::{Nanos, SECOND},
+    world::World,
+};
+
+/// Interval between two reports of what was forwarded.
+const REPORT_INTERVAL: Nanos = SECOND;
 
 /// What the next sample is compared with.
 #[derive(Debug, Default)]
@@ -37,11 +45,11 @@ impl Sampled {
 }
 
 impl World {
-    /// Takes a sample if one is due.
-    pub(super) fn sample_traffic(&mut self, host: u32) {
+    /// Takes a sample if one is due. The tick has waited `late` for the processor.
+    pub(super) fn sample_traffic(&mut self, host: u32, late: Nanos) {
         let now = self.now;
         let place = &mut self.hosts[host as usize];
-        let Some(process) = place.process.as_mut().filter(|_| place.uplink.is_some()) else {
+        let Some(process) = place.process.as_mut().filter(|_| place.uplink.is_some() || self.costs) else {
             return;
         };
         if u128::from(now - process.traffic_sampled) < SAMPLE_EVERY.as_nanos() {
@@ -49,11 +57,23 @@ impl World {
         }
         process.traffic_sampled = now;
         let names: Vec<TrackName> = process.tracks.keys().cloned().collect();
-        let tracks = names.into_iter().filter_map(|track| self.sample(host, track)).collect();
+        let tracks = names.into_iter().filter_map(|track| self.sample(host, track, late)).collect();
         self.input(host, Input::Traffic(Traffic { tracks, packages: 0 }));
     }
 
-    fn sample(&mut self, host: u32, track: TrackName) -> Option<Carried> {
+    /// Tells the mesh what was forwarded of a track, if that is due; it reports this to the parent.
+    pub(super) fn report_forwarded(&mut self, host: u32, track: TrackName) -> Option<()> {
+        let now = self.now;
+        let local = self.track(host, &track).filter(|local| now >= local.reported + REPORT_INTERVAL)?;
+        local.reported = now;
+        let sent: Vec<_> = local.feeds.iter().map(|((child, _), feeding)| (*child, feeding.sent)).collect();
+        let total = sent.iter().fold(Volume::default(), |sum, (_, volume)| sum.plus(*volume));
+        let children = sent.into_iter().map(|(child, volume)| (self.peer(child), volume)).collect();
+        self.input(host, Input::Forwarded { track, total, children });
+        Some(())
+    }
+
+    fn sample(&mut self, host: u32, track: TrackName, late: Nanos) -> Option<Carried> {
         let (now, instant) = (self.now, self.instant());
         let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
@@ -71,6 +91,8 @@ impl World {
         let flows = feeds.values_mut().zip(peers).map(|(feeding, child)| {
             let ours = feeding.line.lock();
             let (behind, reach) = (ours.behind(instant, feeding.feed.reader()), ours.reach(instant));
+            // The program's feed tasks wait for the processor as long as its tick does.
+            let behind = if feeding.given > 0 { behind.max(Duration::from_nanos(late)) } else { behind };
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();

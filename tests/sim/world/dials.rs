@@ -2,7 +2,7 @@
 
 use banyan_node::mesh::Session;
 
-use super::{Event, World};
+use super::{Carries, Event, HANDSHAKE_TIMEOUT, World};
 use crate::{
     conn::Use,
     host::{Arrival, DialFor},
@@ -25,7 +25,8 @@ impl World {
         process.dials.insert(dial, purpose);
         let session = Session { instance: process.instance, incarnation: process.mesh.incarnation(), dialer: false };
         let failed = Arrival::DialFailed { dial };
-        self.queue.push(now + DIAL_TIMEOUT, Event::Arrive { host, life, arrival: failed });
+        let timeout = if self.costs { HANDSHAKE_TIMEOUT } else { DIAL_TIMEOUT };
+        self.queue.push(now + timeout, Event::Arrive { host, life, arrival: failed });
         if to == host || !(self.net.reaches(host, to) && self.net.reaches(to, host)) {
             if to == host {
                 let failed = Arrival::DialFailed { dial };
@@ -35,7 +36,9 @@ impl World {
         }
         let one_way = self.net.transit(host, to);
         let target = &self.hosts[to as usize];
-        if target.process.is_some() {
+        if target.process.is_some() && self.costs {
+            self.begin_handshake(host, to, Carries::Link { dial, session });
+        } else if target.process.is_some() {
             // Three halves of a round trip: TCP, then what the handshake of TLS and the greeting need.
             let arrival = Arrival::Dialled { from: host, from_life: life, dial, session };
             self.queue.push(now + 3 * one_way, Event::Arrive { host: to, life: target.life, arrival });
@@ -52,7 +55,7 @@ impl World {
         }
         let life = self.hosts[host as usize].life;
         let conn = self.conns.add([from, host], [from_life, life], Use::Link);
-        let done = self.now + self.net.transit(host, from);
+        let done = self.ready_at(host) + self.net.transit(host, from);
         if let Some(conn) = self.conns.get_mut(conn) {
             conn.pipes[0].last = done;
             conn.pipes[1].last = done;

@@ -7,8 +7,9 @@ use banyan_node::mesh::{self, Config, Mesh};
 
 use super::World;
 use crate::{
+    data::DataConnections,
     host::{Host, Process},
-    keys::{SimKeys, peer_id},
+    keys::{CountedKeys, SimKeys, peer_id},
     queue::{MS, Nanos},
 };
 
@@ -17,7 +18,8 @@ impl World {
     pub fn add_host(&mut self) -> u32 {
         let index = u32::try_from(self.hosts.len()).expect("fewer than 2^32 hosts");
         let wall_ms = self.seeds.u64(..4_000_000_000_000);
-        self.hosts.push(Host::new(peer_id(self.options.seed, index), wall_ms));
+        let machine = self.add_machine(1);
+        self.hosts.push(Host::new(peer_id(self.options.seed, index), wall_ms, machine));
         index
     }
 
@@ -34,7 +36,8 @@ impl World {
         config.bootstraps = bootstraps.len();
         configure(&mut config);
         let local = LocalPeer { peer: place.peer, incarnation };
-        let mut mesh = Mesh::new(local, config, Arc::new(SimKeys(place.peer)), rng, now);
+        let keys = CountedKeys(SimKeys(place.peer), Arc::clone(&place.account.signatures));
+        let mut mesh = Mesh::new(local, config, Arc::new(keys), rng, now);
         mesh.handle_input(now, mesh::Input::Addresses(vec![address_of(host)]));
         place.life += 1;
         place.powered = true;
@@ -47,7 +50,8 @@ impl World {
             links: BTreeMap::new(),
             dials: BTreeMap::new(),
             tracks: BTreeMap::new(),
-            ticking: false,
+            data_connections: DataConnections::default(),
+            tick_due: None,
             traffic_sampled: self.now,
             liar: None,
             timer: Nanos::MAX,

@@ -4,8 +4,12 @@
 //! what the program does around them with sockets and tasks is done here with queues, by the same
 //! rules: one link a pair, ordered streams, bounded queues.
 
+mod charges;
 mod dials;
+mod formed;
+mod handshakes;
 mod life;
+mod processors;
 mod time;
 mod transit;
 mod uplinks;
@@ -18,6 +22,7 @@ use banyan_node::{
     relay::{Integrity, Mode, Terms},
 };
 
+pub(crate) use handshakes::{Carries, HANDSHAKE_TIMEOUT, Handshake};
 pub(crate) use time::Event;
 
 use crate::{
@@ -27,6 +32,7 @@ use crate::{
     keys::index_of,
     measure::Measure,
     net::{Network, Weather},
+    processor::Cores,
     queue::{Nanos, Queue},
     trace::Trace,
     uplink::Uplink,
@@ -65,6 +71,9 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub(crate) conns: Conns,
     uplinks: Vec<Uplink>,
+    machines: Vec<Cores>,
+    /// Whether computing costs time.
+    pub(crate) costs: bool,
     /// The network.
     pub net: Network,
     /// For whoever writes a scenario.
@@ -97,6 +106,8 @@ impl World {
             hosts: Vec::new(),
             conns: Conns::default(),
             uplinks: Vec::new(),
+            machines: Vec::new(),
+            costs: false,
             net,
             seeds: rng.fork(),
             rng,
@@ -134,11 +145,11 @@ impl World {
         (0..).zip(&self.hosts).filter_map(|(index, host)| Some((index, host.mesh()?)))
     }
 
-    /// Whether a host runs and is not stalled.
+    /// Whether a host runs, is not stalled, and does not wait for a core.
     #[must_use]
     pub fn is_awake(&self, host: u32) -> bool {
         let host = &self.hosts[host as usize];
-        host.process.is_some() && host.stalled_until <= self.now
+        host.process.is_some() && host.stalled_until <= self.now && !host.account.scheduled
     }
 
     /// The number of everything that happened.

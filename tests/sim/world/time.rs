@@ -24,6 +24,10 @@ pub(crate) enum Event {
     },
     /// A host that was stalled goes on.
     Wake(u32),
+    /// A host with a backlog has ended its time slice or its stall, and needs a core.
+    Runnable(u32),
+    /// A core of this machine is free.
+    Dispatch(usize),
     /// An uplink has sent what it was sending.
     Sent(usize),
 }
@@ -62,6 +66,8 @@ impl World {
             }
             Event::Deliver { conn, side, packet, size } => self.deliver(conn, side, packet, size),
             Event::Wake(host) => self.wake(host),
+            Event::Runnable(host) => self.ask_for_core(host),
+            Event::Dispatch(machine) => self.dispatch(machine),
             Event::Sent(uplink) => self.on_sent(uplink),
         }
     }
@@ -70,6 +76,9 @@ impl World {
         let place = &mut self.hosts[host as usize];
         if place.process.is_none() {
             return;
+        }
+        if self.costs {
+            return self.enqueue(host, life, arrival);
         }
         if place.stalled_until > self.now || !place.backlog.is_empty() {
             if place.backlog.is_empty() {
@@ -100,7 +109,7 @@ impl World {
         }
     }
 
-    fn work(&mut self, host: u32, arrival: Arrival) {
+    pub(super) fn work(&mut self, host: u32, arrival: Arrival) {
         let place = &mut self.hosts[host as usize];
         if place.cost > 0 {
             place.stalled_until = self.now + place.cost;
@@ -111,7 +120,15 @@ impl World {
 
     /// Carries out what a machine wants, sets its timer, checks.
     pub(crate) fn after(&mut self, host: u32) {
+        self.charge_signatures(host);
         self.carry_out(host);
+        self.set_timer(host);
+        if self.options.strict {
+            self.check_step(host);
+        }
+    }
+
+    pub(super) fn set_timer(&mut self, host: u32) {
         let (base, now) = (self.base, self.now);
         let place = &mut self.hosts[host as usize];
         let life = place.life;
@@ -123,9 +140,6 @@ impl World {
                 process.timer = at;
                 self.queue.push(at, Event::Arrive { host, life, arrival: Arrival::Timer });
             }
-        }
-        if self.options.strict {
-            self.check_step(host);
         }
     }
 

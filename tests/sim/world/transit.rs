@@ -19,15 +19,16 @@ const BATCHES_HELD_MAX: usize = 512;
 impl World {
     /// Sends a packet to side `to` of a connection. Says whether there was room for it.
     pub(crate) fn transmit(&mut self, id: ConnId, to: usize, packet: Packet, size: usize) -> bool {
-        let now = self.now;
-        let Some(conn) = self.conns.get_mut(id) else {
+        let Some(conn) = self.conns.get(id) else {
             return true;
         };
         let (from_host, to_host) = (conn.ends[1 - to], conn.ends[to]);
+        self.charge_send(from_host, to_host, conn.what == Use::Link, &packet, size);
+        let (now, ready) = (self.now, self.ready_at(from_host));
         if self.hosts[from_host as usize].uplink.is_some() {
             return self.queue_up(id, to, packet, size);
         }
-        let pipe = &mut conn.pipes[to];
+        let pipe = &mut self.conns.get_mut(id).expect("it was there just now").pipes[to];
         if !pipe.held.is_empty() || !self.net.reaches(from_host, to_host) {
             if pipe.held.is_empty() {
                 pipe.held_since = now;
@@ -42,7 +43,7 @@ impl World {
         // Headers of Ethernet, IP and TCP.
         let wire = (size + 66) as u64 * self.net.weather.ns_per_byte;
         let host = &mut self.hosts[from_host as usize];
-        host.egress_free = host.egress_free.max(now) + wire;
+        host.egress_free = host.egress_free.max(ready) + wire;
         let sent = host.egress_free;
         self.depart(id, to, packet, size, sent);
         true
@@ -83,6 +84,8 @@ impl World {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
+        // With costs, an ACK wakes the sender only if it waits for room.
+        let wakes = !self.costs || conn.pipes[side].in_flight >= WINDOW_BYTES;
         conn.pipes[side].in_flight = conn.pipes[side].in_flight.saturating_sub(size);
         let (host, other, life) = (conn.ends[side], conn.ends[1 - side], conn.lives[side]);
         let (open, other_open, other_life) = (conn.open[side], conn.open[1 - side], conn.lives[1 - side]);
@@ -91,7 +94,7 @@ impl World {
         let rated = self.hosts[other as usize].uplink.is_some();
         if rated {
             self.want_turn(id, side);
-        } else if data && other_open && matches!(packet, Packet::Frames(_)) {
+        } else if data && other_open && wakes && matches!(packet, Packet::Frames(_)) {
             let at = self.now + self.net.base_latency(host, other);
             let arrival = Arrival::Writable(id);
             self.queue.push(at, Event::Arrive { host: other, life: other_life, arrival });
@@ -101,7 +104,7 @@ impl World {
             if fin && let Some(conn) = self.conns.get_mut(id) {
                 conn.open[side] = false;
             }
-            self.arrive(host, life, Arrival::Packet { conn: id, other, link: !data, packet });
+            self.arrive(host, life, Arrival::Packet { conn: id, other, link: !data, packet, size });
         } else if !fin && other_open && self.hosts[host as usize].powered {
             // Nobody listens here any more: the system says so.
             self.transmit(id, 1 - side, Packet::Fin, 0);
