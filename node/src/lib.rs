@@ -9,6 +9,18 @@
 //! | `embed` | `Node`, with sockets and files |
 //! | `net` (default) | the local HTTP API and the command line |
 //! | `video` (default) | what players and cameras talk to |
+//!
+//! A program that embeds a node needs the names at the root of this crate, and these modules:
+//!
+//! | module | for |
+//! |---|---|
+//! | [`views`] | the results of `Node::status` and its like, and events |
+//! | [`streams`] | the settings and errors of typed streams |
+//! | [`admission`] | mesh keys and invitations |
+//! | `api` | serving the local API from an embedded node |
+//!
+//! The other modules are the node's inner parts, for simulators and fuzzers. Their released items keep compiling too, but
+//! new features may not show in them.
 #![cfg_attr(feature = "embed", doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/clock.rs"), "```"))]
 // The API and the command line use what a node alone does not.
 #![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]

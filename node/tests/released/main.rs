@@ -1,8 +1,11 @@
-//! What the first released build has stored opens whole: identity, incarnation, mesh key, invitation, and a library with
-//! packages in place, one installed, and a download that was killed.
+//! Programs written for a release still compile, and what a release has stored opens whole: identity, incarnation, mesh key,
+//! invitation, and a library with packages in place, one installed, and a download that was killed.
 //!
-//! `first.tar.zst` holds two nodes of it, `a` and `b`, each with a library and `.state`, its data directory.
+//! Each archive holds two nodes of one release, `a` and `b`, each with a library and `.state`, its data directory. In
+//! `second.tar.zst` a user has also saved a file in the installed package.
 
+#[rustfmt::skip]
+mod api;
 mod programs;
 
 use std::{fs, io::Read, path::Path, time::Duration};
@@ -12,13 +15,35 @@ use tokio::time::{sleep, timeout};
 
 /// Time for anything to happen.
 const LIMIT: Duration = Duration::from_secs(60);
-const A: &str = "12D3KooWJPWrJ2x6qprPwATpWFSb5aRXibJGfq9Kv92J7wGNJNot";
-const B: &str = "12D3KooWT1ptMDe5HD75mkXev8fqmVtpSwvXkgzWdan3zR3TvAKW";
-const TOOLS: &str = "0b72e58cdabf276b9a824df4a946095cf83ec95e8ae6d8bce29bfea1a44da42d";
-const BIG: &str = "c81c906a6e6b0a43a9fc74a84ff1770d440a057c97c234ef71ec1ed718f4c83b";
 
-fn unpack(into: &Path) {
-    let packed = &include_bytes!("first.tar.zst")[..];
+/// The data of a release, with the ids of its nodes and packages.
+struct Release {
+    packed: &'static [u8],
+    a: &'static str,
+    b: &'static str,
+    tools: &'static str,
+    big: &'static str,
+}
+
+/// Commit 5740d9d. Its `a/tools` has an empty folder `logs`, which was no part of the package.
+const FIRST: Release = Release {
+    packed: include_bytes!("first.tar.zst"),
+    a: "12D3KooWJPWrJ2x6qprPwATpWFSb5aRXibJGfq9Kv92J7wGNJNot",
+    b: "12D3KooWT1ptMDe5HD75mkXev8fqmVtpSwvXkgzWdan3zR3TvAKW",
+    tools: "0b72e58cdabf276b9a824df4a946095cf83ec95e8ae6d8bce29bfea1a44da42d",
+    big: "c81c906a6e6b0a43a9fc74a84ff1770d440a057c97c234ef71ec1ed718f4c83b",
+};
+
+/// Commit 1bcb64b.
+const SECOND: Release = Release {
+    packed: include_bytes!("second.tar.zst"),
+    a: "12D3KooWMmJstFF7JwAzrHrBGSV9Dcd4gDwoBzFCB58GbaG4PS5i",
+    b: "12D3KooWFdgwrd1qGpHQhywnwoUf6AtcuChvCxaqgwf5EQSKNRmt",
+    tools: "c4e40c5cd6808bcfdec87987550067ce388fd10ce43086f6183160323e3b74e5",
+    big: "1f8d9ffa85c1f8b649606b0f065ef23c9d2f51ea7989d17f1ef613db72fa9532",
+};
+
+fn unpack(packed: &[u8], into: &Path) {
     let mut plain = Vec::new();
     ruzstd::decoding::StreamingDecoder::new(packed).expect("is zstd").read_to_end(&mut plain).expect("unpacks");
     tar::Archive::new(&plain[..]).unpack(into).expect("unpacks");
@@ -63,9 +88,19 @@ async fn has(library: &Library, name: &str, package: &str, here: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_first_release_has_stored_opens_whole() {
+    opens_whole(&FIRST, tempfile::tempdir().expect("a folder").path()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_second_release_has_stored_opens_whole() {
     let dir = tempfile::tempdir().expect("a folder");
-    let dir = dir.path();
-    unpack(dir);
+    opens_whole(&SECOND, dir.path()).await;
+    let saved = fs::read_to_string(dir.path().join("b/tools/local/saves/slot1.sav"));
+    assert_eq!(saved.expect("the update has kept it"), "level 7\n");
+}
+
+async fn opens_whole(release: &Release, dir: &Path) {
+    unpack(release.packed, dir);
     let incarnation = |name: &str| -> u64 {
         let text = fs::read_to_string(dir.join(format!("{name}.state/incarnation"))).expect("is there");
         text.trim().parse().expect("a number")
@@ -74,18 +109,17 @@ async fn what_the_first_release_has_stored_opens_whole() {
 
     let a = start(dir, "a", None).await;
     let b = start(dir, "b", Some(&a)).await;
-    for (node, peer) in [(&a, A), (&b, B)] {
+    for (node, peer) in [(&a, release.a), (&b, release.b)] {
         assert_eq!(node.status().await.expect("it runs").peer_id, peer);
     }
     assert!(incarnation("a") > before.0 && incarnation("b") > before.1);
     assert!(dir.join("b.state/invites").is_file());
 
-    // The ids are those of then: `a/tools` has a folder `logs` in which nothing is, and which was no part of it.
     let [library_a, library_b] = [&a, &b].map(|node| node.library().expect("it shares a folder"));
-    has(&library_a, "tools", TOOLS, "complete").await;
-    has(&library_b, "tools", TOOLS, "installed").await;
+    has(&library_a, "tools", release.tools, "complete").await;
+    has(&library_b, "tools", release.tools, "installed").await;
     // The download goes on by itself.
-    has(&library_b, "big", BIG, "complete").await;
+    has(&library_b, "big", release.big, "complete").await;
     assert!(
         fs::read(dir.join("b/big/data.bin")).expect("reads") == fs::read(dir.join("a/big/data.bin")).expect("reads")
     );
