@@ -33,6 +33,9 @@ pub mod library {
         bitfield, cancel, catalog, download, journal, manifest, pace, path, piece, push, scan, sentinel, serve, store,
         transaction, unpack, wire,
     };
+
+    #[cfg(feature = "embed")]
+    pub(crate) use banyan_library::author;
 }
 
 /// Audio and video without IO: start points for late viewers, and remuxing. [`banyan_media`] lists the containers.

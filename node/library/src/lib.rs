@@ -11,6 +11,8 @@
 //!
 //! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`, which re-exports these modules in `library`.
 
+#[doc(hidden)]
+pub mod author;
 pub mod bitfield;
 pub mod cancel;
 pub mod catalog;

@@ -3,5 +3,7 @@
 mod as_they_are;
 mod faults;
 mod fetching;
+mod keeping;
 mod nodes;
 mod pushing;
+mod random;

@@ -40,7 +40,7 @@ impl Mortal {
         Self::run(folder, builder.library_accept(Accept::All)).await
     }
 
-    async fn run(folder: &Path, builder: Builder) -> Self {
+    pub(crate) async fn run(folder: &Path, builder: Builder) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("starts");
         let node = runtime.spawn(builder.start()).await.expect("no panic").expect("it starts");

@@ -19,7 +19,7 @@ use crate::{
 /// Largest index that is read or written, in bytes; a file takes about 150 and 32 for each MiB.
 pub const INDEX_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// A file that changed so shortly before it was read may change again without showing it, in ns.
-const TICK_NS: i128 = 2_000_000_000;
+pub(crate) const TICK_NS: i128 = 2_000_000_000;
 
 /// The first row. An index that lacks it is of a time when empty folders were no part of packages.
 const FORMAT: &str = "";
@@ -111,6 +111,16 @@ impl Index {
             }
         }
         Ok(())
+    }
+
+    /// The part that is about one package, to see whether a scan changes it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn part(&self, dir: &str) -> Self {
+        let prefix = format!("{dir}/");
+        let inside = self.files.range(prefix.clone()..).take_while(|(path, _)| path.starts_with(&prefix));
+        let files = inside.map(|(path, known)| (path.clone(), known.clone())).collect();
+        Self { files, without_folders: self.without_folders.get(dir).cloned().into_iter().collect() }
     }
 
     /// Forgets the packages whose folders are gone.

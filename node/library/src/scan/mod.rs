@@ -3,15 +3,18 @@
 use super::{
     manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError},
     path::{InvalidPath, PackagePath},
-    piece::{FileHasher, PIECE_BYTES},
+    piece::{FileHasher, FileHashes, PIECE_BYTES},
     sentinel::{SENTINEL, is_called},
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_all},
 };
 
 pub mod index;
 mod links;
+mod rebuild;
 
 pub use index::Index;
+#[doc(hidden)]
+pub use rebuild::rebuild;
 
 /// In a package whose disk does not keep modes: its manifest, which has them.
 pub(super) const KEPT_MANIFEST: &str = ".banyan-manifest";
@@ -200,43 +203,31 @@ pub fn scan<S: Store>(
     dir: &str,
     index: &mut Index,
     now_ns: i128,
+    progress: impl FnMut(u64) -> bool,
+) -> Result<Manifest, ScanError> {
+    scan_contents(store, dir, &contents(store, dir)?, index, now_ns, progress)
+}
+
+/// As [`scan`], for [`contents`] that were listed already.
+///
+/// # Errors
+/// [`ScanError`].
+#[doc(hidden)]
+pub fn scan_contents<S: Store>(
+    store: &S,
+    dir: &str,
+    Contents { files, empty_folders }: &Contents,
+    index: &mut Index,
+    now_ns: i128,
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<Manifest, ScanError> {
-    let Contents { files, empty_folders } = contents(store, dir)?;
-    let modes = kept_modes(store, dir, &files)?;
+    let modes = kept_modes(store, dir, files)?;
     let mut entries = Vec::with_capacity(files.len() + empty_folders.len());
-    for Found { path, place, metadata } in &files {
-        let at = path_of(dir, path.as_str());
-        let hashes = match index.lookup(&at, metadata) {
-            Some(hashes) => hashes.clone(),
-            None => {
-                let file = store.open(place, Access::Read)?;
-                let (mut hasher, mut buffer, mut offset) = (FileHasher::new(), vec![0; PIECE_BYTES as usize], 0);
-                loop {
-                    let read = store.read_at(&file, offset, &mut buffer)?;
-                    if read == 0 {
-                        break;
-                    }
-                    hasher.update(&buffer[..read]);
-                    offset += read as u64;
-                    if offset > metadata.size || !progress(read as u64) {
-                        return Err(ScanError::Changed(at));
-                    }
-                }
-                if store.metadata(place)?.as_ref() != Some(metadata) || offset != metadata.size {
-                    return Err(ScanError::Changed(at));
-                }
-                let hashes = hasher.finish();
-                if path.as_str() == SENTINEL && index.has_changed(&at, &hashes) {
-                    index.set_folders(dir, true);
-                }
-                index.insert(&at, metadata, &hashes, now_ns);
-                hashes
-            }
-        };
-        let kept = modes.as_ref().and_then(|manifest| manifest.file(path)).map(|file| file.mode);
-        let mode = kept.unwrap_or(if metadata.executable { MODE_PROGRAM } else { MODE_FILE });
-        entries.push(FileEntry::new(path.clone(), mode, hashes));
+    for file in files {
+        let hashes = hash_file(store, dir, file, index, now_ns, &mut progress)?;
+        let kept = modes.as_ref().and_then(|manifest| manifest.file(&file.path)).map(|file| file.mode);
+        let mode = kept.unwrap_or(if file.metadata.executable { MODE_PROGRAM } else { MODE_FILE });
+        entries.push(FileEntry::new(file.path.clone(), mode, hashes));
     }
     index.retain(dir, |path| files.binary_search_by(|file| file.path.as_str().cmp(path)).is_ok());
     if index.has_folders(dir) {
@@ -244,6 +235,45 @@ pub fn scan<S: Store>(
         entries.extend(empty_folders.iter().filter_map(|folder| FileEntry::empty_folder(folder)).take(room));
     }
     Ok(Manifest::new(entries)?)
+}
+
+/// The hashes of a file of the package in `dir`: from the index, or read and added to it.
+fn hash_file<S: Store>(
+    store: &S,
+    dir: &str,
+    Found { path, place, metadata }: &Found,
+    index: &mut Index,
+    now_ns: i128,
+    progress: &mut impl FnMut(u64) -> bool,
+) -> Result<FileHashes, ScanError> {
+    let at = path_of(dir, path.as_str());
+    if let Some(hashes) = index.lookup(&at, metadata) {
+        return Ok(hashes.clone());
+    }
+    let file = store.open(place, Access::Read)?;
+    // One byte more shows that the file has grown.
+    let mut buffer = vec![0; metadata.size.saturating_add(1).min(PIECE_BYTES.into()) as usize];
+    let (mut hasher, mut offset) = (FileHasher::new(), 0);
+    loop {
+        let read = store.read_at(&file, offset, &mut buffer)?;
+        if read == 0 {
+            break;
+        }
+        hasher.update(&buffer[..read]);
+        offset += read as u64;
+        if offset > metadata.size || !progress(read as u64) {
+            return Err(ScanError::Changed(at));
+        }
+    }
+    if store.metadata(place)?.as_ref() != Some(metadata) || offset != metadata.size {
+        return Err(ScanError::Changed(at));
+    }
+    let hashes = hasher.finish();
+    if path.as_str() == SENTINEL && index.has_changed(&at, &hashes) {
+        index.set_folders(dir, true);
+    }
+    index.insert(&at, metadata, &hashes, now_ns);
+    Ok(hashes)
 }
 
 /// The manifest of a package that was fetched to a disk which keeps no modes: there all files may be run, or none.

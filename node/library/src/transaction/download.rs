@@ -2,19 +2,23 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use super::{Area, Cancel, Claim, Intent, Library, PACKAGE_MARKER, TransactionError, Work, intent::Target, layout};
+use super::{
+    Area, Cancel, Claim, Depth, Intent, Library, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
+    intent::Target, inventory, layout, receipt::RECEIPT,
+};
 use crate::{
+    author::Author,
     bitfield::PieceSet,
     journal::{self, Checkpoint},
     manifest::{FileEntry, MANIFEST_BYTES_MAX, MODE_PROGRAM, Manifest},
     piece::{self, Piece},
     scan::KEPT_MANIFEST,
-    sentinel::SENTINEL_BYTES_MAX,
+    sentinel::{SENTINEL_BYTES_MAX, Title},
     store::{
         Access, Kind, SYNC_BATCH, Store, create_dirs, is_zero, keeps_modes, parent, path_of, read_all, remove_tree,
         replace_file, sync_dirs, write_new,
     },
-    unpack::{Limits, Unpacker},
+    unpack::{Limits, StoreSource, Unpacker},
 };
 
 /// A download that is under way. Dropping it pauses it; [`Library::download`] goes on from the
@@ -238,7 +242,24 @@ impl<S: Store> Download<S> {
     /// Pieces are missing; it cannot be unpacked; it was cancelled; what is in place is somebody
     /// else's; or the disk is full or fails. All pieces stay, to try again; if the disk failed
     /// after the decision, it is finished later.
-    pub fn commit(mut self, install: Option<(&dyn Unpacker, Limits)>, cancel: &Cancel) -> Result<(), TransactionError> {
+    pub fn commit(self, install: Option<(&dyn Unpacker, Limits)>, cancel: &Cancel) -> Result<(), TransactionError> {
+        let name = self.claim.name.clone();
+        self.commit_reporting(&name, Vec::new(), install, cancel).map(drop)
+    }
+
+    /// As [`Download::commit`], and says what has become of the files that were there. The receipt gets the `authors`,
+    /// and `title` as the name if the sentinel has none.
+    ///
+    /// # Errors
+    /// As [`Download::commit`].
+    #[doc(hidden)]
+    pub fn commit_reporting(
+        mut self,
+        title: &str,
+        authors: Vec<Author>,
+        install: Option<(&dyn Unpacker, Limits)>,
+        cancel: &Cancel,
+    ) -> Result<Report, TransactionError> {
         let missing = self.manifest.piece_count() - self.have.count();
         if missing > 0 {
             return Err(TransactionError::Incomplete(missing));
@@ -265,17 +286,27 @@ impl<S: Store> Download<S> {
             write_new(store, &kept, &self.manifest.encode())?;
         }
         self.sync_dirs()?;
-        store.rename(&path_of(&new, layout::SENTINEL_STAGED), &path_of(&new, &library.sentinel))?;
+        let sentinel = path_of(&new, &library.sentinel);
+        store.rename(&path_of(&new, layout::SENTINEL_STAGED), &sentinel)?;
+        let text = read_all(store, &sentinel, SENTINEL_BYTES_MAX as u64)?.unwrap_or_default();
+        let receipt = Receipt { manifest: Arc::clone(&self.manifest), title: Title::read(&text, title).ok(), authors };
+        remove_tree(store, &path_of(&new, RECEIPT))?;
+        write_new(store, &path_of(&new, RECEIPT), &receipt.encode())?;
+        inventory::create(store, &new, receipt.files())?;
         store.sync_dir(&new)?;
         // An attempt that was interrupted may have left something.
         let local = layout::local(&new);
         remove_tree(store, &local)?;
-        if let Some((unpacker, limits)) = install {
-            library.unpack_into(&new, &local, package, unpacker, limits, cancel).inspect_err(|_| {
+        if let Some(unpacker) = install {
+            let source = StoreSource::of_manifest(store, &new, &self.manifest);
+            library.unpack_into(&source, &local, package, unpacker, cancel).inspect_err(|_| {
                 // The room is needed more elsewhere. If this fails, the next attempt does it.
                 let _ = remove_tree(store, &local);
             })?;
+            library.check_installed(&name, unpacker, cancel)?;
         }
+        // A file that was changed under its old modification time must not pass for the package's.
+        library.audit_package(&name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled())?;
         store.sync_dir(&new)?;
         if cancel.is_cancelled() {
             return Err(TransactionError::Cancelled);

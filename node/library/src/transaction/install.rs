@@ -3,12 +3,16 @@
 use std::sync::Arc;
 
 use super::{
-    Area, Cancel, Claim, Intent, Library, PACKAGE_MARKER, Recovery, TransactionError, Work, intent::Target, layout, own,
+    Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Recovery, Report, TransactionError, Work,
+    carry,
+    intent::Target,
+    inventory::{self, Written},
+    layout,
 };
 use crate::{
     manifest::PackageId,
     store::{Store, create_dirs, path_of, sync_tree, write_new},
-    unpack::{Limits, Unpacker, unpack},
+    unpack::{self, Limits, StoreSource, Unpacker},
 };
 
 impl<S: Store> Library<S> {
@@ -27,13 +31,95 @@ impl<S: Store> Library<S> {
         limits: Limits,
         cancel: &Cancel,
     ) -> Result<(), TransactionError> {
+        self.install_reporting(name, package, (unpacker, limits), cancel).map(drop)
+    }
+
+    /// As [`Library::install`], and says what has become of the files that were there.
+    ///
+    /// # Errors
+    /// As [`Library::install`].
+    #[doc(hidden)]
+    pub fn install_reporting(
+        self: &Arc<Self>,
+        name: &str,
+        package: PackageId,
+        unpacker: (&dyn Unpacker, Limits),
+        cancel: &Cancel,
+    ) -> Result<Report, TransactionError> {
         let claim = self.claim(name, "an install")?;
         if !self.is_complete(name)? {
             return Err(TransactionError::NoPackage(name.to_owned()));
         }
         let old = self.installed_or_foreign(name)?;
         claim.run(&Intent { target: Target::Installed, old, new: Some(package) }, |work| {
-            self.unpack_into(name, &work.fresh(), package, unpacker, limits, cancel)
+            self.unpack_into(&self.source(name)?, &work.fresh(), package, unpacker, cancel)?;
+            self.check_installed(name, unpacker, cancel)
+        })
+    }
+
+    /// Gives `local/` an inventory if it lacks one, as those that the first release has installed: unpacks the package
+    /// once more, without writing it. If that is not possible, all files in `local/` count as the user's.
+    ///
+    /// # Errors
+    /// The name is not valid, it was cancelled, or the disk fails.
+    #[doc(hidden)]
+    pub fn take_inventory(
+        &self,
+        name: &str,
+        (unpacker, limits): (&dyn Unpacker, Limits),
+        cancel: &Cancel,
+    ) -> Result<(), TransactionError> {
+        let local = layout::local(name);
+        if self.read_only.is_some()
+            || self.installed(name)?.is_none()
+            || inventory::read(&self.store, &local)?.is_some()
+        {
+            return Ok(());
+        }
+        let files = self.source(name).and_then(|source| Ok(unpack::list(&source, unpacker, limits, cancel)?));
+        match files {
+            Ok(files) => {
+                let files: Vec<Written> = files.into_iter().map(Written::unchecked).collect();
+                Ok(inventory::replace(&self.store, &local, &files)?)
+            }
+            Err(TransactionError::Cancelled) => Err(TransactionError::Cancelled),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Reads what is installed before it is replaced, so that no change is taken for the library's own file because its
+    /// modification time is the same.
+    pub(super) fn check_installed(
+        &self,
+        name: &str,
+        unpacker: (&dyn Unpacker, Limits),
+        cancel: &Cancel,
+    ) -> Result<(), TransactionError> {
+        self.take_inventory(name, unpacker, cancel)?;
+        self.audit_installed(name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled()).map(drop)
+    }
+
+    /// The files that users have added or changed in `local/`, and with `in_package` in the rest of the folder.
+    ///
+    /// # Errors
+    /// The name is not valid, or the disk fails.
+    #[doc(hidden)]
+    pub fn users_files(&self, name: &str, in_package: bool) -> Result<Listing, TransactionError> {
+        let mut listing = Listing::default();
+        if in_package && self.owned(name)?.is_some() {
+            carry::list_users_files(&self.store, name, "", &mut listing)?;
+        }
+        if self.installed(name)?.is_some() {
+            carry::list_users_files(&self.store, &layout::local(name), layout::INSTALLED_DIR, &mut listing)?;
+        }
+        Ok(listing)
+    }
+
+    /// The files to install of a package in place: of a fetched one only those that were fetched.
+    fn source(&self, name: &str) -> Result<StoreSource<'_, S>, TransactionError> {
+        Ok(match self.receipt(name)? {
+            Some(receipt) => StoreSource::of_manifest(&self.store, name, &receipt.manifest),
+            None => StoreSource::new(&self.store, name)?,
         })
     }
 
@@ -46,7 +132,7 @@ impl<S: Store> Library<S> {
         let claim = self.claim(name, "an uninstall")?;
         let old = self.installed_or_foreign(name)?;
         let old = Some(old.ok_or_else(|| TransactionError::NotInstalled(name.to_owned()))?);
-        claim.run(&Intent { target: Target::Installed, old, new: None }, |_| Ok(()))
+        claim.run(&Intent { target: Target::Installed, old, new: None }, |_| Ok(())).map(drop)
     }
 
     /// Removes a package that this library has fetched, with what is installed of it.
@@ -58,7 +144,7 @@ impl<S: Store> Library<S> {
         let claim = self.claim(name, "a removal")?;
         let old = self.package_or_foreign(name)?;
         let old = Some(old.ok_or_else(|| TransactionError::NoPackage(name.to_owned()))?);
-        claim.run(&Intent { target: Target::Package, old, new: None }, |_| Ok(()))
+        claim.run(&Intent { target: Target::Package, old, new: None }, |_| Ok(())).map(drop)
     }
 
     /// What this library has installed; `None`: nothing is there.
@@ -86,16 +172,15 @@ impl<S: Store> Library<S> {
     /// Unpacks into a new folder, which is durable afterwards but for its own name.
     pub(super) fn unpack_into(
         &self,
-        from: &str,
+        from: &StoreSource<'_, S>,
         into: &str,
         package: PackageId,
-        unpacker: &dyn Unpacker,
-        limits: Limits,
+        (unpacker, limits): (&dyn Unpacker, Limits),
         cancel: &Cancel,
     ) -> Result<(), TransactionError> {
         create_dirs(&self.store, into)?;
-        let files = unpack(&self.store, from, into, unpacker, limits, cancel)?;
-        own::remember(&self.store, into, files)?;
+        let files = unpack::unpack_from(&self.store, from, into, unpacker, limits, cancel)?;
+        inventory::create(&self.store, into, files)?;
         let marker = layout::marker(self.id, package);
         write_new(&self.store, &path_of(into, layout::INSTALLED_MARKER), marker.as_bytes())?;
         Ok(sync_tree(&self.store, into)?)
@@ -108,7 +193,7 @@ impl<S: Store> Claim<S> {
         &self,
         intent: &Intent,
         prepare: impl FnOnce(&Work) -> Result<(), TransactionError>,
-    ) -> Result<(), TransactionError> {
+    ) -> Result<Report, TransactionError> {
         let (library, work) = (&self.library, Work::new(Area::Do, &self.name));
         let attempt = || {
             work.create(&library.store)?;
@@ -117,7 +202,7 @@ impl<S: Store> Claim<S> {
             library.decide(&work, *intent)
         };
         attempt().or_else(|error| match library.recover_work(&work) {
-            Ok(Some(Recovery::Finished(_))) => Ok(()),
+            Ok(Some(Recovery::Finished(_))) => Ok(Report::default()),
             _ => Err(error),
         })
     }

@@ -14,9 +14,9 @@ pub const OWN_DIR: &str = ".banyan";
 /// The folder in a package that holds what was unpacked.
 pub const INSTALLED_DIR: &str = "local";
 /// In a package that this library has fetched.
-pub(super) const PACKAGE_MARKER: &str = ".banyan-package";
+pub const PACKAGE_MARKER: &str = ".banyan-package";
 /// In what this library has unpacked.
-pub(super) const INSTALLED_MARKER: &str = ".banyan-installed";
+pub const INSTALLED_MARKER: &str = ".banyan-installed";
 /// What the sentinel is called until all else is durable.
 pub(super) const SENTINEL_STAGED: &str = ".banyan-sentinel";
 
@@ -151,7 +151,10 @@ pub(super) fn owner<S: Store>(store: &S) -> Result<Option<LibraryId>, Transactio
 }
 
 fn parse_owner(text: &str) -> Option<LibraryId> {
-    let digits = text.strip_prefix(OWNER_KIND)?.strip_prefix('\n')?.strip_suffix('\n')?;
+    parse_id(text.strip_prefix(OWNER_KIND)?.strip_prefix('\n')?.strip_suffix('\n')?)
+}
+
+fn parse_id(digits: &str) -> Option<LibraryId> {
     if digits.len() != 32 {
         return None;
     }
@@ -170,12 +173,21 @@ pub(super) fn read_marker<S: Store>(
     dir: &str,
     name: &str,
 ) -> Result<Option<PackageId>, StoreError> {
+    Ok(read_any_marker(store, dir, name)?.filter(|(owner, _)| *owner == library).map(|(_, package)| package))
+}
+
+/// The library and the package of which a marker tells; `None`: there is no marker.
+pub(super) fn read_any_marker<S: Store>(
+    store: &S,
+    dir: &str,
+    name: &str,
+) -> Result<Option<(LibraryId, PackageId)>, StoreError> {
     let text = match read_all(store, &path_of(dir, name), MARKER_BYTES_MAX) {
         // Whatever it is, it proves nothing.
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
         text => text?,
     };
     let text = text.and_then(|text| String::from_utf8(text).ok()).unwrap_or_default();
-    let package = text.strip_prefix(&format!("{library:?}\n")).and_then(|rest| rest.strip_suffix('\n'));
-    Ok(package.and_then(|digits| digits.parse().ok()))
+    let lines = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
+    Ok(lines.and_then(|(library, package)| parse_id(library).zip(package.parse().ok())))
 }

@@ -5,10 +5,12 @@
 //!   NAME/                        a package, complete if it has the sentinel
 //!     version.ini                the sentinel
 //!     .banyan-package            marker: fetched by this library, which may replace and remove it
+//!     .banyan-receipt            what was fetched, and who made it
+//!     .banyan-unpacked           inventory of the fetched files: all else in the folder is the user's
 //!     .banyan-manifest           its manifest, if the disk does not keep modes
 //!     local/                     what was unpacked; its being there says: installed
 //!       .banyan-installed        marker: unpacked by this library
-//!       .banyan-unpacked         what was unpacked: all else in `local/` is the user's
+//!       .banyan-unpacked         inventory of the unpacked files: all else in `local/` is the user's
 //!   .banyan/                     belongs to the library, proven by
 //!     owner                      its number, which all markers repeat
 //!     lock                       held by the process that has the library open
@@ -18,13 +20,13 @@
 //!       new/                     the package to be, its sentinel as `.banyan-sentinel`
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
-//!       probe                    was moved here to see whether `local/` can be
+//!       probe                    was moved here to see whether users' files can be
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
 //!
 //! Each operation is: prepare `new/` and make it durable; write the intent; then only renames, each
-//! durable before the next: what is in place goes to `old/`, `new/` takes its place; then `old/` and
-//! the intent are removed. Without an intent the operation has not happened, and what is in the work
+//! durable before the next: what is in place goes to `old/`, users' files move from there to `new/`,
+//! `new/` takes its place; then `old/` and the intent are removed. Without an intent the operation has not happened, and what is in the work
 //! folder is removed (a download is kept, to go on). With an intent it has happened, and is finished
 //! whenever somebody looks: at start-up, and before the next operation on the package.
 //!
@@ -35,13 +37,16 @@
 //! Nothing without a marker of this library is ever replaced or removed. In the work folders only
 //! the names above are.
 
+mod carry;
 mod download;
 mod install;
 mod intent;
+mod inventory;
 mod layout;
-mod own;
 mod rebase;
+mod receipt;
 mod recovery;
+mod report;
 
 #[cfg(test)]
 mod tests;
@@ -56,6 +61,13 @@ pub use download::Download;
 pub use intent::Intent;
 pub use layout::{INSTALLED_DIR, LibraryId, OWN_DIR};
 pub use recovery::{Recovered, Recovery};
+#[doc(hidden)]
+pub use {
+    inventory::{Audit, Depth, modified_ns},
+    layout::{INSTALLED_MARKER, PACKAGE_MARKER},
+    receipt::Receipt,
+    report::{Listing, Report},
+};
 
 use super::{
     manifest::PackageId,
@@ -66,7 +78,7 @@ use super::{
     store::{Store, StoreError},
     unpack::UnpackError,
 };
-use layout::{Area, PACKAGE_MARKER, Work};
+use layout::{Area, Work};
 
 /// An operation on a package was refused or failed.
 #[derive(Debug, thiserror::Error)]
@@ -159,6 +171,8 @@ pub struct Library<S> {
     read_only: Option<String>,
     /// What runs, by package.
     claims: Mutex<BTreeMap<String, &'static str>>,
+    /// Held while an audit rewrites an inventory.
+    audits: Mutex<()>,
 }
 
 /// The right to change a package; dropping it gives the right back.
@@ -190,7 +204,14 @@ impl<S: Store> Library<S> {
             Ok(id) => (id, None),
             Err(reason) => (layout::owner(&store).ok().flatten().unwrap_or(id), Some(reason)),
         };
-        let library = Self { store, id, sentinel: sentinel.to_owned(), read_only, claims: Mutex::default() };
+        let library = Self {
+            store,
+            id,
+            sentinel: sentinel.to_owned(),
+            read_only,
+            claims: Mutex::default(),
+            audits: Mutex::default(),
+        };
         let recovered = if library.read_only.is_none() { library.recover()? } else { Recovered::default() };
         Ok((Arc::new(library), recovered))
     }

@@ -1,9 +1,15 @@
 //! Finishing what is decided, removing what is not.
 
-use super::{Area, Intent, Library, TransactionError, Work, intent, intent::Target, layout, own};
+use super::{
+    Area, Intent, Library, Report, TransactionError, Work,
+    carry::{self, Move, Stay},
+    intent,
+    intent::Target,
+    layout,
+};
 use crate::{
     manifest::{MANIFEST_BYTES_MAX, PackageId},
-    store::{Kind, Store, StoreError, parent, read_all, remove_tree, walk},
+    store::{Kind, Store, StoreError, parent, read_all, remove_tree},
 };
 
 /// What start-up has found interrupted.
@@ -73,14 +79,15 @@ impl<S: Store> Library<S> {
     }
 
     /// Decides, and does it.
-    pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<(), TransactionError> {
+    pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<Report, TransactionError> {
         if intent.old.is_some() {
-            // What cannot be removed later would be in the way for ever.
-            walk(&self.store, &intent.place(&work.name), &mut |_, _| Ok(())).map_err(|error| match error {
-                StoreError::BadPath(path) => TransactionError::Unreadable(path),
-                error => error.into(),
-            })?;
-            own::check_movable(&self.store, &layout::local(&work.name), &work.probe())?;
+            // What cannot be moved or removed later would be in the way for ever.
+            carry::check_movable(&self.store, &intent.place(&work.name), &work.probe()).map_err(
+                |error| match error {
+                    StoreError::BadPath(path) => TransactionError::Unreadable(path),
+                    error => error.into(),
+                },
+            )?;
         }
         intent::write(&self.store, &work.intent(), &intent)?;
         self.finish(work, intent, false)
@@ -88,7 +95,8 @@ impl<S: Store> Library<S> {
 
     /// Does what is decided, as far as it is not done. `again`: an earlier attempt may have done a part that is not
     /// durable.
-    fn finish(&self, work: &Work, intent: Intent, again: bool) -> Result<(), TransactionError> {
+    fn finish(&self, work: &Work, intent: Intent, again: bool) -> Result<Report, TransactionError> {
+        let mut report = Report::default();
         let target = intent.place(&work.name);
         let above = parent(&target);
         // If somebody has removed the package, nothing can be installed in it any more.
@@ -98,28 +106,53 @@ impl<S: Store> Library<S> {
                 self.move_away(work, intent, &target)?;
             }
             if comes && intent.new.is_some() {
-                self.keep_own(work, intent, again)?;
+                self.keep_users_files(work, intent, again, &mut report)?;
                 self.store.rename(&work.fresh(), &target)?;
             }
             // Also if the renames were done before: they may not be durable.
             self.store.sync_dir(above)?;
             self.store.sync_dir(&work.dir)?;
         }
-        Ok(self.clean(work)?)
+        self.clean(work)?;
+        Ok(report)
     }
 
-    /// What users have put into the old `local/` goes to the new one.
-    fn keep_own(&self, work: &Work, intent: Intent, again: bool) -> Result<(), TransactionError> {
-        let [old, new] = [work.old(), work.fresh()].map(|dir| match intent.target {
-            Target::Package => layout::local(&dir),
-            Target::Installed => dir,
-        });
-        for dir in [&old, &new] {
-            if self.marker(dir, layout::INSTALLED_MARKER)?.is_none() {
-                return Ok(());
-            }
+    /// Moves users' files from `old/` to `new/`. Putting the same version in place again is a repair, which restores more
+    /// files than an update does.
+    fn keep_users_files(
+        &self,
+        work: &Work,
+        intent: Intent,
+        again: bool,
+        report: &mut Report,
+    ) -> Result<(), TransactionError> {
+        let (old, new) = (work.old(), work.fresh());
+        if self.store.metadata(&old)?.is_none() {
+            return Ok(());
         }
-        Ok(own::carry_over(&self.store, &old, &new, again)?)
+        let (in_package, in_local) =
+            if intent.old == intent.new { (Stay::None, Stay::Settings) } else { (Stay::Settings, Stay::Undamaged) };
+        let [old_local, new_local] = [&old, &new].map(|dir| match intent.target {
+            Target::Package => layout::local(dir),
+            Target::Installed => dir.clone(),
+        });
+        let is_folder = |dir| Ok::<_, StoreError>(self.store.metadata(dir)?.is_some_and(|it| it.kind == Kind::Dir));
+        let has_local = is_folder(&old_local)? && is_folder(&new_local)?;
+        let sentinel = &*self.sentinel;
+        let package =
+            Move { old: &old, new: &new, shown_in: "", stay: in_package, sentinel, skips_local: has_local, again };
+        if intent.target == Target::Package {
+            carry::carry_over(&self.store, package, report)?;
+        }
+        if has_local {
+            let (old, new, shown_in) = (&*old_local, &*new_local, layout::INSTALLED_DIR);
+            carry::carry_over(
+                &self.store,
+                Move { old, new, shown_in, stay: in_local, skips_local: false, ..package },
+                report,
+            )?;
+        }
+        Ok(())
     }
 
     fn move_away(&self, work: &Work, intent: Intent, target: &str) -> Result<(), TransactionError> {

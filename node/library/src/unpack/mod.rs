@@ -30,7 +30,8 @@ use super::{
     scan::ScanError,
     store::{Store, StoreError},
 };
-use sink::StoreTarget;
+use sink::{Discard, StoreTarget};
+pub(super) use source::StoreSource;
 
 /// How much may come out of a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,23 +139,43 @@ pub trait Unpacker {
     fn unpack(&self, package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError>;
 }
 
-/// Unpacks the package in one folder of a store into another one that is there and empty. Returns the files, sorted;
-/// nothing is durable then.
+/// Unpacks a package into a folder that is there and empty. Returns the files, sorted; nothing is durable then.
 ///
 /// # Errors
 /// [`UnpackError`]; a part may have been written.
-pub(super) fn unpack<S: Store>(
+pub(super) fn unpack_from<S: Store>(
     store: &S,
-    from: &str,
+    from: &dyn Source,
     into: &str,
     unpacker: &dyn Unpacker,
     limits: Limits,
     cancel: &Cancel,
 ) -> Result<Vec<Unpacked>, UnpackError> {
-    let source = source::StoreSource::new(store, from)?;
-    let mut target = StoreTarget::new(store, into);
+    run(from, &mut StoreTarget::new(store, into), unpacker, limits, cancel)
+}
+
+/// The files that unpacking would give, sorted. Writes nothing.
+///
+/// # Errors
+/// [`UnpackError`], also for archives with links.
+pub(super) fn list(
+    from: &dyn Source,
+    unpacker: &dyn Unpacker,
+    limits: Limits,
+    cancel: &Cancel,
+) -> Result<Vec<Unpacked>, UnpackError> {
+    run(from, &mut Discard, unpacker, limits, cancel)
+}
+
+fn run(
+    source: &dyn Source,
+    target: &mut dyn Target,
+    unpacker: &dyn Unpacker,
+    limits: Limits,
+    cancel: &Cancel,
+) -> Result<Vec<Unpacked>, UnpackError> {
     let packed = source.files().iter().map(|file| file.size).sum();
-    let mut sink = Sink::new(&mut target, limits, packed, cancel);
-    unpacker.unpack(&source, &mut sink)?;
+    let mut sink = Sink::new(target, limits, packed, cancel);
+    unpacker.unpack(source, &mut sink)?;
     sink.finish()
 }

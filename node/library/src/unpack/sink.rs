@@ -273,6 +273,27 @@ impl fmt::Debug for Sink<'_> {
     }
 }
 
+/// Takes files and keeps nothing.
+pub(super) struct Discard;
+
+impl Target for Discard {
+    fn create_dirs(&mut self, _: &str) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn create(&mut self, _: &str, _: bool) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn write(&mut self, _: u64, _: &[u8]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn set_len(&mut self, _: u64) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
 /// A folder of a store.
 pub(super) struct StoreTarget<'a, S: Store> {
     store: &'a S,

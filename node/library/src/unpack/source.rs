@@ -4,9 +4,10 @@ use std::io::{Read, Seek};
 
 use super::UnpackError;
 use crate::{
+    manifest::{MODE_PROGRAM, Manifest},
     path::PackagePath,
     scan::{self, Contents, Found},
-    store::{ReadAt, Store, StoreError},
+    store::{ReadAt, Store, StoreError, path_of},
 };
 
 /// A file of a package.
@@ -43,7 +44,7 @@ pub trait Source {
 }
 
 /// A package in a store.
-pub(super) struct StoreSource<'a, S> {
+pub(crate) struct StoreSource<'a, S> {
     store: &'a S,
     files: Vec<SourceFile>,
     /// Where each file is in the store.
@@ -52,7 +53,26 @@ pub(super) struct StoreSource<'a, S> {
 }
 
 impl<'a, S: Store> StoreSource<'a, S> {
-    pub(super) fn new(store: &'a S, dir: &str) -> Result<Self, UnpackError> {
+    /// The files of a manifest in `dir`, whatever else is there.
+    pub(crate) fn of_manifest(store: &'a S, dir: &str, manifest: &Manifest) -> Self {
+        let mut source = Self { store, files: Vec::new(), places: Vec::new(), empty_folders: Vec::new() };
+        for (index, file) in manifest.files().iter().enumerate() {
+            if let Some(folder) = manifest.empty_folder(index) {
+                source.empty_folders.push(folder.to_owned());
+                continue;
+            }
+            source.places.push(path_of(dir, file.path.as_str()));
+            source.files.push(SourceFile {
+                path: file.path.clone(),
+                size: file.size,
+                executable: file.mode == MODE_PROGRAM,
+            });
+        }
+        source
+    }
+
+    /// Everything in `dir`.
+    pub(crate) fn new(store: &'a S, dir: &str) -> Result<Self, UnpackError> {
         let Contents { files, empty_folders } = scan::contents(store, dir)?;
         let file = |Found { path, place, metadata }| {
             (SourceFile { path, size: metadata.size, executable: metadata.executable }, place)

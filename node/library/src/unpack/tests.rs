@@ -16,7 +16,8 @@ fn unpack_with(files: &[(&str, &[u8])], limits: Limits) -> Result<SimStore, Unpa
         write_new(&disk, &path, bytes).expect("writes");
     }
     create_dirs(&disk, "out").expect("makes");
-    unpack(&disk, "p", "out", &Archives::ALL, limits, &Cancel::default()).map(|_| disk)
+    unpack_from(&disk, &StoreSource::new(&disk, "p")?, "out", &Archives::ALL, limits, &Cancel::default())?;
+    Ok(disk)
 }
 
 fn unpacked(name: &str, archive: &[u8]) -> Result<SimStore, UnpackError> {

@@ -69,7 +69,8 @@ pub struct VersionView {
     pub peers: Vec<String>,
     /// Other peers that have a part of it.
     pub partial: Vec<String>,
-    /// The state here: `fetching`, `complete` or `installed`; missing if it is not here.
+    /// The state here: `fetching`, `complete`, `installed`, or `damaged` if its files differ from those that were
+    /// fetched; missing if it is not here.
     pub here: Option<String>,
 }
 
@@ -136,7 +137,7 @@ pub struct JobView {
     pub took_s: f64,
     /// Why it failed.
     pub error: Option<super::ErrorView>,
-    /// What is to be said of its outcome, if it did not do what its kind says.
+    /// Its outcome in a sentence, if there is more to say than its kind does: what it replaced, kept or left undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
     /// Whom it fetches from; of a push, whom it pushes to.

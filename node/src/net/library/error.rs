@@ -38,6 +38,9 @@ pub enum LibraryError {
     /// The package is not valid, or cannot be unpacked.
     #[error("{0}")]
     BadPackage(String),
+    /// Files of a package that is here, or of what is installed of it, are missing or changed.
+    #[error("{0}")]
+    Damaged(String),
     /// What is there was not put there by this library, which leaves it alone.
     #[error("{0}")]
     NotOwned(String),
@@ -73,7 +76,7 @@ impl LibraryError {
             Self::Changed(_) => "changed",
             Self::DiskFull(_) => "disk_full",
             Self::NotInstalled(_) => "not_installed",
-            Self::BadPackage(_) => "bad_package",
+            Self::BadPackage(_) | Self::Damaged(_) => "bad_package",
             Self::NotOwned(_) => "not_owned",
             Self::BadRoot(_) => "bad_root",
             Self::Io(_) => "io",
@@ -97,6 +100,7 @@ impl LibraryError {
             Self::NotOwned(_) => "move it away and try again",
             Self::NotInstalled(_) => "install it first: banyan library install",
             Self::BadPackage(_) => "whoever made the package has to mend it",
+            Self::Damaged(_) => "banyan library get mends it, and keeps your files",
             Self::BadRoot(_) => "name a folder that is there and yours to write",
             Self::Io(_) => "look at the disk, and at the node's log",
             Self::Cancelled => "ask for it again",

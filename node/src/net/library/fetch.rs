@@ -13,24 +13,25 @@ use tokio::{
 };
 
 use super::{
-    LibraryError, Shared, State,
+    Kind, LibraryError, Shared, State,
+    checking::unpacker,
     disk::{Disk, DiskDownload, Written},
     held::Partial,
     jobs::{HOLDING, Job},
-    lock,
-    root::{Purpose, Root},
+    lock, reuse,
+    root::{Local, Purpose, Root},
     source::{Attached, Command, FromSource, INBOX_MESSAGES},
 };
 use crate::{
     library::{
+        author::Author,
         catalog::Holding,
         download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
         manifest::Manifest,
         piece::Piece,
         sentinel::Title,
         store::StoreError,
-        transaction::TransactionError,
-        unpack::{Archives, Limits},
+        transaction::{Report, TransactionError},
     },
     platform::files::free_bytes,
 };
@@ -45,14 +46,27 @@ const PUSHER_TIMEOUT: Duration = Duration::from_secs(60);
 const BURST: usize = 64;
 
 impl Shared {
-    /// Fetches the package of a job and puts it in place.
-    pub(super) async fn fetch(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
+    /// Fetches the package of a job and puts it in place, instead of another version or of the `damaged` copy.
+    pub(super) async fn fetch(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        install: bool,
+        damaged: Option<Local>,
+    ) -> Result<(), LibraryError> {
         let (root, _, paused) = self.place_for(job).await?;
-        let (manifest, liars) = match paused {
+        // A copy is mended from the disk alone if that is possible, but nobody is waited for.
+        let needs_holder = damaged.is_some() && paused.is_none();
+        let no_source = || LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version));
+        let (manifest, liars) = match paused.or_else(|| damaged.as_ref()?.manifest().cloned()) {
             Some(manifest) => (manifest, BTreeSet::new()),
+            None if needs_holder && self.holders(job).is_empty() => return Err(no_source()),
             None => self.fetch_manifest(job).await?,
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
+        let mut authors = damaged.as_ref().map(|local| local.authors().to_vec()).unwrap_or_default();
+        if authors.is_empty() {
+            authors = self.ask_authors(job.package, &self.informants(job, &liars)).await;
+        }
         let purpose = Purpose {
             package: job.package,
             name: title.name.clone(),
@@ -60,31 +74,27 @@ impl Shared {
             install,
             held_by: job.pushed.as_ref().filter(|pushed| pushed.hold).map(|pushed| pushed.by),
             had_by: lock(&job.had).iter().copied().collect(),
+            authors,
         };
-        let (folder, had_by, opened) = {
-            let (root, manifest) = (Arc::clone(&root), Arc::clone(&manifest));
-            self.blocking(move || {
-                let (folder, had_by) = root.reserve(purpose)?;
-                let opened = begin(&root, &folder, &manifest);
-                if opened.is_err() && root.library.paused(&folder)?.is_none() {
-                    // It would fail again at each start.
-                    root.want(&folder, None)?;
-                }
-                Ok::<_, LibraryError>((folder, had_by, opened?))
-            })
-            .await?
-        };
+        let (folder, Purpose { had_by, authors, .. }, opened) =
+            self.open_download(job, &root, purpose, &manifest).await?;
         lock(&job.had).extend(had_by);
         let Some(opened) = opened else {
-            let result = self.put_in_place(job, &root, &folder, manifest, None, install).await;
+            let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.refresh();
             return result;
         };
+        if needs_holder && !opened.have().is_full() && self.holders(job).is_empty() {
+            drop(opened);
+            self.abandon(&root, folder).await?;
+            return Err(no_source());
+        }
         let partial = Arc::new(Partial {
             root: Arc::clone(&root),
             folder: folder.clone(),
             title,
-            manifest: Arc::clone(&manifest),
+            manifest,
+            authors: authors.clone(),
             have: Mutex::new(opened.have().clone()),
         });
         lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
@@ -92,7 +102,7 @@ impl Shared {
         let result = async {
             let download = self.fetch_pieces(job, opened, &partial, liars).await?;
             self.hold(job).await?;
-            self.put_in_place(job, &root, &folder, manifest, Some(download), install).await
+            self.put_in_place(job, &root, &folder, Some(download), authors, install).await
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
@@ -101,6 +111,41 @@ impl Shared {
         }
         self.refresh();
         result
+    }
+
+    /// The peers to ask who made a job's package: the one that pushes it, or those that have it.
+    fn informants(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
+        let mut holders: Vec<PeerId> = self.holders(job).difference(liars).copied().collect();
+        fastrand::shuffle(&mut holders);
+        job.pushed.as_ref().map_or(holders, |pushed| vec![pushed.by])
+    }
+
+    /// Reserves a folder, begins the download there or goes on with it, and copies the pieces that the disk has. Without
+    /// a download an earlier one had been decided, and is in place now.
+    async fn open_download(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        root: &Arc<Root>,
+        purpose: Purpose,
+        manifest: &Arc<Manifest>,
+    ) -> Result<(String, Purpose, Option<DiskDownload>), LibraryError> {
+        job.phase("running", "checking");
+        let (shared, job, root, manifest) = (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
+        self.blocking(move || {
+            let (folder, purpose) = root.reserve(purpose)?;
+            let opened = begin(&root, &folder, &manifest);
+            if opened.is_err() && root.library.paused(&folder)?.is_none() {
+                // It would fail again at each start.
+                root.want(&folder, None)?;
+            }
+            let mut opened = opened?;
+            if let Some(download) = &mut opened {
+                let go_on = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+                reuse::fill(download, (&root, &folder), &shared.donors(&root, &folder), &job, &go_on)?;
+            }
+            Ok((folder, purpose, opened))
+        })
+        .await
     }
 
     async fn abandon(&self, root: &Arc<Root>, folder: String) -> Result<(), LibraryError> {
@@ -214,8 +259,8 @@ impl Shared {
         job: &Arc<Job>,
         root: &Arc<Root>,
         folder: &str,
-        manifest: Arc<Manifest>,
         download: Option<DiskDownload>,
+        mut authors: Vec<Author>,
         install: bool,
     ) -> Result<(), LibraryError> {
         job.phase("running", if install { "unpacking" } else { "committing" });
@@ -227,26 +272,48 @@ impl Shared {
         let sources = holders(&lock(&self.state));
         root.operate(self, move |root| {
             let installed = root.library.installed(&folder)?;
-            match download {
+            let before = root.packages().get(&folder).cloned();
+            if let Some(before) = before.as_ref().filter(|_| authors.is_empty() && job.kind == Kind::Update) {
+                authors = before.authors().to_vec();
+            }
+            let report = match download {
+                // What is installed is updated with the package.
                 Some(download) => {
-                    // What is installed is updated with the package.
-                    let install = install || installed.is_some();
-                    let unpacker = install.then_some((&Archives::ALL as _, Limits::default()));
-                    download.commit(unpacker, &job.cancel)?;
+                    let unpacker = (install || installed.is_some()).then(unpacker);
+                    download.commit_reporting(&job.name, authors, unpacker, &job.cancel)?
                 }
                 None if install && installed != Some(job.package) => {
-                    root.library.install(&folder, job.package, &Archives::ALL, Limits::default(), &job.cancel)?;
+                    root.library.install_reporting(&folder, job.package, unpacker(), &job.cancel)?
                 }
-                None => {}
-            }
+                None => Report::default(),
+            };
             root.want(&folder, None)?;
             if let Err(error) = root.fetched_from(&folder, job.package, sources) {
                 tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
             }
-            root.arrived(&folder, manifest)
+            job.tell_outcome(before.and_then(|before| replacement(&job, &before)), &report);
+            root.arrived(&folder, job.package)
         })
         .await
     }
+}
+
+/// Says what a job's package has replaced; `None`: the job's kind says it all.
+fn replacement(job: &Job, before: &Local) -> Option<String> {
+    let (done, name, version) = (job.kind.done(), &job.name, &job.version);
+    if before.package() == job.package {
+        let named = before.damage().filter(|_| before.manifest().is_some());
+        return Some(format!(
+            "mended {name} {version}{}",
+            named.map(|damage| format!(": {damage}")).unwrap_or_default()
+        ));
+    }
+    let installed = if before.installed { ", in local/ too" } else { "" };
+    if before.title.version != *version {
+        return Some(format!("{done} {name} {version} in place of {}{installed}", before.title.version));
+    }
+    (job.kind != Kind::Update)
+        .then(|| format!("{done} {name} {version} in place of other files of that version{installed}"))
 }
 
 /// Begins a download, or goes on with it. `None`: an earlier one had been decided, and is in place now.

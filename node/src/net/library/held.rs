@@ -7,16 +7,18 @@ use std::{
 
 use super::{
     lock,
-    root::{Local, Root},
+    root::{Content, Local, Root},
 };
 use crate::{
     library::{
+        author::Author,
         bitfield::PieceSet,
         manifest::Manifest,
         piece::Piece,
         scan,
         sentinel::Title,
         store::{Access, Store, path_of},
+        transaction::modified_ns,
     },
     net::fs_store::FsFile,
 };
@@ -28,6 +30,7 @@ pub(super) struct Partial {
     pub(super) folder: String,
     pub(super) title: Title,
     pub(super) manifest: Arc<Manifest>,
+    pub(super) authors: Vec<Author>,
     /// Pieces that were checked and written.
     pub(super) have: Mutex<PieceSet>,
 }
@@ -35,14 +38,14 @@ pub(super) struct Partial {
 /// A package, or a part of it.
 #[derive(Debug, Clone)]
 pub(super) enum Held {
-    Complete { root: Arc<Root>, folder: String, local: Local },
+    Complete { root: Arc<Root>, folder: String, manifest: Arc<Manifest>, local: Local },
     Partial(Arc<Partial>),
 }
 
 impl Held {
     pub(super) fn manifest(&self) -> &Arc<Manifest> {
         match self {
-            Self::Complete { local, .. } => &local.manifest,
+            Self::Complete { manifest, .. } => manifest,
             Self::Partial(partial) => &partial.manifest,
         }
     }
@@ -56,7 +59,7 @@ impl Held {
 
     pub(super) fn pieces(&self) -> PieceSet {
         match self {
-            Self::Complete { local, .. } => PieceSet::full(local.manifest.piece_count()),
+            Self::Complete { manifest, .. } => PieceSet::full(manifest.piece_count()),
             Self::Partial(partial) => lock(&partial.have).clone(),
         }
     }
@@ -77,6 +80,13 @@ impl Held {
         let entry = self.manifest().files().get(file)?;
         let store = self.root().library.store();
         match self {
+            // The user may have written to it since the last scan.
+            Self::Complete { folder, local: Local { content: Content::Copy(_, audit), .. }, .. } => {
+                let path = path_of(folder, entry.path.as_str());
+                let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
+                (found.size == entry.size && audit.modified_ns.get(file) == Some(&modified_ns(&found)))
+                    .then_some(opened)
+            }
             Self::Complete { root, folder, .. } => {
                 let dir = root.library.place(folder).ok()??;
                 store.open(&path_of(&dir, entry.path.as_str()), Access::Read).ok().or_else(|| {

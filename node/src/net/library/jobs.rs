@@ -56,6 +56,19 @@ impl Kind {
             Self::Push => "push",
         }
     }
+
+    /// The words before a title that say that this was done to it.
+    pub(super) const fn done(self) -> &'static str {
+        match self {
+            Self::Get => "fetched",
+            Self::Install => "installed",
+            Self::Update => "updated to",
+            Self::Uninstall => "uninstalled",
+            Self::Remove => "removed",
+            Self::Verify => "verified",
+            Self::Push => "pushed",
+        }
+    }
 }
 
 /// A package that a peer pushes here.
@@ -203,8 +216,13 @@ impl Job {
         }
     }
 
-    /// What is to be said of its outcome.
-    pub(super) fn note(&self, note: String) {
+    /// What is to be said of its outcome, clause by clause.
+    pub(super) fn note(&self, clauses: impl IntoIterator<Item = String>) {
+        let note = clauses.into_iter().collect::<Vec<_>>().join("; ");
+        if self.pushed.is_some() {
+            // Nobody here waits for the job.
+            tracing::info!(job = self.id, "{note}");
+        }
         lock(&self.status).note = Some(note);
     }
 
@@ -356,6 +374,11 @@ impl Jobs {
     /// What runs on a package.
     pub(super) fn on_package(&self, package: PackageId) -> Option<&Arc<Job>> {
         self.jobs.values().find(|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
+    }
+
+    /// Whether a job runs on a title.
+    pub(super) fn is_busy(&self, name: &str) -> bool {
+        self.jobs.values().any(|job| job.name == name && !job.is_over())
     }
 
     /// Whether what runs on a title is being cancelled.

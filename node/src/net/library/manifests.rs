@@ -77,7 +77,7 @@ impl Shared {
         }
     }
 
-    async fn manifest_of_any(
+    pub(super) async fn manifest_of_any(
         self: &Arc<Self>,
         holders: Vec<PeerId>,
         package: PackageId,

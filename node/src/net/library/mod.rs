@@ -1,11 +1,12 @@
 //! The library on the network: what [`crate::library`] decides, carried out with links, disks and clocks.
 //!
 //! `Shared` is what all tasks of a node's library share. One task follows what others announce
-//! (`service`), one watches each shared folder (`root`), one asks each peer that something is fetched from
+//! (`service`), one watches each shared folder (`watching`), one asks each peer that something is fetched from
 //! (`source`), one answers each peer that asks (`serving`), and one drives each job (`fetch`, `operations`).
 
 mod batch;
 mod buffers;
+mod checking;
 mod disk;
 mod error;
 mod fetch;
@@ -19,14 +20,17 @@ mod operations;
 pub(crate) mod port;
 mod push;
 mod pushed;
+mod reuse;
 mod root;
 mod selector;
 mod service;
 mod serving;
 mod source;
+mod update;
+mod watching;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -100,10 +104,12 @@ struct State {
     own: Catalog,
     /// What others may know of.
     announced: Catalog,
+    /// The packages of `own` whose folders differ from what was fetched.
+    damaged: BTreeSet<PackageId>,
     /// Whether `announced` was made from what is here.
     offered: bool,
     merged: MergedCatalog,
-    /// Where the packages of `own` are.
+    /// Where the packages are that can be served.
     held: BTreeMap<PackageId, Held>,
     /// The node's user is not told yet what has changed.
     changed: bool,
@@ -157,6 +163,7 @@ impl Library {
             partials: BTreeMap::new(),
             own: empty.clone(),
             announced: empty,
+            damaged: BTreeSet::new(),
             offered: false,
             merged: MergedCatalog::new(me),
             held: BTreeMap::new(),
@@ -237,7 +244,7 @@ impl Library {
         self.shared.package(&state, package)
     }
 
-    /// Fetches a package, and installs it if asked to. Answers when the job has begun.
+    /// Fetches a package, or mends the copy that is here, and installs it if asked to. Answers when the job has begun.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Ambiguous`], [`LibraryError::Busy`],
@@ -256,13 +263,13 @@ impl Library {
         self.shared.get(Kind::Install, package, true)
     }
 
-    /// Fetches the newest version of a title that is here, and installs it if the one here is installed.
+    /// Fetches the newest version that the author has made of a title that is here, and installs it if the one here is installed.
     ///
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn update(&self, name: &str) -> Result<JobView, LibraryError> {
         drop(self.state()?);
-        self.shared.update(name)
+        self.shared.update(name).await
     }
 
     /// Removes what is installed of a package; the package stays.
@@ -283,7 +290,7 @@ impl Library {
         self.shared.operate(Kind::Remove, package)
     }
 
-    /// Reads a package that is here again, and compares every byte.
+    /// Reads a package that is here again, with what is installed of it, and compares every byte.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -355,7 +362,8 @@ impl Library {
         self.shared.share(path).await
     }
 
-    /// Makes a folder a package of version 1 that is in a shared folder and has no sentinel yet: writes that.
+    /// Makes a folder a package of version 1 that is in a shared folder and has no sentinel yet: writes that. Answers
+    /// when the package is listed, or after 20 seconds if it is still being read then.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Io`], [`LibraryError::Unavailable`].

@@ -1,20 +1,28 @@
 //! What the node's user asks for: finds the packages that are meant, and begins jobs.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
+
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{
-    Job, Kind, LibraryError, Root, Selector, Shared, State, jobs::Pushed, lock, root::Local, selector::compare_versions,
+    Job, Kind, LibraryError, Root, Selector, Shared, State,
+    checking::verify,
+    jobs::Pushed,
+    lock,
+    root::{Due, Local},
+    selector::compare_versions,
 };
 use crate::{
     library::{
         catalog::{Holding, merged::ListedVersion},
         manifest::PackageId,
-        store::path_of,
-        unpack::{Archives, Limits},
     },
     platform::files::canonical,
     views::library::{JobView, LibraryView, PackageView, RootView, TitleView, VersionView},
 };
+
+/// Longest wait for a package that was just made to be read: less than clients wait for an answer.
+const MAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A package that somebody has.
 #[derive(Debug, Clone)]
@@ -28,7 +36,11 @@ impl Shared {
         let titles = state.merged.titles(&state.own).into_iter().map(|title| {
             let mut versions = title.versions;
             versions.sort_by(|a, b| compare_versions(&b.version, &a.version));
-            TitleView { name: title.name, peers: title.peers, versions: versions.iter().map(version_view).collect() }
+            TitleView {
+                name: title.name,
+                peers: title.peers,
+                versions: versions.iter().map(|version| version_view(state, version)).collect(),
+            }
         });
         let titles = titles.collect();
         let root = |root: &Arc<Root>| RootView {
@@ -47,7 +59,7 @@ impl Shared {
         let here = state.roots.iter().find_map(|root| Some((root, root.folder_of(version.package)?)));
         let made_here = here.as_ref().is_some_and(|(_, (_, local))| !local.fetched);
         let path = here.map(|(root, (folder, _))| root.path.join(folder).display().to_string());
-        Ok(PackageView { name, version: version_view(&version), path, made_here })
+        Ok(PackageView { name, version: version_view(state, &version), path, made_here })
     }
 
     pub(super) fn get(
@@ -60,75 +72,17 @@ impl Shared {
         self.get_found(kind, &found, install)
     }
 
-    fn get_found(self: &Arc<Self>, kind: Kind, found: &Found, install: bool) -> Result<JobView, LibraryError> {
+    pub(super) fn get_found(
+        self: &Arc<Self>,
+        kind: Kind,
+        found: &Found,
+        install: bool,
+    ) -> Result<JobView, LibraryError> {
         let title = (&*found.name, &*found.version.version);
-        let here = found.version.here.unwrap_or(Holding::Partial);
-        if here == Holding::Partial {
-            return self.begin_fetch(kind, found.version.package, title, install, None).map(|job| job.view());
-        }
-        let (root, folder, _) = self.here(found.version.package)?;
-        let job = lock(&self.state).jobs.begin(kind, found.version.package, title, &self.port, None)?;
-        job.bytes(found.version.bytes, found.version.bytes);
-        if install && here != Holding::Installed {
-            self.run_operation(&job, root, folder, Kind::Install);
-        } else {
-            job.note(format!("{} {} is {} already", title.0, title.1, if install { "installed" } else { "here" }));
-            job.end(Ok(()));
-        }
-        Ok(job.view())
+        self.begin_fetch(kind, found.version.package, title, install, None).map(|job| job.view())
     }
 
-    pub(super) fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
-        let title = {
-            let state = lock(&self.state);
-            let title = state.merged.titles(&state.own).into_iter().find(|title| title.name == name);
-            let title = title.filter(|title| title.versions.iter().any(|version| version.here.is_some()));
-            title.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update")))?
-        };
-        let by_version =
-            |a: &&ListedVersion, b: &&ListedVersion| compare_versions(&a.version, &b.version).then(a.here.cmp(&b.here));
-        let newest = title.versions.iter().max_by(by_version).expect("one of them is here");
-        let found = |version: &ListedVersion| Found { name: title.name.clone(), version: version.clone() };
-        if newest.here.is_none_or(|here| here == Holding::Partial) {
-            return self.get_found(Kind::Update, &found(newest), false);
-        }
-        // Others may have something else that calls itself the same.
-        let is_other = |version: &&ListedVersion| {
-            version.here.is_none()
-                && !version.peers.is_empty()
-                && compare_versions(&version.version, &newest.version).is_eq()
-        };
-        let others: Vec<&ListedVersion> = title.versions.iter().filter(is_other).collect();
-        let (root, folder, _) = self.here(newest.package)?;
-        let sources = root.sources(&folder, newest.package);
-        // A peer that had what is here and has something else now has changed it.
-        let changed = others.iter().filter(|other| other.peers.iter().any(|peer| sources.contains(peer)));
-        let mut changed: Vec<Found> = changed.map(|other| found(other)).collect();
-        if let Some(change) = changed.pop() {
-            return match &changed[..] {
-                [] => self.get_found(Kind::Update, &change, false),
-                rest => {
-                    let ids = rest.iter().chain([&change]).map(|found| short_id(found.version.package)).collect();
-                    Err(LibraryError::Ambiguous { selector: name.to_owned(), choices: ids })
-                }
-            };
-        }
-        let job = self.get_found(Kind::Update, &found(newest), false)?;
-        let Some(other) = others.first() else { return Ok(job) };
-        let state = lock(&self.state);
-        let who = other.peers.first().map(ToString::to_string).unwrap_or_default();
-        let who = state.labels.get(&who).cloned().unwrap_or(who);
-        let (name, version, id) = (&title.name, &newest.version, short_id(other.package));
-        let job = state.jobs.job(job.id).cloned().ok_or(LibraryError::Unavailable)?;
-        drop(state);
-        job.note(format!(
-            "{name} {version} is here already; {who} has other files under the same version: raise version= there, or \
-             fetch them by `banyan library get {id}`"
-        ));
-        Ok(job.view())
-    }
-
-    /// Begins to fetch a package.
+    /// Begins to fetch a package, or to mend the copy that is here.
     pub(super) fn begin_fetch(
         self: &Arc<Self>,
         kind: Kind,
@@ -140,7 +94,7 @@ impl Shared {
         let job = lock(&self.state).jobs.begin(kind, package, title, &self.port, pushed)?;
         let (shared, running) = (Arc::clone(self), Arc::clone(&job));
         self.spawn(async move {
-            let result = shared.fetch(&running, install).await;
+            let result = shared.bring(&running, install).await;
             if let Err(error) = &result {
                 tracing::debug!(job = running.id, %error, "a job has failed");
             }
@@ -161,30 +115,22 @@ impl Shared {
         let title = (&*local.title.name, &*local.title.version);
         let job = lock(&self.state).jobs.begin(kind, found.version.package, title, &self.port, None)?;
         job.bytes(0, found.version.bytes);
-        self.run_operation(&job, root, folder, kind);
+        let (shared, running) = (Arc::clone(self), Arc::clone(&job));
+        self.spawn(async move {
+            let job = Arc::clone(&running);
+            let result = if kind == Kind::Verify {
+                shared.identify(job.package).await;
+                shared.blocking(move || verify(&root, &folder, &local, &job)).await
+            } else {
+                root.operate(&shared, move |root| remove(root, &folder, &job)).await
+            };
+            shared.refresh();
+            running.end(result);
+        });
         Ok(job.view())
     }
 
-    fn run_operation(self: &Arc<Self>, job: &Arc<Job>, root: Arc<Root>, folder: String, what: Kind) {
-        let (shared, job) = (Arc::clone(self), Arc::clone(job));
-        self.spawn(async move {
-            let running = Arc::clone(&job);
-            let result = if what == Kind::Verify {
-                shared.blocking(move || verify(&root, &folder, &running)).await
-            } else {
-                let act = move |root: &Root| {
-                    let done = change(root, &folder, &running, what);
-                    root.changed(&folder);
-                    done
-                };
-                root.operate(&shared, act).await
-            };
-            shared.refresh();
-            job.end(result);
-        });
-    }
-
-    /// Where a complete package is.
+    /// Where a package is that is in place, whole or not.
     pub(super) fn here(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
         let state = lock(&self.state);
         let found = state.roots.iter().find_map(|root| {
@@ -198,9 +144,24 @@ impl Shared {
     pub(super) async fn make_package(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NotFound(format!("{} is in no folder that is shared", path.display()));
         let (above, folder) = path.parent().zip(path.file_name()).ok_or_else(unknown)?;
+        let above = canonical(above).unwrap_or_else(|_| above.to_owned());
         let root = lock(&self.state).roots.iter().find(|root| root.path == above).cloned().ok_or_else(unknown)?;
         let folder = folder.to_str().ok_or_else(unknown)?.to_owned();
-        self.blocking(move || root.make_package(&folder)).await
+        let (making, name) = (Arc::clone(&root), folder.clone());
+        self.blocking(move || making.make_package(&name)).await?;
+        let (shared, (done, read)) = (Arc::clone(self), oneshot::channel::<()>());
+        self.spawn(async move {
+            let stop = shared.stop.clone();
+            // It is only interrupted when the node stops.
+            let _ = root
+                .operate(&shared, move |root| root.read_folder(&folder, Due::Asked, &|| !stop.is_cancelled()))
+                .await;
+            shared.refresh();
+            drop(done);
+        });
+        // The reading goes on without anybody waiting.
+        let _ = timeout(MAKE_TIMEOUT, read).await;
+        Ok(())
     }
 
     /// Shares a folder no more.
@@ -222,7 +183,7 @@ impl Shared {
     }
 }
 
-fn version_view(version: &ListedVersion) -> VersionView {
+fn version_view(state: &State, version: &ListedVersion) -> VersionView {
     VersionView {
         version: version.version.clone(),
         package: version.package.to_string(),
@@ -232,6 +193,7 @@ fn version_view(version: &ListedVersion) -> VersionView {
         partial: version.partial.iter().map(ToString::to_string).collect(),
         here: version.here.map(|here| {
             match here {
+                _ if state.damaged.contains(&version.package) => "damaged",
                 Holding::Partial => "fetching",
                 Holding::Complete => "complete",
                 Holding::Installed => "installed",
@@ -285,38 +247,18 @@ fn one_of(selector: &Selector, mut found: Vec<Found>) -> Result<Found, LibraryEr
 }
 
 /// Enough of a package's id to name it.
-fn short_id(package: PackageId) -> String {
+pub(super) fn short_id(package: PackageId) -> String {
     package.to_string()[..16].to_owned()
 }
 
-/// Blocks.
-fn change(root: &Root, folder: &str, job: &Job, what: Kind) -> Result<(), LibraryError> {
-    match what {
-        Kind::Uninstall => root.library.uninstall(folder)?,
-        Kind::Remove => root.library.remove(folder)?,
-        _ => {
-            job.phase("running", "unpacking");
-            root.library.install(folder, job.package, &Archives::ALL, Limits::default(), &job.cancel)?;
-        }
+/// Uninstalls or removes a package, and notes which of the user's files have gone with it. Blocks.
+fn remove(root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
+    let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
+    let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };
+    root.changed(folder);
+    done?;
+    if let Some(users) = users.after("with your") {
+        job.note([format!("{} {} {} {users}", job.kind.done(), job.name, job.version)]);
     }
     Ok(())
-}
-
-/// Blocks.
-fn verify(root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
-    let total = job.view().bytes_total;
-    let mut bytes = 0;
-    let found = root.verify(folder, |more| {
-        bytes += more;
-        job.bytes(bytes, total);
-        !job.cancel.is_cancelled()
-    });
-    if job.cancel.is_cancelled() {
-        return Err(LibraryError::Cancelled);
-    }
-    if found? == job.package {
-        return Ok(());
-    }
-    let path = path_of(&root.path.display().to_string(), folder);
-    Err(LibraryError::BadPackage(format!("{path} is not what it was: files were changed")))
 }

@@ -49,6 +49,10 @@ impl Shared {
         let package = found.version.package;
         let (_, _, local) = self.here(package)?;
         let mut state = lock(&self.state);
+        let Some(super::Held::Complete { manifest, .. }) = state.held.get(&package).cloned() else {
+            let damage = local.damage().unwrap_or_default();
+            return Err(LibraryError::Damaged(format!("{} is not what was fetched: {damage}", found.name)));
+        };
         if state.announced.entry(package).is_none() {
             return Err(LibraryError::NotFound(format!(
                 "{} is not offered to others: see --library-allow",
@@ -66,15 +70,15 @@ impl Shared {
         }
         let title = (&*local.title.name, &*local.title.version);
         let job = state.jobs.begin(Kind::Push, package, title, &self.port, None)?;
-        let bytes = local.manifest.bytes();
+        let bytes = manifest.bytes();
         job.bytes(0, bytes * peers.len() as u64);
         let ahead = ahead_bytes(bytes, peers.len());
-        state.pushes.insert(package, Offers::new(local.manifest.piece_sizes(), ahead, peers.iter().copied()));
+        state.pushes.insert(package, Offers::new(manifest.piece_sizes(), ahead, peers.iter().copied()));
         drop(state);
         let targets = peers.into_iter().map(|peer| (peer, Target::new())).collect();
         let (events, inbox) = mpsc::channel(INBOX_MESSAGES);
         let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
-        let push = Push { shared, job: job_running, manifest: local.manifest, activate_when, targets, open: false };
+        let push = Push { shared, job: job_running, manifest, activate_when, targets, open: false };
         self.spawn(push.run(events, inbox));
         Ok(job.view())
     }

@@ -58,7 +58,11 @@ impl Shared {
             return Err("it takes no pushed packages; start it with --library-accept".to_owned());
         }
         let title = Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
-        if self.holding(offer) > Some(Holding::Partial) {
+        // A fetched copy gets a job that checks it, unless another job is at it.
+        if let Ok((_, _, local)) = self.here(offer.package)
+            && local.whole().is_some()
+            && (!local.fetched || lock(&self.state).jobs.is_busy(&offer.name))
+        {
             return Ok(Bringing::Nothing);
         }
         {

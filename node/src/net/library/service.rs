@@ -1,4 +1,4 @@
-//! Background tasks of the library: fetching the catalogs of peers, and watching the disk.
+//! Background tasks of the library: fetching the catalogs of peers, and making the own one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +8,6 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use notify::{RecursiveMode, Watcher};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -19,7 +18,7 @@ use super::{
     held::Held,
     jobs::{Kind, Pushed},
     lock,
-    root::{Fault, Purpose, Root},
+    root::{Content, Fault, Purpose, Root},
     source::What,
 };
 use crate::{
@@ -38,13 +37,8 @@ const FETCHES_MAX: usize = 8;
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(20);
 /// A catalog that could not be had is asked for again after this long.
 const CATALOG_RETRY: Duration = Duration::from_secs(2);
-/// A folder that is written to is read when it has been quiet for so long, or at the latest after `SETTLE_MAX`.
-const SETTLE: Duration = Duration::from_millis(700);
-const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// Folders are read so often even if nothing was seen to change.
-const RESCAN: Duration = Duration::from_secs(300);
-/// After a scan that made way for an operation.
-const SCAN_RETRY: Duration = Duration::from_millis(500);
+/// Interval at which peers are asked for the manifests of folders that lack a receipt.
+const IDENTIFY_EVERY: Duration = Duration::from_secs(1);
 
 impl Shared {
     /// What this node has of a package that others may know of.
@@ -68,20 +62,37 @@ impl Shared {
             let entry = Entry::new(&partial.manifest, partial.title.clone(), Holding::Partial);
             found.insert(*package, (entry, Held::Partial(Arc::clone(partial))));
         }
+        let mut damaged = BTreeMap::new();
         for root in &state.roots {
             for (folder, local) in &*root.packages() {
-                let holding = if local.installed { Holding::Installed } else { Holding::Complete };
-                let entry = Entry::new(&local.manifest, local.title.clone(), holding);
-                if found.get(&entry.package).is_none_or(|(known, _)| known.holding < holding) {
+                let entry = local.entry();
+                let Some(manifest) = local.whole().cloned() else {
+                    damaged.insert(entry.package, entry);
+                    continue;
+                };
+                if found.get(&entry.package).is_none_or(|(known, _)| known.holding < entry.holding) {
                     let (root, folder, local) = (Arc::clone(root), folder.clone(), local.clone());
-                    found.insert(entry.package, (entry, Held::Complete { root, folder, local }));
+                    found.insert(entry.package, (entry, Held::Complete { root, folder, manifest, local }));
                 }
             }
         }
-        let (entries, held): (Vec<Entry>, _) =
+        damaged.retain(|package, _| found.get(package).is_none_or(|(entry, _)| entry.holding == Holding::Partial));
+        let (mut offered, held): (Vec<Entry>, _) =
             found.into_iter().map(|(package, (entry, held))| (entry, (package, held))).unzip();
         state.held = held;
-        if state.own.entries() == entries && state.offered {
+        // A damaged copy is here for the node's user, and for nobody else.
+        let mut entries: Vec<Entry> = offered.iter().filter(|it| !damaged.contains_key(&it.package)).cloned().collect();
+        entries.extend(damaged.values().cloned());
+        entries.sort_unstable_by_key(|entry| entry.package);
+        offered.retain(|entry| self.allow.permits(entry));
+        let damaged: BTreeSet<PackageId> = damaged.into_keys().collect();
+        let is_known = |state: &State, own: &[Entry], offered: &[Entry]| {
+            state.offered
+                && state.own.entries() == own
+                && state.announced.entries() == offered
+                && state.damaged == damaged
+        };
+        if is_known(&state, &entries, &offered) {
             return;
         }
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
@@ -89,7 +100,7 @@ impl Shared {
         let own = Catalog::new(revision, entries.clone()).unwrap_or_else(|_| self.fitting(&state, revision, entries));
         for root in &state.roots {
             let packages = root.packages();
-            let mut left_out = packages.values().filter(|local| own.entry(local.manifest.id()).is_none());
+            let mut left_out = packages.values().filter(|local| own.entry(local.package()).is_none());
             let text = left_out.next().map(|local| {
                 let which = match left_out.count() {
                     0 => local.title.name.clone(),
@@ -99,12 +110,12 @@ impl Shared {
             });
             root.set_fault(Fault::TooMany, text);
         }
-        if state.own.entries() == own.entries() && state.offered {
+        offered.retain(|entry| own.entry(entry.package).is_some());
+        if is_known(&state, own.entries(), &offered) {
             return;
         }
-        let allowed = own.entries().iter().filter(|entry| self.allow.permits(entry)).cloned().collect();
-        let announced = Catalog::new(revision, allowed).expect("a part of a catalog fits");
-        (state.own, state.announced, state.offered) = (own, announced, true);
+        (state.own, state.announced) = (own, Catalog::fitting(revision, offered));
+        (state.damaged, state.offered) = (damaged, true);
         state.changed = true;
         drop(state);
         self.offer.notify_one();
@@ -220,46 +231,31 @@ impl Shared {
         false
     }
 
-    /// Reads a root when it changes, until the node stops or the root is given up.
-    pub(super) async fn watch(self: Arc<Self>, root: Arc<Root>) {
-        let (seen, mut changes) = mpsc::channel(1);
-        // Looks at every folder below, which takes a while.
-        let watched = Arc::clone(&root);
-        let Ok(watcher) = self.spawn_blocking(move || watch_folder(&watched, seen)).await else { return };
-        if let Err(error) = &watcher {
-            tracing::warn!(root = %root.path.display(), %error, "changes are seen only every 5 minutes");
-            root.set_fault(Fault::Unwatched, Some(format!("changes are seen only every 5 minutes: {error}")));
-        }
-        loop {
-            while self.is_shared(&root) {
-                let (scanned, shared) = (Arc::clone(&root), Arc::clone(&self));
-                let scan = move || scanned.scan(&|| shared.stop.is_cancelled() || !shared.is_shared(&scanned));
-                match self.spawn_blocking(scan).await {
-                    Ok(Ok(())) => break,
-                    _ if self.stop.is_cancelled() => return,
-                    _ => sleep(SCAN_RETRY).await,
+    /// Asks peers for the manifests of fetched folders that lack a receipt, until the node stops.
+    async fn identify_folders(self: Arc<Self>) {
+        let identify = async {
+            loop {
+                sleep(IDENTIFY_EVERY).await;
+                let damaged = lock(&self.state).damaged.clone();
+                for package in damaged {
+                    self.identify(package).await;
                 }
             }
-            if !self.is_shared(&root) {
-                return;
-            }
-            self.refresh();
-            tokio::select! {
-                () = self.stop.cancelled() => return,
-                () = root.given_up.cancelled() => return,
-                () = sleep(RESCAN) => {}
-                Some(()) = changes.recv() => {
-                    let settled = async {
-                        while let Ok(Some(())) = timeout(SETTLE, changes.recv()).await {}
-                    };
-                    let _ = timeout(SETTLE_MAX, settled).await;
-                }
-            }
-        }
+        };
+        self.stop.run_until_cancelled(identify).await;
     }
 
-    fn is_shared(&self, root: &Arc<Root>) -> bool {
-        lock(&self.state).roots.iter().any(|other| Arc::ptr_eq(other, root))
+    /// Gives the folder of a package its receipt, if it lacks one and a peer has the manifest.
+    pub(super) async fn identify(self: &Arc<Self>, package: PackageId) {
+        let Ok((root, folder, local)) = self.here(package) else { return };
+        if !matches!(local.content, Content::Unknown(_)) {
+            return;
+        }
+        let holders = lock(&self.state).merged.holders(package).map(|(peer, _)| peer).collect();
+        let manifest = self.manifest_of_any(holders, package, &mut BTreeSet::new()).await;
+        let (Some(manifest), stop) = (manifest, self.stop.clone()) else { return };
+        root.operate(self, move |root| root.identify(&folder, manifest, &|| !stop.is_cancelled())).await;
+        self.refresh();
     }
 
     /// Opens a folder and shares it. Downloads that were interrupted in it go on.
@@ -270,6 +266,7 @@ impl Shared {
         self.spawn(Arc::clone(self).watch(Arc::clone(&root)));
         if !self.used.swap(true, Ordering::Relaxed) {
             self.spawn(Arc::clone(self).follow_catalogs());
+            self.spawn(Arc::clone(self).identify_folders());
         }
         for (folder, outcome) in recovered.done {
             if let crate::library::transaction::Recovery::Download(package) = outcome {
@@ -293,53 +290,5 @@ impl Shared {
             Ok(job) => tracing::info!(job = job.id, name, "goes on with a download"),
             Err(error) => tracing::warn!(name, %error, "cannot go on with a download"),
         }
-    }
-}
-
-fn watch_folder(root: &Arc<Root>, seen: mpsc::Sender<()>) -> notify::Result<notify::RecommendedWatcher> {
-    let watched = Arc::downgrade(root);
-    // What links lead to is no part of the library, and may be large.
-    let config = notify::Config::default().with_follow_symlinks(false);
-    let handler = move |event: notify::Result<notify::Event>| {
-        let Some(root) = watched.upgrade() else { return };
-        let concerns = event.map_or(true, |event| {
-            !event.kind.is_access() && (event.paths.is_empty() || event.paths.iter().any(|path| root.concerns(path)))
-        });
-        if concerns {
-            let _ = seen.try_send(());
-        }
-    };
-    let mut watcher = notify::RecommendedWatcher::new(handler, config)?;
-    watcher.watch(&root.path, RecursiveMode::Recursive)?;
-    Ok(watcher)
-}
-
-#[cfg(all(test, target_os = "linux"))]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::{library::store::Store, net::fs_store::FsStore, platform::files::tests::symlink};
-
-    #[test]
-    fn folders_that_links_lead_to_are_not_watched() {
-        let (library, large) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
-        fs::create_dir_all(library.path().join("game/data")).expect("makes");
-        fs::create_dir(large.path().join("more")).expect("makes");
-        symlink(large.path(), library.path().join("game/link")).expect("links");
-        let (root, _) = Root::open(library.path()).expect("opens");
-        let _watcher = watch_folder(&root, mpsc::channel(1).0).expect("watches");
-        let watched = fs::read_dir("/proc/self/fdinfo").expect("lists").filter_map(|entry| {
-            let info = fs::read_to_string(entry.ok()?.path()).ok()?;
-            info.contains("inotify").then_some(info)
-        });
-        let watched: String = watched.collect();
-        let is_watched = |path: &Path| {
-            let store = FsStore::open(path).expect("opens");
-            let inode = store.metadata("").expect("looks").expect("is there").inode;
-            watched.contains(&format!(" ino:{inode:x} "))
-        };
-        assert!(is_watched(&library.path().join("game/data")));
-        assert!(!is_watched(large.path()) && !is_watched(&large.path().join("more")));
     }
 }

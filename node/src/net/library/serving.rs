@@ -215,10 +215,12 @@ impl Shared {
             activity.note();
             let mut out = Vec::new();
             match Ask::decode(&frame)? {
-                Ask::Catalog(id, digest) => match self.own_catalog(digest) {
-                    Some(bytes) => send_blob(id, &bytes, answers).await,
-                    None => Answer::Gone(id).put(&mut out),
-                },
+                Ask::Catalog(id, digest) => {
+                    match self.own_catalog(digest).or_else(|| self.authors_blob(PackageId(digest))) {
+                        Some(bytes) => send_blob(id, &bytes, answers).await,
+                        None => Answer::Gone(id).put(&mut out),
+                    }
+                }
                 Ask::Manifest(id, package) => match self.held(package) {
                     Some(held) => {
                         let encode = move || held.manifest().encode();

@@ -110,6 +110,15 @@ impl SimStore {
         self.disk().without_modes = true;
     }
 
+    /// Replaces the content of a file as silent corruption does, or a program that restores the modification time.
+    pub(crate) fn write_keeping_time(&self, path: &str, bytes: &[u8]) {
+        let mut disk = self.disk();
+        let inode = disk.existing(path).expect("it is there");
+        if let Some(Node::File { live, durable, .. }) = disk.nodes.get_mut(&inode) {
+            (live.bytes, durable.bytes) = (bytes.to_vec(), bytes.to_vec());
+        }
+    }
+
     pub(crate) fn make_read_only(&self) {
         self.disk().read_only = true;
     }

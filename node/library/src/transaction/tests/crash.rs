@@ -90,6 +90,7 @@ impl World {
             sentinel: "version.ini".to_owned(),
             read_only: None,
             claims: Mutex::default(),
+            audits: Mutex::default(),
         };
         let version = |dir: &str, owned: Option<PackageId>| {
             let index = self.origins.iter().position(|origin| Some(origin.id()) == owned).expect("has a marker");

@@ -2,6 +2,7 @@
 
 mod crash;
 mod rules;
+mod users;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -10,7 +11,7 @@ use crate::{
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
     piece::{FileHasher, Piece},
-    store::{Access, read_all, sim::SimStore},
+    store::{Access, create_dirs, parent, read_all, sim::SimStore, write_new},
     unpack::{Archives, Limits, Unpacker},
 };
 
@@ -110,4 +111,17 @@ fn with_package(origin: &Origin, installed: bool) -> SimStore {
     }
     disk.settle();
     disk
+}
+
+/// Replaces the content of a file, or makes it.
+fn write(disk: &SimStore, path: &str, bytes: &[u8]) {
+    create_dirs(disk, parent(path)).expect("makes");
+    if disk.metadata(path).expect("looks").is_some() {
+        disk.remove_file(path).expect("removes");
+    }
+    write_new(disk, path, bytes).expect("writes");
+}
+
+fn read(disk: &SimStore, path: &str) -> Option<Vec<u8>> {
+    read_all(disk, path, 1 << 20).expect("reads")
 }

@@ -3,7 +3,6 @@
 use super::*;
 use crate::{
     scan::{self, Index},
-    store::{create_dirs, parent, write_new},
     unpack::{Sink, Source, UnpackError},
 };
 
@@ -275,19 +274,6 @@ fn library_that_cannot_be_written_is_read_and_stays_as_it_is() {
     assert!(open(&disk).read_only().is_some_and(|reason| reason.contains("no space")));
 }
 
-/// Replaces the content of a file, or makes it.
-fn write(disk: &SimStore, path: &str, bytes: &[u8]) {
-    create_dirs(disk, parent(path)).expect("makes");
-    if disk.metadata(path).expect("looks").is_some() {
-        disk.remove_file(path).expect("removes");
-    }
-    write_new(disk, path, bytes).expect("writes");
-}
-
-fn read(disk: &SimStore, path: &str) -> Option<Vec<u8>> {
-    read_all(disk, path, 1 << 20).expect("reads")
-}
-
 #[test]
 fn what_the_user_has_in_an_install_goes_on_to_the_next_version() {
     let version = |number: u8, more: &[(&str, &[u8])]| {
@@ -330,7 +316,7 @@ fn what_the_user_has_in_an_install_goes_on_to_the_next_version() {
 }
 
 #[test]
-fn what_an_earlier_release_has_installed_is_told_from_the_users_by_its_age() {
+fn what_an_earlier_release_has_installed_is_told_from_the_users_by_its_content() {
     let disk = with_package(&Origin::new(1), true);
     disk.remove_file("p/local/.banyan-unpacked").expect("removes");
     write(&disk, "p/local/save", b"level 3");

@@ -72,7 +72,7 @@ async function readRoom() {
 }
 
 async function readPlaces(library) {
-  const here = library.titles.flatMap(({ versions }) => versions).filter((version) => ['complete', 'installed'].includes(version.here));
+  const here = library.titles.flatMap(({ versions }) => versions).filter((version) => ['complete', 'installed', 'damaged'].includes(version.here));
   const unknown = here.filter((version) => !places.has(keyOf(version))).slice(0, PLACES_MAX);
   await Promise.all(unknown.map(async (version) => {
     places.set(keyOf(version), await view(`/v1/library/packages/${version.package}`).catch(() => ({})));

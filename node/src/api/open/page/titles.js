@@ -8,7 +8,7 @@ const TITLES_MAX = 300;
 
 const ACTIONS = { get: 'Get', install: 'Install', update: 'Update', uninstall: 'Uninstall', remove: 'Remove', cancel: 'Cancel' };
 const many = (number, one, more) => `${number.toLocaleString('en')} ${number === 1 ? one : more}`;
-const isHere = ({ here }) => here === 'complete' || here === 'installed';
+const isHere = ({ here }) => here === 'complete' || here === 'installed' || here === 'damaged';
 
 /** What can be done to a title, the likeliest first, and the version that it is done to. */
 function actions({ versions }, job, place) {
@@ -19,6 +19,7 @@ function actions({ versions }, job, place) {
   // What was made by hand the node leaves alone.
   const own = place(here)?.made_here;
   if (!isHere(newest)) return own ? [['get'], newest] : [['update', 'remove'], here];
+  if (newest.here === 'damaged') return [own ? [] : ['get', 'remove'], newest];
   const first = newest.here === 'installed' ? 'uninstall' : 'install';
   return [own ? [first] : [first, 'remove'], newest];
 }
@@ -31,6 +32,7 @@ function state({ versions }, job) {
   if (!here) return '';
   if (here !== newest && here.version === newest.version) return 'Here; others have other files';
   if (here !== newest) return `${here.version} is here, ${newest.version} is new`;
+  if (here.here === 'damaged') return 'Changed or damaged; Get mends it';
   return here.here === 'installed' ? 'Installed' : 'Here';
 }
 

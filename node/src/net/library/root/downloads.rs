@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{LibraryError, Root, lock};
 use crate::library::{
+    author::{self, Author},
     manifest::PackageId,
     sentinel::Title,
     store::{Store, read_all, replace_file},
@@ -34,6 +35,9 @@ pub(in crate::net::library) struct Purpose {
     /// Who had all of it when it was begun.
     #[serde(default)]
     pub(in crate::net::library) had_by: Vec<PeerId>,
+    /// Who made it.
+    #[serde(default)]
+    pub(in crate::net::library) authors: Vec<Author>,
 }
 
 /// Who had a package when it was fetched.
@@ -51,18 +55,20 @@ pub(super) fn load_sources(store: &impl Store) -> BTreeMap<String, Sources> {
 
 impl Root {
     /// Reserves the folder for a title that is to be fetched, and remembers what for. Blocks.
-    /// Returns also who is known to have had it.
-    pub(in crate::net::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Vec<PeerId>), LibraryError> {
-        let _index = lock(&self.index);
+    /// Returns also the purpose with what an earlier attempt has recorded.
+    pub(in crate::net::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
+        let _alone = lock(&self.wanting);
         let folder = self.folder_for_title(&purpose.name);
         let before = self.all_wanted().remove(&folder).filter(|before| before.package == purpose.package);
-        if purpose.had_by.is_empty() {
-            purpose.had_by = before.map(|before| before.had_by).unwrap_or_default();
+        if let Some(before) = before {
+            author::merge(&mut purpose.authors, before.authors);
+            if purpose.had_by.is_empty() {
+                purpose.had_by = before.had_by;
+            }
         }
         purpose.had_by.truncate(SOURCES_MAX);
-        let had_by = purpose.had_by.clone();
-        self.write_wanted(&folder, Some(purpose))?;
-        Ok((folder, had_by))
+        self.write_wanted(&folder, Some(purpose.clone()))?;
+        Ok((folder, purpose))
     }
 
     /// The folder for a title that is to be fetched: its own, or one in which no other title is or is to come.
@@ -105,7 +111,7 @@ impl Root {
 
     /// Remembers what the download in a folder is for; `None`: there is none any more. Blocks.
     pub(in crate::net::library) fn want(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let _index = lock(&self.index);
+        let _alone = lock(&self.wanting);
         self.write_wanted(folder, purpose)
     }
 

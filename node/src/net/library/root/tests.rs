@@ -16,7 +16,7 @@ fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
         file.set_modified(old).expect("sets the time");
     }
     let (root, _) = Root::open(dir.path()).expect("opens");
-    let hashes = || lock(&root.index).len();
+    let hashes = || lock(&root.hashes).index.len();
     root.scan(&|| false).expect("is not interrupted");
     assert_eq!((hashes(), root.problems().len()), (2, 0));
     symlink("/nowhere", game.join("link")).expect("links");
@@ -50,6 +50,7 @@ fn titles_with_one_folder_name_do_not_replace_each_other() {
         install: false,
         held_by: None,
         had_by: Vec::new(),
+        authors: Vec::new(),
     };
     root.want("C_", Some(purpose)).expect("writes");
     assert_eq!([root.folder_for_title("C?"), root.folder_for_title("C:")], ["C_", "C_ (2)"]);
@@ -70,14 +71,13 @@ fn name_that_is_no_text_is_said_before_anything_is_removed() {
     use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
     use crate::library::{
-        transaction::Cancel,
+        transaction::{Cancel, TransactionError},
         unpack::{Archives, Limits},
     };
     let dir = tempfile::tempdir().expect("a folder");
     let root = with(dir.path(), "p", "p");
     let (_, local) = root.packages().iter().next().map(|(name, local)| (name.clone(), local.clone())).expect("one");
-    let install =
-        || root.library.install("p", local.manifest.id(), &Archives::COPY, Limits::default(), &Cancel::default());
+    let install = || root.library.install("p", local.package(), &Archives::COPY, Limits::default(), &Cancel::default());
     install().expect("installs");
     let odd = dir.path().join("p/local").join(OsStr::from_bytes(b"caf\xe9"));
     // Some disks have no such names.
@@ -90,4 +90,46 @@ fn name_that_is_no_text_is_said_before_anything_is_removed() {
     install().expect("installs");
     assert!(dir.path().join("p/local/cafe").is_file());
     root.library.uninstall("p").expect("uninstalls");
+}
+
+/// Makes the changes that are pending due, and reads them.
+fn read_changes(root: &Root) -> Vec<String> {
+    let due = lock(&root.changes).poll_due(std::time::Instant::now() + changes::QUIET_UNMARKED);
+    due.iter().for_each(|(folder, due)| root.read_folder(folder, *due, &|| true).expect("is not interrupted"));
+    due.into_iter().map(|(folder, _)| folder).collect()
+}
+
+#[test]
+fn change_is_read_in_its_own_folder_and_not_at_all_in_local() {
+    let dir = tempfile::tempdir().expect("a folder");
+    drop(with(dir.path(), "other", "other"));
+    let root = with(dir.path(), "game", "game");
+    for path in ["game/local/autosave", "game/local", "game/.banyan-unpacked", ".banyan/index"] {
+        root.on_change(&root.path.join(path), true);
+    }
+    assert!(read_changes(&root).is_empty());
+    for folder in ["game", "other"] {
+        fs::write(root.path.join(folder).join(SENTINEL), "version=2").expect("writes");
+    }
+    root.on_change(&root.path.join("game").join(SENTINEL), true);
+    assert_eq!(read_changes(&root), ["game"]);
+    let versions: Vec<String> = root.packages().values().map(|local| local.title.version.clone()).collect();
+    assert_eq!(versions, ["2", "1"]);
+}
+
+#[test]
+fn folder_is_not_listed_while_it_grows_but_while_a_program_logs_in_it() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let root = with(dir.path(), "other", "other");
+    let game = root.path.join("game");
+    fs::create_dir(&game).expect("makes");
+    fs::write(game.join(SENTINEL), "version=1").expect("writes");
+    let is_listed_after = |file: &str, text: &str| {
+        fs::write(game.join(file), text).expect("writes");
+        root.read_folder("game", Due::Busy, &|| true).expect("is not interrupted");
+        root.packages().contains_key("game")
+    };
+    assert!(!is_listed_after("1.pak", "one") && !is_listed_after("2.pak", "two") && !is_listed_after("log", "a"));
+    assert!(root.problems().iter().any(|problem| problem.contains("being written")));
+    assert!(is_listed_after("log", "ab"));
 }

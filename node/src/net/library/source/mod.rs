@@ -76,6 +76,8 @@ pub(super) struct Question {
 pub(super) enum What {
     Catalog([u8; 32]),
     Manifest(PackageId),
+    /// Who made a package. Asked as the catalog with the package's id, which nodes that do not know the question lack.
+    Authors(PackageId),
 }
 
 /// What a job is told.

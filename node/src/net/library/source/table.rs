@@ -65,6 +65,7 @@ impl Table {
         let id = self.id();
         match question.what {
             What::Catalog(digest) => Ask::Catalog(id, digest),
+            What::Authors(package) => Ask::Catalog(id, package.0),
             What::Manifest(package) => Ask::Manifest(id, package),
         }
         .put(out);
@@ -105,7 +106,7 @@ impl Table {
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
                     let most = match question.what {
-                        What::Catalog(_) => CATALOG_BYTES_MAX,
+                        What::Catalog(_) | What::Authors(_) => CATALOG_BYTES_MAX,
                         What::Manifest(_) => MANIFEST_BYTES_MAX,
                     };
                     blob.expect(bytes, most)?;

@@ -1,0 +1,159 @@
+//! Who made a package, and which package an update may therefore take.
+//!
+//! The author of a package is a node in whose library somebody made its folder by hand. Nodes that fetch the package
+//! remember its authors and tell them to others. Nothing is signed: this guards against accidents, not against peers
+//! that lie.
+
+use std::cmp::Ordering;
+
+use banyan_gossip::PeerId;
+use serde::{Deserialize, Serialize};
+
+use super::transaction::LibraryId;
+
+/// Most authors that are remembered and told of a package. It has several if the same files were copied by hand.
+pub const AUTHORS_MAX: usize = 16;
+
+/// A node and its library. Either identifies the author: a node may get a new id, and a folder may be made anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    /// The node.
+    pub peer: PeerId,
+    #[serde(with = "serde_bytes")]
+    library: [u8; 16],
+}
+
+impl Author {
+    /// The node `peer` with the package in this library.
+    #[must_use]
+    pub const fn new(peer: PeerId, library: LibraryId) -> Self {
+        Self { peer, library: library.0 }
+    }
+
+    fn is(&self, other: &Self) -> bool {
+        self.peer == other.peer || self.library == other.library
+    }
+}
+
+/// A peer's answer to the question who made a package, as CBOR.
+#[must_use]
+pub fn encode(authors: &[Author]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(authors, &mut bytes).expect("writing to memory does not fail");
+    bytes
+}
+
+/// Reads such an answer. One that is malformed or too long names nobody.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> Vec<Author> {
+    let authors: Option<Vec<Author>> = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok();
+    authors.filter(|authors| authors.len() <= AUTHORS_MAX).unwrap_or_default()
+}
+
+/// Adds authors that are not in `known` yet, as far as there is room.
+pub fn merge(known: &mut Vec<Author>, more: impl IntoIterator<Item = Author>) {
+    for author in more {
+        if known.len() < AUTHORS_MAX && !known.contains(&author) {
+            known.push(author);
+        }
+    }
+}
+
+/// What is known of where a package comes from.
+#[derive(Debug, Clone, Default)]
+pub struct Provenance {
+    /// Who made it; empty if only nodes of version 0.1.0 have it, which do not say.
+    pub authors: Vec<Author>,
+    /// Peers that offer all of it now.
+    pub holders: Vec<PeerId>,
+}
+
+/// The package that is to be updated.
+#[derive(Debug, Clone, Default)]
+pub struct Current {
+    /// Its authors and holders.
+    pub provenance: Provenance,
+    /// Peers that had it when it was fetched, and are in the mesh now.
+    pub sources: Vec<PeerId>,
+}
+
+impl Current {
+    /// Whether an update may take `other`, whose version compares to the current one as `version` says.
+    #[must_use]
+    pub fn accepts(&self, other: &Provenance, version: Ordering) -> bool {
+        let Provenance { authors, holders } = &self.provenance;
+        let is_ours = |author: &Author| match &authors[..] {
+            [] => self.sources.contains(&author.peer),
+            ours => ours.iter().any(|our| our.is(author)),
+        };
+        match version {
+            Ordering::Less => false,
+            // Only the author's own folder tells which of the two is the later one.
+            Ordering::Equal => {
+                let is_withdrawn = !authors.iter().any(|author| holders.contains(&author.peer));
+                is_withdrawn && other.authors.iter().any(|it| is_ours(it) && other.holders.contains(&it.peer))
+            }
+            // Nothing is known that could speak against it.
+            Ordering::Greater if authors.is_empty() && self.sources.is_empty() => true,
+            Ordering::Greater if !other.authors.is_empty() => other.authors.iter().any(is_ours),
+            Ordering::Greater if authors.is_empty() => other.holders.iter().any(|peer| self.sources.contains(peer)),
+            Ordering::Greater => authors.iter().any(|author| other.holders.contains(&author.peer)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cmp::Ordering::{Equal, Greater, Less};
+
+    use super::*;
+
+    fn peer(number: u8) -> PeerId {
+        PeerId::from_key_bytes([number; 32])
+    }
+
+    fn by(authors: &[u8], holders: &[u8]) -> Provenance {
+        let authors = authors.iter().map(|number| Author::new(peer(*number), LibraryId([*number; 16]))).collect();
+        Provenance { authors, holders: holders.iter().copied().map(peer).collect() }
+    }
+
+    fn current(provenance: Provenance, sources: &[u8]) -> Current {
+        Current { provenance, sources: sources.iter().copied().map(peer).collect() }
+    }
+
+    #[test]
+    fn newer_version_is_taken_from_the_author_through_anybody() {
+        let current = current(by(&[1], &[]), &[2]);
+        assert!(current.accepts(&by(&[1], &[3]), Greater));
+        assert!(!current.accepts(&by(&[1], &[1]), Less));
+        assert!(!current.accepts(&by(&[2], &[2]), Greater), "a former source is no author");
+        assert!(!current.accepts(&by(&[], &[2]), Greater));
+        assert!(current.accepts(&by(&[], &[1]), Greater), "the author did not answer in time");
+        let renamed = Provenance { authors: vec![Author::new(peer(9), LibraryId([1; 16]))], holders: vec![peer(9)] };
+        assert!(current.accepts(&renamed, Greater), "the same library under a new node id");
+    }
+
+    #[test]
+    fn other_files_of_the_same_version_are_taken_only_from_the_author_in_person() {
+        assert!(current(by(&[1], &[2]), &[]).accepts(&by(&[1], &[1]), Equal));
+        assert!(!current(by(&[1], &[]), &[2]).accepts(&by(&[1], &[2]), Equal), "may be the earlier files");
+        assert!(!current(by(&[1, 2], &[1]), &[]).accepts(&by(&[2], &[2]), Equal), "another author stands by ours");
+        assert!(!current(by(&[], &[]), &[2]).accepts(&by(&[], &[2]), Equal), "may be a guest's damaged copy");
+    }
+
+    #[test]
+    fn without_known_authors_the_sources_decide() {
+        let known = current(by(&[], &[]), &[1, 2]);
+        assert!(known.accepts(&by(&[], &[1]), Greater) && known.accepts(&by(&[1], &[3]), Greater));
+        assert!(!known.accepts(&by(&[3], &[3]), Greater) && !known.accepts(&by(&[], &[3]), Greater));
+        assert!(current(by(&[], &[]), &[]).accepts(&by(&[3], &[3]), Greater));
+    }
+
+    #[test]
+    fn answer_with_too_many_authors_names_nobody() {
+        let numbers: Vec<u8> = (0..=AUTHORS_MAX as u8).collect();
+        let all = by(&numbers, &[]).authors;
+        assert_eq!(decode(&encode(&all[1..])), all[1..]);
+        assert!(decode(&encode(&all)).is_empty() && decode(b"\xff").is_empty());
+    }
+}

@@ -1,0 +1,295 @@
+//! Users' files in a folder that is replaced: saved games, settings, additions. They move to the new folder.
+//!
+//! Only a file that is known to be the library's own stays behind to be removed. Moving is all that happens here, so an
+//! attempt that was interrupted can simply be repeated.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+use super::{
+    inventory::{self, INVENTORY, Written},
+    layout::{INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER},
+    receipt::RECEIPT,
+    report::{Listing, Report},
+};
+use crate::{
+    path::fold,
+    scan::KEPT_MANIFEST,
+    store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, parent, path_of, remove_tree, walk},
+};
+
+/// Of a name that gets `.old` after it. Most systems end at 255.
+const NAME_BYTES_MAX: usize = 240;
+/// A file that is made and moved to see whether a folder can be changed.
+const PROBE: &str = ".banyan-probe";
+/// The library's records at the top of a package or of `local/`.
+const RECORDS: [&str; 5] = [INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
+
+/// Which changed files keep their place, if the new folder has the same version of them as the old one had. The others
+/// get `.old` after their names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stay {
+    None,
+    Settings,
+    /// All but those that were cut short or silently corrupted.
+    Undamaged,
+}
+
+/// What is to be carried from where to where.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Move<'a> {
+    pub(super) old: &'a str,
+    pub(super) new: &'a str,
+    /// What comes before each path in the report.
+    pub(super) shown_in: &'a str,
+    pub(super) stay: Stay,
+    pub(super) sentinel: &'a str,
+    /// Whether the folder has a `local/` that is carried over separately.
+    pub(super) skips_local: bool,
+    /// Whether an earlier attempt may have moved files, and not made that durable.
+    pub(super) again: bool,
+}
+
+/// The inventory of a folder by folded path, since not every disk tells cases apart.
+struct Known<'a, S> {
+    store: &'a S,
+    dir: &'a str,
+    /// `None`: the folder has no inventory.
+    files: Option<BTreeMap<String, Written>>,
+}
+
+impl<'a, S: Store> Known<'a, S> {
+    fn read(store: &'a S, dir: &'a str) -> Result<Self, StoreError> {
+        let by_path = |file: Written| (fold(file.file.path.as_str()), file);
+        let files = inventory::read(store, dir)?.map(|files| files.into_iter().map(by_path).collect());
+        Ok(Self { store, dir, files })
+    }
+
+    fn get(&self, path: &str) -> Option<&Written> {
+        self.files.as_ref()?.get(&fold(path))
+    }
+
+    /// The entry of the file `found` at `path`. One that is spelt otherwise counts only if the disk takes it for the same.
+    fn entry(&self, path: &str, found: &Metadata) -> Result<Option<&Written>, StoreError> {
+        let Some(written) = self.get(path) else { return Ok(None) };
+        let spelt = written.file.path.as_str();
+        let is_it = spelt == path || inventory::look(self.store, &path_of(self.dir, spelt))?.as_ref() == Some(found);
+        Ok(is_it.then_some(written))
+    }
+
+    /// Whether the file is as the library wrote it. One that cannot be read is the user's.
+    fn is_intact(&self, written: &Written, path: &str, found: &Metadata) -> bool {
+        let by_content = || hash(self.store, &path_of(self.dir, path), found.size) == Some(written.file.hash);
+        written.matches(found).unwrap_or_else(by_content)
+    }
+
+    /// Whether the library is known to have written nothing in a folder.
+    fn has_nothing_in(&self, folder: &str) -> bool {
+        let prefix = fold(folder) + "/";
+        let below = (Bound::Included(&*prefix), Bound::Unbounded);
+        let is_free = |files: &BTreeMap<String, Written>| {
+            files.range::<str, _>(below).next().is_none_or(|(path, _)| !path.starts_with(&prefix))
+        };
+        self.files.as_ref().is_some_and(is_free)
+    }
+}
+
+fn hash<S: Store>(store: &S, path: &str, size: u64) -> Option<[u8; 32]> {
+    inventory::hash(store, path, size, &mut |_| true).ok().flatten()
+}
+
+fn is_record(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
+}
+
+/// Moves what is the user's, durably, and adds to `report` what has become of it.
+pub(super) fn carry_over<S: Store>(store: &S, what: Move<'_>, report: &mut Report) -> Result<(), StoreError> {
+    let (before, after) = (Known::read(store, what.old)?, Known::read(store, what.new)?);
+    let (dirs, durable) = Default::default();
+    let mut carrier = Carrier { store, what, before: &before, after: &after, dirs, durable, report };
+    carrier.folder("")?;
+    let mut dirs = carrier.dirs;
+    if what.again {
+        // What was moved before may be in any of them.
+        walk(store, what.new, &mut |path, kind| {
+            if kind == Kind::Dir {
+                dirs.insert(path.to_owned());
+            }
+            Ok(())
+        })?;
+    }
+    let dirs: Vec<(String, Kind)> = dirs.into_iter().map(|dir| (dir, Kind::Dir)).collect();
+    store.sync_all(&dirs)
+}
+
+struct Carrier<'a, S> {
+    store: &'a S,
+    what: Move<'a>,
+    before: &'a Known<'a, S>,
+    after: &'a Known<'a, S>,
+    /// Folders that something was moved into.
+    dirs: BTreeSet<String>,
+    /// Folders whose names are known to be durable.
+    durable: BTreeSet<String>,
+    report: &'a mut Report,
+}
+
+impl<S: Store> Carrier<'_, S> {
+    fn folder(&mut self, below: &str) -> Result<(), StoreError> {
+        let dir = if below.is_empty() { self.what.old.to_owned() } else { path_of(self.what.old, below) };
+        if dir.split('/').count() > TREE_DEPTH_MAX {
+            return Err(StoreError::TooMuch(dir, TREE_DEPTH_MAX as u64, "nested folders"));
+        }
+        for entry in self.store.list(&dir)? {
+            let (path, place) = (path_of(below, &entry.name), path_of(&dir, &entry.name));
+            if !entry.nameable {
+                return Err(StoreError::BadPath(place));
+            }
+            if is_record(&path) || (self.what.skips_local && path == INSTALLED_DIR) {
+                continue;
+            }
+            let Some(found) = self.store.metadata(&place)? else { continue };
+            if found.kind != Kind::Dir {
+                self.file(&path, &found)?;
+                continue;
+            }
+            // As a whole it keeps its mode, and programs that are in it can go on.
+            let is_empty = self.store.list(&place)?.is_empty();
+            let is_users = self.before.has_nothing_in(&path) || (is_empty && self.before.files.is_none());
+            if is_users && inventory::look(self.store, &path_of(self.what.new, &path))?.is_none() {
+                self.carry(&path, false, (!is_empty).then_some("/"))?;
+            } else {
+                self.folder(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn file(&mut self, path: &str, found: &Metadata) -> Result<(), StoreError> {
+        let written = self.before.entry(path, found)?;
+        let successor = self.after.get(path);
+        if written.is_some_and(|written| self.before.is_intact(written, path, found)) {
+            if successor.is_none() {
+                self.report.removed.push(path_of(self.what.shown_in, path));
+            }
+            return Ok(());
+        }
+        let is_prefix = successor.is_some_and(|new| new.file.size >= found.size) && self.is_prefix(path, found);
+        if is_prefix && successor.is_some_and(|new| new.file.size == found.size) {
+            return Ok(());
+        }
+        let unchanged = written.filter(|old| successor.is_some_and(|new| old.file == new.file));
+        let stays = unchanged.is_some_and(|written| match self.what.stay {
+            Stay::None => false,
+            _ if written.is_edited(found, self.what.sentinel) => true,
+            Stay::Settings => false,
+            Stay::Undamaged => !is_prefix && !written.is_corrupt(found),
+        });
+        self.carry(path, stays, Some(""))
+    }
+
+    /// Whether the new folder's file at this path begins with all that the old one holds.
+    fn is_prefix(&self, path: &str, found: &Metadata) -> bool {
+        let start = |dir| hash(self.store, &path_of(dir, path), found.size);
+        found.kind == Kind::File && start(self.what.old).is_some_and(|old| start(self.what.new) == Some(old))
+    }
+
+    /// Moves a file or folder. With a `suffix` for its name it is reported.
+    fn carry(&mut self, path: &str, replaces: bool, suffix: Option<&str>) -> Result<(), StoreError> {
+        let to = self.free_place(path, replaces)?;
+        self.store.rename(&path_of(self.what.old, path), &path_of(self.what.new, &to))?;
+        self.dirs.insert(parent(&path_of(self.what.new, &to)).to_owned());
+        let listing = if to == path { &mut self.report.kept } else { &mut self.report.renamed };
+        if let Some(suffix) = suffix {
+            listing.push(path_of(self.what.shown_in, &to) + suffix);
+        }
+        Ok(())
+    }
+
+    /// Where in the new folder a file can go that was at `path`. Makes the folders above it, durably.
+    fn free_place(&mut self, path: &str, replaces: bool) -> Result<String, StoreError> {
+        let mut below = String::new();
+        for dir in parent(path).split('/').filter(|dir| !dir.is_empty()) {
+            below = self.free_name(path_of(&below, dir), Some(Kind::Dir))?;
+            let place = path_of(self.what.new, &below);
+            if !self.durable.contains(&place) {
+                if self.store.metadata(&place)?.is_none() {
+                    self.store.create_dir(&place)?;
+                }
+                // What is moved into a folder that a crash takes back is lost.
+                self.store.sync_dir(parent(&place))?;
+                self.durable.insert(place);
+            }
+        }
+        let name = path.rsplit('/').next().unwrap_or(path);
+        self.free_name(path_of(&below, name), replaces.then_some(Kind::File))
+    }
+
+    /// The path, unless something of another kind than `suits` is there: then with `.old`, `.old2`, … after it.
+    fn free_name(&self, path: String, suits: Option<Kind>) -> Result<String, StoreError> {
+        let kind_at = |dir, path: &str| {
+            Ok::<_, StoreError>(inventory::look(self.store, &path_of(dir, path))?.map(|found| found.kind))
+        };
+        let found = kind_at(self.what.new, &path)?;
+        if found.is_none() || found == suits {
+            return Ok(path);
+        }
+        let name = path.rsplit('/').next().unwrap_or(&path);
+        let kept = (0..=name.len().min(NAME_BYTES_MAX)).rev().find(|at| name.is_char_boundary(*at)).unwrap_or(0);
+        let stem = &path[..path.len() - name.len() + kept];
+        for count in 1u32.. {
+            let other = if count == 1 { format!("{stem}.old") } else { format!("{stem}.old{count}") };
+            let is_free = match kind_at(self.what.new, &other)? {
+                // A file that is still to be moved keeps its name.
+                None => kind_at(self.what.old, &other)?.is_none(),
+                found => found == Some(Kind::Dir) && suits == found,
+            };
+            if is_free {
+                return Ok(other);
+            }
+        }
+        unreachable!("a folder has fewer entries than there are numbers")
+    }
+}
+
+/// Adds to `listing` the files in `dir` that are the user's, if it has an inventory to tell them by.
+pub(super) fn list_users_files<S: Store>(
+    store: &S,
+    dir: &str,
+    shown_in: &str,
+    listing: &mut Listing,
+) -> Result<(), StoreError> {
+    let known = Known::read(store, dir)?;
+    if known.files.is_none() {
+        return Ok(());
+    }
+    walk(store, dir, &mut |place, kind| {
+        let path = place[dir.len()..].trim_start_matches('/');
+        let is_installed = shown_in.is_empty() && path.split('/').next() == Some(INSTALLED_DIR);
+        if kind == Kind::Dir || is_record(path) || is_installed {
+            return Ok(());
+        }
+        let Some(found) = store.metadata(place)? else { return Ok(()) };
+        if !known.entry(path, &found)?.is_some_and(|written| known.is_intact(written, path, &found)) {
+            listing.push(path_of(shown_in, path));
+        }
+        Ok(())
+    })
+}
+
+/// Whether everything in `dir` can be moved to the place of `probe`: it may hold folders of another user, another disk,
+/// or names that are no text. Leaves nothing, unless it is interrupted.
+pub(super) fn check_movable<S: Store>(store: &S, dir: &str, probe: &str) -> Result<(), StoreError> {
+    walk(store, dir, &mut |path, kind| {
+        if kind != Kind::Dir {
+            return Ok(());
+        }
+        let here = path_of(path, PROBE);
+        remove_tree(store, &here)?;
+        drop(store.open(&here, Access::Create)?);
+        store.rename(&here, probe)
+    })
+}

@@ -1,0 +1,326 @@
+//! Inventories: the files that the library has written into a folder. Everything else there is the user's.
+//!
+//! A fetched package has one, and so has its `local/`. An audit compares a folder with its inventory.
+
+use std::sync::PoisonError;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Library, Receipt, TransactionError, layout};
+use crate::{
+    scan::index::TICK_NS,
+    store::{Access, Kind, Metadata, Store, StoreError, path_of, read_all, remove_tree, replace_file, write_new},
+    unpack::Unpacked,
+};
+
+/// The inventory's name in its folder.
+pub(super) const INVENTORY: &str = ".banyan-unpacked";
+/// Above the inventory of the largest package that the limits allow.
+const INVENTORY_BYTES_MAX: u64 = 384 * 1024 * 1024;
+const CHUNK_BYTES: u64 = 256 * 1024;
+/// The modification time of a file that has to be hashed before it is trusted.
+pub(super) const UNKNOWN_NS: i64 = i64::MIN;
+/// File name extensions of settings, which users are expected to edit.
+const SETTINGS: [&str; 14] = [
+    "cfg",
+    "cnf",
+    "conf",
+    "config",
+    "env",
+    "ini",
+    "json",
+    "plist",
+    "prefs",
+    "properties",
+    "toml",
+    "xml",
+    "yaml",
+    "yml",
+];
+
+/// A file that the library has written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Written {
+    pub(super) file: Unpacked,
+    /// A modification time at which the file had this content, in nanoseconds since 1970.
+    pub(super) modified_ns: i64,
+    /// A modification time at which it had other content. Equal to `modified_ns` after silent corruption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) differed_ns: Option<i64>,
+}
+
+/// How an audit decides whether a file is intact.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    /// By size and modification time; only files whose time has changed are read.
+    Times,
+    /// Every file is read.
+    Content,
+}
+
+/// The differences between a folder and its inventory. Files that users have added are none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Audit {
+    /// Files that are gone.
+    pub missing: Vec<String>,
+    /// Files with other content, apart from `edited`.
+    pub changed: Vec<String>,
+    /// Settings files with other content.
+    pub edited: Vec<String>,
+    /// For each file of the inventory, the modification time at which the audit saw it.
+    pub modified_ns: Vec<i64>,
+}
+
+impl Audit {
+    /// Whether every file is as it was written.
+    #[must_use]
+    pub const fn is_intact(&self) -> bool {
+        !self.is_damaged() && self.edited.is_empty()
+    }
+
+    /// Whether anything but settings differs.
+    #[must_use]
+    pub const fn is_damaged(&self) -> bool {
+        !self.missing.is_empty() || !self.changed.is_empty()
+    }
+}
+
+impl Written {
+    /// An entry for a file whose content is not known to be right.
+    pub(super) const fn unchecked(file: Unpacked) -> Self {
+        Self { file, modified_ns: UNKNOWN_NS, differed_ns: None }
+    }
+
+    /// Whether `found` is this file, as far as its metadata tells; `None`: only its content does.
+    pub(super) fn matches(&self, found: &Metadata) -> Option<bool> {
+        let time = modified_ns(found);
+        if found.kind != Kind::File || found.size != self.file.size || self.differed_ns == Some(time) {
+            return Some(false);
+        }
+        (time == self.modified_ns).then_some(true)
+    }
+
+    /// Whether the content changed although the modification time did not.
+    pub(super) fn is_corrupt(&self, found: &Metadata) -> bool {
+        self.differed_ns == Some(self.modified_ns) && modified_ns(found) == self.modified_ns
+    }
+
+    /// Whether `found`, which differs from this file, is a settings file that somebody has edited.
+    pub(super) fn is_edited(&self, found: &Metadata, sentinel: &str) -> bool {
+        let path = self.file.path.as_str();
+        let is_known = |(_, end): (&str, &str)| SETTINGS.iter().any(|known| end.eq_ignore_ascii_case(known));
+        let is_settings = path != sentinel && path.rsplit_once('.').is_some_and(is_known);
+        is_settings
+            && (found.kind == Kind::Other || (found.kind == Kind::File && found.size > 0))
+            && !self.is_corrupt(found)
+    }
+
+    /// The entry after the file was hashed. A time is only trusted if no later write can have the same.
+    fn hashed(&self, found: &Metadata, is_intact: bool, now_ns: i128) -> Self {
+        let time = modified_ns(found);
+        let is_settled = found.modified_ns + TICK_NS <= now_ns || time == self.modified_ns;
+        match (is_settled, is_intact) {
+            (true, true) => Self { modified_ns: time, differed_ns: None, ..self.clone() },
+            (true, false) => Self { differed_ns: Some(time), ..self.clone() },
+            (false, _) => self.clone(),
+        }
+    }
+}
+
+/// The modification time as inventories hold it.
+#[must_use]
+pub fn modified_ns(metadata: &Metadata) -> i64 {
+    i64::try_from(metadata.modified_ns).unwrap_or(0)
+}
+
+/// Writes the inventory of files that have just been written into `dir`. Its name is not durable yet.
+pub(super) fn create<S: Store>(
+    store: &S,
+    dir: &str,
+    files: impl IntoIterator<Item = Unpacked>,
+) -> Result<(), StoreError> {
+    let written = |file: Unpacked| {
+        let metadata = store.metadata(&path_of(dir, file.path.as_str()))?;
+        Ok(Written { file, modified_ns: metadata.as_ref().map_or(UNKNOWN_NS, modified_ns), differed_ns: None })
+    };
+    let files = files.into_iter().map(written).collect::<Result<Vec<_>, StoreError>>()?;
+    let path = path_of(dir, INVENTORY);
+    remove_tree(store, &path)?;
+    write_new(store, &path, &encode(&files))
+}
+
+/// Replaces the inventory of `dir`, durably.
+pub(super) fn replace<S: Store>(store: &S, dir: &str, files: &[Written]) -> Result<(), StoreError> {
+    replace_file(store, &path_of(dir, INVENTORY), &encode(files))
+}
+
+fn encode(files: &[Written]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(files, &mut bytes).expect("writing to memory does not fail");
+    bytes
+}
+
+/// The inventory of `dir`; `None`: it has none, or a damaged one.
+pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<Vec<Written>>, StoreError> {
+    let bytes = match read_all(store, &path_of(dir, INVENTORY), INVENTORY_BYTES_MAX) {
+        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
+        bytes => bytes?,
+    };
+    Ok(bytes.and_then(|bytes| ciborium::from_reader(&bytes[..]).ok()))
+}
+
+/// The hash of the first `size` bytes of a file. `None`: it is shorter, or `progress` has said `false`.
+pub(super) fn hash<S: Store>(
+    store: &S,
+    path: &str,
+    size: u64,
+    progress: &mut dyn FnMut(u64) -> bool,
+) -> Result<Option<[u8; 32]>, StoreError> {
+    let file = store.open(path, Access::Read)?;
+    let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; size.min(CHUNK_BYTES) as usize], 0);
+    while offset < size {
+        let wanted = (size - offset).min(CHUNK_BYTES) as usize;
+        let read = store.read_at(&file, offset, &mut buffer[..wanted])?;
+        if read == 0 || !progress(read as u64) {
+            return Ok(None);
+        }
+        hasher.update(&buffer[..read]);
+        offset += read as u64;
+    }
+    Ok(Some(hasher.finalize().into()))
+}
+
+/// The metadata of a path; `None` also if a file or link stands where one of its folders should.
+pub(super) fn look<S: Store>(store: &S, path: &str) -> Result<Option<Metadata>, StoreError> {
+    match store.metadata(path) {
+        Err(StoreError::WrongKind(..)) => Ok(None),
+        metadata => metadata,
+    }
+}
+
+impl<S: Store> Library<S> {
+    /// Compares a fetched package with what was fetched. `None`: there is no record of that.
+    ///
+    /// `now_ns` is the time since 1970 on the clock that stamps the files. `progress` is told of bytes that were read,
+    /// and cancels the audit by `false`.
+    ///
+    /// # Errors
+    /// The name is not valid, the audit was cancelled, or the disk fails.
+    #[doc(hidden)]
+    pub fn audit_package(
+        &self,
+        name: &str,
+        depth: Depth,
+        now_ns: i128,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Option<Audit>, TransactionError> {
+        layout::check_name(name)?;
+        let files = match read(&self.store, name)? {
+            Some(files) => files,
+            None => match self.receipt(name)? {
+                Some(receipt) => receipt.files().map(Written::unchecked).collect(),
+                None => return Ok(None),
+            },
+        };
+        self.audit(name, files, depth, now_ns, progress).map(Some)
+    }
+
+    /// Compares a folder with a receipt that could not be written there, as [`Library::audit_package`] does.
+    ///
+    /// # Errors
+    /// The audit was cancelled, or the disk fails.
+    #[doc(hidden)]
+    pub fn audit_against(
+        &self,
+        name: &str,
+        receipt: &Receipt,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Audit, TransactionError> {
+        self.audit(name, receipt.files().map(Written::unchecked).collect(), Depth::Content, i128::MIN, progress)
+    }
+
+    /// Compares `local/` of a package with what was installed, as [`Library::audit_package`] does with the package.
+    ///
+    /// # Errors
+    /// The name is not valid, the audit was cancelled, or the disk fails.
+    #[doc(hidden)]
+    pub fn audit_installed(
+        &self,
+        name: &str,
+        depth: Depth,
+        now_ns: i128,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Option<Audit>, TransactionError> {
+        layout::check_name(name)?;
+        let local = layout::local(name);
+        read(&self.store, &local)?.map(|files| self.audit(&local, files, depth, now_ns, progress)).transpose()
+    }
+
+    fn audit(
+        &self,
+        dir: &str,
+        files: Vec<Written>,
+        depth: Depth,
+        now_ns: i128,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Audit, TransactionError> {
+        let (mut audit, mut learned) = (Audit::default(), Vec::new());
+        for (index, written) in files.iter().enumerate() {
+            let name = written.file.path.as_str();
+            let path = path_of(dir, name);
+            if !progress(0) {
+                return Err(TransactionError::Cancelled);
+            }
+            // Programs remove and fill empty folders as they like.
+            let is_folder = written.file.size == 0 && written.file.path.folder().is_some();
+            let found = if is_folder { None } else { look(&self.store, &path)? };
+            audit.modified_ns.push(found.as_ref().map_or(UNKNOWN_NS, modified_ns));
+            let Some(found) = found else {
+                audit.missing.extend((!is_folder).then(|| name.to_owned()));
+                continue;
+            };
+            let could_match = found.kind == Kind::File && found.size == written.file.size;
+            let known = written.matches(&found).filter(|_| depth == Depth::Times || !could_match);
+            let mut latest = None;
+            let is_intact = match known {
+                Some(is_intact) => is_intact,
+                None => {
+                    // A file that cannot be read is of no more use than a changed one.
+                    let is_intact =
+                        hash(&self.store, &path, found.size, progress).ok().flatten() == Some(written.file.hash);
+                    if !progress(0) {
+                        return Err(TransactionError::Cancelled);
+                    }
+                    latest = Some(written.hashed(&found, is_intact, now_ns)).filter(|latest| latest != written);
+                    is_intact
+                }
+            };
+            if !is_intact {
+                let is_edited = latest.as_ref().unwrap_or(written).is_edited(&found, &self.sentinel);
+                if is_edited { &mut audit.edited } else { &mut audit.changed }.push(name.to_owned());
+            }
+            learned.extend(latest.map(|latest| (index, latest)));
+        }
+        // Other findings only spare work. Without this one the file would pass for intact, and be replaced as such.
+        let found_corrupt = learned.iter().any(|(_, latest)| latest.differed_ns == Some(latest.modified_ns));
+        match self.note_findings(dir, files, learned) {
+            Err(error) if found_corrupt && !error.is_read_only() => Err(error.into()),
+            _ => Ok(audit),
+        }
+    }
+
+    /// Writes entries into the inventory, beside what another audit has written since `files` was read.
+    fn note_findings(&self, dir: &str, files: Vec<Written>, learned: Vec<(usize, Written)>) -> Result<(), StoreError> {
+        if learned.is_empty() || self.read_only.is_some() {
+            return Ok(());
+        }
+        let _alone = self.audits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = read(&self.store, dir)?.unwrap_or(files);
+        for (index, latest) in learned {
+            if let Some(entry) = files.get_mut(index).filter(|entry| entry.file == latest.file) {
+                *entry = latest;
+            }
+        }
+        replace(&self.store, dir, &files)
+    }
+}

@@ -1,0 +1,125 @@
+//! Receipts: what was fetched into a folder, and who made it.
+//!
+//! A folder with a receipt is that package, whole or damaged, whatever else users put there. It never gets another id.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{
+    Library, LibraryId, TransactionError,
+    inventory::{self, INVENTORY, Written},
+    layout::{self, PACKAGE_MARKER},
+};
+use crate::{
+    author::Author,
+    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
+    sentinel::Title,
+    store::{Store, StoreError, path_of, read_all, remove_tree, replace_file},
+    unpack::Unpacked,
+};
+
+/// The receipt's name in the package's folder.
+pub(super) const RECEIPT: &str = ".banyan-receipt";
+/// The manifest, and room for the rest.
+const RECEIPT_BYTES_MAX: u64 = MANIFEST_BYTES_MAX as u64 + 64 * 1024;
+
+/// What was fetched.
+#[derive(Debug, Clone)]
+pub struct Receipt {
+    /// Its files.
+    pub manifest: Arc<Manifest>,
+    /// What its sentinel said; `None`: nothing valid.
+    pub title: Option<Title>,
+    /// Who made it; empty if no peer could say.
+    pub authors: Vec<Author>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    title: Option<(String, String)>,
+    authors: Vec<Author>,
+    manifest: ByteBuf,
+}
+
+impl Receipt {
+    pub(super) fn files(&self) -> impl Iterator<Item = Unpacked> {
+        self.manifest.files().iter().map(|file| Unpacked { path: file.path.clone(), size: file.size, hash: file.root })
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let title = self.title.clone().map(|title| (title.name, title.version));
+        let stored = Stored { title, authors: self.authors.clone(), manifest: self.manifest.encode().into() };
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&stored, &mut bytes).expect("writing to memory does not fail");
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let Stored { title, authors, manifest } = ciborium::from_reader(bytes).ok()?;
+        let title = title.and_then(|(name, version)| Title::new(&name, &version).ok());
+        Some(Self { manifest: Arc::new(Manifest::decode(&manifest).ok()?), title, authors })
+    }
+}
+
+impl<S: Store> Library<S> {
+    /// The library's number.
+    #[doc(hidden)]
+    pub const fn id(&self) -> LibraryId {
+        self.id
+    }
+
+    /// The package that this or any other library has fetched into a folder; `None`: the folder was made by hand.
+    ///
+    /// # Errors
+    /// The name is not valid, or the disk fails.
+    #[doc(hidden)]
+    pub fn fetched(&self, name: &str) -> Result<Option<PackageId>, TransactionError> {
+        layout::check_name(name)?;
+        Ok(layout::read_any_marker(&self.store, name, PACKAGE_MARKER)?.map(|(_, package)| package))
+    }
+
+    /// The receipt of a fetched folder; `None`: it has none, as those that version 0.1.0 has fetched.
+    ///
+    /// # Errors
+    /// The name is not valid, or the disk fails.
+    #[doc(hidden)]
+    pub fn receipt(&self, name: &str) -> Result<Option<Receipt>, TransactionError> {
+        let Some(package) = self.fetched(name)? else { return Ok(None) };
+        let bytes = match read_all(&self.store, &path_of(name, RECEIPT), RECEIPT_BYTES_MAX) {
+            Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
+            bytes => bytes?,
+        };
+        Ok(bytes.and_then(|bytes| Receipt::decode(&bytes)).filter(|receipt| receipt.manifest.id() == package))
+    }
+
+    /// Gives a folder the receipt that it lacks, unless it holds another package by now. The next audit
+    /// reads all its files.
+    ///
+    /// # Errors
+    /// The package is busy, the library is read-only, or the disk fails.
+    #[doc(hidden)]
+    pub fn add_receipt(self: &Arc<Self>, name: &str, receipt: &Receipt) -> Result<(), TransactionError> {
+        let _claim = self.claim(name, "a check")?;
+        if self.owned(name)? != Some(receipt.manifest.id()) {
+            return Err(TransactionError::NotOwned(name.to_owned()));
+        }
+        inventory::replace(&self.store, name, &receipt.files().map(Written::unchecked).collect::<Vec<_>>())?;
+        Ok(replace_file(&self.store, &path_of(name, RECEIPT), &receipt.encode())?)
+    }
+
+    /// Turns a fetched folder into one that was made by hand.
+    ///
+    /// # Errors
+    /// The package is busy, the library is read-only, or the disk fails.
+    #[doc(hidden)]
+    pub fn disown(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
+        let _claim = self.claim(name, "a change of owner")?;
+        for record in [PACKAGE_MARKER, RECEIPT, INVENTORY] {
+            remove_tree(&self.store, &path_of(name, record))?;
+            self.store.sync_dir(name)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! What an operation has done to files, to be told to the user.
+
+use std::fmt;
+
+/// Paths that a listing names; it only counts the others.
+const NAMED_MAX: usize = 20;
+
+/// Paths for a message: the first few, and how many there are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Listing {
+    first: Vec<String>,
+    count: usize,
+}
+
+impl Listing {
+    /// Adds a path.
+    pub fn push(&mut self, path: String) {
+        if self.first.len() < NAMED_MAX {
+            self.first.push(path);
+        }
+        self.count += 1;
+    }
+
+    /// `what` and the paths; `None` if there are none.
+    #[must_use]
+    pub fn after(&self, what: &str) -> Option<String> {
+        (self.count > 0).then(|| format!("{what} {self}"))
+    }
+}
+
+impl Extend<String> for Listing {
+    fn extend<I: IntoIterator<Item = String>>(&mut self, paths: I) {
+        paths.into_iter().for_each(|path| self.push(path));
+    }
+}
+
+impl fmt::Display for Listing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.first.join(", "))?;
+        match self.count - self.first.len() {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+/// What has become of the files of a folder that was replaced. Paths are from the package's folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Users' files and folders that are where they were.
+    pub kept: Listing,
+    /// Users' files that made way for the package's, by their new names.
+    pub renamed: Listing,
+    /// Files of the old version that the new one does not have.
+    pub removed: Listing,
+}
+
+impl Report {
+    /// A clause for each listing that is not empty.
+    pub fn clauses(&self) -> impl Iterator<Item = String> {
+        let clauses = [
+            self.kept.after("kept your"),
+            self.renamed.after("moved what you had in their place to"),
+            self.removed.after("removed the old version's"),
+        ];
+        clauses.into_iter().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_listing_names_the_first_paths_and_counts_the_rest() {
+        let mut listing = Listing::default();
+        assert_eq!(listing.after("kept"), None);
+        listing.extend((0..NAMED_MAX + 3).map(|number| number.to_string()));
+        let text = listing.after("kept").expect("has paths");
+        assert!(text.starts_with("kept 0, 1, ") && text.ends_with(", 19 and 3 more"), "{text}");
+    }
+}

@@ -1,0 +1,166 @@
+//! Jobs on a package that is in place: verifying it, and mending what differs.
+
+use std::sync::Arc;
+
+use super::{
+    Job, LibraryError, Root, Shared,
+    root::{Content, Local, differences, named, now_ns},
+};
+use crate::library::{
+    manifest::Manifest,
+    transaction::{Audit, Depth, Report},
+    unpack::{Archives, Limits, Unpacker},
+};
+
+/// How packages are installed.
+pub(super) fn unpacker() -> (&'static dyn Unpacker, Limits) {
+    (&Archives::ALL, Limits::default())
+}
+
+/// What a job that is to bring a package has found in place.
+enum Finding {
+    /// Nothing had to be done; what is to be said of users' files.
+    Fine(Option<String>),
+    /// It has to be installed, or installed again because of these differences.
+    Install(Option<String>),
+    Damaged(Local),
+}
+
+impl Shared {
+    /// Makes the job's package whole here: fetches it, or mends the copy that is in place. Installs it if `install`, and
+    /// mends what is installed of it in any case.
+    pub(super) async fn bring(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
+        let Ok((root, folder, local)) = self.here(job.package) else { return self.fetch(job, install, None).await };
+        job.phase("running", "checking");
+        let bytes = local.entry().bytes;
+        job.bytes(bytes, bytes);
+        // Whoever pushes it says when it is installed.
+        let install_now = install && job.pushed.as_ref().is_none_or(|pushed| !pushed.hold);
+        let checked = (Arc::clone(&root), folder.clone(), Arc::clone(job));
+        let finding = self.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
+        self.refresh();
+        let title = format!("{} {}", job.name, job.version);
+        match finding? {
+            Finding::Fine(edited) => {
+                let state = if install_now { "installed" } else { "here" };
+                job.note([format!("{title} is {state} already")].into_iter().chain(edited));
+                Ok(())
+            }
+            Finding::Damaged(local) => self.fetch(job, install, Some(local)).await,
+            Finding::Install(damage) => {
+                job.phase("running", "unpacking");
+                let running = Arc::clone(job);
+                let install = move |root: &Root| {
+                    let done = root.library.install_reporting(&folder, running.package, unpacker(), &running.cancel);
+                    root.changed(&folder);
+                    done
+                };
+                let report = root.operate(self, install).await;
+                self.refresh();
+                let lead = damage.map(|damage| format!("mended {title}: {damage}"));
+                job.tell_outcome(lead, &report?);
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Job {
+    /// Notes what the job has replaced, if it has. `lead` says so in place of the usual words.
+    pub(super) fn tell_outcome(&self, lead: Option<String>, report: &Report) {
+        if lead.is_some() || *report != Report::default() {
+            let lead = lead.unwrap_or_else(|| format!("{} {} {}", self.kind.done(), self.name, self.version));
+            self.note([lead].into_iter().chain(report.clauses()));
+        }
+    }
+}
+
+/// Blocks.
+fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> Result<Finding, LibraryError> {
+    let mut go_on = |_| !job.cancel.is_cancelled();
+    let is_copy = !matches!(local.content, Content::Made(_));
+    let local = if is_copy { root.audit(folder, job.package, Depth::Times, &mut go_on)? } else { local };
+    if local.whole().is_none() {
+        return Ok(Finding::Damaged(local));
+    }
+    let damage = match root.library.installed(folder)? {
+        Some(installed) if installed == job.package => {
+            match audit_installed(root, folder, job, Depth::Times, &mut go_on)? {
+                Some(audit) if audit.is_damaged() => differences(&audit.missing, &audit.changed, "local/"),
+                audit => return Ok(Finding::Fine(audit.as_ref().and_then(edited))),
+            }
+        }
+        _ if install => None,
+        _ => return Ok(Finding::Fine(None)),
+    };
+    // Silent corruption must not spread to `local/`.
+    let local = if is_copy { root.audit(folder, job.package, Depth::Content, &mut go_on)? } else { local };
+    Ok(if local.whole().is_some() { Finding::Install(damage) } else { Finding::Damaged(local) })
+}
+
+/// Compares `local/` with what was installed; `None`: that is not known. Blocks.
+fn audit_installed(
+    root: &Root,
+    folder: &str,
+    job: &Job,
+    depth: Depth,
+    progress: &mut dyn FnMut(u64) -> bool,
+) -> Result<Option<Audit>, LibraryError> {
+    let is_whole = root.packages().get(folder).is_some_and(|local| local.whole().is_some());
+    if is_whole && root.library.installed(folder)? == Some(job.package) {
+        root.library.take_inventory(folder, unpacker(), &job.cancel)?;
+    }
+    Ok(root.library.audit_installed(folder, depth, now_ns(), progress)?)
+}
+
+fn edited(installed: &Audit) -> Option<String> {
+    named("you have changed the settings", &installed.edited, "local/")
+}
+
+/// Reads a package and what is installed of it, and names the files that differ. Blocks.
+pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Result<(), LibraryError> {
+    let (total, mut bytes) = (job.view().bytes_total, 0);
+    let mut progress = |more| {
+        if more > 0 {
+            bytes += more;
+            job.bytes(bytes.min(total), total);
+        }
+        !job.cancel.is_cancelled()
+    };
+    let in_package = match &local.content {
+        Content::Made(manifest) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
+        _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
+    };
+    if job.cancel.is_cancelled() {
+        return Err(LibraryError::Cancelled);
+    }
+    let in_package = in_package?;
+    let installed =
+        if local.installed { audit_installed(root, folder, job, Depth::Content, &mut progress)? } else { None };
+    let in_local = installed.as_ref().and_then(|audit| differences(&audit.missing, &audit.changed, "local/"));
+    let edited = installed.as_ref().and_then(edited);
+    if in_package.is_none() && in_local.is_none() {
+        let unknown =
+            (local.installed && installed.is_none()).then(|| "local/ has no record to compare it with".to_owned());
+        if let Some(remark) = edited.or(unknown) {
+            job.note([format!("verified {} {}", job.name, job.version), remark]);
+        }
+        return Ok(());
+    }
+    let is_authors = in_package.is_some() && matches!(local.content, Content::Made(_));
+    let clauses: Vec<String> = [in_package, in_local, edited].into_iter().flatten().collect();
+    let text = format!("{} is not what it was: {}", root.path.join(folder).display(), clauses.join("; "));
+    Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })
+}
+
+/// Names the files in which `found` differs from `known`; `None`: they are the same package.
+fn compare(known: &Manifest, found: &Manifest) -> Option<String> {
+    let only_in = |one: &Manifest, other: &Manifest| -> Vec<String> {
+        one.files().iter().filter(|file| other.file(&file.path).is_none()).map(|file| file.path.to_string()).collect()
+    };
+    let changed = known.files().iter().filter(|file| found.file(&file.path).is_some_and(|now| now != *file));
+    let changed: Vec<String> = changed.map(|file| file.path.to_string()).collect();
+    let clauses = [differences(&only_in(known, found), &changed, ""), named("new", &only_in(found, known), "")];
+    let clauses: Vec<String> = clauses.into_iter().flatten().collect();
+    (!clauses.is_empty()).then(|| clauses.join("; "))
+}

@@ -1,0 +1,147 @@
+//! Filling a download with the pieces that are on this machine already: in the version that it replaces, in its
+//! `local/`, or in any other package under any name. Each is checked like a piece from a peer.
+
+use std::{collections::HashMap, sync::Arc, time::Instant};
+
+use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, lock};
+use crate::{
+    library::{
+        manifest::{FileEntry, Manifest},
+        piece::{Hash, PIECE_BYTES, Piece},
+        store::{Access, Store, path_of},
+        transaction::{INSTALLED_DIR, TransactionError},
+    },
+    net::fs_store::FsFile,
+};
+
+/// A folder that holds the files of a manifest, or did.
+pub(super) struct Donor {
+    root: Arc<Root>,
+    folder: String,
+    manifest: Arc<Manifest>,
+}
+
+impl Shared {
+    /// The packages from which a download into `folder` of `root` may take pieces. Those that peers may not know of
+    /// stay out of other packages.
+    pub(super) fn donors(&self, into: &Arc<Root>, folder: &str) -> Vec<Donor> {
+        let roots = lock(&self.state).roots.clone();
+        let mut donors = Vec::new();
+        for root in roots {
+            for (name, local) in &*root.packages() {
+                let is_replaced = Arc::ptr_eq(&root, into) && name == folder;
+                if let Some(manifest) = local.manifest().filter(|_| is_replaced || self.allow.permits(&local.entry())) {
+                    donors.push(Donor {
+                        root: Arc::clone(&root),
+                        folder: name.clone(),
+                        manifest: Arc::clone(manifest),
+                    });
+                }
+            }
+        }
+        donors
+    }
+}
+
+/// Copies into the download in `folder` of `root` what it lacks and the disk has. Blocks.
+pub(super) fn fill(
+    download: &mut DiskDownload,
+    (root, folder): (&Root, &str),
+    donors: &[Donor],
+    job: &Job,
+    go_on: &dyn Fn() -> bool,
+) -> Result<(), LibraryError> {
+    let manifest = Arc::clone(download.manifest());
+    let missing = |download: &DiskDownload, piece: &Piece| !download.have().contains(*piece);
+    let mut wanted: HashMap<&Hash, Vec<Piece>> = HashMap::new();
+    for (index, file) in manifest.files().iter().enumerate() {
+        for (piece, hash) in manifest.pieces_of(index).map(Piece).zip(piece_hashes(file)) {
+            if missing(download, &piece) {
+                wanted.entry(hash).or_default().push(piece);
+            }
+        }
+    }
+    let stored = download.have().iter().filter_map(|piece| manifest.locate(piece)).map(|at| u64::from(at.bytes)).sum();
+    let mut copier = Copier { download, job, go_on, buffer: Vec::new(), stored };
+    // The hash of a piece depends on its offset, so it is at the same offset wherever it is found.
+    for donor in donors {
+        for file in donor.manifest.files() {
+            let pieces: Vec<Piece> =
+                piece_hashes(file).iter().filter_map(|hash| wanted.get(hash)).flatten().copied().collect();
+            copier.copy(&donor.root, &path_of(&donor.folder, file.path.as_str()), pieces)?;
+        }
+    }
+    // Files that no manifest tells of, or whose first piece has another hash since they have grown beyond it.
+    for dir in [folder.to_owned(), path_of(folder, INSTALLED_DIR)] {
+        if root.library.store().metadata(&dir).is_ok_and(|found| found.is_some()) {
+            for (index, file) in manifest.files().iter().enumerate() {
+                copier.copy(
+                    root,
+                    &path_of(&dir, file.path.as_str()),
+                    manifest.pieces_of(index).map(Piece).collect(),
+                )?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The hashes of a file's pieces, in order.
+fn piece_hashes(file: &FileEntry) -> &[Hash] {
+    match file.size {
+        0 => &[],
+        size if size <= u64::from(PIECE_BYTES) => std::slice::from_ref(&file.root),
+        _ => &file.pieces,
+    }
+}
+
+struct Copier<'a> {
+    download: &'a mut DiskDownload,
+    job: &'a Job,
+    go_on: &'a dyn Fn() -> bool,
+    buffer: Vec<u8>,
+    /// Bytes that the download has.
+    stored: u64,
+}
+
+impl Copier<'_> {
+    /// Tries to take pieces from a file. What is not there, or differs, is left to the network.
+    fn copy(&mut self, root: &Root, path: &str, mut pieces: Vec<Piece>) -> Result<(), LibraryError> {
+        pieces.retain(|piece| !self.download.have().contains(*piece));
+        if pieces.is_empty() {
+            return Ok(());
+        }
+        let Ok(file) = root.library.store().open(path, Access::Read) else { return Ok(()) };
+        for piece in pieces {
+            if !(self.go_on)() {
+                return Ok(());
+            }
+            if !self.read(root, &file, piece) {
+                continue;
+            }
+            match self.download.write_piece(Instant::now(), piece, &self.buffer) {
+                Err(TransactionError::Piece(_)) => continue,
+                written => self.stored += u64::from(written?) * self.buffer.len() as u64,
+            }
+            self.job.bytes(self.stored, self.download.manifest().bytes());
+            if self.download.is_checkpoint_due(Instant::now()) {
+                self.download.checkpoint()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads into the buffer what a file holds where the piece belongs; says whether it is long enough.
+    fn read(&mut self, root: &Root, file: &FsFile, piece: Piece) -> bool {
+        let Some(at) = self.download.manifest().locate(piece) else { return false };
+        self.buffer.resize(at.bytes as usize, 0);
+        let mut filled = 0;
+        while filled < self.buffer.len() {
+            match root.library.store().read_at(file, at.offset + filled as u64, &mut self.buffer[filled..]) {
+                Ok(read @ 1..) => filled += read,
+                _ => return false,
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,126 @@
+//! Which folders of a root have changed, and when each is due to be read again. No IO, and time is an argument.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// A folder is read when nothing in it has changed for this long.
+const QUIET: Duration = Duration::from_millis(700);
+/// The same if other files changed after the sentinel: somebody may be copying the package in, sentinel first.
+pub(super) const QUIET_UNMARKED: Duration = Duration::from_secs(3);
+/// Interval at which a folder is looked at that never gets quiet.
+const BUSY_EVERY: Duration = Duration::from_secs(5);
+/// Folders that are tracked one by one. Beyond it the whole root is read.
+const FOLDERS_MAX: usize = 16_384;
+
+/// What a change says about a package.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::net::library) enum Change {
+    /// It may be the last one.
+    Final,
+    /// More are likely to follow.
+    Partial,
+}
+
+/// Why a folder is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::net::library) enum Due {
+    /// No change has been seen for a while.
+    Quiet,
+    /// It keeps changing.
+    Busy,
+    /// The user says that it is complete.
+    Asked,
+}
+
+/// The folders with changes that were not read yet.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    folders: BTreeMap<String, Pending>,
+    /// Changes were missed: any folder may have some.
+    overflowed: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Pending {
+    quiet_at: Instant,
+    busy_at: Instant,
+}
+
+impl Changes {
+    pub(super) fn handle_change(&mut self, now: Instant, folder: &str, change: Change) {
+        let quiet_at = now + if change == Change::Final { QUIET } else { QUIET_UNMARKED };
+        if let Some(pending) = self.folders.get_mut(folder) {
+            pending.quiet_at = quiet_at;
+        } else if self.folders.len() < FOLDERS_MAX {
+            self.folders.insert(folder.to_owned(), Pending { quiet_at, busy_at: now + BUSY_EVERY });
+        } else {
+            self.overflowed = true;
+        }
+    }
+
+    pub(super) const fn handle_overflow(&mut self) {
+        self.overflowed = true;
+    }
+
+    pub(super) fn is_pending(&self, folder: &str) -> bool {
+        self.folders.contains_key(folder)
+    }
+
+    /// Whether the whole root is to be read; says so once.
+    pub(super) fn poll_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.overflowed)
+    }
+
+    /// The folders that are to be read now. A busy one stays pending.
+    pub(super) fn poll_due(&mut self, now: Instant) -> Vec<(String, Due)> {
+        let mut due = Vec::new();
+        self.folders.retain(|folder, pending| {
+            if pending.quiet_at <= now {
+                due.push((folder.clone(), Due::Quiet));
+            } else if pending.busy_at <= now {
+                pending.busy_at = now + BUSY_EVERY;
+                due.push((folder.clone(), Due::Busy));
+            }
+            pending.quiet_at > now
+        });
+        due
+    }
+
+    /// When the next folder is due.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.folders.values().map(|pending| pending.quiet_at.min(pending.busy_at)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_folder_does_not_hold_up_a_quiet_one() {
+        let (mut changes, start) = (Changes::default(), Instant::now());
+        changes.handle_change(start, "done", Change::Final);
+        let mut due = Vec::new();
+        for second in 0..=BUSY_EVERY.as_secs() {
+            let now = start + Duration::from_secs(second);
+            due.extend(changes.poll_due(now));
+            changes.handle_change(now, "copying", Change::Partial);
+        }
+        assert_eq!(due, [("done".to_owned(), Due::Quiet), ("copying".to_owned(), Due::Busy)]);
+        let quiet = changes.poll_timeout().expect("one is pending");
+        assert_eq!(quiet, start + BUSY_EVERY + QUIET_UNMARKED);
+        assert_eq!(changes.poll_due(quiet), [("copying".to_owned(), Due::Quiet)]);
+        assert_eq!(changes.poll_timeout(), None);
+    }
+
+    #[test]
+    fn too_many_changed_folders_ask_for_the_whole_root() {
+        let (mut changes, now) = (Changes::default(), Instant::now());
+        (0..FOLDERS_MAX).for_each(|folder| changes.handle_change(now, &folder.to_string(), Change::Final));
+        assert!(!changes.poll_overflow());
+        changes.handle_change(now, "one more", Change::Final);
+        assert!(changes.poll_overflow() && !changes.poll_overflow());
+    }
+}

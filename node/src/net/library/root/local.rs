@@ -1,0 +1,101 @@
+//! A package that is in place in a root: made there by hand, or fetched and whole, or fetched and damaged.
+
+use std::sync::Arc;
+
+use crate::library::{
+    author::Author,
+    catalog::{Entry, Holding},
+    manifest::{Manifest, PackageId},
+    sentinel::Title,
+    transaction::{Audit, Listing, Receipt},
+};
+
+/// A package in a folder.
+#[derive(Debug, Clone)]
+pub(in crate::net::library) struct Local {
+    pub(in crate::net::library) title: Title,
+    pub(in crate::net::library) content: Content,
+    pub(in crate::net::library) installed: bool,
+    /// Whether this library has fetched it. What was made or copied there by hand is not its to replace or remove.
+    pub(in crate::net::library) fetched: bool,
+}
+
+/// What a package's folder holds.
+#[derive(Debug, Clone)]
+pub(in crate::net::library) enum Content {
+    /// It was made by hand: the package is whatever it holds.
+    Made(Arc<Manifest>),
+    /// It was fetched: the package is what the receipt says, and the audit tells how the folder differs.
+    Copy(Arc<Receipt>, Arc<Audit>),
+    /// It was fetched without a receipt and has been changed since. A peer that has the package knows its files.
+    Unknown(PackageId),
+}
+
+impl Local {
+    pub(in crate::net::library) fn package(&self) -> PackageId {
+        match &self.content {
+            Content::Made(manifest) => manifest.id(),
+            Content::Copy(receipt, _) => receipt.manifest.id(),
+            Content::Unknown(package) => *package,
+        }
+    }
+
+    pub(in crate::net::library) fn manifest(&self) -> Option<&Arc<Manifest>> {
+        match &self.content {
+            Content::Made(manifest) => Some(manifest),
+            Content::Copy(receipt, _) => Some(&receipt.manifest),
+            Content::Unknown(_) => None,
+        }
+    }
+
+    /// The manifest, if the folder holds all that it lists.
+    pub(in crate::net::library) fn whole(&self) -> Option<&Arc<Manifest>> {
+        self.manifest().filter(|_| !matches!(&self.content, Content::Copy(_, audit) if !audit.is_intact()))
+    }
+
+    /// Who is known to have made a copy.
+    pub(in crate::net::library) fn authors(&self) -> &[Author] {
+        match &self.content {
+            Content::Copy(receipt, _) => &receipt.authors,
+            Content::Made(_) | Content::Unknown(_) => &[],
+        }
+    }
+
+    pub(in crate::net::library) fn entry(&self) -> Entry {
+        let holding = if self.installed { Holding::Installed } else { Holding::Complete };
+        let (bytes, files) =
+            self.manifest().map_or((0, 0), |manifest| (manifest.bytes(), manifest.files().len() as u32));
+        Entry { package: self.package(), title: self.title.clone(), bytes, files, holding }
+    }
+
+    /// How the folder differs from the package; `None`: it is whole.
+    pub(in crate::net::library) fn damage(&self) -> Option<String> {
+        match &self.content {
+            Content::Made(_) => None,
+            Content::Copy(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
+            Content::Unknown(_) => Some("files differ, and only a peer that has the package can tell which".to_owned()),
+        }
+    }
+}
+
+/// Names missing and changed files, each with `prefix` before it; `None`: there are none.
+pub(in crate::net::library) fn differences<'a>(
+    missing: impl IntoIterator<Item = &'a String>,
+    changed: impl IntoIterator<Item = &'a String>,
+    prefix: &str,
+) -> Option<String> {
+    let clauses: Vec<String> =
+        [named("missing", missing, prefix), named("changed", changed, prefix)].into_iter().flatten().collect();
+    (!clauses.is_empty()).then(|| clauses.join("; "))
+}
+
+/// `what` and the paths, each with `prefix` before it; `None`: there are none.
+pub(in crate::net::library) fn named<'a>(
+    what: &str,
+    paths: impl IntoIterator<Item = &'a String>,
+    prefix: &str,
+) -> Option<String> {
+    let mut listing = Listing::default();
+    listing.extend(paths.into_iter().map(|path| format!("{prefix}{path}")));
+    listing.after(what)
+}

@@ -1,0 +1,413 @@
+//! Reading the folders of a root: all of them at the start and now and then, otherwise only those that have changed.
+
+use std::{
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use super::{
+    INDEX, Interrupted, Root,
+    changes::{Change, Due, QUIET_UNMARKED},
+    local::{Content, Local},
+    lock, now_ns,
+};
+use crate::library::{
+    manifest::{Manifest, PackageId},
+    path::OWN_PREFIX,
+    scan::{self, Contents, Index, ScanError},
+    sentinel::{SENTINEL, SENTINEL_BYTES_MAX, Title, TitleError, is_called},
+    store::{Kind, Store, StoreError, path_of, read_all},
+    transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER, Receipt, TransactionError},
+};
+
+/// The index is written at most this often, unless the whole root was read: it holds all packages.
+const SAVE_EVERY: Duration = Duration::from_secs(30);
+/// A busy folder whose size changes by less than this between two looks is not being copied; a program runs in it.
+const TRICKLE_BYTES: u64 = 64 * 1024;
+/// The version of a fetched package whose sentinel and receipt are both gone.
+const UNKNOWN_VERSION: &str = "0";
+
+/// What a folder is, apart from the package that it may hold.
+#[derive(Debug, Default)]
+pub(super) struct Remarks {
+    /// Why it is not shared.
+    pub(super) problem: Option<String>,
+    pub(super) others: Vec<String>,
+    /// It is no package, but could be made one.
+    pub(super) is_unshared: bool,
+    /// Its files and bytes at the last look, while it is being written.
+    busy: Option<(usize, u64)>,
+}
+
+/// The hashes of a root's files, and whether they are saved.
+#[derive(Debug)]
+pub(super) struct Hashes {
+    pub(super) index: Index,
+    is_saved: bool,
+    saved_at: Option<Instant>,
+}
+
+impl Hashes {
+    pub(super) const fn new(index: Index) -> Self {
+        Self { index, is_saved: true, saved_at: None }
+    }
+}
+
+enum Reading {
+    Package(Local),
+    Nothing,
+    /// It is being written, and has this many files and bytes.
+    Busy((usize, u64)),
+}
+
+/// A folder cannot be read as a package.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error(transparent)]
+    Scan(#[from] ScanError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
+    #[error(transparent)]
+    Title(#[from] TitleError),
+}
+
+impl Root {
+    /// Reads every folder; makes way for operations. Blocks, for as long as the disk needs.
+    pub(in crate::net::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
+        let Ok(_turn) = self.turn.try_lock() else { return Err(Interrupted) };
+        let entries = self.library.store().list("");
+        self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
+        let Ok(entries) = entries else { return Ok(()) };
+        let is_there = |folder: &str| entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok();
+        self.packages().retain(|folder, _| is_there(folder));
+        lock(&self.remarks).retain(|folder, _| is_there(folder));
+        {
+            // Also what cannot be read just now keeps its hashes.
+            let mut hashes = lock(&self.hashes);
+            let before = hashes.index.len();
+            hashes.index.retain_packages(is_there);
+            hashes.is_saved &= hashes.index.len() == before;
+            hashes.saved_at = None;
+        }
+        let names = entries.into_iter().map(|entry| entry.name).filter(|name| !name.starts_with('.'));
+        let mut due: Vec<(String, Due)> = names.map(|name| (name, Due::Quiet)).collect();
+        due.retain(|(folder, _)| !lock(&self.changes).is_pending(folder));
+        self.read_folders(&due, stop).map_err(|_| Interrupted)
+    }
+
+    /// Reads the folders whose changes are due; makes way for operations. Blocks.
+    pub(in crate::net::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
+        let Ok(_turn) = self.turn.try_lock() else { return Err(Interrupted) };
+        let due = lock(&self.changes).poll_due(Instant::now());
+        self.read_folders(&due, stop).map_err(|done| {
+            due[done..].iter().for_each(|(folder, _)| self.touch(folder, Change::Final));
+            Interrupted
+        })
+    }
+
+    /// Returns as its error how many were read before it had to make way.
+    fn read_folders(&self, due: &[(String, Due)], stop: &dyn Fn() -> bool) -> Result<(), usize> {
+        let go_on = || self.operations.load(Ordering::Relaxed) == 0 && !stop();
+        self.scanning.store(true, Ordering::Relaxed);
+        let interrupted =
+            due.iter().position(|(folder, due)| !go_on() || self.read_folder(folder, *due, &go_on).is_err());
+        self.save_index();
+        self.scanning.store(false, Ordering::Relaxed);
+        interrupted.map_or(Ok(()), Err)
+    }
+
+    fn save_index(&self) {
+        let mut hashes = lock(&self.hashes);
+        if hashes.is_saved || self.is_read_only() || hashes.saved_at.is_some_and(|at| at.elapsed() < SAVE_EVERY) {
+            return;
+        }
+        let saved = hashes.index.save(self.library.store(), INDEX);
+        (hashes.is_saved, hashes.saved_at) = (saved.is_ok(), Some(Instant::now()));
+        self.set_fault(super::Fault::Index, saved.err().map(|error| error.to_string()));
+    }
+
+    /// Reads one folder, and takes note of what it is. The caller has the root's turn. Blocks.
+    pub(in crate::net::library) fn read_folder(
+        &self,
+        folder: &str,
+        due: Due,
+        go_on: &dyn Fn() -> bool,
+    ) -> Result<(), Interrupted> {
+        let mut hashes = lock(&self.hashes);
+        let before = hashes.index.part(folder);
+        let reading = self.read(folder, due, &mut hashes.index, go_on);
+        if matches!(reading, Ok(Reading::Nothing | Reading::Package(Local { content: Content::Copy(..), .. }))) {
+            hashes.index.retain(folder, |_| false);
+        }
+        hashes.is_saved &= hashes.index.part(folder) == before;
+        drop(hashes);
+        let remarks = match reading {
+            Ok(Reading::Package(local)) => {
+                self.set_local(folder, local);
+                return Ok(());
+            }
+            // The package that was read last stays listed.
+            Ok(Reading::Busy(size)) => {
+                let others = vec![format!("{folder}: being written; it is read when that has ended")];
+                lock(&self.remarks)
+                    .insert(folder.to_owned(), Remarks { others, busy: Some(size), ..Remarks::default() });
+                return Ok(());
+            }
+            Ok(Reading::Nothing) => {
+                let others: Vec<String> = self.nearly_a_package(folder).into_iter().collect();
+                Remarks { is_unshared: others.is_empty() && self.is_folder(folder), others, ..Remarks::default() }
+            }
+            Err(_) if !go_on() => return Err(Interrupted),
+            Err(error) => Remarks { problem: Some(format!("{folder}: {error}")), ..Remarks::default() },
+        };
+        self.packages().remove(folder);
+        self.set_remarks(folder, remarks);
+        Ok(())
+    }
+
+    pub(super) fn set_local(&self, folder: &str, local: Local) {
+        let problem = local.damage().map(|damage| {
+            let cure =
+                if local.fetched { "`banyan library get` mends it" } else { "it was fetched by another library" };
+            format!("{folder}: not offered to others: {damage}; {cure}")
+        });
+        let foreign = local.whole().and_then(|manifest| foreign_names(folder, manifest));
+        let others = foreign.into_iter().chain(self.own_local(folder, &local)).collect();
+        self.set_remarks(folder, Remarks { problem, others, ..Remarks::default() });
+        self.packages().insert(folder.to_owned(), local);
+    }
+
+    fn set_remarks(&self, folder: &str, remarks: Remarks) {
+        let mut all = lock(&self.remarks);
+        if remarks.problem.is_none() && remarks.others.is_empty() && !remarks.is_unshared {
+            all.remove(folder);
+        } else {
+            all.insert(folder.to_owned(), remarks);
+        }
+    }
+
+    fn read(&self, folder: &str, due: Due, index: &mut Index, go_on: &dyn Fn() -> bool) -> Result<Reading, ReadError> {
+        let store = self.library.store();
+        if store.metadata(folder)?.is_none_or(|metadata| metadata.kind != Kind::Dir) {
+            return Ok(Reading::Nothing);
+        }
+        if let Some(package) = self.library.fetched(folder)? {
+            let receipt = match self.known_receipt(folder, package)? {
+                Some(receipt) => Some(receipt),
+                None if self.library.owned(folder)?.is_some() => self.rebuild_receipt(folder, package, index, go_on)?,
+                // Copied from another library that kept no receipt: nothing tells it from one that was made here.
+                None => return self.read_made(folder, due, index, go_on),
+            };
+            return Ok(Reading::Package(self.read_copy(folder, package, receipt, Depth::Times, &mut |_| go_on())?));
+        }
+        self.read_made(folder, due, index, go_on)
+    }
+
+    /// Reads a folder that was made by hand, unless it is still being written.
+    fn read_made(
+        &self,
+        folder: &str,
+        due: Due,
+        index: &mut Index,
+        go_on: &dyn Fn() -> bool,
+    ) -> Result<Reading, ReadError> {
+        let store = self.library.store();
+        let Some(dir) = self.library.place(folder)? else { return Ok(Reading::Nothing) };
+        let Some(title) = self.title(&dir, folder)? else { return Ok(Reading::Nothing) };
+        let contents = scan::contents(store, &dir)?;
+        let size = (contents.files.len(), contents.files.iter().map(|file| file.metadata.size).sum::<u64>());
+        let last = lock(&self.remarks).get(folder).and_then(|remarks| remarks.busy);
+        let is_trickle = last.is_some_and(|(files, bytes)| files == size.0 && bytes.abs_diff(size.1) < TRICKLE_BYTES);
+        if due == Due::Busy && !is_trickle {
+            return Ok(Reading::Busy(size));
+        }
+        // Nobody was watching, or the folder is too new to have been watched.
+        if due == Due::Quiet && is_being_written(&contents) {
+            self.touch(folder, Change::Final);
+            return Ok(Reading::Busy(size));
+        }
+        let manifest = scan::scan_contents(store, &dir, &contents, index, now_ns(), |_| go_on())?;
+        if due == Due::Quiet && lock(&self.changes).is_pending(folder) {
+            return Ok(Reading::Busy(size));
+        }
+        let (content, installed) = (Content::Made(Arc::new(manifest)), self.library.installed(folder)?.is_some());
+        Ok(Reading::Package(Local { title, content, installed, fetched: false }))
+    }
+
+    /// Compares a fetched folder with its receipt.
+    pub(super) fn read_copy(
+        &self,
+        folder: &str,
+        package: PackageId,
+        receipt: Option<Arc<Receipt>>,
+        depth: Depth,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Local, TransactionError> {
+        let audit = match &receipt {
+            Some(receipt) => match self.library.audit_package(folder, depth, now_ns(), progress)? {
+                Some(audit) => Some(audit),
+                None => Some(self.library.audit_against(folder, receipt, progress)?),
+            },
+            None => None,
+        };
+        let title = receipt.as_ref().and_then(|receipt| receipt.title.clone());
+        let title = title.or_else(|| self.title(folder, folder).ok().flatten());
+        let title = title.map_or_else(|| Title::new(folder, UNKNOWN_VERSION), Ok)?;
+        let content = match receipt.zip(audit) {
+            Some((receipt, audit)) => Content::Copy(receipt, Arc::new(audit)),
+            None => Content::Unknown(package),
+        };
+        let (installed, fetched) = (self.library.installed(folder)?.is_some(), self.library.owned(folder)?.is_some());
+        Ok(Local { title, content, installed, fetched })
+    }
+
+    /// The receipt of a fetched folder, from memory if it was read before.
+    pub(super) fn known_receipt(
+        &self,
+        folder: &str,
+        package: PackageId,
+    ) -> Result<Option<Arc<Receipt>>, TransactionError> {
+        if let Some(Local { content: Content::Copy(receipt, _), .. }) = self.packages().get(folder)
+            && receipt.manifest.id() == package
+        {
+            return Ok(Some(Arc::clone(receipt)));
+        }
+        Ok(self.library.receipt(folder)?.map(Arc::new))
+    }
+
+    /// Gives a folder a receipt that was fetched without one, if its files tell what the package was.
+    fn rebuild_receipt(
+        &self,
+        folder: &str,
+        package: PackageId,
+        index: &mut Index,
+        go_on: &dyn Fn() -> bool,
+    ) -> Result<Option<Arc<Receipt>>, ReadError> {
+        let store = self.library.store();
+        let fetched_ns = store.metadata(&path_of(folder, PACKAGE_MARKER))?.map_or(0, |marker| marker.modified_ns);
+        let manifest = match scan::rebuild(store, folder, (package, fetched_ns), index, now_ns(), |_| go_on()) {
+            Err(error) if !go_on() => return Err(error.into()),
+            found => found.ok().flatten(),
+        };
+        Ok(manifest.map(|manifest| self.add_receipt(folder, Arc::new(manifest))))
+    }
+
+    /// Writes the receipt that a folder lacks. If that fails, it holds until the node stops. Blocks.
+    pub(super) fn add_receipt(&self, folder: &str, manifest: Arc<Manifest>) -> Arc<Receipt> {
+        let sentinel = manifest.files().iter().find(|file| file.path.as_str() == SENTINEL);
+        let text = read_all(self.library.store(), &path_of(folder, SENTINEL), SENTINEL_BYTES_MAX as u64).ok().flatten();
+        let text = text.filter(|text| sentinel.is_some_and(|file| blake3::hash(text) == file.root));
+        let title = text.and_then(|text| Title::read(&text, folder).ok());
+        let receipt = Receipt { manifest, title, authors: Vec::new() };
+        if let Err(error) = self.library.add_receipt(folder, &receipt) {
+            tracing::debug!(folder, %error, "cannot write a receipt");
+        }
+        Arc::new(receipt)
+    }
+
+    pub(super) fn title(&self, dir: &str, folder: &str) -> Result<Option<Title>, ReadError> {
+        let store = self.library.store();
+        let Some(sentinel) = scan::find_sentinel(store, dir, SENTINEL)? else { return Ok(None) };
+        let text = read_all(store, &path_of(dir, &sentinel), SENTINEL_BYTES_MAX as u64)?;
+        Ok(text.map(|text| Title::read(&text, folder)).transpose()?)
+    }
+
+    /// What is to be said of a folder that is called like the one for what is installed, and is not that.
+    fn own_local(&self, folder: &str, local: &Local) -> Option<String> {
+        let is_own = !local.fetched && !local.installed && self.path.join(folder).join(INSTALLED_DIR).is_dir();
+        is_own.then(|| {
+            format!("{folder}: shared without its folder {INSTALLED_DIR}, a name that is kept for what is installed; rename it")
+        })
+    }
+
+    /// Whether it is a folder itself, and not a link to one.
+    pub(super) fn is_folder(&self, name: &str) -> bool {
+        self.path.join(name).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+    }
+
+    /// Why a folder is no package, if it seems to be meant as one.
+    fn nearly_a_package(&self, folder: &str) -> Option<String> {
+        let path = self.path.join(folder);
+        // Editors on Windows add what they do not show.
+        if path.join("version.ini.txt").is_file() {
+            return Some(format!("{folder}: version.ini is called version.ini.txt; rename it"));
+        }
+        let target = path.symlink_metadata().is_ok_and(|metadata| metadata.is_symlink()).then(|| path.canonicalize());
+        let target =
+            target?.ok().filter(|target| !target.starts_with(&self.path) && target.join(SENTINEL).is_file())?;
+        let above = target.parent().unwrap_or(&target).display();
+        Some(format!("{folder}: a link out of this folder, which is not followed; share {above} as well"))
+    }
+
+    /// The system reports a change at a path. `is_in_place`: something was written there, and no name has changed.
+    pub(in crate::net::library) fn on_change(&self, path: &Path, is_in_place: bool) {
+        let Ok(path) = path.strip_prefix(&self.path) else { return self.on_overflow() };
+        let parts: Vec<_> = path.iter().map(|part| part.to_string_lossy()).collect();
+        let parts: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
+        let [folder, inside @ ..] = &parts[..] else { return };
+        let change = match inside {
+            _ if folder.starts_with('.') => return,
+            // Some systems report a folder when a file in it is written.
+            [] | [INSTALLED_DIR] if is_in_place && self.packages().contains_key(*folder) => return,
+            [] | [INSTALLED_DIR] | [PACKAGE_MARKER] | [INSTALLED_DIR, INSTALLED_MARKER] => Change::Final,
+            [first, ..] if *first == INSTALLED_DIR || first.starts_with(OWN_PREFIX) => return,
+            [.., last] if last.starts_with(OWN_PREFIX) => return,
+            _ => match self.packages().get(*folder).map(|local| &local.content) {
+                Some(Content::Copy(receipt, _)) if lists(&receipt.manifest, &inside.join("/")) => Change::Final,
+                Some(Content::Copy(..) | Content::Unknown(_)) => return,
+                _ if matches!(inside, [name] if is_called(name, SENTINEL)) => Change::Final,
+                _ => Change::Partial,
+            },
+        };
+        self.touch(folder, change);
+    }
+
+    /// The system has dropped reports of changes.
+    pub(in crate::net::library) fn on_overflow(&self) {
+        lock(&self.changes).handle_overflow();
+        self.changed.notify_one();
+    }
+
+    pub(super) fn touch(&self, folder: &str, change: Change) {
+        lock(&self.changes).handle_change(Instant::now(), folder, change);
+        self.changed.notify_one();
+    }
+
+    /// Whether the whole root has to be read, and otherwise when the next folder is due.
+    pub(in crate::net::library) fn poll_changes(&self) -> (bool, Option<Instant>) {
+        let mut changes = lock(&self.changes);
+        (changes.poll_overflow(), changes.poll_timeout())
+    }
+}
+
+/// Whether a manifest has a file at `path`, or below it.
+fn lists(manifest: &Manifest, path: &str) -> bool {
+    let first_from = |from: &str| {
+        let files = manifest.files();
+        files.get(files.partition_point(|file| file.path.as_str() < from)).map(|file| file.path.as_str())
+    };
+    let below = format!("{path}/");
+    first_from(path) == Some(path) || first_from(&below).is_some_and(|file| file.starts_with(&below))
+}
+
+/// Whether a file was written a moment ago, and after the sentinel.
+fn is_being_written(contents: &Contents) -> bool {
+    let sentinel = contents.files.iter().find(|file| file.path.as_str() == SENTINEL);
+    let (marked, now) = (sentinel.map_or(0, |file| file.metadata.modified_ns), now_ns());
+    let lately = now - QUIET_UNMARKED.as_nanos() as i128..=now;
+    contents.files.iter().any(|file| file.metadata.modified_ns > marked && lately.contains(&file.metadata.modified_ns))
+}
+
+/// What is to be said of a package whose names not every disk can hold.
+fn foreign_names(folder: &str, manifest: &Manifest) -> Option<String> {
+    let mut foreign = manifest.files().iter().filter(|file| file.path.is_foreign_to_windows());
+    let first = &foreign.next()?.path;
+    let more = match foreign.count() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Some(format!("{folder}: shared, but not for disks made for Windows, which cannot hold the name of {first}{more}"))
+}

@@ -1,0 +1,142 @@
+//! Updates: asks peers who made a package, and chooses the newest version by the author of the one that is here.
+
+use std::{cmp::Ordering, sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    Kind, LibraryError, Shared,
+    held::Held,
+    lock,
+    operations::{Found, short_id},
+    root::Content,
+    selector::compare_versions,
+    source::What,
+};
+use crate::{
+    library::{
+        author::{self, AUTHORS_MAX, Author, Current, Provenance},
+        catalog::{Holding, merged::ListedVersion},
+        manifest::PackageId,
+    },
+    views::library::JobView,
+};
+
+/// Time for peers to say who made a package.
+const AUTHORS_TIMEOUT: Duration = Duration::from_secs(5);
+/// After the first answer that names somebody, time for the other peers.
+const AUTHORS_GRACE: Duration = Duration::from_millis(300);
+/// Packages of a title that an update considers, the newest first.
+const CANDIDATES_MAX: usize = 16;
+
+impl Shared {
+    /// The answer to the question who made a package; `None`: this node does not offer it.
+    pub(super) fn authors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let authors = match self.held(package)? {
+            Held::Complete { root, local, .. } if matches!(local.content, Content::Made(_)) => {
+                vec![Author::new(self.me, root.library.id())]
+            }
+            Held::Complete { local, .. } => local.authors().to_vec(),
+            Held::Partial(partial) => partial.authors.clone(),
+        };
+        Some(author::encode(&authors))
+    }
+
+    /// Asks some of `peers` who made a package, the first ones before the others.
+    pub(super) async fn ask_authors(self: &Arc<Self>, package: PackageId, peers: &[PeerId]) -> Vec<Author> {
+        let ask = |peer: &PeerId| self.question(*peer, What::Authors(package));
+        let mut asked: FuturesUnordered<_> = peers.iter().take(AUTHORS_MAX).map(ask).collect();
+        let (mut authors, mut deadline) = (Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+            author::merge(
+                &mut authors,
+                answer.and_then(Result::ok).map(|bytes| author::decode(&bytes)).unwrap_or_default(),
+            );
+            if !authors.is_empty() {
+                deadline = deadline.min(Instant::now() + AUTHORS_GRACE);
+            }
+        }
+        authors
+    }
+
+    pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
+        let titles = {
+            let state = lock(&self.state);
+            state.merged.titles(&state.own)
+        };
+        let mut versions =
+            titles.into_iter().find(|title| title.name == name).map(|title| title.versions).unwrap_or_default();
+        versions.sort_by(|a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
+        let found = |version: &ListedVersion| Found { name: name.to_owned(), version: version.clone() };
+        let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);
+        let Some(here) = versions.iter().find(is_in_place) else {
+            let fetching = versions.iter().find(|version| version.here.is_some());
+            let fetching =
+                fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update")))?;
+            return self.get_found(Kind::Update, &found(fetching), false);
+        };
+        let order = |version: &ListedVersion| compare_versions(&version.version, &here.version);
+        let others = versions.iter().filter(|version| !is_in_place(version) && order(version) != Ordering::Less);
+        let others: Vec<&ListedVersion> = others.take(CANDIDATES_MAX).collect();
+        let (root, folder, local) = self.here(here.package)?;
+        let mut current = Current {
+            provenance: Provenance { authors: local.authors().to_vec(), holders: here.peers.clone() },
+            sources: root.sources(&folder, here.package),
+        };
+        current.sources.retain(|peer| lock(&self.state).members.contains_key(peer));
+        if current.provenance.authors.is_empty() && local.fetched && !others.is_empty() {
+            current.provenance.authors = self.ask_authors(here.package, &here.peers).await;
+        }
+        let provenances = join_all(others.iter().map(|other| self.provenance(other, &current))).await;
+        let accepted = others.iter().zip(&provenances).filter(|(other, from)| current.accepts(from, order(other)));
+        let mut accepted: Vec<(&&ListedVersion, &Provenance)> = accepted.collect();
+        let Some(newest) = accepted.first().map(|(version, _)| version.version.clone()) else {
+            let refused = others.iter().find(|other| !other.peers.is_empty());
+            let refused = refused.map(|other| self.why_not_taken(name, other, order(other)));
+            let damage = local.damage().map(|damage| format!("{damage}; `banyan library get` mends it"));
+            let title = (name, &*here.version);
+            let job = lock(&self.state).jobs.begin(Kind::Update, here.package, title, &self.port, None)?;
+            job.bytes(here.bytes, here.bytes);
+            job.note([format!("{name} {} is here already", here.version)].into_iter().chain(refused).chain(damage));
+            job.end(Ok(()));
+            return Ok(job.view());
+        };
+        accepted.retain(|(version, _)| compare_versions(&version.version, &newest).is_eq());
+        // Of several under one version, the one that an author has in person is the latest.
+        let is_firsthand = |from: &Provenance| from.authors.iter().any(|author| from.holders.contains(&author.peer));
+        if accepted.iter().any(|(_, from)| is_firsthand(from)) {
+            accepted.retain(|(_, from)| is_firsthand(from));
+        }
+        match &accepted[..] {
+            [(version, _)] => self.get_found(Kind::Update, &found(version), false),
+            several => {
+                let choices = several.iter().map(|(version, _)| short_id(version.package)).collect();
+                Err(LibraryError::Ambiguous { selector: name.to_owned(), choices })
+            }
+        }
+    }
+
+    /// Who has a version, and who they say made it. The authors of the current version are asked first.
+    async fn provenance(self: &Arc<Self>, version: &ListedVersion, current: &Current) -> Provenance {
+        let mut asked: Vec<PeerId> = version.peers.iter().chain(&version.partial).copied().collect();
+        asked.sort_by_key(|peer| !current.provenance.authors.iter().any(|author| author.peer == *peer));
+        Provenance { authors: self.ask_authors(version.package, &asked).await, holders: version.peers.clone() }
+    }
+
+    fn why_not_taken(&self, name: &str, other: &ListedVersion, order: Ordering) -> String {
+        let who = other.peers.first().map(ToString::to_string).unwrap_or_default();
+        let who = lock(&self.state).labels.get(&who).cloned().unwrap_or(who);
+        let get = format!("`banyan library get {}`", short_id(other.package));
+        match order {
+            Ordering::Equal => {
+                format!("{who} has other files under the same version: raise version= there, or fetch them by {get}")
+            }
+            _ => format!(
+                "{who} has {name} {}, which is not known to be by the same author: fetch it by {get}",
+                other.version
+            ),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Watching a shared folder, and reading what changes in it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use notify::{EventKind, RecursiveMode, Watcher, event::ModifyKind};
+use tokio::time::{sleep, sleep_until};
+
+use super::{
+    Shared, lock,
+    root::{Fault, Root},
+};
+
+/// All folders are read this often, even if no change was seen.
+const RESCAN: Duration = Duration::from_secs(300);
+/// Pause after a scan that made way for an operation.
+const SCAN_RETRY: Duration = Duration::from_millis(500);
+/// Least time between two looks at the list of changes, which a copy of many files adds to all the time.
+const CHANGES_EVERY: Duration = Duration::from_millis(50);
+
+impl Shared {
+    /// Reads a root, and then its folders as they change, until the node stops or the root is given up.
+    pub(super) async fn watch(self: Arc<Self>, root: Arc<Root>) {
+        // Looks at every folder below, which takes a while.
+        let watched = Arc::clone(&root);
+        let Ok(watcher) = self.spawn_blocking(move || watch_folder(&watched)).await else { return };
+        if let Err(error) = &watcher {
+            tracing::warn!(root = %root.path.display(), %error, "changes are seen only every 5 minutes");
+            root.set_fault(Fault::Unwatched, Some(format!("changes are seen only every 5 minutes: {error}")));
+        }
+        let mut rescan_at = Instant::now();
+        while !self.stop.is_cancelled() && self.is_shared(&root) {
+            let (overflowed, due) = root.poll_changes();
+            if overflowed {
+                rescan_at = rescan_at.min(Instant::now() + SCAN_RETRY);
+            }
+            let next = due.map_or(rescan_at, |due| due.min(rescan_at));
+            if next > Instant::now() {
+                tokio::select! {
+                    () = self.stop.cancelled() => {}
+                    () = root.given_up.cancelled() => {}
+                    () = sleep_until(next.into()) => {}
+                    () = root.changed.notified() => sleep(CHANGES_EVERY).await,
+                }
+                continue;
+            }
+            let (is_whole, scanned, shared) = (next == rescan_at, Arc::clone(&root), Arc::clone(&self));
+            let scan = move || {
+                let stop = || shared.stop.is_cancelled() || scanned.given_up.is_cancelled();
+                if is_whole { scanned.scan(&stop) } else { scanned.scan_changed(&stop) }
+            };
+            match self.spawn_blocking(scan).await {
+                Ok(Ok(())) if is_whole => rescan_at = Instant::now() + RESCAN,
+                Ok(Ok(())) => {}
+                _ if self.stop.is_cancelled() => return,
+                _ => sleep(SCAN_RETRY).await,
+            }
+            self.refresh();
+        }
+    }
+
+    fn is_shared(&self, root: &Arc<Root>) -> bool {
+        lock(&self.state).roots.iter().any(|other| Arc::ptr_eq(other, root))
+    }
+}
+
+fn watch_folder(root: &Arc<Root>) -> notify::Result<notify::RecommendedWatcher> {
+    let watched = Arc::downgrade(root);
+    // What links lead to is no part of the library, and may be large.
+    let config = notify::Config::default().with_follow_symlinks(false);
+    let handler = move |event: notify::Result<notify::Event>| {
+        let Some(root) = watched.upgrade() else { return };
+        match event {
+            Ok(event) if event.kind.is_access() => {}
+            Ok(event) if !event.need_rescan() && !event.paths.is_empty() => {
+                let is_in_place = matches!(event.kind, EventKind::Modify(kind) if !matches!(kind, ModifyKind::Name(_)));
+                event.paths.iter().for_each(|path| root.on_change(path, is_in_place));
+            }
+            _ => root.on_overflow(),
+        }
+    };
+    let mut watcher = notify::RecommendedWatcher::new(handler, config)?;
+    watcher.watch(&root.path, RecursiveMode::Recursive)?;
+    Ok(watcher)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::{fs, path::Path};
+
+    use super::*;
+    use crate::{library::store::Store, net::fs_store::FsStore, platform::files::tests::symlink};
+
+    #[test]
+    fn folders_that_links_lead_to_are_not_watched() {
+        let (library, large) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+        fs::create_dir_all(library.path().join("game/data")).expect("makes");
+        fs::create_dir(large.path().join("more")).expect("makes");
+        symlink(large.path(), library.path().join("game/link")).expect("links");
+        let (root, _) = Root::open(library.path()).expect("opens");
+        let _watcher = watch_folder(&root).expect("watches");
+        let watched = fs::read_dir("/proc/self/fdinfo").expect("lists").filter_map(|entry| {
+            let info = fs::read_to_string(entry.ok()?.path()).ok()?;
+            info.contains("inotify").then_some(info)
+        });
+        let watched: String = watched.collect();
+        let is_watched = |path: &Path| {
+            let store = FsStore::open(path).expect("opens");
+            let inode = store.metadata("").expect("looks").expect("is there").inode;
+            watched.contains(&format!(" ino:{inode:x} "))
+        };
+        assert!(is_watched(&library.path().join("game/data")));
+        assert!(!is_watched(large.path()) && !is_watched(&large.path().join("more")));
+    }
+}
