@@ -24,6 +24,8 @@ const FIGURES: [(&str, &str, &str); 2] = [
 const SHARED_MAX: usize = 250;
 /// Larger crowds are simulated with one seed only.
 const ALL_SEEDS_MAX: usize = 300;
+/// Crowds up to this size keep the program's tables, whatever is asked for larger ones.
+const WHOLE_TABLES_MAX: usize = 2_000;
 
 /// The values of [`FIGURES`] in each run, by the number of nodes.
 type Runs = BTreeMap<usize, Vec<[f64; 2]>>;
@@ -68,9 +70,6 @@ pub fn run(
     };
     plot::panels(svg, &FIGURES.into_iter().enumerate().map(panel).collect::<Vec<_>>())
 }
-
-/// Crowds up to this size keep the program's tables, whatever is asked for larger ones.
-const WHOLE_TABLES_MAX: usize = 2_000;
 
 fn read(file: &Path) -> Result<Runs, Box<dyn Error>> {
     let mut runs = Runs::new();

@@ -32,7 +32,6 @@ pub(crate) struct LinkEnd {
 
 /// Something that a process has to deal with.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most arrivals are packets")]
 pub(crate) enum Arrival {
     Timer,
     Tick,

@@ -29,7 +29,7 @@ struct Args {
     /// Share of the interior that is killed, in percent, where a scenario kills.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=100))]
     kill: u32,
-    /// Rows that a table holds at most; the program's default if not given.
+    /// Rows that a table holds at most; the program's default if not given. With `cost-plot`: above 2,000 hosts.
     #[arg(long)]
     table_rows: Option<usize>,
     /// Tracks, where a scenario has several.
