@@ -2,13 +2,14 @@
 //!
 //! `e2e faults` runs all faults and prints a table; `e2e strangers` measures what those cost who may not get in;
 //! `e2e soak` lets nodes die for as long as it is told. See `docs/FAULTS.md`. `e2e links` measures hosts whose links
-//! have a rate.
+//! have a rate. `e2e crowd`, `many`, `quiet` and `overload` measure what a node costs, and `e2e scale` is their short form.
 
 mod faults;
 mod lab;
 mod links;
 mod network;
 mod node;
+mod scale;
 mod soak;
 mod stage;
 mod strangers;
@@ -45,10 +46,27 @@ enum What {
     Soak(soak::Args),
     /// Measures tracks between hosts whose links have a rate, with default settings.
     Links(links::Args),
+    /// Measures what a publication costs a waiting crowd, and kills a part of the crowd.
+    Crowd(scale::crowd::Args),
+    /// Measures many hosts that publish and follow each other, also beside NATS.
+    Many(scale::many::Args),
+    /// Measures what silent tracks cost two nodes.
+    Quiet(scale::quiet::Args),
+    /// Keeps all processors busy while tracks flow, and compares the cost before and after.
+    Overload(scale::overload::Args),
+    /// Runs short forms of crowd, many and quiet, and judges their lines and bytes.
+    Scale(scale::Common),
+    /// One of the busy programs of `overload`.
+    #[command(hide = true)]
+    Spin { seconds: u32 },
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if let What::Spin { seconds } = args.what {
+        scale::overload::spin(seconds);
+        return ExitCode::SUCCESS;
+    }
     let banyan = match args.banyan.canonicalize() {
         Ok(banyan) => banyan,
         Err(error) => {
@@ -67,7 +85,7 @@ fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
         eprintln!("cannot make TAP devices here; skipped");
         return Ok(ExitCode::from(network::SKIPPED));
     }
-    if matches!(what, What::Faults(_) | What::Links(_))
+    if !matches!(what, What::Strangers(_) | What::Soak(_))
         && let Some(ended) = network::enter()?
     {
         return Ok(ended);
@@ -77,6 +95,12 @@ fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
         What::Strangers(args) => strangers::run(banyan, &args)?,
         What::Soak(args) => soak::run(banyan, &args)?,
         What::Links(args) => return links::run(banyan, &args),
+        What::Crowd(args) => return scale::crowd::run(banyan, &args),
+        What::Many(args) => return scale::many::run(banyan, &args),
+        What::Quiet(args) => return scale::quiet::run(banyan, &args),
+        What::Overload(args) => return scale::overload::run(banyan, &args),
+        What::Scale(common) => return scale::short::run(banyan, &common),
+        What::Spin { .. } => unreachable!("it needs no program to test, and is handled first"),
     };
     print!("\n{}", table::markdown(&rows));
     Ok(ExitCode::from(u8::from(rows.iter().any(|row| row.kept == Some(false)))))

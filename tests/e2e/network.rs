@@ -55,18 +55,48 @@ const BURST: &str = "64kb";
 impl Network {
     /// Hosts with links of these rates, in Mbit/s.
     pub(crate) fn new(links: &[f64]) -> Done<Self> {
-        let network = Self { hosts: links.len() };
-        command("ip link add name switch type bridge")?;
-        command("ip link set dev switch up")?;
+        let network = Self::connect(links.len())?;
         for (place, rate) in links.iter().enumerate() {
             let (host, port) = (namespace(place + 1), format!("port{}", place + 1));
-            command(&format!("ip link add name {port} type veth peer name cable"))?;
-            add_host(place + 1, "cable")?;
-            command(&format!("ip link set dev {port} master switch up"))?;
             command(&format!("tc qdisc add dev {port} root {}", limit(*rate)))?;
             command(&format!("tc -n {host} qdisc add dev eth0 root {}", limit(*rate)))?;
         }
         Ok(network)
+    }
+
+    /// Hosts whose links have no rate, and who know each other's hardware addresses. All namespaces of a machine share one
+    /// ARP cache, by default of 1,024 entries, beyond which packets are dropped; permanent entries do not count.
+    #[allow(dead_code, reason = "the benchmark beside other systems does not")]
+    pub(crate) fn unlimited(hosts: usize) -> Done<Self> {
+        let network = Self::connect(hosts)?;
+        let entry =
+            |host| format!("neighbour add {} lladdr {} dev eth0 nud permanent\n", address(host), hardware(host));
+        let batch = format!("{FOLDER}/neighbours");
+        for host in 1..=hosts {
+            fs::write(&batch, (1..=hosts).filter(|other| *other != host).map(entry).collect::<String>())?;
+            command(&format!("ip -n {} -batch {batch}", namespace(host)))?;
+        }
+        Ok(network)
+    }
+
+    fn connect(hosts: usize) -> Done<Self> {
+        let network = Self { hosts };
+        command("ip link add name switch type bridge")?;
+        command("ip link set dev switch up")?;
+        for host in 1..=hosts {
+            command(&format!("ip link add name port{host} type veth peer name cable"))?;
+            add_host(host, "cable")?;
+            command(&format!("ip link set dev port{host} master switch up"))?;
+        }
+        Ok(network)
+    }
+
+    /// Bytes that all hosts together have sent: those that the ports of the switch have received.
+    #[allow(dead_code, reason = "the benchmark beside other systems does not")]
+    pub(crate) fn bytes_sent() -> Done<u64> {
+        let devices = fs::read_to_string("/proc/self/net/dev")?;
+        let ports = devices.lines().filter_map(|line| line.trim_start().strip_prefix("port")?.split_once(':'));
+        Ok(ports.filter_map(|(_, counters)| counters.split_whitespace().next()?.parse::<u64>().ok()).sum())
     }
 
     /// Changes the rate of a link, both ways; places begin with 0.
@@ -93,12 +123,27 @@ pub(crate) fn namespace(host: usize) -> String {
     format!("h{host}")
 }
 
-/// Makes a host with the address 10.78.0.HOST; `device` becomes its `eth0`.
+/// The file that stands for the network namespace of a host.
+#[allow(dead_code, reason = "the benchmark beside other systems does not")]
+pub(crate) fn namespace_file(host: usize) -> String {
+    format!("/run/netns/{}", namespace(host))
+}
+
+/// The IP address of a host.
+pub(crate) fn address(host: usize) -> String {
+    format!("10.78.0.{host}")
+}
+
+fn hardware(host: usize) -> String {
+    format!("02:00:00:00:00:{host:02x}")
+}
+
+/// Makes a host with its [`address`]; `device` becomes its `eth0`.
 pub(crate) fn add_host(host: usize, device: &str) -> Done {
     let namespace = namespace(host);
     command(&format!("ip netns add {namespace}"))?;
-    command(&format!("ip link set dev {device} netns {namespace} name eth0 address 02:00:00:00:00:{host:02x}"))?;
-    command(&format!("ip -n {namespace} address add 10.78.0.{host}/24 brd + dev eth0"))?;
+    command(&format!("ip link set dev {device} netns {namespace} name eth0 address {}", hardware(host)))?;
+    command(&format!("ip -n {namespace} address add {}/24 brd + dev eth0", address(host)))?;
     command(&format!("ip -n {namespace} link set dev lo up"))?;
     command(&format!("ip -n {namespace} link set dev eth0 up"))?;
     command(&format!("ip -n {namespace} route add default dev eth0"))
