@@ -5,6 +5,8 @@
 pub mod admission;
 mod batch;
 pub mod count;
+#[doc(hidden)]
+pub mod mdns;
 pub mod mesh;
 pub mod relay;
 pub mod streams;

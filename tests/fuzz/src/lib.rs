@@ -3,11 +3,13 @@
 mod decoders;
 mod library;
 mod machines;
+mod mdns;
 mod media;
 mod remux;
 
 pub use decoders::{admission, control, data_frames, opening};
 pub use library::{catalog, index, journal, manifest, titles, unpack, wire};
 pub use machines::{mesh, serve, streams};
+pub use mdns::mdns;
 pub use media::media;
 pub use remux::{remux, rtmp};

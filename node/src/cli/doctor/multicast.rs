@@ -15,7 +15,7 @@ use if_addrs::{IfAddr, Ifv4Addr};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::{
-    platform::network::share_port,
+    platform::network::{bound_for_mdns, share_port},
     views::checkup::{Finding, Level},
 };
 
@@ -23,7 +23,7 @@ use crate::{
 const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const PORT: u16 = 5353;
 
-/// How long answers are listened for: nodes answer at once.
+/// How long answers are listened for: nodes answer within 120 ms, but at most once a second.
 const LISTEN: Duration = Duration::from_millis(1_200);
 
 /// How long one interface is listened to at a time.
@@ -43,6 +43,7 @@ pub(super) fn findings() -> Vec<Finding> {
             return vec![Finding::new("multicast", Level::Skipped, format!("no interface can be read: {error}"), next)];
         }
     };
+    let has_ipv6 = interfaces.iter().any(|interface| interface.ip().is_ipv6() && !interface.is_loopback());
     let mut own = Vec::new();
     for interface in interfaces {
         if let IfAddr::V4(address) = interface.addr
@@ -53,6 +54,10 @@ pub(super) fn findings() -> Vec<Finding> {
         }
     }
     if own.is_empty() {
+        if has_ipv6 {
+            let seen = "no interface has an IPv4 address, and multicast over IPv6 is not checked";
+            return vec![Finding::new("multicast", Level::Skipped, seen, "see whether `banyan peers` lists others")];
+        }
         let next = "connect a network; on one machine alone start the nodes with --bootstrap";
         return vec![Finding::new("multicast", Level::Warn, "no interface has an IPv4 address", next)];
     }
@@ -84,7 +89,7 @@ fn finding(name: &str, error: Option<&io::Error>, address: &Ifv4Addr, heard: &BT
 fn ask(interface: Ipv4Addr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     share_port(&socket)?;
-    socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, PORT).into())?;
+    socket.bind(&bound_for_mdns((GROUP, PORT).into()).into())?;
     socket.join_multicast_v4(&GROUP, &interface)?;
     socket.set_multicast_if_v4(&interface)?;
     socket.set_multicast_loop_v4(true)?;

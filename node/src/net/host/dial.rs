@@ -240,7 +240,7 @@ fn classify_transport(address: &Multiaddr, error: &TransportError<io::Error>) ->
             Some(Refused::Myself) => return DialFailure::SelfDial,
             Some(Refused::TimedOut) => return DialFailure::TimedOut,
             Some(Refused::NotAdmitted) => return DialFailure::NotThisMesh,
-            Some(refused @ (Refused::NotEd25519 | Refused::Granted | Refused::Ignored)) => {
+            Some(refused @ (Refused::NotEd25519 | Refused::Granted | Refused::Ignored | Refused::NoNode)) => {
                 return DialFailure::Handshake(refused.to_string());
             }
             None => {}

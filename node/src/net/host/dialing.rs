@@ -49,7 +49,8 @@ impl Driver {
         }
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
         // Its row may not name the address that it has on a network that only this host shares with it.
-        let heard = peer.iter().flat_map(|peer| self.discovery.heard_at(peer)).filter(|at| !resolved.contains(at));
+        let heard =
+            peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer)).filter(|at| !resolved.contains(at));
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();
         match self.own.plan(Instant::now(), peer, &all) {
             Ok(attempts) => dial.attempts = attempts,
@@ -106,6 +107,9 @@ impl Driver {
         match dial.purpose {
             Purpose::Link { dial, peer, addresses } => {
                 tracing::debug!(?peer, ?addresses, "no link: {reason}");
+                if let Some(peer) = &peer {
+                    self.discovery.on_dial_failed(Instant::now(), &ids::to_libp2p(peer), &reason);
+                }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
             Purpose::Data { peer, carrier } => {

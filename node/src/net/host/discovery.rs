@@ -1,8 +1,6 @@
 //! Finding peers: mDNS on the local network, Kademlia beyond the gossiped table.
 //!
-//! mDNS. [`mdns`](super::mdns) hears who is there. A peer without a connection is told again every [`TELL_AGAIN`], because its
-//! first dial may have failed. That nothing is heard of it any more says nothing about whether it lives: it only ends that
-//! repetition.
+//! mDNS. [`mdns`](super::mdns) hears who is there, and [`Neighbours`] decides when to report them.
 //!
 //! Kademlia. Server mode; no periodic bootstrap, because one costs a connection to every peer of a
 //! small mesh. What is learnt about peers goes into the routing table in batches, because each
@@ -17,7 +15,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
 use libp2p::{
     Multiaddr, StreamProtocol, Swarm,
     core::Endpoint,
@@ -27,24 +24,16 @@ use libp2p::{
 };
 
 use super::{
-    HostEvent,
+    DialFailure, HostEvent,
     behaviour::Behaviour,
     ids::{self, Libp2pId},
     mdns::{Found, Mdns},
+    neighbours::Neighbours,
     resolve,
 };
 
-/// mDNS: queries while few peers are known, and after that.
-pub(super) const QUERY_FEW: Duration = Duration::from_secs(2);
-const QUERY_MANY: Duration = Duration::from_secs(30);
-/// mDNS: from this many peers on, queries are rare; below half of it, frequent again.
-const MANY_PEERS: usize = 16;
-/// mDNS: most peers remembered (about 300 bytes each).
-const FOUND_MAX: usize = 4096;
-/// mDNS: longest time that an answer is good.
-const TTL_MAX: Duration = Duration::from_secs(3600);
-/// mDNS: how often an unconnected peer is told again.
-const TELL_AGAIN: Duration = Duration::from_secs(10);
+/// mDNS: a host with this many links does not search for more peers.
+const ENOUGH_LINKS: usize = 4;
 /// Addresses kept of one peer.
 const ADDRESSES_MAX: usize = 16;
 
@@ -80,20 +69,11 @@ pub(super) fn kademlia(protocol: StreamProtocol, me: Libp2pId) -> kad::Behaviour
     kademlia
 }
 
-/// A peer as mDNS hears it.
-#[derive(Debug)]
-struct Heard {
-    last: Instant,
-    /// Where it is, and until when that is good.
-    addresses: BTreeMap<Multiaddr, Instant>,
-}
-
 /// The state of both.
 #[derive(Debug)]
 pub(super) struct Discovery {
     mdns: Option<Mdns>,
-    tell_again: Instant,
-    found: BTreeMap<Libp2pId, Heard>,
+    pub(super) neighbours: Neighbours,
     listening: BTreeSet<Multiaddr>,
     identify_version: String,
     kad_protocol: StreamProtocol,
@@ -113,8 +93,7 @@ impl Discovery {
     ) -> Self {
         Self {
             mdns,
-            tell_again: now + TELL_AGAIN,
-            found: BTreeMap::new(),
+            neighbours: Neighbours::new(now),
             listening: BTreeSet::new(),
             identify_version,
             kad_protocol,
@@ -142,9 +121,26 @@ impl Discovery {
         }
     }
 
-    /// The host ends: nobody is answered any more.
-    pub(super) fn stop(&mut self) {
-        self.mdns = None;
+    /// The host ends: says goodbye, and answers nobody any more.
+    pub(super) async fn stop(&mut self) {
+        if let Some(mdns) = self.mdns.take() {
+            mdns.stop().await;
+        }
+    }
+
+    /// The host has this many links now.
+    pub(super) fn on_links(&mut self, links: usize) {
+        self.neighbours.set_links(links);
+        if let Some(mdns) = &self.mdns {
+            mdns.set_has_enough_peers(links >= ENOUGH_LINKS);
+        }
+    }
+
+    /// A dial of a peer led to no link.
+    pub(super) fn on_dial_failed(&mut self, now: Instant, peer: &Libp2pId, failure: &DialFailure) {
+        if let Some((mdns, instance)) = self.mdns.as_ref().zip(self.neighbours.on_dial_failed(now, peer, failure)) {
+            mdns.reconfirm(now, instance);
+        }
     }
 
     /// The next peer that mDNS hears. May be cancelled.
@@ -165,48 +161,7 @@ impl Discovery {
         }
         let Some(mdns) = &mut self.mdns else { return Vec::new() };
         mdns.on_tick(now);
-        self.found.retain(|_, heard| {
-            heard.addresses.retain(|_, until| *until > now);
-            !heard.addresses.is_empty()
-        });
-        match self.found.len() {
-            MANY_PEERS.. => mdns.ask_every(QUERY_MANY),
-            count if count < MANY_PEERS / 2 => mdns.ask_every(QUERY_FEW),
-            _ => {}
-        }
-        if now < self.tell_again {
-            return Vec::new();
-        }
-        self.tell_again = now + TELL_AGAIN;
-        let unconnected = self.found.iter().filter(|(peer, _)| !swarm.is_connected(peer));
-        unconnected.filter_map(|(peer, heard)| discovered(peer, heard)).collect()
-    }
-
-    /// mDNS has heard a peer. Gives it to be told if that is news.
-    pub(super) fn on_heard(&mut self, now: Instant, found: Found) -> Option<HostEvent> {
-        let Found { peer, address, ttl } = found;
-        let until = now + ttl.min(TTL_MAX);
-        if self.found.len() >= FOUND_MAX && !self.found.contains_key(&peer) {
-            return None;
-        }
-        let heard = self.found.entry(peer).or_insert_with(|| Heard { last: now, addresses: BTreeMap::new() });
-        heard.last = now;
-        let addresses = &mut heard.addresses;
-        if let Some(known) = addresses.get_mut(&address) {
-            *known = until;
-            return None;
-        }
-        if addresses.len() >= ADDRESSES_MAX {
-            let oldest = addresses.iter().min_by_key(|(_, until)| **until).map(|(address, _)| address.clone());
-            addresses.remove(&oldest?);
-        }
-        addresses.insert(address, until);
-        discovered(&peer, heard)
-    }
-
-    /// Where mDNS has heard a peer.
-    pub(super) fn heard_at(&self, peer: &Libp2pId) -> impl Iterator<Item = &Multiaddr> {
-        self.found.get(peer).into_iter().flat_map(|heard| heard.addresses.keys())
+        self.neighbours.on_tick(now, |peer| swarm.is_connected(peer))
     }
 
     /// `remotes` are the addresses of the connections. A peer's loopback addresses are of use to its own
@@ -310,11 +265,6 @@ fn note(
     addresses.len() < ADDRESSES_MAX && addresses.insert(address)
 }
 
-fn discovered(peer: &Libp2pId, heard: &Heard) -> Option<HostEvent> {
-    let peer: PeerId = ids::from_libp2p(peer)?;
-    Some(HostEvent::Discovered { peer, addresses: heard.addresses.keys().cloned().collect(), heard: heard.last })
-}
-
 /// Kademlia tells providers without their addresses, which it keeps with the query and in its store.
 fn found(swarm: &mut Swarm<Behaviour>, key: [u8; 32], provider: Libp2pId) -> Option<HostEvent> {
     let peer = ids::from_libp2p(&provider)?;
@@ -329,32 +279,4 @@ fn found(swarm: &mut Swarm<Behaviour>, key: [u8; 32], provider: Libp2pId) -> Opt
     }
     let addresses = addresses.into_iter().filter(|address| resolve::dialable(address).is_ok());
     Some(HostEvent::Found { key, peer, addresses: addresses.take(ADDRESSES_MAX).collect() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_found_is_bounded_in_peers_and_addresses() {
-        let now = Instant::now();
-        let mut discovery = Discovery::new(now, None, String::new(), StreamProtocol::new("/kad"));
-        let mut hear = |peer: Libp2pId, port: usize| {
-            let address = format!("/ip4/10.0.0.1/tcp/{port}").parse().expect("an address");
-            let found = Found { peer, address, ttl: Duration::from_secs(60) };
-            discovery.on_heard(now + Duration::from_millis(port as u64), found)
-        };
-        let peer = |number: usize| {
-            let mut key = [0; 32];
-            key[..8].copy_from_slice(&number.to_be_bytes());
-            ids::to_libp2p(&PeerId::from_key_bytes(key))
-        };
-        let first = peer(0);
-        assert!((1..=ADDRESSES_MAX).all(|port| hear(first, port).is_some()));
-        assert!(hear(first, 1).is_none(), "it is known");
-        assert!(hear(first, ADDRESSES_MAX + 1).is_some(), "the oldest makes room");
-        assert!((1..FOUND_MAX).all(|number| hear(peer(number), number).is_some()));
-        assert!(hear(peer(FOUND_MAX), 1).is_none());
-        assert_eq!((discovery.found.len(), discovery.heard_at(&first).count()), (FOUND_MAX, ADDRESSES_MAX));
-    }
 }

@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
-use if_addrs::{IfOperStatus, get_if_addrs};
+use if_addrs::{IfAddr, IfOperStatus, get_if_addrs};
 
 use crate::platform::network::{is_card, is_port_of_another};
 
@@ -17,7 +17,42 @@ pub(super) const INTERFACES_MAX: usize = 64;
 pub(super) struct Interface {
     pub(super) name: String,
     pub(super) index: u32,
-    pub(super) ips: Vec<IpAddr>,
+    pub(super) subnets: Vec<Subnet>,
+}
+
+impl Interface {
+    /// This machine's addresses on the interface.
+    pub(super) fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.subnets.iter().map(|subnet| subnet.ip)
+    }
+
+    /// Whether an address is reached over this interface without a router.
+    pub(super) fn is_on_link(&self, ip: IpAddr) -> bool {
+        self.subnets.iter().any(|subnet| subnet.contains(ip))
+    }
+}
+
+/// An address with the length of its network prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Subnet {
+    pub(super) ip: IpAddr,
+    pub(super) prefix_bits: u8,
+}
+
+impl Subnet {
+    pub(super) fn contains(self, other: IpAddr) -> bool {
+        let common_bits = match (self.ip, other) {
+            (IpAddr::V4(ip), IpAddr::V4(other)) => (ip.to_bits() ^ other.to_bits()).leading_zeros(),
+            (IpAddr::V6(ip), IpAddr::V6(other)) => (ip.to_bits() ^ other.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        common_bits >= u32::from(self.prefix_bits)
+    }
+}
+
+/// Whether an address is one of `fe80::/10`, which means something on one interface only.
+pub(super) const fn is_link_local_v6(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 /// The interfaces over which other machines can be reached, in the order of their index. Those that are ports of a bridge
@@ -27,16 +62,21 @@ pub(super) fn interfaces() -> Vec<Interface> {
     for interface in get_if_addrs().unwrap_or_default() {
         let down = matches!(interface.oper_status, IfOperStatus::Down | IfOperStatus::LowerLayerDown);
         let Some(index) = interface.index.filter(|_| !interface.is_loopback() && !down) else { continue };
+        // Left out before counting: each container has such a port, with a link-local address.
+        if is_port_of_another(&interface.name) {
+            continue;
+        }
         if found.len() < INTERFACES_MAX || found.contains_key(&index) {
-            let ip = interface.ip();
-            found
-                .entry(index)
-                .or_insert_with(|| Interface { name: interface.name, index, ips: Vec::new() })
-                .ips
-                .push(ip);
+            let prefix_bits = match &interface.addr {
+                IfAddr::V4(address) => address.prefixlen,
+                IfAddr::V6(address) => address.prefixlen,
+            };
+            let subnet = Subnet { ip: interface.ip(), prefix_bits };
+            let new = || Interface { name: interface.name, index, subnets: Vec::new() };
+            found.entry(index).or_insert_with(new).subnets.push(subnet);
         }
     }
-    found.into_values().filter(|interface| !is_port_of_another(&interface.name)).collect()
+    found.into_values().collect()
 }
 
 /// The index of an interface that is named, or given by its index.
@@ -47,8 +87,7 @@ pub(super) fn index_of(zone: &str) -> Option<u32> {
 
 /// The interfaces that have a link-local address of IPv6: where one without a zone may be.
 pub(super) fn link_zones() -> Vec<String> {
-    let local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    let interfaces = interfaces().into_iter().filter(|interface| interface.ips.iter().any(local));
+    let interfaces = interfaces().into_iter().filter(|interface| interface.ips().any(is_link_local_v6));
     interfaces.map(|interface| interface.name).collect()
 }
 
@@ -68,6 +107,6 @@ pub(crate) fn likeliest() -> Vec<IpAddr> {
     let mut likeliest: Vec<IpAddr> = routes.into_iter().filter_map(source).collect();
     let cards = interfaces().into_iter().filter(|interface| is_card(&interface.name));
     let mut seen: BTreeSet<IpAddr> = likeliest.iter().copied().collect();
-    likeliest.extend(cards.flat_map(|card| card.ips).filter(|ip| seen.insert(*ip)));
+    likeliest.extend(cards.flat_map(|card| card.subnets).map(|subnet| subnet.ip).filter(|ip| seen.insert(*ip)));
     likeliest
 }

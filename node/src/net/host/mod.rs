@@ -17,6 +17,7 @@ mod intake;
 mod interfaces;
 mod listen;
 mod mdns;
+mod neighbours;
 mod redeem;
 mod resolve;
 mod stream;

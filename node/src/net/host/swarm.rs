@@ -31,7 +31,7 @@ use super::{
     behaviour::{self, Behaviour, BehaviourEvent},
     data::DataConnections,
     dial::{DialId, Dials, OwnAddresses, Purpose},
-    discovery::{self, Discovery},
+    discovery::Discovery,
     door::{Door, Refusals},
     handler::{Bulk, Event},
     ids::{self, Libp2pId},
@@ -105,7 +105,7 @@ impl Driver {
         let listeners = listen::open(&mut swarm, &config.listen, next_ports)?;
         let version = behaviour::identify_version(config);
         let now = Instant::now();
-        let mdns = config.mdns.then(|| Mdns::new(now, me, discovery::QUERY_FEW));
+        let mdns = config.mdns.then(|| Mdns::new(now, me));
         let discovery = Discovery::new(now, mdns, version, behaviour::protocol(config, "kad/1"));
         let driver = Self {
             swarm,
@@ -154,7 +154,7 @@ impl Driver {
                 },
                 event = self.swarm.select_next_some(), if room => self.on_swarm_event(event),
                 found = self.discovery.heard(), if room => {
-                    let event = self.discovery.on_heard(Instant::now(), found);
+                    let event = self.discovery.neighbours.on_heard(Instant::now(), found);
                     self.outbox.extend(event);
                 }
                 Some(lookup) = self.lookups.join_next(), if room => {
@@ -197,7 +197,7 @@ impl Driver {
     }
 
     async fn shut_down(&mut self) {
-        self.discovery.stop();
+        self.discovery.stop().await;
         for listener in std::mem::take(&mut self.listeners) {
             self.swarm.remove_listener(listener);
         }
@@ -336,6 +336,7 @@ impl Driver {
                     Purpose::Data { .. } => None,
                 });
                 self.links.insert(connection, peer);
+                self.discovery.on_links(self.links.len());
                 let address = self.remotes.get(&connection).cloned().unwrap_or_else(Multiaddr::empty);
                 let reached = self.reached.remove(&connection);
                 self.outbox.push_back(HostEvent::Link { peer, connection, stream, dialer, dial, address, reached });
@@ -369,6 +370,7 @@ impl Driver {
         self.data.iter_mut().for_each(|data| data.closed(Instant::now(), peer, connection));
         self.carriers.remove(&connection);
         if self.links.remove(&connection).is_some() {
+            self.discovery.on_links(self.links.len());
             self.outbox.push_back(HostEvent::LinkClosed { peer, connection });
             if !self.links.values().any(|other| *other == peer) {
                 self.close_carriers(peer);

@@ -27,6 +27,7 @@ use libp2p::{
     multiaddr::Protocol,
     quic,
 };
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     HostConfig, HostError,
@@ -78,6 +79,8 @@ pub(super) enum Refused {
     Ignored,
     #[error("timed out")]
     TimedOut,
+    #[error("the remote speaks libp2p, but did not answer as a Banyan node in time")]
+    NoNode,
 }
 
 /// Keeps an error of the system visible: the `source` of the `Either`s that libp2p wraps errors in is
@@ -168,28 +171,33 @@ impl Checked {
         let (me, mesh, door) = (self.me, self.mesh.clone(), self.door.clone());
         let mine = ids::from_libp2p(&me).expect("this host has an Ed25519 key");
         let own_door = door.clone();
-        let checked = async move {
-            let (found, mut muxer) = connecting.await?;
-            let Some(peer) = ids::from_libp2p(&found) else { return Err(io::Error::other(Refused::NotEd25519)) };
-            if found == me {
-                return Err(io::Error::other(Refused::Myself));
-            }
-            match way {
-                Way::Dialled(Some(expected)) if expected != found => {
-                    return Err(io::Error::other(Refused::WrongPeer(peer)));
-                }
-                Way::Dialled(_) => door.dial(&mut muxer, door::binding(&mesh, mine, peer)).await?,
-                Way::Accepted(_) => door.listen(&mut muxer, door::binding(&mesh, peer, mine)).await?,
-            }
-            Ok((found, muxer))
-        };
         let limit = match way {
             Way::Dialled(_) => DIAL_TIMEOUT,
             Way::Accepted(_) => HANDSHAKE_TIMEOUT,
         };
+        let checked = async move {
+            let deadline = Instant::now() + limit;
+            let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, Refused::TimedOut);
+            let (found, mut muxer) = timeout_at(deadline, connecting).await.map_err(timed_out)??;
+            let Some(peer) = ids::from_libp2p(&found) else { return Err(io::Error::other(Refused::NotEd25519)) };
+            if found == me {
+                return Err(io::Error::other(Refused::Myself));
+            }
+            let admission = async {
+                match way {
+                    Way::Dialled(Some(expected)) if expected != found => {
+                        Err(io::Error::other(Refused::WrongPeer(peer)))
+                    }
+                    Way::Dialled(_) => door.dial(&mut muxer, door::binding(&mesh, mine, peer)).await,
+                    Way::Accepted(_) => door.listen(&mut muxer, door::binding(&mesh, peer, mine)).await,
+                }
+            };
+            // The remote has answered TLS, so its silence now is not that of a firewall or of a dead host.
+            timeout_at(deadline, admission).await.map_err(|_| io::Error::other(Refused::NoNode))??;
+            Ok((found, muxer))
+        };
         async move {
-            let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, Refused::TimedOut));
-            let checked = tokio::time::timeout(limit, checked).await.unwrap_or_else(timed_out);
+            let checked = checked.await;
             if let Way::Accepted(Some(host)) = way {
                 own_door.note(host, checked.is_ok());
             }

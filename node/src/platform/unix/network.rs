@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
@@ -39,11 +39,23 @@ pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
     group
 }
 
-/// Leaves out what comes in for groups that only other sockets have joined, on whichever interface.
-pub(crate) fn hear_joined_groups_only(socket: &Socket, v6: bool) -> io::Result<()> {
+/// The address to bind a socket to that both hears an mDNS group and sends to it.
+///
+/// Bound to the group, the socket leaves unicast packets to the system's own responder (RFC 6762, 15.1), and over IPv6 it hears
+/// its own interface only. The BSDs would send from the group's address, so they get the wildcard.
+pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
+    match group {
+        _ if cfg!(any(target_os = "android", target_os = "linux")) => group,
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, group.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, group.port()).into(),
+    }
+}
+
+/// Keeps an IPv4 socket from hearing groups that only other sockets have joined, on whichever interface.
+pub(crate) fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]
-    if v6 { socket.set_multicast_all_v6(false) } else { socket.set_multicast_all_v4(false) }?;
-    let _ = (socket, v6);
+    socket.set_multicast_all_v4(false)?;
+    let _ = socket;
     Ok(())
 }
 

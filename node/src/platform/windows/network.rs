@@ -2,7 +2,7 @@
 
 use std::{
     env, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
@@ -43,8 +43,13 @@ pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
     }
 }
 
+/// The address to bind a socket to that both hears an mDNS group and sends to it.
+pub(crate) const fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
+    SocketAddr::new(bound_for_group(group.ip()), group.port())
+}
+
 /// Leaves out what comes in for groups that only other sockets have joined: so it is anyway.
-pub(crate) const fn hear_joined_groups_only(_: &Socket, _v6: bool) -> io::Result<()> {
+pub(crate) const fn hear_joined_groups_only(_: &Socket) -> io::Result<()> {
     Ok(())
 }
 

@@ -138,3 +138,24 @@ async fn a_host_that_storms_is_not_heard_and_others_are() {
     let mut member = host(&[1], &[]).await;
     linked(&mut member, &mut b).await;
 }
+
+#[tokio::test]
+async fn another_libp2p_program_is_not_taken_for_a_silent_host() {
+    let mut stranger = SwarmBuilder::with_new_identity()
+        .with_tokio()
+        .with_tcp(Default::default(), libp2p::tls::Config::new, || super::super::yamux::Yamux)
+        .expect("a transport")
+        .with_behaviour(|_| libp2p::swarm::dummy::Behaviour)
+        .expect("a behaviour")
+        .build();
+    stranger.listen_on(TCP.parse().expect("an address")).expect("it listens");
+    let SwarmEvent::NewListenAddr { address, .. } = stranger.select_next_some().await else {
+        panic!("it listens first")
+    };
+    let mut a = host(&[], &[]).await;
+    a.dial(None, &[address]);
+    // It completes TLS, but is not polled again, so its connection stays open and unanswered.
+    while !matches!(within(stranger.select_next_some()).await, SwarmEvent::IncomingConnection { .. }) {}
+    let failure = a.failure().await;
+    assert!(matches!(&failure, DialFailure::Handshake(reason) if reason.contains("speaks libp2p")), "{failure:?}");
+}
