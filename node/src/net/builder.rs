@@ -9,7 +9,7 @@ use std::{
 
 use banyan_gossip::{Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy};
 use banyan_tree::Rules;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::{
     admission::Admission,
@@ -22,6 +22,7 @@ use super::{
     library::{Library, port::Port},
     meters::Meters,
     node::Node,
+    seeds,
     streams::session::Incoming,
     types::{BuildError, KeyFileError},
     verified::SharedKeys,
@@ -274,6 +275,8 @@ impl Builder {
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
         let (requests, from_users) = mpsc::channel(REQUESTS);
+        let (bootstraps, watched) = watch::channel(bootstraps);
+        tokio::spawn(seeds::run(watched, host.clone(), requests.downgrade()));
         let started = Instant::now();
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();

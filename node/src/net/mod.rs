@@ -29,6 +29,7 @@ mod path;
 pub mod publisher;
 mod pull;
 mod sealer;
+mod seeds;
 pub mod streams;
 pub mod subscriber;
 pub(crate) mod system;

@@ -19,6 +19,7 @@ mod library_jobs;
 mod library_kills;
 mod live;
 mod many_tracks;
+mod one_mesh;
 mod open;
 mod page;
 mod power_cut;

@@ -11,7 +11,7 @@ use banyan_tree::Rules;
 use tokio::sync::oneshot;
 
 use super::{Core, events::event_id, links::DialFor};
-use crate::net::{host::Multiaddr, types::NodeError};
+use crate::net::{host::Multiaddr, seeds::Members, types::NodeError};
 
 /// A change that a user of the node asks for.
 #[derive(Debug)]
@@ -34,6 +34,8 @@ pub(crate) enum ControlRequest {
     Join(Multiaddr, oneshot::Sender<Result<PeerId, NodeError>>),
     /// Join by these addresses from now on, and by those that an invitation named.
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
+    /// Who is in the mesh, and where.
+    Members(oneshot::Sender<Members>),
 }
 
 impl Core {
@@ -66,11 +68,18 @@ impl Core {
                 self.joining.insert(dial, reply);
                 self.try_dial(dial, None, vec![address]);
             }
+            ControlRequest::Members(reply) => {
+                let rows = || self.mesh.table().iter_live();
+                let peers =
+                    rows().map(|row| row.peer).chain(self.links.keys().copied()).chain([self.mesh.me()]).collect();
+                let addresses = rows().flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
+                let _ = reply.send(Members { peers, addresses });
+            }
             ControlRequest::Bootstraps(addresses, reply) => {
                 self.dials.retain(|_, purpose| !matches!(purpose, DialFor::Bootstrap(_)));
-                self.bootstraps.splice(..self.bootstraps_named, addresses.iter().cloned());
+                self.bootstraps.send_modify(|all| drop(all.splice(..self.bootstraps_named, addresses.iter().cloned())));
                 self.bootstraps_named = addresses.len();
-                self.mesh.set_bootstraps(now, self.bootstraps.len());
+                self.mesh.set_bootstraps(now, self.bootstraps.borrow().len());
                 let _ = reply.send(());
             }
         }

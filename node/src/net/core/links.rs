@@ -144,7 +144,7 @@ impl Core {
     }
 
     pub(super) fn dial_bootstrap(&mut self, index: usize) {
-        let addresses = self.bootstraps.get(index).cloned().into_iter().collect();
+        let addresses = self.bootstraps.borrow().get(index).cloned().into_iter().collect();
         self.dial(DialFor::Bootstrap(index), None, addresses);
     }
 
@@ -179,7 +179,7 @@ impl Core {
                 self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable });
             }
             Some(DialFor::Bootstrap(index)) => {
-                let address = self.bootstraps.get(index).map(ToString::to_string).unwrap_or_default();
+                let address = self.bootstraps.borrow().get(index).map(ToString::to_string).unwrap_or_default();
                 // A name that all nodes share, as that of a headless service, leads to others as well in a while.
                 let shared = *reason == DialFailure::SelfDial && address.starts_with("/dns");
                 let to_self = *reason == DialFailure::SelfDial && !shared;

@@ -30,7 +30,7 @@ use std::{
 
 use banyan_gossip::{Keys, PeerId, TrackName};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::sleep_until,
 };
 
@@ -140,7 +140,7 @@ pub(crate) struct Parts {
     pub(crate) events: Arc<EventLog>,
     pub(crate) started: Instant,
     pub(crate) data_dir: Option<DataDir>,
-    pub(crate) bootstraps: Vec<Multiaddr>,
+    pub(crate) bootstraps: watch::Sender<Vec<Multiaddr>>,
     /// So many of them were named by the user; the others are known from an invitation.
     pub(crate) bootstraps_named: usize,
     pub(crate) hello: Hello,
@@ -175,7 +175,8 @@ pub(crate) struct Core {
     mesh: Mesh,
     host: Host,
     data_dir: Option<DataDir>,
-    bootstraps: Vec<Multiaddr>,
+    /// Also watched by [`super::seeds`].
+    bootstraps: watch::Sender<Vec<Multiaddr>>,
     bootstraps_named: usize,
     hello: Hello,
     track_config: TrackConfig,

@@ -12,6 +12,7 @@ use libp2p::{
     connection_limits::Exceeded,
     swarm::{ConnectionId, DialError},
 };
+use tokio::sync::oneshot;
 
 use super::{
     DialFailure,
@@ -38,6 +39,8 @@ pub(super) enum Purpose {
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
     /// A connection for bulk streams, by [`Bulk::carrier`](super::handler::Bulk::carrier).
     Data { peer: PeerId, carrier: usize },
+    /// A connection that only finds out who answers.
+    Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
 }
 
 /// A dial under way.
@@ -65,6 +68,7 @@ impl Dial {
         match &self.purpose {
             Purpose::Link { peer, .. } => *peer,
             Purpose::Data { peer, .. } => Some(*peer),
+            Purpose::Identify(_) => None,
         }
     }
 
@@ -142,6 +146,11 @@ impl OwnAddresses {
         if self.learnt.len() < OWN_MAX {
             self.learnt.insert(resolve::unzoned(&resolve::bare(address)), now);
         }
+    }
+
+    /// Lets an address be dialled again: behind a load balancer it leads here only sometimes.
+    pub(super) fn forget(&mut self, address: &Multiaddr) {
+        self.learnt.remove(&resolve::unzoned(address));
     }
 
     fn contains(&self, now: Instant, bare: &Multiaddr) -> bool {

@@ -10,6 +10,7 @@ use libp2p::{
         dial_opts::{DialOpts, PeerCondition},
     },
 };
+use tokio::sync::oneshot;
 
 use super::{
     DialFailure, HostEvent,
@@ -33,6 +34,14 @@ impl Driver {
             return;
         };
         self.resolve(id, addresses);
+    }
+
+    pub(super) fn identify(&mut self, address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>>) {
+        self.own.forget(&address);
+        // Without room the reply is dropped, which its receiver understands.
+        if let Some(id) = self.dials.start(Purpose::Identify(reply)) {
+            self.resolve(id, vec![address]);
+        }
     }
 
     fn resolve(&mut self, id: DialId, addresses: Vec<Multiaddr>) {
@@ -112,6 +121,7 @@ impl Driver {
                 }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
+            Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {
                 let link = self.link_of(&peer);
                 for reply in self.data[carrier].failed(Instant::now(), peer, link, &reason) {

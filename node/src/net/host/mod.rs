@@ -48,6 +48,7 @@ pub use door::{Door, Refusals};
 pub(crate) use interfaces::likeliest;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
 pub(crate) use redeem::{RedeemError, redeem};
+pub(crate) use resolve::resolve_all;
 pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_address};
 pub use stream::Stream;
 
@@ -270,6 +271,7 @@ pub enum HostEvent {
 #[derive(Debug)]
 enum Command {
     Dial { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
+    Identify { address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>> },
     OpenData { peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply },
     CloseLink { connection: ConnectionId },
     Disconnect { peer: PeerId },
@@ -343,6 +345,15 @@ impl Host {
     #[must_use]
     pub fn try_dial(&self, dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr>) -> bool {
         self.commands.try_send(Command::Dial { dial, peer, addresses }).is_ok()
+    }
+
+    /// Finds out which node of the mesh answers at an address, without making a link: a second link to a peer would replace
+    /// the first. Must not be awaited by the task that reads the events.
+    pub(crate) async fn identify(&self, address: Multiaddr) -> Result<PeerId, DialFailure> {
+        let (reply, answer) = oneshot::channel();
+        // A command that cannot be sent drops `reply`.
+        let _ = self.commands.send(Command::Identify { address, reply }).await;
+        answer.await.unwrap_or_else(|_| Err(DialFailure::Denied("the host is busy, or has stopped".into())))
     }
 
     /// Opens a data stream: on a data connection, which is dialled if there is none and closed 10 s

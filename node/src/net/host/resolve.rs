@@ -14,7 +14,7 @@ use super::{ids::Libp2pId, interfaces};
 pub const DEFAULT_PORT: u16 = 22_692;
 /// Most addresses of one dial; more are ignored.
 pub(super) const ADDRESSES_MAX: usize = 16;
-/// Most addresses taken from one name.
+/// Most addresses taken from one name for one dial.
 const IPS_PER_NAME_MAX: usize = 8;
 /// Longest resolution of one name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -214,6 +214,15 @@ pub(super) fn is_loopback(address: &Multiaddr) -> bool {
 /// Replaces names by the IP addresses that the system's resolver knows now, and link-local addresses without a zone by one
 /// for each interface. What cannot be dialled or resolved is left out; the last reason for that is told.
 pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Option<String>) {
+    resolve_at_most(addresses, IPS_PER_NAME_MAX).await
+}
+
+/// Up to `ips_max` addresses behind a name; an IP address stands for itself.
+pub(crate) async fn resolve_all(address: Multiaddr, ips_max: usize) -> Vec<Multiaddr> {
+    resolve_at_most(vec![address], ips_max).await.0
+}
+
+async fn resolve_at_most(addresses: Vec<Multiaddr>, ips_max: usize) -> (Vec<Multiaddr>, Option<String>) {
     let (mut resolved, mut reason) = (Vec::new(), None);
     for address in addresses.into_iter().take(ADDRESSES_MAX) {
         let shape = match dialable(&address) {
@@ -241,9 +250,7 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Optio
                     Family::V6 => ip.is_ipv6(),
                 });
                 let before = resolved.len();
-                resolved.extend(
-                    ips.take(IPS_PER_NAME_MAX).map(|ip| shape.at(ip)).filter(|address| dialable(address).is_ok()),
-                );
+                resolved.extend(ips.take(ips_max).map(|ip| shape.at(ip)).filter(|address| dialable(address).is_ok()));
                 if resolved.len() == before {
                     reason = Some(format!("{name} has no usable address"));
                 }

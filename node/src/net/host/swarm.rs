@@ -5,7 +5,7 @@
 //! connections have tasks of their own and flow on meanwhile.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     future::pending,
     num::NonZeroU8,
     time::{Duration, Instant},
@@ -16,6 +16,7 @@ use futures::StreamExt;
 use libp2p::{
     Multiaddr, Swarm,
     core::{ConnectedPoint, transport::ListenerId},
+    identify,
     identity::Keypair,
     metrics::{Metrics, Recorder, Registry},
     swarm::{self, ConnectionId, SwarmEvent},
@@ -70,6 +71,8 @@ pub(super) struct Driver {
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections without one that carry bulk streams.
     carriers: BTreeMap<ConnectionId, PeerId>,
+    /// Connections of [`Purpose::Identify`] that have done their job.
+    identified: BTreeSet<ConnectionId>,
     /// Where connections lead; of a dialled one, the address dialled.
     remotes: BTreeMap<ConnectionId, Multiaddr>,
     /// By which own addresses incoming connections came.
@@ -118,6 +121,7 @@ impl Driver {
             data: Default::default(),
             links: BTreeMap::new(),
             carriers: BTreeMap::new(),
+            identified: BTreeSet::new(),
             remotes: BTreeMap::new(),
             reached: BTreeMap::new(),
             discovery,
@@ -220,6 +224,7 @@ impl Driver {
         let now = Instant::now();
         match command {
             Command::Dial { dial, peer, addresses } => self.dial_link(dial, peer, addresses),
+            Command::Identify { address, reply } => self.identify(address, reply),
             Command::OpenData { peer, addresses, reply } => self.open_data(peer, addresses, reply),
             Command::CloseLink { connection, .. } => {
                 self.swarm.close_connection(connection);
@@ -252,6 +257,12 @@ impl Driver {
                 self.on_stream_event(&peer, connection, event);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Identify(event)) => {
+                // Closed any sooner, the remote might still be in the handshake, and count a refusal.
+                if let identify::Event::Received { connection_id, .. } = &event
+                    && self.identified.remove(connection_id)
+                {
+                    self.swarm.close_connection(*connection_id);
+                }
                 self.discovery.on_identify(event, &self.remotes);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Kad(event)) => {
@@ -311,6 +322,16 @@ impl Driver {
             self.reached.insert(connection, local_addr.clone());
         }
         let Some((id, dial)) = self.dials.waiting_for(connection) else { return };
+        if matches!(dial.purpose, Purpose::Identify(_)) {
+            self.dials.detach(connection);
+            self.identified.insert(connection);
+            if let (Some(Purpose::Identify(reply)), Some(peer)) =
+                (self.dials.finish(id).map(|dial| dial.purpose), ids::from_libp2p(peer))
+            {
+                let _ = reply.send(Ok(peer));
+            }
+            return;
+        }
         // A link's dial waits on for its control stream.
         if let Purpose::Data { peer: wanted, carrier } = dial.purpose {
             debug_assert_eq!(ids::from_libp2p(peer), Some(wanted), "the swarm checks the peer of a dial");
@@ -333,7 +354,7 @@ impl Driver {
                 let finished = self.dials.detach(connection).and_then(|id| self.dials.finish(id));
                 let dial = finished.and_then(|finished| match finished.purpose {
                     Purpose::Link { dial, .. } => Some(dial),
-                    Purpose::Data { .. } => None,
+                    Purpose::Data { .. } | Purpose::Identify(_) => None,
                 });
                 self.links.insert(connection, peer);
                 self.discovery.on_links(self.links.len());
@@ -365,6 +386,7 @@ impl Driver {
 
     fn on_closed(&mut self, peer: &Libp2pId, connection: ConnectionId, cause: Option<String>) {
         self.remotes.remove(&connection);
+        self.identified.remove(&connection);
         self.reached.remove(&connection);
         let Some(peer) = ids::from_libp2p(peer) else { return };
         self.data.iter_mut().for_each(|data| data.closed(Instant::now(), peer, connection));

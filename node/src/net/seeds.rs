@@ -1,0 +1,225 @@
+//! Makes one mesh of all nodes that share a bootstrap name or address.
+//!
+//! The mesh joins by the first node that answers at a bootstrap address. Nodes that start together, or during a partition, can
+//! so end up in several meshes. This task looks behind the bootstrap addresses again and again. Each *seed*, an address behind
+//! them, must be in the row of a member. If it is not, the task asks who answers there, and joins that node if it is a stranger.
+//! A load balancer's address is in no row, so it is asked repeatedly, and in time leads to every part.
+//!
+//! A whole mesh costs one name lookup per round and no connection.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use futures::future::join_all;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::timeout,
+};
+
+use super::{
+    core::{ControlRequest, Request},
+    host::{self, DialFailure, Host, Multiaddr, Protocol},
+};
+
+/// Most addresses taken from one name, and most seeds remembered.
+const SEEDS_MAX: usize = 1024;
+/// Most seeds that are asked in one round.
+const ASKED_MAX: usize = 8;
+/// A seed that no name has led to for this long is forgotten.
+const SEED_LIFE: Duration = Duration::from_secs(600);
+/// Pause between rounds after news; it doubles from here.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// Longest pause while this node is alone or a seed is silent, and longest pause otherwise.
+const SEEKING_PAUSE: Duration = Duration::from_secs(8);
+const SETTLED_PAUSE: Duration = Duration::from_secs(30);
+/// All pauses hold for this many members. Larger meshes stretch them, so that a seed is not asked more often.
+const MEMBERS_PER_PAUSE: usize = 24;
+
+/// The mesh as this node knows it, itself included.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    pub(crate) peers: BTreeSet<PeerId>,
+    /// The addresses in their rows.
+    pub(crate) addresses: BTreeSet<String>,
+}
+
+/// Who answered at a seed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    /// A node that belongs to this mesh, and is no member yet.
+    Stranger,
+    /// A member, or something that will never be one.
+    Settled,
+    Nobody,
+}
+
+#[derive(Debug)]
+struct Seed {
+    resolved: Instant,
+    asked: Option<Instant>,
+}
+
+/// Decides which seeds to ask, and when.
+#[derive(Debug)]
+struct Rounds {
+    seeds: BTreeMap<Multiaddr, Seed>,
+    pause: Duration,
+}
+
+impl Rounds {
+    const fn new() -> Self {
+        Self { seeds: BTreeMap::new(), pause: FIRST_PAUSE }
+    }
+
+    /// Begins a round: the seeds that no member accounts for, those first that were asked longest ago.
+    fn choose(&mut self, now: Instant, mut resolved: Vec<Multiaddr>, members: &Members) -> Vec<Multiaddr> {
+        self.seeds.retain(|_, seed| now < seed.resolved + SEED_LIFE);
+        resolved.sort();
+        resolved.dedup();
+        fastrand::shuffle(&mut resolved);
+        resolved.retain(|address| {
+            let has_room = self.seeds.len() < SEEDS_MAX || self.seeds.contains_key(address);
+            if has_room {
+                let new = || {
+                    self.pause = Duration::ZERO;
+                    Seed { resolved: now, asked: None }
+                };
+                self.seeds.entry(address.clone()).or_insert_with(new).resolved = now;
+            }
+            has_room && !members.addresses.contains(&address.to_string())
+        });
+        resolved.sort_by_key(|address| self.seeds[address].asked);
+        if resolved.get(ASKED_MAX).is_some_and(|address| self.seeds[address].asked.is_none()) {
+            self.pause = Duration::ZERO;
+        }
+        resolved.truncate(ASKED_MAX);
+        for address in &resolved {
+            self.seeds.entry(address.clone()).and_modify(|seed| seed.asked = Some(now));
+        }
+        resolved
+    }
+
+    /// Ends a round, and returns the pause before the next.
+    fn finish(&mut self, answers: &[Answer], members: &Members) -> Duration {
+        let is_seeking = members.peers.len() <= 1 || answers.contains(&Answer::Nobody);
+        let longest = if is_seeking { SEEKING_PAUSE } else { SETTLED_PAUSE };
+        self.pause = if answers.contains(&Answer::Stranger) {
+            FIRST_PAUSE
+        } else {
+            (2 * self.pause).clamp(FIRST_PAUSE, longest)
+        };
+        self.pause * members.peers.len().div_ceil(MEMBERS_PER_PAUSE).max(1) as u32
+    }
+}
+
+/// Runs until the core drops the sender of `bootstraps`.
+pub(super) async fn run(mut bootstraps: watch::Receiver<Vec<Multiaddr>>, host: Host, core: mpsc::WeakSender<Request>) {
+    let (mut rounds, mut pause) = (Rounds::new(), FIRST_PAUSE);
+    loop {
+        // Drawn, so that nodes that started together do not ask together.
+        match timeout(pause.mul_f64(0.75 + fastrand::f64() / 2.0), bootstraps.changed()).await {
+            Ok(Ok(())) => (rounds, pause) = (Rounds::new(), FIRST_PAUSE),
+            Ok(Err(_)) => return,
+            Err(_) => {
+                let addresses = bootstraps.borrow().clone();
+                let Some(next) = round(&mut rounds, addresses, &host, &core).await else { return };
+                pause = next;
+            }
+        }
+    }
+}
+
+/// Returns the pause before the next round; `None`: the node has ended.
+async fn round(
+    rounds: &mut Rounds,
+    mut bootstraps: Vec<Multiaddr>,
+    host: &Host,
+    core: &mpsc::WeakSender<Request>,
+) -> Option<Duration> {
+    // An address with a peer id means that one peer, and the mesh dials it.
+    bootstraps.retain(|address| !matches!(address.iter().last(), Some(Protocol::P2p(_))));
+    if bootstraps.is_empty() {
+        return Some(SEED_LIFE);
+    }
+    let resolved = join_all(bootstraps.into_iter().map(|address| host::resolve_all(address, SEEDS_MAX))).await;
+    let members = ask(core, ControlRequest::Members).await?;
+    let asked = rounds.choose(Instant::now(), resolved.concat(), &members).into_iter().map(async |seed| {
+        match host.identify(seed.clone()).await {
+            Ok(peer) if !members.peers.contains(&peer) => {
+                // Gossip may have brought it meanwhile.
+                if ask(core, ControlRequest::Members).await.is_some_and(|members| !members.peers.contains(&peer)) {
+                    tracing::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
+                    ask(core, |reply| ControlRequest::Join(seed, reply)).await;
+                }
+                Answer::Stranger
+            }
+            Ok(_) | Err(DialFailure::SelfDial | DialFailure::NotThisMesh) => Answer::Settled,
+            Err(_) => Answer::Nobody,
+        }
+    });
+    let answers = join_all(asked).await;
+    Some(rounds.finish(&answers, &members))
+}
+
+async fn ask<T>(
+    core: &mpsc::WeakSender<Request>,
+    request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,
+) -> Option<T> {
+    let (reply, answer) = oneshot::channel();
+    core.upgrade()?.send(Request::Control(request(reply))).await.ok()?;
+    answer.await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seeds(count: usize) -> Vec<Multiaddr> {
+        (1..=count).map(|port| format!("/ip4/192.0.2.1/tcp/{port}").parse().expect("an address")).collect()
+    }
+
+    fn members(seeds: &[Multiaddr]) -> Members {
+        let peers = (0..seeds.len()).map(|number| PeerId::from_key_bytes([number as u8; 32])).collect();
+        Members { peers, addresses: seeds.iter().map(ToString::to_string).collect() }
+    }
+
+    #[test]
+    fn every_seed_outside_of_the_mesh_is_asked_before_the_pause_grows() {
+        let (now, mut rounds, all) = (Instant::now(), Rounds::new(), seeds(100));
+        let (members, mut asked) = (members(&all[..4]), BTreeSet::new());
+        for _ in 0..96 / ASKED_MAX {
+            assert_eq!(rounds.pause, FIRST_PAUSE);
+            asked.extend(rounds.choose(now, all.clone(), &members));
+            rounds.finish(&[Answer::Nobody], &members);
+        }
+        assert_eq!(asked, all[4..].iter().cloned().collect());
+        let pauses = [(); 4].map(|()| rounds.finish(&[Answer::Nobody], &members).as_secs());
+        assert_eq!(pauses, [4, 8, 8, 8]);
+        assert_eq!(rounds.finish(&[Answer::Stranger], &members), FIRST_PAUSE);
+    }
+
+    #[test]
+    fn a_whole_mesh_is_not_dialled_and_a_new_seed_is_news() {
+        let (now, mut rounds, all) = (Instant::now(), Rounds::new(), seeds(5));
+        let members = members(&all[..4]);
+        for _ in 0..8 {
+            assert_eq!(rounds.choose(now, all[..4].to_vec(), &members), []);
+            rounds.finish(&[], &members);
+        }
+        assert_eq!(rounds.pause, SETTLED_PAUSE);
+        assert_eq!(rounds.choose(now, all.clone(), &members), all[4..]);
+        assert_eq!(rounds.finish(&[Answer::Nobody], &members), FIRST_PAUSE);
+    }
+
+    #[test]
+    fn remembered_seeds_are_bounded() {
+        let (now, mut rounds) = (Instant::now(), Rounds::new());
+        rounds.choose(now, seeds(SEEDS_MAX + 1), &Members::default());
+        assert_eq!(rounds.seeds.len(), SEEDS_MAX);
+        rounds.choose(now + SEED_LIFE, seeds(1), &Members::default());
+        assert_eq!(rounds.seeds.len(), 1);
+    }
+}

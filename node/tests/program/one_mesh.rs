@@ -1,0 +1,80 @@
+//! Nodes become one mesh behind a load balancer and behind port mappings, both played by a TCP proxy.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use banyan_node::{Builder, Node};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    time::{sleep, timeout},
+};
+
+use crate::kit::process::LIMIT;
+
+/// Passes each connection on to one of its targets, drawn at random.
+struct Proxy {
+    address: SocketAddr,
+    targets: Arc<Mutex<Vec<SocketAddr>>>,
+}
+
+impl Proxy {
+    async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let proxy = Self { address: listener.local_addr().expect("it is bound"), targets: Arc::default() };
+        let targets = Arc::clone(&proxy.targets);
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let Some(target) = fastrand::choice(targets.lock().expect("not poisoned").clone()) else { continue };
+                tokio::spawn(
+                    async move { copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await },
+                );
+            }
+        });
+        proxy
+    }
+
+    fn lead_to(&self, targets: &[SocketAddr]) {
+        *self.targets.lock().expect("not poisoned") = targets.to_vec();
+    }
+}
+
+fn builder() -> Builder {
+    Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0")
+}
+
+async fn address(node: &Node) -> SocketAddr {
+    let address = node.addresses().await.expect("it listens").remove(0);
+    ([127, 0, 0, 1], address.rsplit('/').next().and_then(|port| port.parse().ok()).expect("a port")).into()
+}
+
+async fn has_peers(node: &Node, peers: usize) {
+    let wait = async {
+        while node.status().await.expect("it runs").peers < peers {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(2 * LIMIT, wait).await.unwrap_or_else(|_| panic!("never {peers} peers"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_meshes_behind_one_address_become_one() {
+    let balancer = Proxy::start().await;
+    let start = async || builder().bootstrap(balancer.address.to_string()).start().await.expect("it starts");
+    // The first of each pair has no bootstrap address, and the second is linked to the node that its address led to.
+    let (mut pairs, mut targets) = (Vec::new(), Vec::new());
+    for _ in 0..2 {
+        let first = builder().start().await.expect("it starts");
+        targets.push(address(&first).await);
+        balancer.lead_to(&targets[targets.len() - 1..]);
+        let second = start().await;
+        has_peers(&second, 1).await;
+        pairs.push([first, second]);
+    }
+    for node in pairs.iter().flatten() {
+        has_peers(node, 3).await;
+    }
+}
