@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy};
+use banyan_gossip::{
+    Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy,
+    row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
+};
 use banyan_tree::Rules;
 use tokio::sync::{mpsc, watch};
 
@@ -56,6 +59,7 @@ pub struct Builder {
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) listen: Vec<String>,
+    pub(crate) advertise: Vec<String>,
     pub(crate) bootstrap: Vec<String>,
     pub(crate) mdns: bool,
     pub(crate) capacity: Option<u16>,
@@ -113,6 +117,14 @@ impl Builder {
     #[must_use]
     pub fn listen(mut self, multiaddr: impl Into<String>) -> Self {
         self.listen.push(multiaddr.into());
+        self
+    }
+
+    /// An address at which others reach this node, in the forms of [`Builder::bootstrap`], for example the outer one of a port
+    /// mapping; may be given up to eight times. Default: the addresses that the node listens on, and those at which peers see it.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.advertise.push(address.into());
         self
     }
 
@@ -232,7 +244,7 @@ impl Builder {
     /// # Errors
     /// [`BuildError`]: nothing is left running.
     pub async fn start(self) -> Result<Node, BuildError> {
-        let Addresses { mut bootstraps, listen } = self.addresses()?;
+        let Addresses { mut bootstraps, listen, advertise } = self.addresses()?;
         let next_ports = if self.listen.is_empty() { NEXT_PORTS } else { 0 };
         let (data_dir, identity) = match &self.data_dir {
             Some(path) => DataDir::open(path).map(|(dir, identity)| (Some(dir), identity))?,
@@ -252,6 +264,7 @@ impl Builder {
             incarnation: identity.incarnation,
             instance: fastrand::u64(..),
             asks: true,
+            observed: None,
         };
         let door = self.door()?;
         let host_config = HostConfig {
@@ -303,6 +316,7 @@ impl Builder {
             data_dir,
             bootstraps,
             bootstraps_named: self.bootstrap.len(),
+            advertise,
             hello,
             track_config: TrackConfig { behind_max: self.max_delay, ..TrackConfig::default() },
             // Not those of the mesh: seals are many, and each node verifies them for itself.
@@ -338,7 +352,16 @@ impl Builder {
         check_tags(&self.tags).map_err(|error| BuildError::Tags(error.to_string()))?;
         let default = default_listen();
         let listen = if self.listen.is_empty() { &default[..] } else { &self.listen };
+        let advertise = addresses(&self.advertise, host::parse_address)?;
+        let unfit = |address: &Multiaddr, reason| BuildError::Address { address: address.to_string(), reason };
+        if let Some(address) = advertise.get(ADDRESSES_MAX) {
+            return Err(unfit(address, format!("at most {ADDRESSES_MAX} addresses can be advertised")));
+        }
+        if let Some(address) = advertise.iter().find(|address| address.to_string().len() > ADDRESS_BYTES_MAX) {
+            return Err(unfit(address, format!("an advertised address has at most {ADDRESS_BYTES_MAX} bytes")));
+        }
         Ok(Addresses {
+            advertise,
             bootstraps: addresses(&self.bootstrap, host::parse_address)?,
             listen: addresses(listen, host::parse_listen_address)?,
         })
@@ -380,6 +403,7 @@ impl Builder {
 struct Addresses {
     bootstraps: Vec<Multiaddr>,
     listen: Vec<Multiaddr>,
+    advertise: Vec<Multiaddr>,
 }
 
 impl Default for Builder {
@@ -391,6 +415,7 @@ impl Default for Builder {
             heartbeat: None,
             data_dir: None,
             listen: Vec::new(),
+            advertise: Vec::new(),
             bootstrap: Vec::new(),
             mdns: true,
             capacity: None,

@@ -49,7 +49,9 @@ impl Node {
             facts.refusals.push(("of another mesh, or without a key of this one".to_owned(), door.refused));
         }
         let asked = facts.linked.iter().take(ASKED_MAX).enumerate();
-        let answers = join_all(asked.map(|(index, peer)| self.probe(&peer.peer_id, index < DIALLING_BACK_MAX))).await;
+        // A dial from this machine passes no firewall and no port mapping.
+        let dialling_back = facts.remote.min(DIALLING_BACK_MAX);
+        let answers = join_all(asked.map(|(index, peer)| self.probe(&peer.peer_id, index < dialling_back))).await;
         let answers: Vec<Answer> = answers.into_iter().flatten().collect();
         let mut findings = vec![node(&facts), peers(&facts), clock(&answers), version(&answers), reachable(&answers)];
         findings.push(self.packets(&facts).await);
@@ -195,10 +197,15 @@ fn version(answers: &[Answer]) -> Finding {
 }
 
 fn reachable(answers: &[Answer]) -> Finding {
-    let dialled: Vec<(&PeerName, &(String, bool))> =
+    let mut dialled: Vec<(&PeerName, &(String, bool))> =
         answers.iter().flat_map(|answer| answer.reached.iter().map(move |reached| (&answer.peer, reached))).collect();
+    // On a bare cable a node advertises its loopback addresses beside the link-local one, for peers on the same machine.
+    let is_loopback = |address: &str| address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/");
+    if dialled.iter().any(|(_, (address, _))| !is_loopback(address)) {
+        dialled.retain(|(_, (address, _))| !is_loopback(address));
+    }
     let Some((peer, _)) = dialled.first() else {
-        let seen = "no peer dialled a TCP address of this node back";
+        let seen = "no other machine dialled a TCP address of this node back";
         return Finding::new("reachable", Level::Skipped, seen, "look again with peers; UDP is not checked");
     };
     let list = |wanted: bool| {
@@ -208,7 +215,8 @@ fn reachable(answers: &[Answer]) -> Finding {
     if dialled.iter().all(|(_, (_, reached))| *reached) {
         return Finding::ok("reachable", format!("{} could dial {}", called(peer), list(true)));
     }
-    let next = "open the port in the firewall, or listen on a fixed one: --listen /ip4/0.0.0.0/tcp/4001";
+    let next = "open the port in the firewall, or listen on a fixed one: --listen /ip4/0.0.0.0/tcp/4001; behind a port mapping \
+                name the outer address: --advertise HOST:PORT";
     if dialled.iter().any(|(_, (_, reached))| *reached) {
         let seen = format!("{} could dial {}, but not {}", called(peer), list(true), list(false));
         return Finding::new("reachable", Level::Warn, seen, next);
@@ -325,6 +333,9 @@ mod tests {
         assert_eq!(level(&[true, false]), Level::Warn);
         assert_eq!(level(&[false]), Level::Fail);
         assert_eq!(level(&[]), Level::Skipped);
+        let mut on_a_cable = answer(0.0, "1", &[true]);
+        on_a_cable.reached.push(("/ip6/::1/tcp/1".to_owned(), false));
+        assert_eq!(reachable(&[on_a_cable]).level, Level::Ok);
     }
 
     #[test]

@@ -53,6 +53,9 @@ pub(crate) struct Hello {
     /// Whether it answers questions about tracks that its row does not list ([`Control::Ask`]).
     #[serde(default)]
     pub(crate) asks: bool,
+    /// The receiver's address as the sender sees it on this connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) observed: Option<String>,
 }
 
 /// Why no link came of a connection.
@@ -276,7 +279,7 @@ mod tests {
     #[tokio::test]
     async fn a_greeting_has_at_most_1_kib() {
         let mesh = "a".parse().expect("a name");
-        let own = Hello { version: PROTOCOL_VERSION, mesh, incarnation: 1, instance: 1, asks: true };
+        let own = Hello { version: PROTOCOL_VERSION, mesh, incarnation: 1, instance: 1, asks: true, observed: None };
         let mut hello = Vec::new();
         ciborium::into_writer(&own, &mut hello).expect("it is written");
         for (length, taken) in [(HELLO_BYTES_MAX, true), (HELLO_BYTES_MAX + 1, false)] {

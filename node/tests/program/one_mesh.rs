@@ -78,3 +78,20 @@ async fn two_meshes_behind_one_address_become_one() {
         has_peers(node, 3).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peers_dial_the_address_that_a_node_is_told_to_advertise() {
+    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
+    let (mapping, other) = (Proxy::start().await, builder().start().await.expect("it starts"));
+    mapping.lead_to(&[free]);
+    let inner = Node::builder().mdns(false).listen(free.to_string()).advertise(mapping.address.to_string());
+    let inner = inner.start().await.expect("it starts");
+    assert_eq!(address(&inner).await, mapping.address);
+    other.join(&mapping.address.to_string()).await.expect("it joins");
+    has_peers(&other, 1).await;
+    let outer = format!("/ip4/127.0.0.1/tcp/{}", mapping.address.port());
+    assert_eq!(other.peers().await.expect("it runs").peers[0].addresses, [outer]);
+
+    let too_many = (1..=9).fold(builder(), |builder, port| builder.advertise(format!("outer:{port}")));
+    assert!(too_many.check().expect_err("a row has room for eight").to_string().contains("at most 8"));
+}

@@ -44,6 +44,10 @@ pub(crate) struct Run {
     /// Address to listen on, may be repeated [default: port 22692 on all interfaces, TCP and QUIC, or the next free one]
     #[arg(long, value_name = "MULTIADDR", value_delimiter = ',')]
     pub(crate) listen: Vec<String>,
+    /// Address at which others reach this node, as behind a port mapping: multiaddr or host:port, may be repeated [default:
+    /// those that it listens on, and where peers see it]
+    #[arg(long, value_name = "ADDR", value_delimiter = ',')]
+    pub(crate) advertise: Vec<String>,
     /// A node to join by: multiaddr or host:port, may be repeated
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub(crate) bootstrap: Vec<String>,

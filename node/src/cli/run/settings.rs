@@ -41,6 +41,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
         builder = builder.label(label.clone());
     }
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));
+    builder = args.advertise.iter().fold(builder, |builder, address| builder.advertise(address));
     builder = args.library.iter().fold(builder, |builder, path| builder.library(path));
     builder = builder.library_allow(allow_list(&args.library_allow));
     builder = builder.library_accept(args.library_accept.iter().cloned().fold(Accept::None, Accept::and));

@@ -1,6 +1,13 @@
 //! Which of its addresses a node tells the mesh: a row has room for a few, and a machine may have dozens.
+//!
+//! Behind a port mapping the useful address is none of the machine's own. The user can name it; else peers tell where they see this
+//! node. Such an *observed* address is advertised on trial, and withdrawn if a peer cannot dial it back.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 
@@ -8,15 +15,71 @@ use crate::net::host::{Multiaddr, Protocol};
 
 /// Own addresses at which peers came, that are remembered.
 const USED_MAX: usize = 16;
+/// Observed addresses that are remembered, and that are advertised at a time.
+const OBSERVED_MAX: usize = 8;
+const OBSERVED_ADVERTISED_MAX: usize = 2;
+/// An observed address that could not be dialled back is not tried again for this long.
+const RETRY_AFTER: Duration = Duration::from_secs(600);
+
+/// The result of the last dial back to an observed address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Trial {
+    Pending,
+    Passed,
+    Failed(Instant),
+}
 
 /// The addresses of this node.
 #[derive(Debug, Default)]
 pub(super) struct OwnAddresses {
     listening: Vec<Multiaddr>,
     used: BTreeSet<IpAddr>,
+    /// Addresses that the user named. They replace all others.
+    named: Vec<Multiaddr>,
+    /// The newest first.
+    observed: Vec<(Multiaddr, Trial)>,
 }
 
 impl OwnAddresses {
+    pub(super) fn new(named: Vec<Multiaddr>) -> Self {
+        Self { named, ..Self::default() }
+    }
+
+    /// A peer sees this node at `seen`, which is no address of this machine. `was_dialled`: the peer dialled `seen`, so
+    /// its port counts too; else the mapping is assumed to keep the port. Returns whether the address awaits a dial back.
+    pub(super) fn observe(&mut self, now: Instant, seen: &Multiaddr, was_dialled: bool) -> bool {
+        let (Some(ip), Some(port)) = (ip(seen), if was_dialled { tcp_port(seen) } else { self.port() }) else {
+            return false;
+        };
+        let address = Multiaddr::from(ip).with(Protocol::Tcp(port));
+        if !self.named.is_empty() || is_local(&address) || ip.is_unspecified() || ip.is_multicast() {
+            return false;
+        }
+        self.observed.retain(|(_, trial)| !matches!(trial, Trial::Failed(at) if now >= *at + RETRY_AFTER));
+        if let Some((_, trial)) = self.observed.iter().find(|(known, _)| *known == address) {
+            return *trial == Trial::Pending;
+        }
+        self.observed.insert(0, (address, Trial::Pending));
+        // Failures give way first.
+        self.observed.sort_by_key(|(_, trial)| matches!(trial, Trial::Failed(_)));
+        self.observed.truncate(OBSERVED_MAX);
+        true
+    }
+
+    /// A peer has dialled these addresses back, each with or without success. Returns whether an observed one is withdrawn.
+    pub(super) fn dialled_back(&mut self, now: Instant, results: &[(String, bool)]) -> bool {
+        let mut withdrawn = false;
+        for (address, trial) in &mut self.observed {
+            if let Some((_, reached)) = results.iter().find(|(dialled, _)| *dialled == address.to_string()) {
+                // One peer behind the same mapping may fail where another has passed.
+                let fails = !reached && *trial != Trial::Passed;
+                *trial = if fails { Trial::Failed(now) } else { Trial::Passed };
+                withdrawn |= fails;
+            }
+        }
+        withdrawn
+    }
+
     pub(super) fn listen(&mut self, address: Multiaddr) {
         self.listening.push(address);
     }
@@ -32,16 +95,16 @@ impl OwnAddresses {
 
     /// The port on which this node can be reached by TCP, if it is one.
     pub(super) fn port(&self) -> Option<u16> {
-        self.listening.iter().flatten().find_map(|part| match part {
-            Protocol::Tcp(port) => Some(port),
-            _ => None,
-        })
+        self.listening.iter().find_map(tcp_port)
     }
 
-    /// The addresses that others are likeliest to reach: of the default route (the first two of `likeliest`), by which
+    /// The addresses that others are likeliest to reach: the observed ones, those of the default route (the first two of `likeliest`), by which
     /// peers came, of network cards (the rest of `likeliest`), then any. Those that mean this machine or one link only are told
     /// when there are no others.
     pub(super) fn advertised(&self, likeliest: &[IpAddr]) -> Vec<String> {
+        if !self.named.is_empty() {
+            return self.named.iter().map(ToString::to_string).collect();
+        }
         let (local, mut wide): (Vec<_>, Vec<_>) = self.listening.iter().partition(|address| is_local(address));
         if wide.is_empty() {
             wide = local;
@@ -56,8 +119,11 @@ impl OwnAddresses {
             }
         };
         wide.sort_by_key(rank);
-        let mut told: Vec<&Multiaddr> = wide
-            .into_iter()
+        let observed = self.observed.iter().filter(|(_, trial)| !matches!(trial, Trial::Failed(_)));
+        let mut told: Vec<&Multiaddr> = observed
+            .map(|(address, _)| address)
+            .take(OBSERVED_ADVERTISED_MAX)
+            .chain(wide)
             .filter(|address| address.to_string().len() <= ADDRESS_BYTES_MAX)
             .take(ADDRESSES_MAX)
             .collect();
@@ -65,6 +131,13 @@ impl OwnAddresses {
         told.sort_by_key(|address| address.iter().any(|part| matches!(part, Protocol::Udp(_))));
         told.into_iter().map(ToString::to_string).collect()
     }
+}
+
+fn tcp_port(address: &Multiaddr) -> Option<u16> {
+    address.iter().find_map(|part| match part {
+        Protocol::Tcp(port) => Some(port),
+        _ => None,
+    })
 }
 
 fn ip(address: &Multiaddr) -> Option<IpAddr> {
@@ -115,5 +188,35 @@ mod tests {
     fn addresses_of_one_link_are_told_only_where_there_are_no_others() {
         assert_eq!(own(&["127.0.0.1", "fe80::1", "10.0.0.1"]).advertised(&[]).len(), 2);
         assert_eq!(own(&["127.0.0.1", "fe80::1"]).advertised(&[]).len(), 4);
+    }
+
+    #[test]
+    fn an_observed_address_is_advertised_until_a_dial_back_fails() {
+        let (now, mut own) = (Instant::now(), own(&["172.17.0.2"]));
+        let (seen, guess) = ("/ip4/10.0.0.1/tcp/50000".parse().expect("an address"), "/ip4/10.0.0.1/tcp/4001");
+        assert!(own.observe(now, &seen, false));
+        assert_eq!(own.advertised(&[])[..2], [guess, "/ip4/172.17.0.2/tcp/4001"]);
+        assert!(own.dialled_back(now, &[(guess.to_owned(), false)]));
+        assert!(!own.observe(now, &seen, false));
+        assert_eq!(own.advertised(&[]).len(), 2);
+
+        // The mapping changes the port, and a peer comes by it.
+        assert!(own.observe(now, &seen, true));
+        for reached in [true, false] {
+            assert!(!own.dialled_back(now, &[(seen.to_string(), reached)]));
+            assert_eq!(own.advertised(&[])[0], seen.to_string());
+        }
+        assert!(own.observe(now + RETRY_AFTER, &seen, false));
+    }
+
+    #[test]
+    fn observed_addresses_are_bounded_and_named_ones_replace_all() {
+        let (now, mut own) = (Instant::now(), own(&["172.17.0.2"]));
+        for host in 0..=255 {
+            own.observe(now, &Multiaddr::from(IpAddr::from([10, 0, 0, host])), false);
+        }
+        assert_eq!((own.observed.len(), own.advertised(&[]).len()), (OBSERVED_MAX, OBSERVED_ADVERTISED_MAX + 2));
+        own.named = vec!["/dns/outer/tcp/1".parse().expect("an address")];
+        assert_eq!(own.advertised(&[]), ["/dns/outer/tcp/1"]);
     }
 }

@@ -28,8 +28,10 @@ pub(crate) struct Facts {
     pub(crate) listens: usize,
     pub(crate) capacity: u16,
     pub(crate) peers: usize,
-    /// Those that are linked.
+    /// Those that are linked, the peers on other machines first.
     pub(crate) linked: Vec<PeerName>,
+    /// How many of them are on other machines.
+    pub(crate) remote: usize,
     pub(crate) mesh: MeshName,
     /// Why connections were refused in the greeting, and how often each.
     pub(crate) refusals: Vec<(String, u64)>,
@@ -101,11 +103,13 @@ impl Core {
             let here = track.here.filter(|here| here.state != "attached" && here.state != "origin")?;
             Some((track.track, here.state))
         });
+        let (local, remote): (Vec<_>, Vec<_>) = self.links.iter().partition(|(_, link)| link.is_local);
         Facts {
             listens: status.addresses.len(),
             capacity: status.capacity,
             peers: status.peers,
-            linked: self.links.keys().map(|peer| inspect::name(&self.mesh, peer)).collect(),
+            linked: remote.iter().chain(&local).map(|(peer, _)| inspect::name(&self.mesh, peer)).collect(),
+            remote: remote.len(),
             mesh: self.mesh.config().mesh.clone(),
             refusals: self.mismatches.refusals(),
             twins: self.mismatches.twins(Instant::now()).map(|peer| inspect::name(&self.mesh, &peer)).collect(),

@@ -30,6 +30,8 @@ pub(crate) struct LinkHandle {
     outbox: Outbox,
     /// The address at which this node dialled the peer, if it did.
     pub(super) dialled: Option<Multiaddr>,
+    /// Whether the peer runs on this machine.
+    pub(super) is_local: bool,
     /// What came on data streams of the peer.
     pub(super) activity: Arc<Activity>,
 }
@@ -51,6 +53,9 @@ pub(crate) struct Setup {
     dial: Option<u64>,
     address: Multiaddr,
     hello: Hello,
+    is_local: bool,
+    /// Where the peer sees this node, if that is no address of this machine.
+    outer: Option<Multiaddr>,
 }
 
 /// What a dial is for.
@@ -131,7 +136,7 @@ impl Core {
         }
     }
 
-    fn tell_addresses(&mut self, now: Instant) {
+    pub(super) fn tell_addresses(&mut self, now: Instant) {
         let addresses = self.own_addresses.advertised(&host::likeliest());
         self.mesh.handle_input(now, mesh::Input::Addresses(addresses));
     }
@@ -206,11 +211,24 @@ impl Core {
         address: Multiaddr,
     ) {
         let (hello, tasks, host) = (self.hello.clone(), self.tasks.clone(), self.host.clone());
-        let own = Hello { incarnation: self.mesh.incarnation(), ..hello };
+        let own = Hello { incarnation: self.mesh.incarnation(), observed: Some(address.to_string()), ..hello };
         tokio::spawn(async move {
             let event = match control::greet(&mut stream, &own).await {
                 Ok(hello) => {
-                    FromTask::Greeted(Box::new(Setup { peer, connection, stream, dialer, dial, address, hello }))
+                    let is_local = host::is_this_machine(&address);
+                    let outer = hello.observed.as_ref().and_then(|seen| seen.parse().ok());
+                    let outer = outer.filter(|seen| !host::is_this_machine(seen));
+                    FromTask::Greeted(Box::new(Setup {
+                        peer,
+                        connection,
+                        stream,
+                        dialer,
+                        dial,
+                        address,
+                        hello,
+                        is_local,
+                        outer,
+                    }))
                 }
                 Err(error) => {
                     host.close_link(peer, connection);
@@ -230,7 +248,7 @@ impl Core {
 
     /// A connection may become the link to its peer.
     pub(super) fn on_greeted(&mut self, setup: Setup) {
-        let Setup { peer, connection, stream, dialer, dial, address, hello } = setup;
+        let Setup { peer, connection, stream, dialer, dial, address, hello, is_local, outer } = setup;
         self.mismatches.greeted(Instant::now(), peer, hello.instance);
         self.unreached.forget(&peer);
         let session = Session { instance: hello.instance, incarnation: hello.incarnation, dialer };
@@ -242,6 +260,10 @@ impl Core {
         let now = Instant::now();
         if let Some(waiting) = dial.and_then(|dial| self.joining.remove(&dial)) {
             let _ = waiting.send(Ok(peer));
+        }
+        if outer.is_some_and(|seen| self.own_addresses.observe(now, &seen, !dialer)) {
+            self.tell_addresses(now);
+            self.ask_for_dial_back(peer);
         }
         let mut activity = Arc::default();
         if let Some(old) = self.links.get(&peer) {
@@ -266,8 +288,10 @@ impl Core {
         }
         let outbox =
             control::run(stream, peer, connection, self.host.clone(), self.inbox.clone(), Arc::clone(&self.meters));
-        self.links
-            .insert(peer, LinkHandle { connection, session, outbox, dialled: dialer.then_some(address), activity });
+        self.links.insert(
+            peer,
+            LinkHandle { connection, session, outbox, dialled: dialer.then_some(address), is_local, activity },
+        );
         self.mesh.handle_input(now, mesh::Input::LinkUp { peer, dialer, bootstrap });
         if !hello.asks {
             self.mesh.handle_input(now, mesh::Input::Mute { peer });

@@ -127,6 +127,8 @@ pub(crate) enum FromTask {
     SessionEnded { peer: PeerId, id: SessionId, reason: String },
     /// The addresses of a peer were dialled back.
     DialledBack { peer: PeerId, probed: Probed },
+    /// The peer has had time to get this node's row, and can dial its addresses back.
+    DialBackDue(PeerId),
     /// Objects are missing.
     Gap { track: TrackName, from: u64, to: u64 },
 }
@@ -143,6 +145,8 @@ pub(crate) struct Parts {
     pub(crate) bootstraps: watch::Sender<Vec<Multiaddr>>,
     /// So many of them were named by the user; the others are known from an invitation.
     pub(crate) bootstraps_named: usize,
+    /// The addresses that the user has told this node to advertise.
+    pub(crate) advertise: Vec<Multiaddr>,
     pub(crate) hello: Hello,
     pub(crate) track_config: TrackConfig,
     pub(crate) keys: Arc<dyn Keys>,
@@ -229,6 +233,7 @@ pub(crate) async fn run(parts: Parts) {
         data_dir,
         bootstraps,
         bootstraps_named,
+        advertise,
         hello,
         track_config,
         keys,
@@ -257,7 +262,7 @@ pub(crate) async fn run(parts: Parts) {
         dials: BTreeMap::new(),
         next_dial: 0,
         joining: BTreeMap::new(),
-        own_addresses: OwnAddresses::default(),
+        own_addresses: OwnAddresses::new(advertise),
         tracks: BTreeMap::new(),
         shares: Shares::default(),
         next_tick: None,
@@ -437,6 +442,7 @@ impl Core {
             FromTask::SessionCame { peer, id, stream } => self.on_session_came(peer, id, stream),
             FromTask::SessionEnded { peer, id, reason } => self.on_session_ended(peer, id, &reason),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
+            FromTask::DialBackDue(peer) => self.ping(&peer.to_string(), true, oneshot::channel().0),
             FromTask::Gap { track, from, to } => {
                 self.repairs.missing(Instant::now(), &track, to.saturating_sub(from));
                 self.emit(Event::Gap { track: track.to_string(), from, to });

@@ -6,12 +6,14 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use banyan_gossip::PeerId;
-use tokio::{net::TcpStream, sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::{Core, insight::not_one};
 use crate::{
@@ -35,6 +37,9 @@ const DIALS_BACK_MAX: usize = 8;
 
 /// How long a dial back may take.
 const DIAL_BACK: Duration = Duration::from_millis(1_500);
+
+/// Time for a changed row to reach a linked peer.
+const ROW_DELAY: Duration = Duration::from_secs(1);
 
 /// What a peer answered.
 #[derive(Debug, Clone)]
@@ -129,11 +134,28 @@ impl Core {
         }
     }
 
-    pub(super) fn on_probed(&mut self, from: PeerId, probed: Probed) {
+    /// Has a peer check the addresses that this node has just begun to advertise.
+    pub(super) fn ask_for_dial_back(&self, peer: PeerId) {
+        let tasks = self.tasks.clone();
+        tokio::spawn(async move {
+            sleep(ROW_DELAY).await;
+            let _ = tasks.send(super::FromTask::DialBackDue(peer)).await;
+        });
+    }
+
+    pub(super) fn on_probed(&mut self, from: PeerId, mut probed: Probed) {
         let asked = self.probes.waiting.get(&probed.nonce).is_some_and(|waiting| waiting.peer == from);
         let Some(waiting) = self.probes.waiting.remove(&probed.nonce).filter(|_| asked) else {
             return;
         };
+        // Version 0.1.0 does not check who answers, and at an address that it has too it reaches itself.
+        let its_own = self.addresses_of(&from);
+        for (address, reached) in &mut probed.reached {
+            *reached &= !its_own.iter().any(|own| own.to_string() == *address);
+        }
+        if self.own_addresses.dialled_back(Instant::now(), &probed.reached) {
+            self.tell_addresses(Instant::now());
+        }
         let rtt = waiting.sent.map(|sent| sent.elapsed()).unwrap_or_default();
         // The peer looked at its clock when it was asked, about half the round trip ago: a dial back may
         // have taken its time since then.
@@ -161,12 +183,13 @@ impl Core {
             return self.send(from, &Control::Probed(probed));
         }
         dialling.insert(from, now);
-        let addresses: Vec<(String, SocketAddr)> =
-            self.addresses_of(&from).iter().filter_map(|at| Some((at.to_string(), tcp(at)?))).collect();
-        let tasks = self.tasks.clone();
+        let is_tcp = |address: &Multiaddr| address.iter().any(|part| matches!(part, Protocol::Tcp(_)));
+        let addresses = self.addresses_of(&from).into_iter().filter(is_tcp).take(REACHED_MAX);
+        let (tasks, host) = (self.tasks.clone(), self.host.clone());
         tokio::spawn(async move {
-            let dials = addresses.into_iter().take(REACHED_MAX).map(async |(text, address)| {
-                (text, matches!(timeout(DIAL_BACK, TcpStream::connect(address)).await, Ok(Ok(_))))
+            // An open port is not enough: containers on different machines often have the same address.
+            let dials = addresses.map(async |address| {
+                (address.to_string(), timeout(DIAL_BACK, host.identify(address)).await == Ok(Ok(from)))
             });
             let reached = futures::future::join_all(dials).await;
             let _ = tasks.send(super::FromTask::DialledBack { peer: from, probed: Probed { reached, ..probed } }).await;
@@ -192,20 +215,6 @@ impl Core {
         if !probing && !self.sessions.has(peer) {
             self.mesh.let_go(peer);
         }
-    }
-}
-
-/// The socket address of a TCP listener that is no name.
-fn tcp(address: &Multiaddr) -> Option<SocketAddr> {
-    let mut parts = address.iter();
-    let ip: IpAddr = match parts.next()? {
-        Protocol::Ip4(ip) => ip.into(),
-        Protocol::Ip6(ip) => ip.into(),
-        _ => return None,
-    };
-    match (parts.next()?, parts.next()) {
-        (Protocol::Tcp(port), None) => Some((ip, port).into()),
-        _ => None,
     }
 }
 

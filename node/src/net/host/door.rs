@@ -153,7 +153,10 @@ impl Door {
     }
 
     async fn try_listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
-        let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_inbound_unpin(cx))).await?;
+        // A member that looks for the node that had this address before leaves without a word. That is no refusal.
+        let stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_inbound_unpin(cx))).await;
+        let mut stream =
+            stream.map_err(|error| io::Error::other(format!("the remote left before its hello: {error}")))?;
         driven(muxer, async {
             let mut hello = [0; HELLO_BYTES];
             stream.read_exact(&mut hello).await?;

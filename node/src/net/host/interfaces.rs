@@ -7,6 +7,10 @@ use std::{
 
 use if_addrs::{IfAddr, IfOperStatus, get_if_addrs};
 
+use super::{
+    Multiaddr,
+    resolve::{Name, Shape},
+};
 use crate::platform::network::{is_card, is_port_of_another};
 
 /// Most interfaces that are looked at; a machine with many containers has hundreds.
@@ -109,4 +113,12 @@ pub(crate) fn likeliest() -> Vec<IpAddr> {
     let mut seen: BTreeSet<IpAddr> = likeliest.iter().copied().collect();
     likeliest.extend(cards.flat_map(|card| card.subnets).map(|subnet| subnet.ip).filter(|ip| seen.insert(*ip)));
     likeliest
+}
+
+/// Whether an address leads to this machine.
+pub(crate) fn is_this_machine(address: &Multiaddr) -> bool {
+    let Ok(Shape { host: Name::Ip(ip), .. }) = Shape::of(address) else { return false };
+    let ip = ip.to_canonical();
+    let is_listed = || get_if_addrs().unwrap_or_default().iter().any(|interface| interface.ip() == ip);
+    ip.is_loopback() || is_listed()
 }

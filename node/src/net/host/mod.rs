@@ -45,7 +45,7 @@ use tokio::{
 use libp2p::metrics::Registry;
 
 pub use door::{Door, Refusals};
-pub(crate) use interfaces::likeliest;
+pub(crate) use interfaces::{is_this_machine, likeliest};
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
 pub(crate) use redeem::{RedeemError, redeem};
 pub(crate) use resolve::resolve_all;

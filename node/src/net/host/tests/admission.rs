@@ -159,3 +159,17 @@ async fn another_libp2p_program_is_not_taken_for_a_silent_host() {
     let failure = a.failure().await;
     assert!(matches!(&failure, DialFailure::Handshake(reason) if reason.contains("speaks libp2p")), "{failure:?}");
 }
+
+#[tokio::test]
+async fn a_dial_for_the_former_owner_of_an_address_is_no_refusal() {
+    let admission = door(&[1]);
+    let mut b = Test::behind(admission.clone(), &[TCP], "lab", Limits::default()).await;
+    let mut a = host(&[1], &[]).await;
+    for _ in 0..4 {
+        a.dial(Some(host(&[1], &[]).await.id()), &b.addresses);
+        assert_eq!(a.failure().await, DialFailure::WrongPeer { found: b.id() });
+        assert_eq!(a.host.identify(b.addresses[0].clone()).await, Ok(b.id()));
+    }
+    linked(&mut a, &mut b).await;
+    assert_eq!(admission.refusals().refused, 0);
+}
