@@ -5,8 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use crate::batch::COPY_BELOW_BYTES;
 use crate::relay::{Start, Track, epochs::Line, track::ReaderId};
+pub use crate::{admission::handshake::hinting_nonce, batch::COPY_BELOW_BYTES};
 
 /// A duration as views show it: milliseconds with three decimals.
 pub fn ms(duration: Duration) -> f64 {

@@ -69,6 +69,11 @@ impl Admission {
         self.door.change(|keyring| keyring.remove(key))
     }
 
+    /// Reads the key file again. Returns whether the keys have changed.
+    pub(crate) fn reload(&self) -> Result<bool, KeyError> {
+        self.door.reload()
+    }
+
     /// Invites: the token admits so many nodes until it expires, and leads them to this node.
     ///
     /// # Errors

@@ -372,6 +372,7 @@ impl Builder {
         let mut store = KeyStore {
             keys: self.key_file.clone().or_else(|| in_data_dir(&keys::key_file)),
             invites: in_data_dir(&|dir| dir.join("invites")),
+            read_only_keys: None,
         };
         if self.keys.is_some() {
             store.keys = None;

@@ -23,6 +23,8 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub struct KeyStore {
     /// The keys; without a file they last as long as the node.
     pub(crate) keys: Option<PathBuf>,
+    /// The file of the keys instead, if it cannot be replaced.
+    pub(crate) read_only_keys: Option<PathBuf>,
     /// The invitations that wait.
     pub(crate) invites: Option<PathBuf>,
 }
@@ -53,8 +55,14 @@ impl KeyStore {
     /// The same, without a file of keys that cannot be replaced, as those of secret volumes and systemd credentials:
     /// then changes of the keys last as long as the node.
     pub(crate) fn writable(mut self) -> Self {
-        self.keys = self.keys.filter(|path| can_replace(path));
+        self.read_only_keys = self.keys.take_if(|path| !can_replace(path));
         self
+    }
+
+    /// The keys that the file has now; `None`: there is no file.
+    pub(crate) fn reread(&self) -> Result<Option<Keyring>, KeyFileError> {
+        let keys = self.keys.clone().or_else(|| self.read_only_keys.clone()).filter(|path| path.exists());
+        keys.map(|path| Self { keys: Some(path), ..Self::default() }.load(false)).transpose()
     }
 
     /// Keeps a keyring, durably.
@@ -118,14 +126,14 @@ pub(crate) fn read_text(file: impl Read) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admission::MeshKey, platform::files::tests::is_private};
+    use crate::{admission::MeshKey, net::host::Door, platform::files::tests::is_private};
 
     fn key(byte: u8) -> MeshKey {
         MeshKey::from_bytes([byte; 32])
     }
 
     fn store(dir: &tempfile::TempDir) -> KeyStore {
-        KeyStore { keys: Some(key_file(dir.path())), invites: Some(dir.path().join("invites")) }
+        KeyStore { keys: Some(key_file(dir.path())), invites: Some(dir.path().join("invites")), read_only_keys: None }
     }
 
     #[test]
@@ -170,5 +178,27 @@ mod tests {
             let error = store(&dir).load(true).expect_err(reason);
             assert!(error.to_string().contains(reason), "{error}");
         }
+    }
+
+    #[test]
+    fn a_changed_key_file_is_taken_up_and_a_missing_or_broken_one_changes_nothing() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (path, ring) =
+            (key_file(dir.path()), |keys: &[u8]| Keyring::new(keys.iter().copied().map(key)).expect("few"));
+        save_keys(&path, &ring(&[1])).expect("written");
+        let door = Door::new(ring(&[1]), KeyStore { read_only_keys: Some(path.clone()), ..KeyStore::default() });
+        door.change(|keyring| keyring.install(key(9))).expect("room");
+        door.change(|keyring| keyring.invite([1; 8], Invite { secret: [3; 32], expires_ms: 9, uses: 4 }, 0))
+            .expect("room");
+        assert!(!door.reload().expect("it is read"), "a key that could not be filed stays");
+
+        save_keys(&path, &ring(&[2, 1])).expect("written");
+        assert!(door.reload().expect("it is read"));
+        write_private(&path, b"broken").expect("written");
+        assert!(door.reload().is_err());
+        std::fs::remove_file(&path).expect("removed");
+        assert!(!door.reload().expect("nothing is read"));
+        let keyring = door.keyring();
+        assert_eq!((keyring.keys(), keyring.invites().len()), (ring(&[2, 1]).keys(), 1));
     }
 }

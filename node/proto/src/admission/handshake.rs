@@ -2,7 +2,7 @@
 
 use banyan_gossip::{MeshName, PeerId};
 
-use super::{InviteId, Keyring, MeshKey};
+use super::{InviteId, KEYS_MAX, Keyring, MeshKey};
 
 /// First bytes of a hello, the version last.
 const MAGIC: [u8; 7] = *b"banyan\x01";
@@ -14,6 +14,9 @@ pub const ANSWER_BYTES: usize = 64;
 pub const PROOF_BYTES: usize = 32;
 /// Length of a grant.
 pub const GRANT_BYTES: usize = 33;
+/// The parts of a [`hinting_nonce`]: there is room for a hint at each of [`KEYS_MAX`] keys.
+const SALT_BYTES: usize = 16;
+const HINT_BYTES: usize = (32 - SALT_BYTES) / KEYS_MAX;
 
 /// What a proof is bound to beside the nonces: the connection and the mesh.
 #[derive(Debug, Clone)]
@@ -88,6 +91,23 @@ fn secrets(keyring: &Keyring) -> Vec<[u8; 32]> {
     if keys.is_empty() { vec![secret(&[])] } else { keys.iter().map(|key| secret(key.as_bytes())).collect() }
 }
 
+/// A dialer's nonce that hints at its keys: 16 random bytes, then a [`hint`] for each key; the rest stays random.
+#[must_use]
+pub fn hinting_nonce(mut random: [u8; 32], keyring: &Keyring) -> [u8; 32] {
+    let (salt, hints) = random.split_at_mut(SALT_BYTES);
+    for (place, secret) in hints.chunks_exact_mut(HINT_BYTES).zip(secrets(keyring)) {
+        place.copy_from_slice(&hint(&secret, salt));
+    }
+    random
+}
+
+/// Bytes that look random without the secret. They prove nothing, and only choose the key that the listener proves with.
+fn hint(secret: &[u8; 32], salt: &[u8]) -> [u8; HINT_BYTES] {
+    // The input of a proof begins with its role, which is never zero.
+    let hash = blake3::Hasher::new_keyed(secret).update(&[0]).update(salt).finalize();
+    *hash.as_bytes().first_chunk().expect("a hash is longer")
+}
+
 fn invite_secret(secret: &[u8; 32]) -> [u8; 32] {
     blake3::derive_key("banyan mesh invitation v1", secret)
 }
@@ -140,9 +160,12 @@ impl Listening {
             Some(id) => vec![invite_secret(&keyring.invited(id, now_ms).ok_or(NotAdmitted)?.secret)],
         };
         let nonces = Nonces { dialer: dialer.try_into().expect("the rest of a hello is a nonce"), listener: nonce };
+        let (salt, hints) = dialer.split_at(SALT_BYTES);
+        let is_hinted = |secret: &&[u8; 32]| hints.chunks_exact(HINT_BYTES).any(|given| given == hint(secret, salt));
+        let secret = secrets.iter().find(is_hinted).unwrap_or(&secrets[0]);
         let mut answer = [0; ANSWER_BYTES];
         answer[..32].copy_from_slice(&nonce);
-        answer[32..].copy_from_slice(binding.proof(&secrets[0], Role::Listener, &nonces).as_bytes());
+        answer[32..].copy_from_slice(binding.proof(secret, Role::Listener, &nonces).as_bytes());
         Ok((Self { binding, nonces, invite, secrets }, answer))
     }
 

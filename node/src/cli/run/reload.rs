@@ -1,4 +1,4 @@
-//! Settings that change while the node runs: SIGHUP reads the configuration file again.
+//! Settings that change while the node runs: SIGHUP reads the configuration file and the key file again.
 
 use std::{
     collections::BTreeMap,
@@ -54,6 +54,7 @@ impl Secrets {
 impl Reload {
     /// Reads the file again and changes what can be changed. A broken file changes nothing.
     pub(super) async fn reload(&self) {
+        let keys_changed = self.reload_keys();
         let loaded = config::load(&self.flags).and_then(|loaded| check(&loaded.run).map(|()| loaded));
         let Loaded { run, config: new, .. } = match loaded {
             Ok(loaded) => loaded,
@@ -83,10 +84,22 @@ impl Reload {
                 *setting = new;
             }
         }
-        if changes == 0 {
+        if changes == 0 && !keys_changed {
             tracing::info!("no setting has changed");
         }
         *self.config.write().expect("nobody panics while writing it") = in_force;
+    }
+
+    /// Returns whether the keys have changed.
+    fn reload_keys(&self) -> bool {
+        let admission = self.node.admission();
+        let reloaded = admission.reload().inspect_err(|error| tracing::error!(%error, "the keys stay as they are"));
+        let changed = reloaded.unwrap_or(false);
+        if changed {
+            let keys: Vec<String> = admission.view().keys.into_iter().map(|key| key.key).collect();
+            tracing::info!(accepted = keys.join(" "), "the key file has changed; its first key is used");
+        }
+        changed
     }
 
     async fn apply(&self, key: &str, run: &Run) -> Result<(), String> {

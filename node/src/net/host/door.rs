@@ -15,6 +15,7 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
+use banyan_proto::unstable::hinting_nonce;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt};
 
@@ -40,6 +41,8 @@ pub struct Door(Arc<Shared>);
 struct Shared {
     keyring: Mutex<Keyring>,
     store: KeyStore,
+    /// The keys that the key file had when it was last read or written.
+    filed: Mutex<Vec<MeshKey>>,
     gate: Mutex<Gate>,
     refused: AtomicU64,
     ignored: AtomicU64,
@@ -58,7 +61,8 @@ impl Door {
     /// A door that opens to these keys, and keeps changes in these files.
     #[must_use]
     pub fn new(keyring: Keyring, store: KeyStore) -> Self {
-        Self(Arc::new(Shared { keyring: Mutex::new(keyring), store, ..Shared::default() }))
+        let filed = Mutex::new(keyring.keys().to_vec());
+        Self(Arc::new(Shared { keyring: Mutex::new(keyring), store, filed, ..Shared::default() }))
     }
 
     /// Where the keys are kept, if they are.
@@ -79,8 +83,26 @@ impl Door {
         let mut changed = keyring.clone();
         change(&mut changed)?;
         self.0.store.save(&changed)?;
+        if self.kept_in().is_some() {
+            *lock(&self.0.filed) = changed.keys().to_vec();
+        }
         *keyring = changed;
         Ok(())
+    }
+
+    /// Takes the keys of the key file, if somebody else has changed it. Returns whether the keys have changed. A file that is
+    /// gone does not open the mesh.
+    pub(crate) fn reload(&self) -> Result<bool, KeyError> {
+        let mut keyring = self.keyring();
+        let Some(mut read) = self.0.store.reread()? else { return Ok(false) };
+        if std::mem::replace(&mut *lock(&self.0.filed), read.keys().to_vec()) == read.keys() {
+            return Ok(false);
+        }
+        for (id, invite) in keyring.invites() {
+            read.invite(*id, *invite, 0)?;
+        }
+        *keyring = read;
+        Ok(true)
     }
 
     /// The keys and invitations.
@@ -143,7 +165,7 @@ impl Door {
     async fn try_dial(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
         driven(muxer, async {
-            let (dialing, hello) = Dialing::new(binding, random()?, None);
+            let (dialing, hello) = Dialing::new(binding, hinting_nonce(random()?, &self.keyring()), None);
             let answer = say_hello(&mut stream, &hello).await?;
             let proof = dialing.answered(&answer, &self.keyring()).map_err(io::Error::other)?;
             stream.write_all(&proof).await?;

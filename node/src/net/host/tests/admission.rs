@@ -173,3 +173,14 @@ async fn a_dial_for_the_former_owner_of_an_address_is_no_refusal() {
     linked(&mut a, &mut b).await;
     assert_eq!(admission.refusals().refused, 0);
 }
+
+#[tokio::test]
+async fn hosts_that_accept_a_common_key_link_whichever_they_use() {
+    for (dialer, listener) in [(&[1][..], &[2, 1][..]), (&[3, 4, 1], &[2, 5, 1]), (&[2, 1], &[1])] {
+        let (mut a, mut b) = (host(dialer, &[]).await, host(listener, &[TCP]).await);
+        // A hint at another key matches by chance about once in 4,000 dials, and the next dial has other hints.
+        if a.host.identify(b.addresses[0].clone()).await.is_err() {
+            linked(&mut a, &mut b).await;
+        }
+    }
+}
