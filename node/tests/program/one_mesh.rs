@@ -95,3 +95,20 @@ async fn peers_dial_the_address_that_a_node_is_told_to_advertise() {
     let too_many = (1..=9).fold(builder(), |builder, port| builder.advertise(format!("outer:{port}")));
     assert!(too_many.check().expect_err("a row has room for eight").to_string().contains("at most 8"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_label_means_the_live_node_and_not_its_forerunner() {
+    let admin = builder().start().await.expect("it starts");
+    let web = builder().label("web".parse().expect("a label")).bootstrap(address(&admin).await.to_string());
+    for _ in 0..2 {
+        let node = web.clone().start().await.expect("it starts");
+        let id = node.status().await.expect("it runs").peer_id;
+        let is_meant = async {
+            while !admin.peer_detail("web").await.is_ok_and(|peer| peer.peer_id == id) {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(LIMIT, is_meant).await.expect("the label means it");
+        node.shutdown().await;
+    }
+}

@@ -1,6 +1,6 @@
 //! Which peer a person means: by id, by label, or by a part of the id that no other peer has.
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, table::Status};
 
 use super::{Mesh, inspect};
 use crate::views::peers::PeerName;
@@ -20,7 +20,8 @@ pub enum NotOne {
     Ambiguous(Vec<PeerName>),
 }
 
-/// The peer that is meant. A whole id or a label comes first; then the beginning or the end of an id.
+/// The peer that is meant. A whole id or a label comes first; then the beginning or the end of an id. Of several peers with
+/// one label the live ones count, because a replaced machine leaves its label behind.
 ///
 /// # Errors
 /// [`NotOne`].
@@ -29,9 +30,21 @@ pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
     let called = |peer: &PeerId| inspect::name(mesh, peer).label.is_some_and(|label| label == text);
     let part = |id: &str| text.len() >= PART_MIN && (id.starts_with(text) || id.ends_with(text));
     let first = only(mesh, ids().filter(|peer| peer.to_string() == text).collect());
-    first.or_else(|| only(mesh, ids().filter(called).collect())).unwrap_or_else(|| {
+    first.or_else(|| only(mesh, liveliest(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
         only(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
     })
+}
+
+/// The peers that are alive; else those under suspicion; else all.
+fn liveliest(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
+    let rank = |peer: &PeerId| match mesh.table().status(peer) {
+        None | Some(Status::Alive) => 0,
+        Some(Status::Suspect) => 1,
+        Some(Status::Dead | Status::Left) => 2,
+    };
+    let best = peers.iter().map(rank).min();
+    peers.retain(|peer| Some(rank(peer)) == best);
+    peers
 }
 
 fn only(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
