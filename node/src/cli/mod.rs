@@ -50,7 +50,7 @@ use self::{
     config::Flags,
     exit::{Exit, Failure, Outcome},
 };
-use crate::platform::process;
+use crate::{logs, platform::process};
 
 /// Runs the program and says how it ended.
 #[must_use]
@@ -69,9 +69,12 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(failure) => return failure.print(json).into(),
     };
-    let exit = match runtime.block_on(execute(asked)) {
+    let outcome = runtime.block_on(execute(asked));
+    let is_read = logs::drain();
+    let exit = match outcome {
         Ok(()) => Exit::Ok,
-        Err(failure) => failure.print(json),
+        Err(failure) if is_read => failure.print(json),
+        Err(failure) => failure.exit,
     };
     // A thread that still waits for standard input or output is not waited for.
     runtime.shutdown_background();
@@ -81,6 +84,7 @@ pub fn main() -> ExitCode {
 /// What a double click does.
 fn click() -> ExitCode {
     let ended = runtime(true).and_then(|runtime| runtime.block_on(clicked::clicked()));
+    logs::drain();
     let Err(failure) = ended else { return Exit::Ok.into() };
     let exit = failure.print(false);
     clicked::wait_for_reader();

@@ -26,8 +26,9 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, page: Option<S
         sleep(Duration::from_millis(20)).await;
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
-    // Nobody reads it when standard output is gone; the node runs all the same.
-    let _ = io::stdout().write_all(banner(&status, socket, page, default).as_bytes());
+    let banner = banner(&status, socket, page, default);
+    // Standard output may be gone, or paused; the node runs and takes signals all the same.
+    let _ = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes())).await;
 }
 
 fn banner(status: &Status, socket: &Path, page: Option<SocketAddr>, default: bool) -> String {

@@ -1,14 +1,17 @@
-//! The last lines of the log, kept in memory for those who come late.
+//! The log: written to standard error by a thread of its own, and its last lines kept in memory for those who come late.
+
+mod spool;
 
 use std::{
     collections::VecDeque,
     io::{self, Write},
-    sync::Mutex,
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
+use self::spool::Spool;
 use crate::{admission, net::system::lock, platform::supervisor::is_journal, text::without_logins};
 
 /// Lines kept at most.
@@ -22,6 +25,9 @@ const LINE_CHARS_MAX: usize = 1_024;
 
 /// Of the whole process, as the log is.
 static KEPT: Mutex<Kept> = Mutex::new(Kept { lines: VecDeque::new(), bytes: 0 });
+
+/// Lines on their way to standard error; `None` if no thread could be started for them.
+static SPOOL: OnceLock<Option<Arc<Spool>>> = OnceLock::new();
 
 #[derive(Debug)]
 struct Kept {
@@ -73,7 +79,7 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-/// Takes an event, which is written at once.
+/// Takes one event.
 #[derive(Debug)]
 pub(crate) struct Line {
     /// As in syslog(3), for the journal alone.
@@ -89,16 +95,22 @@ impl Write for Line {
         let text = String::from_utf8_lossy(bytes);
         let text = without_secrets(&text);
         lock(&KEPT).push(&text);
-        match self.priority {
-            Some(priority) => io::stderr().write_all(prioritized(priority, &text).as_bytes())?,
+        let text = self.priority.map(|priority| prioritized(priority, &text)).unwrap_or(text);
+        match SPOOL.get_or_init(|| Spool::start(io::stderr()).ok()) {
+            Some(spool) => spool.push(&text),
             None => io::stderr().write_all(text.as_bytes())?,
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
+}
+
+/// Waits until the log is written, as long as somebody reads it. Returns `false` if nobody does.
+pub(crate) fn drain() -> bool {
+    SPOOL.get().and_then(Option::as_ref).is_none_or(|spool| spool.drain())
 }
 
 /// A message of the program's own, outside of the log, as standard error takes it.

@@ -1,0 +1,108 @@
+//! A bounded queue in front of an output that may block: a paused terminal or a full pipe must not stop the node.
+
+use std::{
+    io::{self, Write},
+    sync::{Arc, Condvar, Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use crate::net::system::lock;
+
+/// Most bytes that wait, beside as many that are being written. Further lines are dropped and counted.
+const WAITING_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// At its end the program waits this long for the reader to take another line.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Spool {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    waiting: String,
+    /// Bytes that were accepted and are not written yet.
+    unwritten: usize,
+    dropped: u64,
+}
+
+impl Spool {
+    /// Starts the thread that writes to `output`. It lasts as long as the process.
+    pub(super) fn start(output: impl Write + Send + 'static) -> io::Result<Arc<Self>> {
+        let spool = Arc::<Self>::default();
+        let shared = Arc::clone(&spool);
+        thread::Builder::new().name("log".to_owned()).spawn(move || shared.write_to(output))?;
+        Ok(spool)
+    }
+
+    /// Queues an event. Never waits for the output.
+    pub(super) fn push(&self, text: &str) {
+        let mut state = lock(&self.state);
+        if state.waiting.len() + text.len() > WAITING_BYTES_MAX {
+            state.dropped += 1;
+        } else {
+            state.waiting.push_str(text);
+            state.unwritten += text.len();
+        }
+        self.changed.notify_all();
+    }
+
+    /// Waits until all is written. Returns `false` if the output stands still.
+    pub(super) fn drain(&self) -> bool {
+        let mut state = lock(&self.state);
+        while state.unwritten > 0 {
+            let before = state.unwritten;
+            let waited = self.changed.wait_timeout_while(state, DRAIN_TIMEOUT, |state| state.unwritten >= before);
+            let (after, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+            if wait.timed_out() {
+                return false;
+            }
+            state = after;
+        }
+        true
+    }
+
+    fn write_to(&self, mut output: impl Write) {
+        loop {
+            let waited = self.changed.wait_while(lock(&self.state), |state| state.waiting.is_empty());
+            let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+            let (text, dropped) = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.dropped));
+            drop(state);
+            if dropped > 0 {
+                tracing::warn!(dropped, "log lines were dropped, because standard error was not read in time");
+            }
+            // One write for each line, so that the lines of processes that share a pipe do not mix.
+            for line in text.split_inclusive('\n') {
+                // The node runs on if the output is gone.
+                let _ = output.write_all(line.as_bytes());
+                lock(&self.state).unwritten -= line.len();
+                self.changed.notify_all();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+
+    use super::*;
+
+    #[test]
+    fn an_output_that_nobody_reads_holds_nobody_up_and_gets_the_first_lines_later() {
+        let (reader, writer) = io::pipe().expect("a pipe");
+        let spool = Spool::start(writer).expect("a thread");
+        let (line, lines) = (|number: usize| format!("{number:01023}"), 4 * WAITING_BYTES_MAX / 1024);
+        (0..lines).for_each(|number| spool.push(&(line(number) + "\n")));
+        assert!(!spool.drain());
+        let unwritten = lock(&spool.state).unwritten;
+        assert!(unwritten <= 2 * WAITING_BYTES_MAX && lock(&spool.state).dropped > 0);
+
+        let read = BufReader::new(reader).lines().take(WAITING_BYTES_MAX / 1024).map(|line| line.expect("text"));
+        assert!(read.eq((0..WAITING_BYTES_MAX / 1024).map(line)));
+        while !spool.drain() {}
+    }
+}
