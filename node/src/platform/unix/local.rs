@@ -95,9 +95,8 @@ impl Socket {
         take_lock(&lock).map_err(failed)?;
         clear(path)?;
         let socket = UnixSocket::new_stream().map_err(failed)?;
-        // Before it is bound, so that nobody can connect in between (the file takes the mode of the socket).
-        rustix::fs::fchmod(&socket, rustix::fs::Mode::from_raw_mode(0o600)).map_err(|error| failed(error.into()))?;
         socket.bind(path).map_err(failed)?;
+        // Nobody can connect before the socket listens, and by then the mode is set.
         fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(failed)?;
         let found = fs::symlink_metadata(path).map_err(failed)?;
         let file = OwnFile { path: path.to_owned(), id: (found.dev(), found.ino()) };
