@@ -131,8 +131,16 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, query: &str) -> 
     if !state.segments.is_ready() {
         return Err(ApiError::nothing_to_play(&track));
     }
-    let text = state.segments.playlist(&format!("/segments/{track}"), query);
+    let text = state.segments.playlist(&segments_path(&track), query);
     Ok(answer("application/vnd.apple.mpegurl", text.into()))
+}
+
+/// The path below which the segments of a track lie. Clients drop a part `.` from a path, also if it is percent-encoded, so
+/// a name with such a part has its slashes encoded.
+fn segments_path(track: &TrackName) -> String {
+    let has_dot_part = track.as_str().split('/').any(|part| part == ".");
+    let slash = if has_dot_part { "%2F" } else { "/" };
+    format!("/segments/{}", track.as_str().replace('/', slash))
 }
 
 /// A file that a playlist names.
@@ -172,4 +180,16 @@ async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiEr
         playlists.remove(&track, &task);
     });
     Ok(playlist)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_find_no_dot_part_in_the_path_of_a_segment() {
+        let path = |track| segments_path(&TrackName::new(track).expect("a name"));
+        let paths = ["a/cam.1", "./cam", "a/./b/."].map(path);
+        assert_eq!(paths, ["/segments/a/cam.1", "/segments/.%2Fcam", "/segments/a%2F.%2Fb%2F."]);
+    }
 }

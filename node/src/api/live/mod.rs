@@ -79,8 +79,9 @@ async fn live(
 async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::none(&uri)?;
     let unknown = || ApiError::unknown_route(uri.path());
-    let (track, name) =
-        uri.path().strip_prefix("/segments/").and_then(|rest| rest.rsplit_once('/')).ok_or_else(unknown)?;
+    let rest = uri.path().strip_prefix("/segments/").ok_or_else(unknown)?;
+    // Clients drop the name of the track that is called ".".
+    let (track, name) = rest.rsplit_once('/').unwrap_or((".", rest));
     hls::segment(&shared, &named(track)?, name)
 }
 
