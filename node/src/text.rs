@@ -108,6 +108,32 @@ fn number(text: &str) -> Option<f64> {
     text.parse().ok().filter(|_| digits)
 }
 
+/// Whether a character steers a terminal, reorders the text around it, or hides in it. Joiners are not among them: scripts
+/// and emoji need those.
+pub(crate) const fn is_unprintable(c: char) -> bool {
+    matches!(
+        c,
+        '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' // C0 and C1 controls
+        | '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' // direction
+        | '\u{2028}' | '\u{2029}' // line breaks
+        | '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' // no width
+    )
+}
+
+/// JSON with the same meaning in which [unprintable](is_unprintable) characters are escaped. A serialiser escapes only
+/// those below the space.
+pub(crate) fn printable_json(json: &str) -> String {
+    let mut printable = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c > ' ' && is_unprintable(c) {
+            printable.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            printable.push(c);
+        }
+    }
+    printable
+}
+
 /// Undoes percent-encoding; `None` if it is broken or hides something that is not UTF-8.
 pub(crate) fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
@@ -164,6 +190,14 @@ mod tests {
         for bytes in [&b"\xe4=1"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8"] {
             assert_eq!(decode(bytes), None, "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn json_keeps_its_meaning_without_unprintable_characters() {
+        let text = "\u{9b}31m a\u{202e}b \u{1b} é 👩\u{200d}💻";
+        let json = printable_json(&serde_json::to_string_pretty(&[text]).expect("it is text"));
+        assert_eq!(json, "[\n  \"\\u009b31m a\\u202eb \\u001b é 👩\u{200d}💻\"\n]");
+        assert_eq!(serde_json::from_str::<[String; 1]>(&json).expect("it is JSON"), [text]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::{
     BuildError,
     api::{http::HttpError, socket::SocketError},
     logs,
+    text::{is_unprintable, printable_json},
     views::{ErrorView, View},
 };
 
@@ -80,7 +81,7 @@ impl Failure {
     pub(crate) fn print(self, json: bool) -> Exit {
         let exit = self.exit;
         let text = if json {
-            serde_json::to_string(&self.view.enveloped()).expect("an error view has text keys only")
+            printable_json(&serde_json::to_string(&self.view.enveloped()).expect("an error view has text keys only"))
         } else {
             let hint = self.view.hint.map(|hint| format!("\nhint: {}", one_line(&hint))).unwrap_or_default();
             format!("error: {}{hint}", one_line(&self.view.message))
@@ -94,7 +95,7 @@ impl Failure {
 /// Outside text as one line without control characters.
 pub(crate) fn one_line(text: &str) -> String {
     let words = text.split(char::is_whitespace).filter(|word| !word.is_empty());
-    words.collect::<Vec<_>>().join(" ").replace(char::is_control, "?")
+    words.collect::<Vec<_>>().join(" ").replace(is_unprintable, "?")
 }
 
 /// An error that the node answered with.

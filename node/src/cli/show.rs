@@ -17,6 +17,7 @@ use super::{
 use crate::{
     Since,
     api::query,
+    text::printable_json,
     views::{Envelope, OffloadView, Peers, Status, Tracks, TreeView, View},
 };
 
@@ -166,7 +167,8 @@ pub(super) fn client(args: &Show) -> Outcome<Client> {
 }
 
 pub(crate) fn document(view: impl View) -> String {
-    serde_json::to_string_pretty(&view.enveloped()).expect("views have text keys and finite numbers") + "\n"
+    printable_json(&serde_json::to_string_pretty(&view.enveloped()).expect("views have text keys and finite numbers"))
+        + "\n"
 }
 
 pub(crate) fn items<T: Serialize>(schema: &str, items: &[T]) -> String {
@@ -174,7 +176,7 @@ pub(crate) fn items<T: Serialize>(schema: &str, items: &[T]) -> String {
 }
 
 fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("views have text keys and finite numbers")
+    printable_json(&serde_json::to_string(value).expect("views have text keys and finite numbers"))
 }
 
 /// Prints text; ends the program quietly when nobody reads it any more.

@@ -12,7 +12,12 @@ use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
 use self::spool::Spool;
-use crate::{admission, net::system::lock, platform::supervisor::is_journal, text::without_logins};
+use crate::{
+    admission,
+    net::system::lock,
+    platform::supervisor::is_journal,
+    text::{is_unprintable, without_logins},
+};
 
 /// Lines kept at most.
 const LINES_MAX: usize = 2_000;
@@ -143,7 +148,7 @@ fn plain(line: &str) -> String {
             '\u{1b}' => escaped = true,
             c if escaped => escaped = !c.is_ascii_alphabetic(),
             '\t' => plain.push(' '),
-            c if c.is_control() => plain.push('?'),
+            c if is_unprintable(c) => plain.push('?'),
             c => plain.push(c),
         }
     }

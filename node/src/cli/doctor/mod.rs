@@ -9,7 +9,10 @@ use super::{
     render::style::{Paint, Style},
     show::{client, document, items, print},
 };
-use crate::views::checkup::{Checkup, Finding, Level};
+use crate::{
+    text::is_unprintable,
+    views::checkup::{Checkup, Finding, Level},
+};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -66,7 +69,7 @@ pub(crate) fn table(style: Style, checkup: &Checkup) -> String {
             Level::Warn => ("warn ", Paint::Yellow),
             Level::Fail => ("FAIL ", Paint::Bold),
         };
-        let clean = |text: &str| text.replace(char::is_control, "?");
+        let clean = |text: &str| text.replace(is_unprintable, "?");
         // Sentences are not cut to the width of the terminal: they are what this is for.
         let style = Style { width: None, ..style };
         let check = format!("{:<12} ", finding.check);

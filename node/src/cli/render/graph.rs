@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use super::short;
-use crate::views::{TreeNode, TreeView};
+use crate::{
+    text::is_unprintable,
+    views::{TreeNode, TreeView},
+};
 
 /// As a document of Graphviz.
 pub(crate) fn dot(view: &TreeView) -> String {
@@ -60,7 +63,7 @@ fn quoted(text: &str) -> String {
             '"' => quoted.push_str("\\\""),
             '\\' => quoted.push_str("\\\\"),
             '\n' => quoted.push_str("\\n"),
-            c if c.is_control() => quoted.push('?'),
+            c if is_unprintable(c) => quoted.push('?'),
             c => quoted.push(c),
         }
     }
@@ -71,7 +74,7 @@ fn quoted(text: &str) -> String {
 fn entities(text: &str) -> String {
     text.chars().fold(String::new(), |mut out, c| {
         match c {
-            c if c.is_control() => out.push('?'),
+            c if is_unprintable(c) => out.push('?'),
             '"' | '#' | '&' | '<' | '>' | ';' | '`' => out.push_str(&format!("#{};", u32::from(c))),
             c => out.push(c),
         }

@@ -6,7 +6,10 @@ use super::{
     mbit, names,
     style::{Line, Paint, Style},
 };
-use crate::views::{TreeNode, TreeView};
+use crate::{
+    text::is_unprintable,
+    views::{TreeNode, TreeView},
+};
 
 /// Terminals below this width get narrower branches, in columns.
 const NARROW: usize = 60;
@@ -106,7 +109,7 @@ impl<'a> Drawing<'a> {
         let depth = node.depth.map(|depth| format!(" · depth {depth}")).unwrap_or_default();
         let uplink = node.uplink_bytes_per_s.map(|bytes| format!(" · uplink {}", mbit(bytes))).unwrap_or_default();
         let rest = format!("{role}{depth} · {}/{}{uplink}", node.children, node.capacity);
-        vec![(paint, name.replace(char::is_control, "?")), (Paint::Dim, rest)]
+        vec![(paint, name.replace(is_unprintable, "?")), (Paint::Dim, rest)]
     }
 
     /// Draws who was not reached from the origin, from the tops down.

@@ -5,7 +5,10 @@ use super::{
     style::Style,
     table::{pairs, table},
 };
-use crate::views::{Peer, Peers, Status, Track, TrackHere, Tracks, Unreachable};
+use crate::{
+    text::is_unprintable,
+    views::{Peer, Peers, Status, Track, TrackHere, Tracks, Unreachable},
+};
 
 /// The status of a node.
 pub(crate) fn status(style: Style, status: &Status) -> String {
@@ -64,7 +67,7 @@ fn unreachable(peer: &Unreachable) -> String {
     let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
     let address = peer.addresses.first().map_or("an unknown address", |address| address);
     format!("{name} is there, but cannot be reached at {address}: {}; see banyan doctor\n", peer.reason)
-        .replace(|letter: char| letter.is_control() && letter != '\n', "?")
+        .replace(|letter: char| is_unprintable(letter) && letter != '\n', "?")
 }
 
 /// What is published and followed.

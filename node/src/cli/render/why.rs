@@ -9,6 +9,7 @@ use super::{
     style::{Paint, Style},
     table::{pairs, table},
 };
+use crate::text::is_unprintable;
 use crate::views::{
     Event,
     checkup::Ping,
@@ -229,7 +230,7 @@ pub(crate) fn ping(style: Style, ping: &Ping) -> String {
     let way = if ping.clock_ahead_ms < 0.0 { "behind" } else { "ahead" };
     let (rtt, clock) = (milliseconds(ping.rtt_ms), milliseconds(ping.clock_ahead_ms.abs()));
     let line = format!("{}: {rtt}{connected}; its clock is {clock} {way}; banyan {}", called(&ping.peer), ping.version);
-    style.line(&[(Paint::Plain, line.replace(char::is_control, "?"))]) + "\n"
+    style.line(&[(Paint::Plain, line.replace(is_unprintable, "?"))]) + "\n"
 }
 
 #[cfg(test)]
