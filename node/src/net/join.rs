@@ -20,7 +20,7 @@ use crate::{
 /// # Errors
 /// See [`JoinError`].
 pub async fn join(token: &Token, data_dir: &Path) -> Result<bool, JoinError> {
-    let store = KeyStore { keys: Some(keys::key_file(data_dir)), invites: None };
+    let store = KeyStore { keys: Some(keys::key_file(data_dir)), invites: None, ..KeyStore::default() };
     if !store.load(true)?.keys().is_empty() || keys::bootstrap_file(data_dir).exists() {
         return Ok(false);
     }

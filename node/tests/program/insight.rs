@@ -211,9 +211,10 @@ async fn a_checkup_looks_at_the_node_and_asks_its_peers() {
         let findings = checkup["findings"].as_array().expect("a list");
         findings.iter().find(|finding| finding["check"] == check).map(|finding| finding["level"].clone())
     };
-    for check in ["node", "peers", "clock", "version", "reachable", "mesh", "identity", "tracks", "open_files"] {
+    for check in ["node", "peers", "clock", "version", "mesh", "identity", "tracks", "open_files"] {
         assert_eq!(level(check), Some(Value::from("ok")), "{check}: {checkup:#}");
     }
+    assert_eq!(level("reachable"), Some(Value::from("skipped")), "its peers are on the same machine");
     for node in chain.nodes {
         node.stop().await;
     }

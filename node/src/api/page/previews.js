@@ -75,7 +75,7 @@ export class Previews {
 
   add(name) {
     const screen = element('div', { class: 'small', 'aria-hidden': 'true' });
-    const item = element('li', {}, element('a', { href: `/watch/${name}` }, screen, element('span', { dir: 'auto' }, name)));
+    const item = element('li', {}, element('a', { href: `/watch/${name.split('/').includes('.') ? encodeURIComponent(name) : name}` }, screen, element('span', { dir: 'auto' }, name)));
     const card = { name, item, preview: new Preview(screen), since: 0, plays: false };
     this.cards.set(name, card);
     this.sight.observe(item);
