@@ -294,8 +294,14 @@ impl Builder {
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
         let (port, library_requests) = Port::new(host.clone());
-        let (library, door) =
-            Library::start(mesh.me(), port, &self.library, self.library_allow, self.library_accept).await?;
+        let (library, door) = Library::start(
+            mesh.me(),
+            port,
+            (&self.library, self.data_dir.as_deref()),
+            self.library_allow,
+            self.library_accept,
+        )
+        .await?;
         let meters = Arc::new(Meters::new(host.metrics()));
         let node = Node::new(
             mesh.me(),
@@ -341,7 +347,9 @@ impl Builder {
         if self.key_file.is_some() {
             self.door()?;
         }
+        let memory = super::library::Memory::load(self.data_dir.as_deref());
         let folder = |path: &PathBuf| match path.read_dir() {
+            Err(_) if memory.expects(path) => Ok(()),
             Ok(_) => Ok(()),
             Err(error) => Err(BuildError::Library { path: path.clone(), reason: error.to_string() }),
         };

@@ -3,6 +3,7 @@
 mod as_they_are;
 mod faults;
 mod fetching;
+mod folders;
 mod keeping;
 mod nodes;
 mod pushing;

@@ -20,7 +20,8 @@ pub const INSTALLED_MARKER: &str = ".banyan-installed";
 /// What the sentinel is called until all else is durable.
 pub(super) const SENTINEL_STAGED: &str = ".banyan-sentinel";
 
-const OWNER: &str = ".banyan/owner";
+/// The file that makes a folder a library, and holds its number.
+pub const OWNER: &str = ".banyan/owner";
 const LOCK: &str = ".banyan/lock";
 const OWNER_KIND: &str = "banyan library 1";
 const MARKER_BYTES_MAX: u64 = 256;

@@ -64,7 +64,7 @@ pub use recovery::{Recovered, Recovery};
 #[doc(hidden)]
 pub use {
     inventory::{Audit, Depth, modified_ns},
-    layout::{INSTALLED_MARKER, PACKAGE_MARKER},
+    layout::{INSTALLED_MARKER, OWNER, PACKAGE_MARKER},
     receipt::Receipt,
     report::{Listing, Report},
 };

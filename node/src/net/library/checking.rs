@@ -30,7 +30,10 @@ impl Shared {
     /// Makes the job's package whole here: fetches it, or mends the copy that is in place. Installs it if `install`, and
     /// mends what is installed of it in any case.
     pub(super) async fn bring(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
-        let Ok((root, folder, local)) = self.here(job.package) else { return self.fetch(job, install, None).await };
+        self.check_folders(true).await;
+        // The folder may have been deleted a moment ago.
+        let here = self.here(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
+        let Some((root, folder, local)) = here else { return self.fetch(job, install, None).await };
         job.phase("running", "checking");
         let bytes = local.entry().bytes;
         job.bytes(bytes, bytes);

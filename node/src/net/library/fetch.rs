@@ -167,7 +167,10 @@ impl Shared {
 
     /// Where the package goes, and the manifest of the download that is under way there.
     async fn place_for(&self, job: &Job) -> Result<(Arc<Root>, String, Option<Arc<Manifest>>), LibraryError> {
-        let mut roots = lock(&self.state).roots.clone();
+        let mut roots: Vec<Arc<Root>> = lock(&self.state).roots().cloned().collect();
+        if roots.is_empty() && !self.stop.is_cancelled() {
+            return Err(lock(&self.state).no_root());
+        }
         let first = roots.first().cloned();
         roots.retain(|root| !root.is_read_only());
         if let Some(root) = first.filter(|_| roots.is_empty()) {
@@ -224,7 +227,10 @@ impl Shared {
             left_out: BTreeSet::new(),
             pieces: BTreeMap::new(),
         };
-        let outcome = fetch.run(&mut inbox, &mut written).await;
+        let gone =
+            || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
+        let outcome = partial.root.given_up.run_until_cancelled(fetch.run(&mut inbox, &mut written)).await;
+        let outcome = outcome.unwrap_or_else(|| Err(gone()));
         // Nobody waits for one who listens no more.
         drop((inbox, written));
         let peers: Vec<PeerId> = fetch.sources.keys().copied().collect();

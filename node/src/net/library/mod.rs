@@ -1,7 +1,7 @@
 //! The library on the network: what [`crate::library`] decides, carried out with links, disks and clocks.
 //!
 //! `Shared` is what all tasks of a node's library share. One task follows what others announce
-//! (`service`), one watches each shared folder (`watching`), one asks each peer that something is fetched from
+//! (`service`), one sees which shared folders are there (`folders`), one watches each (`watching`), one asks each peer that something is fetched from
 //! (`source`), one answers each peer that asks (`serving`), and one drives each job (`fetch`, `operations`).
 
 mod batch;
@@ -10,6 +10,7 @@ mod checking;
 mod disk;
 mod error;
 mod fetch;
+mod folders;
 mod follows;
 mod held;
 mod jobs;
@@ -60,6 +61,8 @@ use crate::{
     views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
 };
 use buffers::Buffers;
+use folders::Folder;
+pub(super) use folders::Memory;
 use held::{Held, Partial};
 pub(crate) use jobs::Kind;
 use jobs::{Job, Jobs};
@@ -82,6 +85,7 @@ struct Shared {
     tasks: TaskTracker,
     runtime: Handle,
     state: Mutex<State>,
+    memory: tokio::sync::Mutex<Memory>,
     sources: Sources,
     serving: Serving,
     buffers: Buffers,
@@ -97,7 +101,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    roots: Vec<Arc<Root>>,
+    folders: Vec<Folder>,
     /// Downloads that are under way.
     partials: BTreeMap<PackageId, Arc<Partial>>,
     /// All that is here.
@@ -153,13 +157,13 @@ impl Library {
     pub(crate) async fn start(
         me: PeerId,
         port: Port,
-        roots: &[PathBuf],
+        (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
         accept: Accept,
     ) -> Result<(Self, Inbox), BuildError> {
         let empty = Catalog::new(0, Vec::new()).expect("no packages are not too many");
         let state = State {
-            roots: Vec::new(),
+            folders: Vec::new(),
             partials: BTreeMap::new(),
             own: empty.clone(),
             announced: empty,
@@ -186,6 +190,7 @@ impl Library {
             tasks,
             runtime: Handle::current(),
             state: Mutex::new(state),
+            memory: Memory::load(data_dir).into(),
             sources: Sources::default(),
             serving: Serving::default(),
             buffers: Buffers::default(),
@@ -195,12 +200,9 @@ impl Library {
             offer: Notify::new(),
             used: AtomicBool::new(false),
         });
-        for path in roots {
-            let failed = |error: LibraryError| BuildError::Library { path: path.clone(), reason: error.to_string() };
-            if let Err(error) = shared.share(path).await {
-                inbox.stop().await;
-                return Err(failed(error));
-            }
+        if let Err((path, error)) = shared.share_at_start(folders).await {
+            inbox.stop().await;
+            return Err(BuildError::Library { path, reason: error.to_string() });
         }
         let serving = Arc::clone(&shared);
         shared.spawn(async move {
@@ -212,7 +214,7 @@ impl Library {
             }
             // Whoever still has a handle does not keep folders locked.
             let mut state = lock(&serving.state);
-            (state.roots, state.partials, state.held) = Default::default();
+            (state.folders, state.partials, state.held) = Default::default();
         });
         Ok((Self { shared }, inbox))
     }
@@ -353,7 +355,7 @@ impl Library {
         Ok(job.view())
     }
 
-    /// Shares a folder from now on.
+    /// Shares a folder from now on, and after restarts if the node has a data directory.
     ///
     /// # Errors
     /// [`LibraryError::BadRoot`], [`LibraryError::Unavailable`].
@@ -372,13 +374,13 @@ impl Library {
         self.shared.make_package(path).await
     }
 
-    /// Shares a folder no more; nothing in it is removed.
+    /// Shares a folder no more, and forgets it; nothing in it is removed.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Busy`], [`LibraryError::Unavailable`].
     pub async fn remove_root(&self, path: &Path) -> Result<(), LibraryError> {
         drop(self.state()?);
-        self.shared.unshare(path)
+        self.shared.unshare(path).await
     }
 
     fn find(&self, id: u64) -> Result<Arc<Job>, LibraryError> {

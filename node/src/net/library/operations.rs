@@ -7,6 +7,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{
     Job, Kind, LibraryError, Root, Selector, Shared, State,
     checking::verify,
+    folders::Folder,
     jobs::Pushed,
     lock,
     root::{Due, Local},
@@ -18,7 +19,7 @@ use crate::{
         manifest::PackageId,
     },
     platform::files::canonical,
-    views::library::{JobView, LibraryView, PackageView, RootView, TitleView, VersionView},
+    views::library::{JobView, LibraryView, PackageView, TitleView, VersionView},
 };
 
 /// Longest wait for a package that was just made to be read: less than clients wait for an answer.
@@ -43,20 +44,12 @@ impl Shared {
             }
         });
         let titles = titles.collect();
-        let root = |root: &Arc<Root>| RootView {
-            path: root.path.display().to_string(),
-            packages: root.packages().len(),
-            scanning: root.scanning.load(std::sync::atomic::Ordering::Relaxed),
-            read_only: root.library.read_only().map(str::to_owned),
-            problems: root.problems(),
-            unshared: if root.is_read_only() { Vec::new() } else { root.unshared() },
-        };
-        LibraryView { roots: state.roots.iter().map(root).collect(), titles }
+        LibraryView { roots: state.folders.iter().map(Folder::view).collect(), titles }
     }
 
     pub(super) fn package(&self, state: &State, selector: &Selector) -> Result<PackageView, LibraryError> {
         let Found { name, version } = find(state, selector, |_| true)?;
-        let here = state.roots.iter().find_map(|root| Some((root, root.folder_of(version.package)?)));
+        let here = state.roots().find_map(|root| Some((root, root.folder_of(version.package)?)));
         let made_here = here.as_ref().is_some_and(|(_, (_, local))| !local.fetched);
         let path = here.map(|(root, (folder, _))| root.path.join(folder).display().to_string());
         Ok(PackageView { name, version: version_view(state, &version), path, made_here })
@@ -133,7 +126,7 @@ impl Shared {
     /// Where a package is that is in place, whole or not.
     pub(super) fn here(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
         let state = lock(&self.state);
-        let found = state.roots.iter().find_map(|root| {
+        let found = state.roots().find_map(|root| {
             let (folder, local) = root.folder_of(package)?;
             Some((Arc::clone(root), folder, local))
         });
@@ -144,8 +137,9 @@ impl Shared {
     pub(super) async fn make_package(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NotFound(format!("{} is in no folder that is shared", path.display()));
         let (above, folder) = path.parent().zip(path.file_name()).ok_or_else(unknown)?;
+        self.check_folders(true).await;
         let above = canonical(above).unwrap_or_else(|_| above.to_owned());
-        let root = lock(&self.state).roots.iter().find(|root| root.path == above).cloned().ok_or_else(unknown)?;
+        let root = lock(&self.state).roots().find(|root| root.path == above).cloned().ok_or_else(unknown)?;
         let folder = folder.to_str().ok_or_else(unknown)?.to_owned();
         let (making, name) = (Arc::clone(&root), folder.clone());
         self.blocking(move || making.make_package(&name)).await?;
@@ -161,24 +155,6 @@ impl Shared {
         });
         // The reading goes on without anybody waiting.
         let _ = timeout(MAKE_TIMEOUT, read).await;
-        Ok(())
-    }
-
-    /// Shares a folder no more.
-    pub(super) fn unshare(&self, path: &Path) -> Result<(), LibraryError> {
-        let path = canonical(path).unwrap_or_else(|_| path.to_owned());
-        let mut state = lock(&self.state);
-        let index = state.roots.iter().position(|root| root.path == path);
-        let index = index.ok_or_else(|| LibraryError::NotFound(format!("{} is not shared", path.display())))?;
-        let root = &state.roots[index];
-        let names = state.partials.values().filter(|partial| Arc::ptr_eq(&partial.root, root));
-        if let Some(partial) = names.into_iter().next() {
-            return Err(LibraryError::Busy(format!("{} is being fetched there", partial.title.name)));
-        }
-        let root = state.roots.remove(index);
-        drop(state);
-        root.given_up.cancel();
-        self.refresh();
         Ok(())
     }
 }

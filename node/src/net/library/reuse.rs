@@ -25,7 +25,7 @@ impl Shared {
     /// The packages from which a download into `folder` of `root` may take pieces. Those that peers may not know of
     /// stay out of other packages.
     pub(super) fn donors(&self, into: &Arc<Root>, folder: &str) -> Vec<Donor> {
-        let roots = lock(&self.state).roots.clone();
+        let roots: Vec<Arc<Root>> = lock(&self.state).roots().cloned().collect();
         let mut donors = Vec::new();
         for root in roots {
             for (name, local) in &*root.packages() {

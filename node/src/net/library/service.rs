@@ -2,8 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -63,7 +62,7 @@ impl Shared {
             found.insert(*package, (entry, Held::Partial(Arc::clone(partial))));
         }
         let mut damaged = BTreeMap::new();
-        for root in &state.roots {
+        for root in state.roots() {
             for (folder, local) in &*root.packages() {
                 let entry = local.entry();
                 let Some(manifest) = local.whole().cloned() else {
@@ -98,7 +97,7 @@ impl Shared {
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let revision = clock.max(state.own.revision() + 1);
         let own = Catalog::new(revision, entries.clone()).unwrap_or_else(|_| self.fitting(&state, revision, entries));
-        for root in &state.roots {
+        for root in state.roots() {
             let packages = root.packages();
             let mut left_out = packages.values().filter(|local| own.entry(local.package()).is_none());
             let text = left_out.next().map(|local| {
@@ -232,7 +231,7 @@ impl Shared {
     }
 
     /// Asks peers for the manifests of fetched folders that lack a receipt, until the node stops.
-    async fn identify_folders(self: Arc<Self>) {
+    pub(super) async fn identify_folders(self: Arc<Self>) {
         let identify = async {
             loop {
                 sleep(IDENTIFY_EVERY).await;
@@ -258,25 +257,8 @@ impl Shared {
         self.refresh();
     }
 
-    /// Opens a folder and shares it. Downloads that were interrupted in it go on.
-    pub(super) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
-        let path = path.to_owned();
-        let (root, recovered) = self.blocking(move || Root::open(&path)).await?;
-        lock(&self.state).roots.push(Arc::clone(&root));
-        self.spawn(Arc::clone(self).watch(Arc::clone(&root)));
-        if !self.used.swap(true, Ordering::Relaxed) {
-            self.spawn(Arc::clone(self).follow_catalogs());
-            self.spawn(Arc::clone(self).identify_folders());
-        }
-        for (folder, outcome) in recovered.done {
-            if let crate::library::transaction::Recovery::Download(package) = outcome {
-                self.resume(&root, folder, package).await;
-            }
-        }
-        Ok(())
-    }
-
-    async fn resume(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId) {
+    /// Goes on with a download that was interrupted.
+    pub(super) async fn resume(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId) {
         let reading = Arc::clone(root);
         let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.wanted(&folder, package))).await;
         let Ok(Some(purpose)) = wanted else {

@@ -9,7 +9,7 @@ use notify::{EventKind, RecursiveMode, Watcher, event::ModifyKind};
 use tokio::time::{sleep, sleep_until};
 
 use super::{
-    Shared, lock,
+    Shared,
     root::{Fault, Root},
 };
 
@@ -31,7 +31,7 @@ impl Shared {
             root.set_fault(Fault::Unwatched, Some(format!("changes are seen only every 5 minutes: {error}")));
         }
         let mut rescan_at = Instant::now();
-        while !self.stop.is_cancelled() && self.is_shared(&root) {
+        while !self.stop.is_cancelled() && !root.given_up.is_cancelled() {
             let (overflowed, due) = root.poll_changes();
             if overflowed {
                 rescan_at = rescan_at.min(Instant::now() + SCAN_RETRY);
@@ -59,10 +59,6 @@ impl Shared {
             }
             self.refresh();
         }
-    }
-
-    fn is_shared(&self, root: &Arc<Root>) -> bool {
-        lock(&self.state).roots.iter().any(|other| Arc::ptr_eq(other, root))
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use tokio::sync::Notify;
@@ -36,8 +36,8 @@ use crate::{
         manifest::{Manifest, PackageId},
         scan::{self, Index, ScanError},
         sentinel::{SENTINEL, Title},
-        store::{path_of, write_new},
-        transaction::{self, Depth, LibraryId, Recovered},
+        store::{Store, path_of, write_new},
+        transaction::{self, Depth, LibraryId, OWNER, Recovered},
     },
     net::fs_store::FsStore,
     platform::files::canonical,
@@ -47,6 +47,9 @@ use crate::{
 const FIRST_VERSION: &str = "1";
 /// Where the hashes of unchanged files are kept.
 const INDEX: &str = ".banyan/index";
+/// How long and how often it is checked whether a root that was given up is still in use.
+const RELEASE_CHECKS: u32 = 100;
+const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Problems of a root that are told.
 const PROBLEMS_MAX: usize = 32;
 /// Folders without a sentinel that are told.
@@ -96,20 +99,29 @@ pub(super) struct Root {
     pub(super) given_up: CancellationToken,
 }
 
+/// What has become of a root's folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    There,
+    /// The library's own files in it were deleted.
+    Emptied,
+    /// Its path leads nowhere, or to another folder or disk.
+    Gone,
+}
+
 /// A scan made way for an operation.
 #[derive(Debug)]
 pub(super) struct Interrupted;
 
 impl Root {
-    /// Opens a folder, and mends what was interrupted. Blocks.
-    pub(super) fn open(path: &Path) -> Result<(Arc<Self>, Recovered), LibraryError> {
+    /// Opens a folder, and mends what was interrupted. If it is no library yet, it becomes one with the number `id`. Blocks.
+    pub(super) fn open_as(path: &Path, id: LibraryId) -> Result<(Arc<Self>, Recovered), LibraryError> {
         let bad = |reason: String| LibraryError::BadRoot(format!("{}: {reason}", path.display()));
         let path = canonical(path).map_err(|error| bad(error.to_string()))?;
         let store = FsStore::open(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => bad("another process has it open".to_owned()),
             _ => bad(error.to_string()),
         })?;
-        let id = LibraryId(std::array::from_fn(|_| fastrand::u8(..)));
         let (library, recovered) = DiskLibrary::open(store, SENTINEL, id).map_err(|error| bad(error.to_string()))?;
         let index = Index::load(library.store(), INDEX).unwrap_or_default();
         let sources = load_sources(library.store());
@@ -134,6 +146,36 @@ impl Root {
             given_up: CancellationToken::new(),
         };
         Ok((Arc::new(root), recovered))
+    }
+
+    #[cfg(test)]
+    pub(super) fn open(path: &Path) -> Result<(Arc<Self>, Recovered), LibraryError> {
+        Self::open_as(path, new_id())
+    }
+
+    /// Whether `path`, by which it was opened, still leads to it. Blocks.
+    pub(super) fn presence(&self, path: &Path) -> Presence {
+        let store = self.library.store();
+        if canonical(path).ok().is_none_or(|now| now != self.path) || store.is_replaced() {
+            return Presence::Gone;
+        }
+        let is_emptied = !self.is_read_only() && matches!(store.metadata(OWNER), Ok(None));
+        if is_emptied { Presence::Emptied } else { Presence::There }
+    }
+
+    /// Whether no change waits to be read.
+    pub(super) fn is_quiet(&self) -> bool {
+        lock(&self.changes).poll_timeout().is_none()
+    }
+
+    /// Waits a moment for the tasks that have a root which was given up: the last of them unlocks its folder.
+    pub(super) async fn released(self: Arc<Self>) {
+        for _ in 0..RELEASE_CHECKS {
+            if Arc::strong_count(&self) == 1 {
+                break;
+            }
+            tokio::time::sleep(RELEASE_CHECK_EVERY).await;
+        }
     }
 
     pub(super) fn packages(&self) -> MutexGuard<'_, BTreeMap<String, Local>> {
@@ -234,15 +276,23 @@ impl Root {
 
     /// Something was installed or removed. Blocks.
     pub(super) fn changed(&self, folder: &str) {
-        if !self.is_folder(folder) {
-            self.packages().remove(folder);
-            lock(&self.remarks).remove(folder);
+        if self.forget_if_gone(folder) {
             return;
         }
         let installed = self.library.installed(folder).is_ok_and(|installed| installed.is_some());
         if let Some(local) = self.packages().get_mut(folder) {
             local.installed = installed;
         }
+    }
+
+    /// Forgets a folder that is not there any more; says whether that is so.
+    pub(super) fn forget_if_gone(&self, folder: &str) -> bool {
+        let is_gone = !self.is_folder(folder);
+        if is_gone {
+            self.packages().remove(folder);
+            lock(&self.remarks).remove(folder);
+        }
+        is_gone
     }
 
     /// Compares a fetched folder with its receipt, and takes note of the result. Blocks.
@@ -283,6 +333,11 @@ impl Root {
             error => LibraryError::BadPackage(error.to_string()),
         })
     }
+}
+
+/// The number for a new library.
+pub(super) fn new_id() -> LibraryId {
+    LibraryId(std::array::from_fn(|_| fastrand::u8(..)))
 }
 
 /// The time since 1970, as files are stamped with it.

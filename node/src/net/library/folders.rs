@@ -1,0 +1,295 @@
+//! The folders that the node is to share. Each is open as a root while it is there; it may come late, go, or be replaced
+//! by another disk. Those that were added while the node ran are remembered in its data directory.
+
+use std::{
+    fs,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{
+    LibraryError, Root, Shared, State, lock,
+    root::{Presence, new_id},
+};
+use crate::{
+    library::transaction::{LibraryId, Recovery},
+    platform::files::{canonical, write_private},
+    views::library::RootView,
+};
+
+/// Interval at which each folder is checked for being there.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The file in the data directory that lists the folders.
+const MEMORY: &str = "libraries";
+/// Most folders that are remembered, of either kind.
+const REMEMBERED_MAX: usize = 256;
+/// Above that many paths of 4 KiB each.
+const MEMORY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// A folder that is to be shared.
+#[derive(Debug)]
+pub(super) struct Folder {
+    /// As it was named, made absolute. A link in it may come to lead elsewhere.
+    path: PathBuf,
+    /// The root, or why there is none.
+    root: Result<Arc<Root>, String>,
+    /// The number for its library, should that have to be made anew.
+    id: LibraryId,
+}
+
+impl Folder {
+    fn is_at(&self, path: &Path, resolved: Option<&Path>) -> bool {
+        self.path == path || self.root.as_ref().is_ok_and(|root| Some(&*root.path) == resolved)
+    }
+
+    pub(super) fn view(&self) -> RootView {
+        match &self.root {
+            Ok(root) => RootView {
+                path: root.path.display().to_string(),
+                packages: root.packages().len(),
+                scanning: root.scanning.load(Ordering::Relaxed),
+                read_only: root.library.read_only().map(str::to_owned),
+                problems: root.problems(),
+                unshared: if root.is_read_only() { Vec::new() } else { root.unshared() },
+            },
+            Err(reason) => RootView {
+                path: self.path.display().to_string(),
+                packages: 0,
+                scanning: false,
+                read_only: Some("it is not open".to_owned()),
+                problems: vec![format!("{reason}; it is shared as soon as it can be opened")],
+                unshared: Vec::new(),
+            },
+        }
+    }
+}
+
+impl State {
+    /// The folders that are open, in the order in which they were named.
+    pub(super) fn roots(&self) -> impl Iterator<Item = &Arc<Root>> {
+        self.folders.iter().filter_map(|folder| folder.root.as_ref().ok())
+    }
+
+    /// Why nothing can be fetched when no folder is open.
+    pub(super) fn no_root(&self) -> LibraryError {
+        let reason = self.folders.iter().find_map(|folder| folder.root.as_ref().err());
+        LibraryError::BadRoot(
+            reason.map_or("no folder is shared".to_owned(), |it| format!("no shared folder is there; {it}")),
+        )
+    }
+}
+
+/// What the data directory holds of folders. Whoever opens or closes a folder holds its lock.
+#[derive(Debug, Default)]
+pub(in crate::net) struct Memory {
+    /// `None`: the node has no data directory.
+    file: Option<PathBuf>,
+    lists: Lists,
+}
+
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Lists {
+    /// Folders that were added while the node ran: they are shared at each start.
+    added: Vec<PathBuf>,
+    /// Folders from the settings that have been there before, and so are no typing errors.
+    seen: Vec<PathBuf>,
+}
+
+impl Memory {
+    /// Reads it from a data directory; one that cannot be read is empty.
+    pub(in crate::net) fn load(data_dir: Option<&Path>) -> Self {
+        let Some(file) = data_dir.map(|dir| dir.join(MEMORY)) else { return Self::default() };
+        let mut bytes = Vec::new();
+        let read = fs::File::open(&file).and_then(|file| file.take(MEMORY_BYTES_MAX).read_to_end(&mut bytes));
+        let lists = read.and_then(|_| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error: io::Error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, path = %file.display(), "cannot read which folders were shared");
+            }
+            Lists::default()
+        });
+        Self { file: Some(file), lists }
+    }
+
+    /// Whether a folder of the settings is missing, but has been there before: the node then starts without it.
+    pub(in crate::net) fn expects(&self, path: &Path) -> bool {
+        self.lists.seen.contains(&absolute(path)) && matches!(path.try_exists(), Ok(false))
+    }
+}
+
+impl Shared {
+    /// Shares the folders of the settings, then the remembered ones. Returns as its error a folder of the settings that
+    /// cannot be opened, or that is missing and has never been there.
+    pub(super) async fn share_at_start(self: &Arc<Self>, named: &[PathBuf]) -> Result<(), (PathBuf, LibraryError)> {
+        let mut memory = self.memory.lock().await;
+        let mut lists = memory.lists.clone();
+        lists.seen.clear();
+        for given in named {
+            let path = absolute(given);
+            let was_seen = memory.lists.seen.contains(&path);
+            let is_late = memory.expects(&path);
+            let is_open = self.add(&path, is_late).await.map_err(|error| (given.clone(), error))?;
+            if (is_open || was_seen) && lists.seen.len() < REMEMBERED_MAX {
+                lists.seen.push(path);
+            }
+        }
+        for path in &lists.added {
+            self.add(path, true).await.map_err(|error| (path.clone(), error))?;
+        }
+        if let Err(error) = self.remember(&mut memory, lists).await {
+            tracing::warn!(%error, "cannot note which folders are shared");
+        }
+        Ok(())
+    }
+
+    /// Shares a folder that is there, now and after restarts. It may be shared already.
+    pub(super) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
+        let (mut memory, path) = (self.memory.lock().await, absolute(path));
+        let mut lists = memory.lists.clone();
+        if !lists.added.contains(&path) {
+            lists.added.push(path.clone());
+        }
+        if lists.added.len() > REMEMBERED_MAX {
+            return Err(LibraryError::BadRoot(format!(
+                "{REMEMBERED_MAX} folders were added already: remove one first"
+            )));
+        }
+        self.add(&path, false).await?;
+        if let Err(error) = self.remember(&mut memory, lists).await {
+            tracing::warn!(%error, path = %path.display(), "the folder is shared only until the node stops");
+        }
+        Ok(())
+    }
+
+    /// Shares a folder no more, and forgets it.
+    pub(super) async fn unshare(&self, path: &Path) -> Result<(), LibraryError> {
+        let (mut memory, path) = (self.memory.lock().await, absolute(path));
+        let resolved = canonical(&path).ok();
+        let folder = {
+            let mut state = lock(&self.state);
+            let index = state.folders.iter().position(|folder| folder.is_at(&path, resolved.as_deref()));
+            let index = index.ok_or_else(|| LibraryError::NotFound(format!("{} is not shared", path.display())))?;
+            let is_in_it =
+                |other: &Arc<Root>| state.folders[index].root.as_ref().is_ok_and(|root| Arc::ptr_eq(root, other));
+            if let Some(partial) = state.partials.values().find(|partial| is_in_it(&partial.root)) {
+                return Err(LibraryError::Busy(format!("{} is being fetched there", partial.title.name)));
+            }
+            state.folders.remove(index)
+        };
+        folder.root.iter().for_each(|root| root.given_up.cancel());
+        self.refresh();
+        let mut lists = memory.lists.clone();
+        lists.added.retain(|added| *added != path && !folder.is_at(added, canonical(added).ok().as_deref()));
+        self.remember(&mut memory, lists).await
+    }
+
+    async fn remember(&self, memory: &mut Memory, lists: Lists) -> Result<(), LibraryError> {
+        if let Some(file) = memory.file.clone().filter(|_| lists != memory.lists) {
+            let bytes = serde_json::to_vec_pretty(&lists).map_err(io::Error::from);
+            let write = move || {
+                let written = bytes.and_then(|bytes| write_private(&file, &bytes));
+                written.map_err(|error| LibraryError::Io(format!("{}: {error}", file.display())))
+            };
+            self.blocking(write).await?;
+        }
+        memory.lists = lists;
+        Ok(())
+    }
+
+    /// Adds a folder to the shared ones, unless it is among them. Says whether it is open; with `may_wait` it need not be.
+    async fn add(self: &Arc<Self>, path: &Path, may_wait: bool) -> Result<bool, LibraryError> {
+        let resolved = canonical(path).ok();
+        let is_it = |folder: &&Folder| folder.is_at(path, resolved.as_deref());
+        let known = lock(&self.state).folders.iter().find(is_it).map(|folder| (folder.root.is_ok(), folder.id));
+        if let Some((true, _)) = known {
+            return Ok(true);
+        }
+        match self.open(path, known.map_or_else(new_id, |(_, id)| id), may_wait).await {
+            Err(error) if !may_wait => return Err(error),
+            Err(error) => tracing::warn!(%error, "a library folder is shared as soon as it can be opened"),
+            Ok(()) => {}
+        }
+        if !self.used.swap(true, Ordering::Relaxed) {
+            self.spawn(Arc::clone(self).follow_catalogs());
+            self.spawn(Arc::clone(self).identify_folders());
+            self.spawn(Arc::clone(self).follow_folders());
+        }
+        Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
+    }
+
+    /// Opens a folder and notes the outcome, a failure only if `may_wait`. Downloads that were interrupted in it go on.
+    async fn open(self: &Arc<Self>, path: &Path, id: LibraryId, may_wait: bool) -> Result<(), LibraryError> {
+        let at = path.to_owned();
+        let opened = self.blocking(move || Root::open_as(&at, id)).await;
+        if opened.is_ok() || may_wait {
+            let root = opened.as_ref().map(|(root, _)| Arc::clone(root)).map_err(ToString::to_string);
+            let folder = Folder { path: path.to_owned(), id: root.as_ref().map_or(id, |root| root.library.id()), root };
+            let mut state = lock(&self.state);
+            match state.folders.iter_mut().find(|known| known.path == path) {
+                _ if self.stop.is_cancelled() => return Err(LibraryError::Unavailable),
+                Some(known) => *known = folder,
+                None => state.folders.push(folder),
+            }
+        }
+        let (root, recovered) = opened?;
+        self.spawn(Arc::clone(self).watch(Arc::clone(&root)));
+        for (folder, outcome) in recovered.done {
+            if let Recovery::Download(package) = outcome {
+                self.resume(&root, folder, package).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the folders until the node stops.
+    async fn follow_folders(self: Arc<Self>) {
+        let follow = async {
+            loop {
+                sleep(CHECK_EVERY).await;
+                self.check_folders(false).await;
+            }
+        };
+        self.stop.run_until_cancelled(follow).await;
+    }
+
+    /// Closes the roots whose paths lead elsewhere by now, and opens the folders that have come. One whose own files were
+    /// deleted gets them back when it has been quiet, or at once if `is_needed`: somebody may be about to delete all of it.
+    pub(super) async fn check_folders(self: &Arc<Self>, is_needed: bool) {
+        let _alone = self.memory.lock().await;
+        let copy = |folder: &Folder| (folder.path.clone(), folder.root.clone().ok(), folder.id);
+        let folders: Vec<_> = lock(&self.state).folders.iter().map(copy).collect();
+        for (path, root, id) in folders {
+            if let Some(root) = root {
+                let (at, checked) = (path.clone(), Arc::clone(&root));
+                match self.blocking(move || Ok(checked.presence(&at))).await {
+                    Ok(Presence::Gone) => self.close(&path, &root),
+                    Ok(Presence::Emptied) if is_needed || root.is_quiet() => self.close(&path, &root),
+                    _ => continue,
+                }
+                root.released().await;
+            }
+            if self.open(&path, id, true).await.is_ok() {
+                tracing::info!(path = %path.display(), "opened a library folder");
+            }
+        }
+    }
+
+    fn close(&self, path: &Path, root: &Root) {
+        tracing::warn!(path = %path.display(), "a library folder was removed, replaced or emptied");
+        if let Some(folder) = lock(&self.state).folders.iter_mut().find(|folder| folder.path == path) {
+            folder.root = Err(format!("{}: it is gone", path.display()));
+        }
+        root.given_up.cancel();
+        self.refresh();
+    }
+}
+
+/// A path that does not depend on the working directory.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
