@@ -35,7 +35,7 @@ pub mod library {
     };
 
     #[cfg(feature = "embed")]
-    pub(crate) use banyan_library::author;
+    pub(crate) use banyan_library::{attributes, author};
 }
 
 /// Audio and video without IO: start points for late viewers, and remuxing. [`banyan_media`] lists the containers.

@@ -12,6 +12,8 @@
 //! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`, which re-exports these modules in `library`.
 
 #[doc(hidden)]
+pub mod attributes;
+#[doc(hidden)]
 pub mod author;
 pub mod bitfield;
 pub mod cancel;

@@ -66,16 +66,41 @@ impl Title {
             return Err(TitleError::Large);
         }
         let text = to_bytes_of_ascii(sentinel)?;
-        let field = |key: &str| {
-            text.split(|byte| matches!(byte, b'\r' | b'\n')).find_map(|line| {
-                let (found, value) = line.split_at(line.iter().position(|byte| *byte == b'=')?);
-                found.trim_ascii().eq_ignore_ascii_case(key.as_bytes()).then(|| decode(&value[1..]))
-            })
-        };
-        let (name, version) = (field("name").transpose()?, field("version").transpose()?);
-        let plain = |text: &str| text.trim().trim_matches('"').to_owned();
-        Self::new(&name.map_or(folder.to_owned(), |name| plain(&name)), &plain(&version.unwrap_or_default()))
+        let field = |key| values(&text, key).next().transpose();
+        Self::new(&field("name")?.unwrap_or_else(|| folder.to_owned()), &field("version")?.unwrap_or_default())
     }
+}
+
+/// The patterns that the lines `unpack=…` of a sentinel list, with commas between them. `None`: it has no such line.
+pub(crate) fn unpack_patterns(sentinel: &[u8]) -> Result<Option<Vec<String>>, TitleError> {
+    let text = to_bytes_of_ascii(sentinel)?;
+    let lines: Vec<String> = values(&text, "unpack").collect::<Result<_, _>>()?;
+    let patterns =
+        lines.iter().flat_map(|line| line.split(',')).map(|it| it.trim().trim_matches('"').replace('\\', "/"));
+    let patterns = patterns.filter(|pattern| !pattern.is_empty() && !pattern.eq_ignore_ascii_case("none"));
+    Ok((!lines.is_empty()).then(|| patterns.collect()))
+}
+
+/// The values of the lines with a key, without comments and quotes.
+fn values<'a>(text: &'a [u8], key: &'a str) -> impl Iterator<Item = Result<String, TitleError>> + 'a {
+    text.split(|byte| matches!(byte, b'\r' | b'\n')).filter_map(move |line| {
+        let (found, value) = line.split_at(line.iter().position(|byte| *byte == b'=')?);
+        let plain = || Ok(decode(without_comment(&value[1..]))?.trim().trim_matches('"').to_owned());
+        found.trim_ascii().eq_ignore_ascii_case(key.as_bytes()).then(plain)
+    })
+}
+
+/// A value up to its comment, which begins with `;` or `#` after a space and outside of quotes. `Game #2` has none.
+fn without_comment(value: &[u8]) -> &[u8] {
+    let (value, mut is_quoted) = (value.trim_ascii_start(), false);
+    for (at, pair) in value.windows(2).enumerate() {
+        is_quoted ^= pair[0] == b'"';
+        let is_number = pair[1] == b'#' && value.get(at + 2).is_some_and(u8::is_ascii_digit);
+        if !is_quoted && pair[0].is_ascii_whitespace() && matches!(pair[1], b';' | b'#') && !is_number {
+            return &value[..at];
+        }
+    }
+    value
 }
 
 /// The text without a byte-order mark, in an encoding in which ASCII is as it is.
@@ -147,6 +172,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn comments_are_no_part_of_values() {
+        for (text, name, version) in [
+            ("# version=0\n; name=x\nversion=1.2 ; the first for all\nname=Game #2 # working title", "Game #2", "1.2"),
+            ("name=\"a ; b\" ;quoted\nversion=3;4\t#last", "a ; b", "3;4"),
+        ] {
+            assert_eq!(Title::read(text.as_bytes(), "folder"), Title::new(name, version));
+        }
+        let patterns = unpack_patterns(b"unpack=a.zip, data\\*.tgz ; not b.zip\nUnpack = c.tar");
+        assert_eq!(patterns, Ok(Some(["a.zip", "data/*.tgz", "c.tar"].map(String::from).into())));
+        assert_eq!((unpack_patterns(b"unpack=none"), unpack_patterns(b"#unpack=a")), (Ok(Some(Vec::new())), Ok(None)));
+    }
 
     #[test]
     fn title_and_version_come_from_the_sentinel() {

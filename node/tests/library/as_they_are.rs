@@ -120,3 +120,42 @@ async fn folder_that_can_only_be_read_is_shared_and_nothing_is_fetched_into_it()
     assert!(!a.path().join(".banyan").exists());
     mode(0o755);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dates_and_private_modes_arrive_also_through_a_guest() {
+    let [a, b, c] = folders();
+    package(a.path(), "app", "1", 1000);
+    let date = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000);
+    fs::File::open(a.path().join("app/large.bin")).and_then(|file| file.set_modified(date)).expect("sets the time");
+    for (path, mode) in [("app/large.bin", 0o600), ("app/data", 0o700)] {
+        fs::set_permissions(a.path().join(path), fs::Permissions::from_mode(mode)).expect("sets the mode");
+    }
+    let host = Shared::start(a.path(), None).await;
+    let early = Shared::start(b.path(), Some(&host)).await;
+    early.sees("app", "1", 1).await;
+    early.done(early.library().get(&select("app"), false).await).await;
+    host.node.shutdown().await;
+    let late = Shared::start(c.path(), Some(&early)).await;
+    late.sees("app", "1", 1).await;
+    late.done(late.library().install(&select("app")).await).await;
+    for dir in [b.path().join("app"), c.path().join("app"), c.path().join("app/local")] {
+        let [file, folder] = ["large.bin", "data"].map(|path| fs::metadata(dir.join(path)).expect("is there"));
+        assert_eq!([&file, &folder].map(|it| it.permissions().mode() & 0o777), [0o600, 0o700], "{}", dir.display());
+        assert_eq!(file.modified().expect("has a time"), date, "{}", dir.display());
+    }
+    late.done(late.library().verify(&select("app")).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn author_is_told_what_guests_cannot_unpack() {
+    let [a] = folders();
+    package(a.path(), "game", "1", 1000);
+    fs::write(a.path().join("game/game.zip"), "no archive").expect("writes");
+    let host = Shared::start(a.path(), None).await;
+    let problems = async || host.library().view().await.expect("it runs").roots.remove(0).problems;
+    let is_told = |problem: &String| problem.contains("guests cannot install it: game.zip");
+    until("it is told", async || problems().await.iter().any(is_told).then_some(())).await;
+    fs::write(a.path().join("game/version.ini"), "version=2\nunpack=none\n").expect("writes");
+    host.has("game", "2", Some("complete")).await;
+    until("all is well", async || problems().await.is_empty().then_some(())).await;
+}

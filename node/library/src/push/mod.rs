@@ -16,6 +16,7 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{bitfield::PieceSet, piece::Piece};
+pub(crate) use policy::is_like;
 pub use policy::{Accept, NoTarget, Targets};
 
 mod policy;

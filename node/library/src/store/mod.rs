@@ -204,11 +204,37 @@ pub trait Store {
     /// The disk is full or fails.
     fn set_len(&self, file: &Self::File, len: u64) -> Result<(), StoreError>;
 
-    /// Sets the mode to 0755 or 0644.
+    /// Lets those who may read a file run it, or nobody.
     ///
     /// # Errors
     /// The disk fails.
     fn set_executable(&self, file: &Self::File, executable: bool) -> Result<(), StoreError>;
+
+    /// The permission bits of a file or folder; `None`: it is not there, or the store has none.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    fn mode(&self, path: &str) -> Result<Option<u32>, StoreError> {
+        let _ = path;
+        Ok(None)
+    }
+
+    /// Takes from the group and from others the permissions on a file or folder that `mode` does not give them.
+    ///
+    /// # Errors
+    /// It is not there, or the disk fails.
+    #[doc(hidden)]
+    fn restrict(&self, path: &str, mode: u32) -> Result<(), StoreError> {
+        let _ = (path, mode);
+        Ok(())
+    }
+
+    /// Sets the modification time, in nanoseconds since 1970, as far as the disk allows it.
+    #[doc(hidden)]
+    fn set_modified(&self, file: &Self::File, modified_ns: i64) {
+        let _ = (file, modified_ns);
+    }
 
     /// Makes content, length and mode durable, whoever wrote them; not the file's name.
     ///

@@ -7,6 +7,7 @@ use super::{
     intent::Target, inventory, layout, receipt::RECEIPT,
 };
 use crate::{
+    attributes::Attributes,
     author::Author,
     bitfield::PieceSet,
     journal::{self, Checkpoint},
@@ -146,6 +147,44 @@ impl<S: Store> Download<S> {
         &self.have
     }
 
+    /// The dates and private modes that the files get; `None`: none were set.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    pub fn attributes(&self) -> Result<Option<Attributes>, TransactionError> {
+        let bytes = read_all(self.store(), &self.work.attributes(), MANIFEST_BYTES_MAX as u64)?;
+        Ok(bytes.and_then(|bytes| Attributes::decode(&bytes, &self.manifest)))
+    }
+
+    /// Makes private files private at once, and keeps the dates for the commit.
+    ///
+    /// # Errors
+    /// The disk is full or fails.
+    #[doc(hidden)]
+    pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
+        replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
+        self.restrict(attributes)
+    }
+
+    fn restrict(&self, attributes: &Attributes) -> Result<(), TransactionError> {
+        let place = |file| self.manifest.empty_folder(file).is_none().then(|| self.staged(file));
+        Ok(attributes.restrict(self.store(), &self.work.fresh(), place)?)
+    }
+
+    /// Gives the finished files their attributes, if there are any.
+    fn apply_attributes(&self) -> Result<Option<Attributes>, TransactionError> {
+        let Some(attributes) = self.attributes()? else { return Ok(None) };
+        // Files that had vanished were made anew.
+        self.restrict(&attributes)?;
+        for (file, modified_ns) in attributes.modified_ns.iter().enumerate() {
+            if let Some(modified_ns) = modified_ns.filter(|_| self.manifest.empty_folder(file).is_none()) {
+                self.store().set_modified(&self.store().open(&self.staged(file), Access::Write)?, modified_ns);
+            }
+        }
+        Ok(Some(attributes))
+    }
+
     /// Writes a piece, if it is what the manifest says. Says whether it is new.
     ///
     /// # Errors
@@ -271,6 +310,7 @@ impl<S: Store> Download<S> {
             return Err(TransactionError::Installed(name));
         }
         // Data, then folders, then the sentinel.
+        let attributes = self.apply_attributes()?;
         self.checkpoint()?;
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_files(&unsynced)?;
@@ -289,7 +329,12 @@ impl<S: Store> Download<S> {
         let sentinel = path_of(&new, &library.sentinel);
         store.rename(&path_of(&new, layout::SENTINEL_STAGED), &sentinel)?;
         let text = read_all(store, &sentinel, SENTINEL_BYTES_MAX as u64)?.unwrap_or_default();
-        let receipt = Receipt { manifest: Arc::clone(&self.manifest), title: Title::read(&text, title).ok(), authors };
+        let receipt = Receipt {
+            manifest: Arc::clone(&self.manifest),
+            title: Title::read(&text, title).ok(),
+            authors,
+            attributes,
+        };
         remove_tree(store, &path_of(&new, RECEIPT))?;
         write_new(store, &path_of(&new, RECEIPT), &receipt.encode())?;
         inventory::create(store, &new, receipt.files())?;
@@ -297,9 +342,10 @@ impl<S: Store> Download<S> {
         // An attempt that was interrupted may have left something.
         let local = layout::local(&new);
         remove_tree(store, &local)?;
+        let mut remarks = Vec::new();
         if let Some(unpacker) = install {
             let source = StoreSource::of_manifest(store, &new, &self.manifest);
-            library.unpack_into(&source, &local, package, unpacker, cancel).inspect_err(|_| {
+            remarks = library.unpack_into(&source, &local, package, unpacker, cancel).inspect_err(|_| {
                 // The room is needed more elsewhere. If this fails, the next attempt does it.
                 let _ = remove_tree(store, &local);
             })?;
@@ -311,7 +357,7 @@ impl<S: Store> Download<S> {
         if cancel.is_cancelled() {
             return Err(TransactionError::Cancelled);
         }
-        library.decide(&work, Intent { target: Target::Package, old, new: Some(package) })
+        Ok(Report { remarks, ..library.decide(&work, Intent { target: Target::Package, old, new: Some(package) })? })
     }
 
     fn store(&self) -> &S {

@@ -51,10 +51,26 @@ impl<S: Store> Library<S> {
             return Err(TransactionError::NoPackage(name.to_owned()));
         }
         let old = self.installed_or_foreign(name)?;
-        claim.run(&Intent { target: Target::Installed, old, new: Some(package) }, |work| {
-            self.unpack_into(&self.source(name)?, &work.fresh(), package, unpacker, cancel)?;
+        let mut remarks = Vec::new();
+        let report = claim.run(&Intent { target: Target::Installed, old, new: Some(package) }, |work| {
+            remarks = self.unpack_into(&self.source(name)?, &work.fresh(), package, unpacker, cancel)?;
             self.check_installed(name, unpacker, cancel)
-        })
+        })?;
+        Ok(Report { remarks, ..report })
+    }
+
+    /// Unpacks a package that is in place without writing anything. Returns which archives would only be copied, and why.
+    ///
+    /// # Errors
+    /// As [`Library::install`] would fail because of the package.
+    #[doc(hidden)]
+    pub fn try_install(
+        &self,
+        name: &str,
+        (unpacker, limits): (&dyn Unpacker, Limits),
+        cancel: &Cancel,
+    ) -> Result<Vec<String>, TransactionError> {
+        Ok(unpack::list(&self.source(name)?, unpacker, limits, cancel)?.remarks)
     }
 
     /// Gives `local/` an inventory if it lacks one, as those that the first release has installed: unpacks the package
@@ -76,7 +92,7 @@ impl<S: Store> Library<S> {
         {
             return Ok(());
         }
-        let files = self.source(name).and_then(|source| Ok(unpack::list(&source, unpacker, limits, cancel)?));
+        let files = self.source(name).and_then(|source| Ok(unpack::list(&source, unpacker, limits, cancel)?.files));
         match files {
             Ok(files) => {
                 let files: Vec<Written> = files.into_iter().map(Written::unchecked).collect();
@@ -169,7 +185,7 @@ impl<S: Store> Library<S> {
         owned.map(Some).ok_or_else(|| TransactionError::NotOwned(dir.to_owned()))
     }
 
-    /// Unpacks into a new folder, which is durable afterwards but for its own name.
+    /// Unpacks into a new folder, which is durable afterwards but for its own name. Returns the unpacker's remarks.
     pub(super) fn unpack_into(
         &self,
         from: &StoreSource<'_, S>,
@@ -177,13 +193,15 @@ impl<S: Store> Library<S> {
         package: PackageId,
         (unpacker, limits): (&dyn Unpacker, Limits),
         cancel: &Cancel,
-    ) -> Result<(), TransactionError> {
+    ) -> Result<Vec<String>, TransactionError> {
         create_dirs(&self.store, into)?;
-        let files = unpack::unpack_from(&self.store, from, into, unpacker, limits, cancel)?;
+        let unpack::Outcome { files, remarks } =
+            unpack::unpack_from(&self.store, from, into, unpacker, limits, cancel)?;
         inventory::create(&self.store, into, files)?;
         let marker = layout::marker(self.id, package);
         write_new(&self.store, &path_of(into, layout::INSTALLED_MARKER), marker.as_bytes())?;
-        Ok(sync_tree(&self.store, into)?)
+        sync_tree(&self.store, into)?;
+        Ok(remarks)
     }
 }
 

@@ -92,6 +92,10 @@ impl Work {
         self.in_it("manifest")
     }
 
+    pub(super) fn attributes(&self) -> String {
+        self.in_it("attributes")
+    }
+
     pub(super) fn journal(&self) -> String {
         self.in_it("journal")
     }

@@ -16,6 +16,7 @@
 //!     lock                       held by the process that has the library open
 //!     get/NAME/                  a download; it outlives restarts
 //!       manifest                 what is fetched
+//!       attributes               dates and private modes of its files
 //!       journal                  which pieces are durable
 //!       new/                     the package to be, its sentinel as `.banyan-sentinel`
 //!       old/                     the package that it has replaced

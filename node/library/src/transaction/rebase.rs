@@ -28,6 +28,7 @@ impl<S: Store> Library<S> {
         for own in [layout::INSTALLED_DIR, layout::SENTINEL_STAGED, &self.sentinel] {
             remove_tree(store, &path_of(&new, own))?;
         }
+        remove_tree(store, &work.attributes())?;
         let mut kept = BTreeSet::new();
         for (index, file) in old.files().iter().enumerate().filter(|(_, file)| !self.is_sentinel(file)) {
             let same = manifest.files().binary_search_by(|other| other.path.cmp(&file.path)).ok();

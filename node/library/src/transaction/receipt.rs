@@ -13,6 +13,7 @@ use super::{
     layout::{self, PACKAGE_MARKER},
 };
 use crate::{
+    attributes::Attributes,
     author::Author,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     sentinel::Title,
@@ -22,8 +23,8 @@ use crate::{
 
 /// The receipt's name in the package's folder.
 pub(super) const RECEIPT: &str = ".banyan-receipt";
-/// The manifest, and room for the rest.
-const RECEIPT_BYTES_MAX: u64 = MANIFEST_BYTES_MAX as u64 + 64 * 1024;
+/// The manifest, the attributes, and room for the rest.
+const RECEIPT_BYTES_MAX: u64 = 2 * MANIFEST_BYTES_MAX as u64 + 64 * 1024;
 
 /// What was fetched.
 #[derive(Debug, Clone)]
@@ -34,6 +35,8 @@ pub struct Receipt {
     pub title: Option<Title>,
     /// Who made it; empty if no peer could say.
     pub authors: Vec<Author>,
+    /// Dates and private modes of its files; `None` if no peer could say.
+    pub attributes: Option<Attributes>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -41,6 +44,8 @@ struct Stored {
     title: Option<(String, String)>,
     authors: Vec<Author>,
     manifest: ByteBuf,
+    #[serde(default)]
+    attributes: Option<ByteBuf>,
 }
 
 impl Receipt {
@@ -50,16 +55,20 @@ impl Receipt {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let title = self.title.clone().map(|title| (title.name, title.version));
-        let stored = Stored { title, authors: self.authors.clone(), manifest: self.manifest.encode().into() };
+        let attributes = self.attributes.as_ref().map(|attributes| attributes.encode().into());
+        let stored =
+            Stored { title, attributes, authors: self.authors.clone(), manifest: self.manifest.encode().into() };
         let mut bytes = Vec::new();
         ciborium::into_writer(&stored, &mut bytes).expect("writing to memory does not fail");
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { title, authors, manifest } = ciborium::from_reader(bytes).ok()?;
+        let Stored { title, authors, manifest, attributes } = ciborium::from_reader(bytes).ok()?;
         let title = title.and_then(|(name, version)| Title::new(&name, &version).ok());
-        Some(Self { manifest: Arc::new(Manifest::decode(&manifest).ok()?), title, authors })
+        let manifest = Arc::new(Manifest::decode(&manifest).ok()?);
+        let attributes = attributes.and_then(|bytes| Attributes::decode(&bytes, &manifest));
+        Some(Self { manifest, title, authors, attributes })
     }
 }
 

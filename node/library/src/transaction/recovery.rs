@@ -107,6 +107,7 @@ impl<S: Store> Library<S> {
             }
             if comes && intent.new.is_some() {
                 self.keep_users_files(work, intent, again, &mut report)?;
+                self.absorb_stray(work, intent, &target, &mut report)?;
                 self.store.rename(&work.fresh(), &target)?;
             }
             // Also if the renames were done before: they may not be durable.
@@ -155,6 +156,26 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
+    /// A program that saves between the two renames makes the target's folder anew. Its files go to `new/`, too.
+    fn absorb_stray(
+        &self,
+        work: &Work,
+        intent: Intent,
+        target: &str,
+        report: &mut Report,
+    ) -> Result<(), TransactionError> {
+        let is_there = self.store.metadata(target)?.is_some_and(|found| found.kind == Kind::Dir);
+        if !is_there || intent.old.is_none() || self.is_complete(target)? {
+            return Ok(());
+        }
+        let shown_in = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
+        let (new, sentinel) = (&*work.fresh(), &*self.sentinel);
+        let stray = Move { old: target, new, shown_in, stay: Stay::None, sentinel, skips_local: false, again: true };
+        carry::carry_over(&self.store, stray, report)?;
+        remove_tree(&self.store, target)?;
+        Ok(self.store.sync_dir(parent(target))?)
+    }
+
     fn move_away(&self, work: &Work, intent: Intent, target: &str) -> Result<(), TransactionError> {
         if self.store.metadata(target)?.is_some() && self.store.metadata(&work.old())?.is_none() {
             let name = match intent.target {
@@ -176,8 +197,11 @@ impl<S: Store> Library<S> {
     pub(super) fn clean(&self, work: &Work) -> Result<(), StoreError> {
         // First what makes it a download, last what makes it decided: a crash in between changes
         // neither.
-        let steps =
-            [vec![work.journal(), work.manifest()], vec![work.fresh(), work.old(), work.probe()], vec![work.intent()]];
+        let steps = [
+            vec![work.journal(), work.manifest()],
+            vec![work.fresh(), work.old(), work.probe(), work.attributes()],
+            vec![work.intent()],
+        ];
         for step in steps {
             for path in step {
                 remove_tree(&self.store, &path)?;

@@ -53,6 +53,8 @@ pub struct Report {
     pub renamed: Listing,
     /// Files of the old version that the new one does not have.
     pub removed: Listing,
+    /// Which archives were only copied, and why.
+    pub remarks: Vec<String>,
 }
 
 impl Report {
@@ -63,7 +65,7 @@ impl Report {
             self.renamed.after("moved what you had in their place to"),
             self.removed.after("removed the old version's"),
         ];
-        clauses.into_iter().flatten()
+        clauses.into_iter().flatten().chain(self.remarks.clone())
     }
 }
 

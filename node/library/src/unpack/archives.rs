@@ -2,16 +2,23 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use bzip2::bufread::MultiBzDecoder;
+use flate2::bufread::MultiGzDecoder;
+use lzma_rust2::XzReader;
 use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 
-use super::{Sink, Source, UnpackError, Unpacker, tar, zip};
+use super::{Sink, Source, SourceFile, UnpackError, Unpacker, sink::Stamp, tar, zip};
+use crate::attributes::{folders_of, is_private};
 
+const BUFFER_BYTES: usize = 256 * 1024;
+/// Most memory of an xz decoder, in KiB: `xz -9` needs 65 MiB, the highest level of 7-Zip 257 MiB.
+const XZ_MEMORY_KIB_MAX: u32 = 320 * 1024;
 /// Largest window of a zstd frame: what `zstd --long` makes. Unpacking takes about as much memory.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// How a zstd frame begins that is to be skipped. Tools that pack in parallel, or so that one can seek, write some.
 const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
 
-/// Unpacks the archives of a package, each at the place where it lies, and copies all other files.
+/// Unpacks the archives of a package, at its top wherever they lie, and copies all other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Archives {
     /// Files that end with `.zip`.
@@ -23,37 +30,126 @@ pub struct Archives {
 impl Archives {
     /// Copies all files as they are.
     pub const COPY: Self = Self { zip: false, tar_zst: false };
-    /// Unpacks every kind that is known.
+    /// Unpacks both kinds.
     pub const ALL: Self = Self { zip: true, tar_zst: true };
 }
 
 impl Unpacker for Archives {
     fn unpack(&self, package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
-        for folder in package.empty_folders() {
-            into.dir(folder)?;
-        }
+        copy_folders(package, into)?;
         for file in package.files() {
-            let path = file.path.as_str();
-            let ends_with = |end: &str| {
-                path.len()
-                    .checked_sub(end.len())
-                    .is_some_and(|at| path.as_bytes()[at..].eq_ignore_ascii_case(end.as_bytes()))
-            };
-            if self.zip && ends_with(".zip") {
-                zip::unpack(path, &mut package.open(file)?, into)?;
-            } else if self.tar_zst && ends_with(".tar.zst") {
-                let packed = BufReader::with_capacity(256 * 1024, package.open(file)?);
-                let plain = Capped { inner: Frames { packed: Some(packed), frame: None }, room: into.decoded_max() };
-                tar::unpack(path, &mut BufReader::with_capacity(256 * 1024, plain), into)?;
-            } else if let Some(folder) = file.path.folder().filter(|_| file.size == 0) {
-                // As a node has fetched it that did not know of empty folders.
-                into.dir(folder)?;
-            } else {
-                into.file(path, file.executable, path, &mut package.open(file)?)?;
+            match Format::of(file.path.as_str()) {
+                Some(Format::Zip) if self.zip => Format::Zip.unpack(package, file, into)?,
+                Some(Format::TarZstd) if self.tar_zst => Format::TarZstd.unpack(package, file, into)?,
+                _ => copy(package, file, into)?,
             }
         }
         Ok(())
     }
+}
+
+/// A kind of archive that can be unpacked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Zip,
+    /// With the ending `.tar.zst`.
+    TarZstd,
+    /// With any other ending of a tar archive.
+    OtherTar(Option<Compression>),
+}
+
+/// A compression of tar archives and of files in zip archives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Compression {
+    Gzip,
+    Bzip2,
+    Xz,
+    Zstd,
+}
+
+impl Format {
+    /// The format that a file's name tells.
+    pub(super) fn of(path: &str) -> Option<Self> {
+        use Compression::{Bzip2, Gzip, Xz, Zstd};
+        let formats: [(&[&str], Self); 7] = [
+            (&[".zip"], Self::Zip),
+            (&[".tar.zst"], Self::TarZstd),
+            (&[".tar"], Self::OtherTar(None)),
+            (&[".tar.gz", ".tgz"], Self::OtherTar(Some(Gzip))),
+            (&[".tar.bz2", ".tbz2", ".tbz"], Self::OtherTar(Some(Bzip2))),
+            (&[".tar.xz", ".txz"], Self::OtherTar(Some(Xz))),
+            (&[".tzst"], Self::OtherTar(Some(Zstd))),
+        ];
+        formats.into_iter().find(|(endings, _)| endings.iter().any(|it| ends_with(path, it))).map(|(_, format)| format)
+    }
+
+    pub(super) fn unpack(
+        self,
+        package: &dyn Source,
+        file: &SourceFile,
+        into: &mut Sink<'_>,
+    ) -> Result<(), UnpackError> {
+        let path = file.path.as_str();
+        let compression = match self {
+            Self::Zip => return zip::unpack(path, &mut package.open(file)?, into),
+            Self::TarZstd => Some(Compression::Zstd),
+            Self::OtherTar(compression) => compression,
+        };
+        let packed = BufReader::with_capacity(BUFFER_BYTES, package.open(file)?);
+        let inner: Box<dyn Read> = match compression {
+            Some(compression) => compression.decoder(packed),
+            None => Box::new(packed),
+        };
+        let mut plain = BufReader::with_capacity(BUFFER_BYTES, Capped { inner, room: into.decoded_max() });
+        tar::unpack(path, &mut plain, into)?;
+        if self != Self::TarZstd {
+            // The checksum comes after the end of the archive.
+            io::copy(&mut plain, &mut io::sink()).map_err(|error| UnpackError::reading(path, error))?;
+        }
+        Ok(())
+    }
+}
+
+impl Compression {
+    /// Decompresses all streams that follow each other in `packed`, as parallel compressors write them.
+    pub(super) fn decoder<'a>(self, packed: impl BufRead + 'a) -> Box<dyn Read + 'a> {
+        match self {
+            Self::Gzip => Box::new(MultiGzDecoder::new(packed)),
+            Self::Bzip2 => Box::new(MultiBzDecoder::new(packed)),
+            Self::Xz => Box::new(XzReader::new_mem_limit(packed, true, XZ_MEMORY_KIB_MAX)),
+            Self::Zstd => Box::new(Frames { packed: Some(packed), frame: None }),
+        }
+    }
+}
+
+/// Whether a path has an ending, in any case.
+pub(super) fn ends_with(path: &str, ending: &str) -> bool {
+    path.len().checked_sub(ending.len()).is_some_and(|at| path.as_bytes()[at..].eq_ignore_ascii_case(ending.as_bytes()))
+}
+
+/// Makes the package's empty folders, and its private ones before anything is in them.
+pub(super) fn copy_folders(package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
+    let empty = package.empty_folders().iter().map(String::as_str);
+    let mut folders = folders_of(package.files().iter().map(|file| file.path.as_str()).chain(empty.clone()));
+    folders.extend(empty.clone());
+    for folder in folders {
+        if let Some(mode) = package.folder_mode(folder).filter(|mode| is_private(*mode)) {
+            into.dir_with(folder, Some(mode))?;
+        }
+    }
+    empty.into_iter().try_for_each(|folder| into.dir(folder))
+}
+
+/// Copies a file of the package as it is.
+pub(super) fn copy(package: &dyn Source, file: &SourceFile, into: &mut Sink<'_>) -> Result<(), UnpackError> {
+    let path = file.path.as_str();
+    // As a node has fetched it that did not know of empty folders.
+    if let Some(folder) = file.path.folder().filter(|_| file.size == 0) {
+        return into.dir(folder);
+    }
+    let (mode, modified_ns) = package.attributes(file);
+    let stamp = Stamp { executable: file.executable, mode, modified_ns };
+    into.file_with(path, stamp, path, &mut package.open(file)?).map(drop)
 }
 
 /// Ends with an error instead of giving more than there is room for.

@@ -2,9 +2,10 @@
 //!
 //! An [`Unpacker`] reads the package's files from a [`Source`] and hands what it finds to a
 //! [`Sink`], which alone writes: it refuses paths that leave the folder and what exceeds the
-//! [`Limits`]. Nothing ever makes a link: those in archives become copies. [`Archives`] is what ships with Banyan; others can be given.
+//! [`Limits`]. Nothing ever makes a link: those in archives become copies. [`Archives`] is a simple unpacker; others can be given.
 
 mod archives;
+mod installer;
 mod links;
 mod sink;
 mod source;
@@ -13,6 +14,8 @@ mod tar;
 mod zip;
 
 #[cfg(test)]
+mod installer_tests;
+#[cfg(test)]
 mod tests;
 
 use std::io;
@@ -20,6 +23,8 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 pub use archives::Archives;
+#[doc(hidden)]
+pub use installer::Installer;
 pub use sink::{Sink, Target};
 pub use source::{ReadSeek, Source, SourceFile};
 
@@ -28,7 +33,7 @@ use super::{
     path::{Collision, InvalidPath, PackagePath},
     piece::Hash,
     scan::ScanError,
-    store::{Store, StoreError},
+    store::{Store, StoreError, create_dirs, remove_tree},
 };
 use sink::{Discard, StoreTarget};
 pub(super) use source::StoreSource;
@@ -46,6 +51,8 @@ pub struct Limits {
 
 /// So much may come out of the smallest package.
 pub const RATIO_FREE_BYTES: u64 = 64 * 1024 * 1024;
+/// Archives of unknown formats that are named.
+const REMARKS_MAX: usize = 4;
 /// Bytes of all paths that come out of a package.
 pub const PATH_BYTES_SUM_MAX: u64 = 128 * 1024 * 1024;
 
@@ -137,9 +144,32 @@ pub trait Unpacker {
     /// # Errors
     /// [`UnpackError`].
     fn unpack(&self, package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError>;
+
+    /// Unpackers to try in turn if this one fails because of the package. Each unpacks less.
+    #[doc(hidden)]
+    fn fallbacks(&self, package: &dyn Source) -> Vec<Box<dyn Unpacker>> {
+        let _ = package;
+        Vec::new()
+    }
+
+    /// Archives that a user would expect to be unpacked, but whose formats it does not know.
+    #[doc(hidden)]
+    fn left_packed(&self, package: &dyn Source) -> Vec<String> {
+        let _ = package;
+        Vec::new()
+    }
 }
 
-/// Unpacks a package into a folder that is there and empty. Returns the files, sorted; nothing is durable then.
+/// What came out of a package.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    /// Sorted.
+    pub(super) files: Vec<Unpacked>,
+    /// Which archives were only copied, and why.
+    pub(super) remarks: Vec<String>,
+}
+
+/// Unpacks a package into a folder that is there and empty. Nothing is durable then.
 ///
 /// # Errors
 /// [`UnpackError`]; a part may have been written.
@@ -150,21 +180,52 @@ pub(super) fn unpack_from<S: Store>(
     unpacker: &dyn Unpacker,
     limits: Limits,
     cancel: &Cancel,
-) -> Result<Vec<Unpacked>, UnpackError> {
-    run(from, &mut StoreTarget::new(store, into), unpacker, limits, cancel)
+) -> Result<Outcome, UnpackError> {
+    with_fallbacks(from, unpacker, |unpacker, is_retry| {
+        if is_retry {
+            remove_tree(store, into)?;
+            create_dirs(store, into)?;
+        }
+        run(from, &mut StoreTarget::new(store, into), unpacker, limits, cancel)
+    })
 }
 
-/// The files that unpacking would give, sorted. Writes nothing.
+/// What unpacking would give. Writes nothing.
 ///
 /// # Errors
-/// [`UnpackError`], also for archives with links.
+/// [`UnpackError`].
 pub(super) fn list(
     from: &dyn Source,
     unpacker: &dyn Unpacker,
     limits: Limits,
     cancel: &Cancel,
-) -> Result<Vec<Unpacked>, UnpackError> {
-    run(from, &mut Discard, unpacker, limits, cancel)
+) -> Result<Outcome, UnpackError> {
+    with_fallbacks(from, unpacker, |unpacker, _| run(from, &mut Discard, unpacker, limits, cancel))
+}
+
+/// Makes an attempt with `unpacker`, and further ones with its fallbacks as long as the package is at fault.
+fn with_fallbacks(
+    source: &dyn Source,
+    unpacker: &dyn Unpacker,
+    attempt: impl Fn(&dyn Unpacker, bool) -> Result<Vec<Unpacked>, UnpackError>,
+) -> Result<Outcome, UnpackError> {
+    let unknown = |path| format!("{path} stays packed: only zip and tar archives can be unpacked");
+    let mut remarks: Vec<String> = unpacker.left_packed(source).into_iter().take(REMARKS_MAX).map(unknown).collect();
+    let is_packages_fault = |error: &UnpackError| match error {
+        UnpackError::Store(error) => matches!(error, StoreError::Name(_) | StoreError::WrongKind(..)),
+        error => !matches!(error, UnpackError::Cancelled | UnpackError::Package(_)),
+    };
+    let mut outcome = attempt(unpacker, false);
+    if let Some(error) = outcome.as_ref().err().filter(|error| is_packages_fault(error)) {
+        remarks.push(format!("not all archives are unpacked: {error}"));
+        for fallback in unpacker.fallbacks(source) {
+            outcome = attempt(&*fallback, true);
+            if !outcome.as_ref().is_err_and(is_packages_fault) {
+                break;
+            }
+        }
+    }
+    Ok(Outcome { files: outcome?, remarks })
 }
 
 fn run(

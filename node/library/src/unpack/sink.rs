@@ -11,6 +11,7 @@ use super::{
     links::{Copy, Links},
 };
 use crate::{
+    attributes::is_private,
     cancel::Cancel,
     path::{Collision, OWN_PREFIX, PackagePath, check_collisions},
     piece::Hash,
@@ -33,12 +34,25 @@ pub struct Sink<'a> {
     entries: u64,
     path_bytes: u64,
     cancel: &'a Cancel,
+    /// The folder that paths are relative to.
+    folder: String,
+    buffer: Vec<u8>,
+}
+
+/// What a file has beside its content.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Stamp {
+    pub(super) executable: bool,
+    /// Permission bits; only those that keep others out count.
+    pub(super) mode: Option<u32>,
+    /// Nanoseconds since 1970.
+    pub(super) modified_ns: Option<i64>,
 }
 
 /// A file that was made.
 #[derive(Debug, Clone, Copy)]
 struct Made {
-    executable: bool,
+    stamp: Stamp,
     /// Which of the archives it has come from; `None`: it is a file of the package.
     archive: Option<u32>,
     size: u64,
@@ -48,8 +62,8 @@ struct Made {
 
 impl Made {
     /// A file that nothing was written to yet.
-    const fn new(executable: bool, archive: Option<u32>) -> Self {
-        Self { executable, archive, size: 0, hash: [0; 32] }
+    const fn new(stamp: Stamp, archive: Option<u32>) -> Self {
+        Self { stamp, archive, size: 0, hash: [0; 32] }
     }
 }
 
@@ -84,6 +98,25 @@ pub trait Target {
         let _ = (offset, buffer);
         Err(StoreError::WrongKind(path.to_owned(), "file that can be read again"))
     }
+    /// Keeps the group and others out of a file or folder, as far as `mode` does.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    fn restrict(&mut self, path: &str, mode: u32) -> Result<(), StoreError> {
+        let _ = (path, mode);
+        Ok(())
+    }
+    /// Sets the modification time of the file made last, in nanoseconds since 1970.
+    #[doc(hidden)]
+    fn set_modified(&mut self, modified_ns: i64) {
+        let _ = modified_ns;
+    }
+    /// Whether it drops what is written.
+    #[doc(hidden)]
+    fn is_dry(&self) -> bool {
+        false
+    }
 }
 
 impl<'a> Sink<'a> {
@@ -103,6 +136,8 @@ impl<'a> Sink<'a> {
             entries: 0,
             path_bytes: 0,
             cancel,
+            folder: String::new(),
+            buffer: vec![0; CHUNK_BYTES],
         }
     }
 
@@ -117,8 +152,25 @@ impl<'a> Sink<'a> {
     /// # Errors
     /// [`UnpackError`].
     pub fn dir(&mut self, path: &str) -> Result<(), UnpackError> {
+        self.dir_with(path, None)
+    }
+
+    pub(super) fn dir_with(&mut self, path: &str, mode: Option<u32>) -> Result<(), UnpackError> {
         let path = self.admit(path)?;
-        Ok(self.target.create_dirs(path.as_str())?)
+        self.target.create_dirs(path.as_str())?;
+        Ok(self.restrict(&path, mode)?)
+    }
+
+    /// Lets `unpack` make its files in `folder`.
+    pub(super) fn within<T>(&mut self, folder: &str, unpack: impl FnOnce(&mut Self) -> T) -> T {
+        let above = std::mem::replace(&mut self.folder, folder.to_owned());
+        let done = unpack(self);
+        self.folder = above;
+        done
+    }
+
+    fn restrict(&mut self, path: &PackagePath, mode: Option<u32>) -> Result<(), StoreError> {
+        mode.filter(|mode| is_private(*mode)).map_or(Ok(()), |mode| self.target.restrict(path.as_str(), mode))
     }
 
     /// Makes a file and the folders above it. Returns its bytes.
@@ -132,8 +184,18 @@ impl<'a> Sink<'a> {
         archive: &str,
         content: &mut dyn Read,
     ) -> Result<u64, UnpackError> {
+        self.file_with(path, Stamp { executable, ..Stamp::default() }, archive, content)
+    }
+
+    pub(super) fn file_with(
+        &mut self,
+        path: &str,
+        stamp: Stamp,
+        archive: &str,
+        content: &mut dyn Read,
+    ) -> Result<u64, UnpackError> {
         let path = self.admit(path)?;
-        let made = Made::new(executable, self.archive(path.as_str(), archive));
+        let made = Made::new(stamp, self.archive(path.as_str(), archive));
         self.create(path.clone(), made)?;
         self.fill(&path, |_, _, buffer| {
             loop {
@@ -154,7 +216,7 @@ impl<'a> Sink<'a> {
         let path = self.admit(path)?;
         self.path_bytes += to.len() as u64;
         let archive = self.archive("", archive);
-        self.links.add(path, dir, to, archive)
+        self.links.add(path, &path_of(&self.folder, dir), to, archive)
     }
 
     /// Number of the archive that a file comes from, unless it is a file of the package itself.
@@ -169,13 +231,17 @@ impl<'a> Sink<'a> {
     }
 
     fn create(&mut self, path: PackagePath, made: Made) -> Result<(), UnpackError> {
+        if self.files.contains_key(&path) {
+            return Err(self.clash(&path, &path, made));
+        }
         let dirs = self.target.create_dirs(parent(path.as_str()));
-        match dirs.and_then(|()| self.target.create(path.as_str(), made.executable)) {
+        match dirs.and_then(|()| self.target.create(path.as_str(), made.stamp.executable)) {
             Err(error @ (StoreError::Exists(_) | StoreError::WrongKind(..))) => {
                 Err(self.clash_with(&path, made).unwrap_or(UnpackError::Store(error)))
             }
             outcome => {
                 outcome?;
+                self.restrict(&path, made.stamp.mode)?;
                 self.files.insert(path, made);
                 Ok(())
             }
@@ -188,19 +254,22 @@ impl<'a> Sink<'a> {
         path: &PackagePath,
         mut read: impl FnMut(&mut dyn Target, u64, &mut [u8]) -> Result<usize, UnpackError>,
     ) -> Result<u64, UnpackError> {
-        let (mut buffer, mut offset, mut hole) = (vec![0; CHUNK_BYTES], 0, false);
+        let (buffer, mut offset, mut hole) = (&mut self.buffer, 0, false);
         let mut hasher = blake3::Hasher::new();
         loop {
             if self.cancel.is_cancelled() {
                 return Err(UnpackError::Cancelled);
             }
-            let read = read(self.target, offset, &mut buffer)?;
+            let read = read(self.target, offset, buffer)?;
             if read == 0 {
                 if hole {
                     self.target.set_len(offset)?;
                 }
                 let made = self.files.get_mut(path).expect("it was made");
                 (made.size, made.hash) = (offset, hasher.finalize().into());
+                if let Some(modified_ns) = made.stamp.modified_ns {
+                    self.target.set_modified(modified_ns);
+                }
                 return Ok(offset);
             }
             self.room = self.room.checked_sub(read as u64).ok_or(UnpackError::TooMuch(self.bytes_max, "bytes"))?;
@@ -218,10 +287,13 @@ impl<'a> Sink<'a> {
         let copies = std::mem::take(&mut self.links).copies(&self.files, self.limits.entries_max)?;
         for Copy { path, from, archive } in copies {
             self.count(&path)?;
-            let Made { executable, .. } = self.files[&from];
-            let path = PackagePath::new(&path)?;
-            self.create(path.clone(), Made::new(executable, archive))?;
-            self.fill(&path, |target, offset, buffer| Ok(target.read(from.as_str(), offset, buffer)?))?;
+            let (made, path) = (Made { archive, ..self.files[&from] }, PackagePath::new(&path)?);
+            self.create(path.clone(), made)?;
+            if self.target.is_dry() {
+                self.room = self.room.checked_sub(made.size).ok_or(UnpackError::TooMuch(self.bytes_max, "bytes"))?;
+            } else {
+                self.fill(&path, |target, offset, buffer| Ok(target.read(from.as_str(), offset, buffer)?))?;
+            }
         }
         check_collisions(self.files.keys()).map_err(|Collision(a, b)| self.clash(&a, &b, self.files[&b]))?;
         let unpacked = |(path, Made { size, hash, .. })| Unpacked { path, size, hash };
@@ -246,6 +318,7 @@ impl<'a> Sink<'a> {
         if self.cancel.is_cancelled() {
             return Err(UnpackError::Cancelled);
         }
+        let path = &path_of(&self.folder, path);
         self.count(path)?;
         let checked = PackagePath::new(path)?;
         if path.to_ascii_lowercase().starts_with(OWN_PREFIX) {
@@ -277,6 +350,10 @@ impl fmt::Debug for Sink<'_> {
 pub(super) struct Discard;
 
 impl Target for Discard {
+    fn is_dry(&self) -> bool {
+        true
+    }
+
     fn create_dirs(&mut self, _: &str) -> Result<(), StoreError> {
         Ok(())
     }
@@ -332,6 +409,15 @@ impl<S: Store> Target for StoreTarget<'_, S> {
         let file = self.file.as_ref().expect("a file is made before it is written");
         self.store.set_len(file, bytes)
     }
+
+    fn restrict(&mut self, path: &str, mode: u32) -> Result<(), StoreError> {
+        self.store.restrict(&path_of(self.dir, path), mode)
+    }
+
+    fn set_modified(&mut self, modified_ns: i64) {
+        self.store.set_modified(self.file.as_ref().expect("a file is made before it is dated"), modified_ns);
+    }
+
     fn read(&mut self, path: &str, offset: u64, buffer: &mut [u8]) -> Result<usize, StoreError> {
         if self.source.as_ref().is_none_or(|(open, _)| open != path) {
             self.source = Some((path.to_owned(), self.store.open(&path_of(self.dir, path), Access::Read)?));

@@ -8,6 +8,7 @@ use crate::{
     path::PackagePath,
     scan::{self, Contents, Found},
     store::{ReadAt, Store, StoreError, path_of},
+    transaction::modified_ns,
 };
 
 /// A file of a package.
@@ -36,6 +37,20 @@ pub trait Source {
         &[]
     }
 
+    /// The permission bits of a file and its modification time in nanoseconds since 1970, as far as they are known.
+    #[doc(hidden)]
+    fn attributes(&self, file: &SourceFile) -> (Option<u32>, Option<i64>) {
+        let _ = file;
+        (None, None)
+    }
+
+    /// The permission bits of a folder, if they are known.
+    #[doc(hidden)]
+    fn folder_mode(&self, folder: &str) -> Option<u32> {
+        let _ = folder;
+        None
+    }
+
     /// Opens one of them.
     ///
     /// # Errors
@@ -46,6 +61,7 @@ pub trait Source {
 /// A package in a store.
 pub(crate) struct StoreSource<'a, S> {
     store: &'a S,
+    dir: String,
     files: Vec<SourceFile>,
     /// Where each file is in the store.
     places: Vec<String>,
@@ -55,7 +71,8 @@ pub(crate) struct StoreSource<'a, S> {
 impl<'a, S: Store> StoreSource<'a, S> {
     /// The files of a manifest in `dir`, whatever else is there.
     pub(crate) fn of_manifest(store: &'a S, dir: &str, manifest: &Manifest) -> Self {
-        let mut source = Self { store, files: Vec::new(), places: Vec::new(), empty_folders: Vec::new() };
+        let mut source =
+            Self { store, dir: dir.to_owned(), files: Vec::new(), places: Vec::new(), empty_folders: Vec::new() };
         for (index, file) in manifest.files().iter().enumerate() {
             if let Some(folder) = manifest.empty_folder(index) {
                 source.empty_folders.push(folder.to_owned());
@@ -78,7 +95,11 @@ impl<'a, S: Store> StoreSource<'a, S> {
             (SourceFile { path, size: metadata.size, executable: metadata.executable }, place)
         };
         let (files, places) = files.into_iter().map(file).unzip();
-        Ok(Self { store, files, places, empty_folders })
+        Ok(Self { store, dir: dir.to_owned(), files, places, empty_folders })
+    }
+
+    fn place(&self, file: &SourceFile) -> Option<&String> {
+        self.places.get(self.files.binary_search_by(|other| other.path.cmp(&file.path)).ok()?)
     }
 }
 
@@ -91,10 +112,18 @@ impl<S: Store> Source for StoreSource<'_, S> {
         &self.empty_folders
     }
 
+    fn attributes(&self, file: &SourceFile) -> (Option<u32>, Option<i64>) {
+        let Some(place) = self.place(file) else { return (None, None) };
+        (self.store.mode(place).ok().flatten(), self.store.metadata(place).ok().flatten().as_ref().map(modified_ns))
+    }
+
+    fn folder_mode(&self, folder: &str) -> Option<u32> {
+        let place = scan::place(self.store, &self.dir, &folder.parse().ok()?).ok()?;
+        self.store.mode(&place).ok().flatten()
+    }
+
     fn open<'a>(&'a self, file: &SourceFile) -> Result<Box<dyn ReadSeek + 'a>, UnpackError> {
-        let index = self.files.binary_search_by(|other| other.path.cmp(&file.path));
-        let place = index.ok().and_then(|index| self.places.get(index));
-        let place = place.ok_or_else(|| StoreError::NotFound(file.path.to_string()))?;
+        let place = self.place(file).ok_or_else(|| StoreError::NotFound(file.path.to_string()))?;
         Ok(Box::new(ReadAt::open(self.store, place)?))
     }
 }

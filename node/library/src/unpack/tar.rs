@@ -7,11 +7,13 @@ use std::io::{self, Read};
 
 use super::{
     Sink, UnpackError,
+    sink::Stamp,
     sparse::{Keys, Sparse},
 };
 use crate::store::parent;
 
 const BLOCK_BYTES: usize = 512;
+const SECOND_NS: i64 = 1_000_000_000;
 /// Longest attributes of an entry.
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * 1024;
 
@@ -54,7 +56,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
             }
             _ => {}
         }
-        let Attributes { path, size, link, sparse } = std::mem::take(&mut next);
+        let Attributes { path, size, link, sparse, modified_ns } = std::mem::take(&mut next);
         let name = sparse.as_ref().and_then(|keys| keys.name.clone()).or(path);
         let path = match name {
             Some(path) => path,
@@ -63,9 +65,12 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
         let size = size.unwrap_or(own_size);
         // Folders end with a slash, and many archives begin all names with `./`.
         let name = path.trim_start_matches("./").trim_end_matches('/');
+        let mode = number(&header[100..108]).map(|mode| (mode & 0o777) as u32);
         match kind {
             b'0' | b'7' | b'S' | 0 if !path.ends_with('/') => {
-                let executable = number(&header[100..108]).is_some_and(|mode| mode & 0o100 != 0);
+                let in_header = || i64::try_from(number(&header[136..148])?).ok()?.checked_mul(SECOND_NS);
+                let executable = mode.is_some_and(|mode| mode & 0o100 != 0);
+                let stamp = Stamp { executable, mode, modified_ns: modified_ns.or_else(in_header) };
                 let (sparse, map_bytes) = match (sparse, kind) {
                     (_, b'S') => (Some(Sparse::read_gnu(&header, input, number).map_err(reading)?), 0),
                     (Some(keys), _) => {
@@ -82,9 +87,9 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
                     }
                     Some(sparse) => {
                         let bytes = sparse.bytes;
-                        into.file(name, executable, archive, &mut sparse.expand(&mut data))? == bytes
+                        into.file_with(name, stamp, archive, &mut sparse.expand(&mut data))? == bytes
                     }
-                    None => into.file(name, executable, archive, &mut data)? == data_bytes,
+                    None => into.file_with(name, stamp, archive, &mut data)? == data_bytes,
                 };
                 if !is_whole {
                     return Err(bad("it ends in a file"));
@@ -93,7 +98,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
             }
             b'5' | b'0' | 0 if size == 0 => {
                 if !name.is_empty() && name != "." {
-                    into.dir(name)?;
+                    into.dir_with(name, mode)?;
                 }
             }
             b'1' | b'2' => {
@@ -117,6 +122,7 @@ struct Attributes {
     size: Option<u64>,
     link: Option<String>,
     sparse: Option<Keys>,
+    modified_ns: Option<i64>,
 }
 
 impl Attributes {
@@ -132,6 +138,7 @@ impl Attributes {
             match key {
                 b"path" => self.path = Some(text(value)?),
                 b"size" => self.size = Some(text(value)?.parse().ok()?),
+                b"mtime" => self.modified_ns = text(value).as_deref().and_then(pax_time),
                 b"linkpath" => self.link = Some(text(value)?),
                 _ => {
                     if let Some(key) = key.strip_prefix(b"GNU.sparse.") {
@@ -143,6 +150,13 @@ impl Attributes {
         }
         Some(())
     }
+}
+
+/// Seconds since 1970 with decimals, in nanoseconds.
+fn pax_time(text: &str) -> Option<i64> {
+    let (seconds, decimals) = text.split_once('.').unwrap_or((text, ""));
+    let nanoseconds: String = decimals.chars().chain(std::iter::repeat('0')).take(9).collect();
+    format!("{seconds}{nanoseconds}").parse().ok()
 }
 
 /// `None`: the input has ended.

@@ -1,13 +1,14 @@
-//! Zip archives: stored and deflated files, folders and links; also of more than 4 GiB.
+//! Zip archives: files, folders and links, stored or in one of the usual compressions; also of more than 4 GiB.
 //!
 //! Read here rather than by a crate, so that the directory of an archive, which others write, is
 //! read entry by entry and never held as a whole.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
+use deflate64::Deflate64Decoder;
 use flate2::{Crc, bufread::DeflateDecoder};
 
-use super::{ReadSeek, Sink, UnpackError};
+use super::{ReadSeek, Sink, UnpackError, archives::Compression, sink::Stamp};
 use crate::store::parent;
 
 const END: u32 = 0x0605_4b50;
@@ -18,13 +19,24 @@ const ENTRY: u32 = 0x0201_4b50;
 const LOCAL: u32 = 0x0403_4b50;
 const STORED: u16 = 0;
 const DEFLATED: u16 = 8;
+/// What Windows uses for large files.
 const DEFLATED_64: u16 = 9;
+const BZIP2: u16 = 12;
+const ZSTD: u16 = 93;
+const XZ: u16 = 95;
 /// Says that a name is UTF-8.
 const UTF_8: u16 = 1 << 11;
 /// Field with the numbers of 64 bits.
 const WIDE_NUMBERS: u16 = 1;
 /// Field with the name in UTF-8.
 const UTF_8_NAME: u16 = 0x7075;
+/// Field with times in seconds since 1970.
+const UNIX_TIMES: u16 = 0x5455;
+/// Field with times in units of 100 ns since 1601.
+const NTFS_TIMES: u16 = 0x000a;
+/// 1970 in these units.
+const NTFS_1970: i64 = 116_444_736_000_000_000;
+const SECOND_NS: i64 = 1_000_000_000;
 /// Longest target of a link, in bytes.
 const LINK_BYTES_MAX: u64 = 4096;
 
@@ -38,6 +50,8 @@ struct Entry {
     size: u64,
     /// File type and permissions of Unix; 0: made elsewhere.
     mode: u32,
+    /// Nanoseconds since 1970.
+    modified_ns: Option<i64>,
     local: u64,
     /// Made on Unix, where names have no code page and may hold a backslash.
     by_unix: bool,
@@ -62,7 +76,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
         let is_link = match entry.mode & 0o170_000 {
             0o040_000 | 0 | 0o100_000 if path.ends_with('/') || entry.is_dir => {
                 if !name.is_empty() {
-                    into.dir(name)?;
+                    into.dir_with(name, Some(entry.mode))?;
                 }
                 continue;
             }
@@ -78,10 +92,11 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
         let mut content: Box<dyn Read> = match entry.method {
             STORED => Box::new(packed),
             DEFLATED => Box::new(DeflateDecoder::new(packed)),
-            DEFLATED_64 => {
-                return Err(bad("it is compressed by Deflate64, as Windows does above 2 GiB: pack it otherwise"));
-            }
-            _ => return Err(bad("it is compressed by an unknown method")),
+            DEFLATED_64 => Box::new(Deflate64Decoder::with_buffer(packed)),
+            BZIP2 => Compression::Bzip2.decoder(packed),
+            ZSTD => Compression::Zstd.decoder(packed),
+            XZ => Compression::Xz.decoder(packed),
+            _ => return Err(bad("it is compressed by a method that is not supported: pack it with Deflate")),
         };
         // One byte more would show that the size is a lie.
         let mut checked = Checked { inner: content.by_ref().take(entry.size.saturating_add(1)), crc: Crc::new() };
@@ -91,7 +106,9 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
             into.link(name, parent(name), &String::from_utf8_lossy(&to), archive)?;
             to.len() as u64
         } else {
-            into.file(name, entry.mode & 0o100 != 0, archive, &mut checked)?
+            let stamp =
+                Stamp { executable: entry.mode & 0o100 != 0, mode: Some(entry.mode), modified_ns: entry.modified_ns };
+            into.file_with(name, stamp, archive, &mut checked)?
         };
         if size != entry.size || checked.crc.sum() != entry.crc {
             return Err(bad("a file is damaged"));
@@ -152,6 +169,7 @@ impl Entry {
         // Unix, or macOS.
         let by_unix = matches!(fixed[5], 3 | 19);
         let utf8_name = field(extra, UTF_8_NAME).and_then(|field| name_of(field, &variable[..name_len]));
+        let modified_ns = exact_time(extra).or_else(|| dos_time(u16_at(&fixed, 14), u16_at(&fixed, 12)));
         variable.truncate(name_len);
         Ok(Self {
             name: variable,
@@ -161,6 +179,7 @@ impl Entry {
             packed,
             size,
             mode: if by_unix { u32_at(&fixed, 38) >> 16 } else { 0 },
+            modified_ns,
             local,
             by_unix,
             is_dir: !by_unix && size == 0 && fixed[38] & 0x10 != 0,
@@ -179,6 +198,29 @@ impl Entry {
         };
         Ok(if self.by_unix { path } else { path.replace('\\', "/") })
     }
+}
+
+/// The modification time in an entry's extra fields.
+fn exact_time(extra: &[u8]) -> Option<i64> {
+    // Four reserved bytes, then the attribute with the number 1.
+    let ntfs =
+        || i64::from_le_bytes(*field(field(extra, NTFS_TIMES)?.get(4..)?, 1)?.first_chunk()?).checked_sub(NTFS_1970);
+    let unix = || match field(extra, UNIX_TIMES)? {
+        [flags, times @ ..] if flags & 1 != 0 => Some(i64::from(u32::from_le_bytes(*times.first_chunk()?)) * SECOND_NS),
+        _ => None,
+    };
+    ntfs().and_then(|units| units.checked_mul(100)).or_else(unix)
+}
+
+/// A date and time of DOS. It has no time zone, and is taken for UTC.
+fn dos_time(date: u16, time: u16) -> Option<i64> {
+    const DAYS_BEFORE_MONTH: [i64; 12] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334];
+    let (year, month, day) = (1980 + i64::from(date >> 9), usize::from((date >> 5) & 15), i64::from(date & 31));
+    let leap_days_until = |year: i64| year / 4 - year / 100 + year / 400;
+    let leap_days = leap_days_until(year - i64::from(month <= 2)) - leap_days_until(1969);
+    let days = (year - 1970) * 365 + leap_days + DAYS_BEFORE_MONTH.get(month.checked_sub(1)?)? + day - 1;
+    let seconds = i64::from(time >> 11) * 3600 + i64::from((time >> 5) & 63) * 60 + i64::from(time & 31) * 2;
+    Some((days * 86_400 + seconds) * SECOND_NS)
 }
 
 /// A name in the code page of DOS (437, and 850, which has the same letters at the same places). `None`: the bytes

@@ -12,9 +12,11 @@ mod windows;
 mod tests;
 
 use std::{
+    fs::File,
     panic::resume_unwind,
     sync::atomic::{AtomicUsize, Ordering},
     thread,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use crate::library::store::{Kind, StoreError};
@@ -26,6 +28,15 @@ pub use windows::{FsFile, FsStore};
 
 /// Files that are made durable at a time.
 const SYNC_THREADS: usize = 16;
+
+/// Sets the modification time of a file, in nanoseconds since 1970. A disk that refuses it keeps the time of the write.
+fn set_modified(file: &File, modified_ns: i64) {
+    let distance = Duration::from_nanos(modified_ns.unsigned_abs());
+    let time = if modified_ns < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) };
+    if let Some(Err(error)) = time.map(|time| file.set_modified(time)) {
+        tracing::debug!(%error, "cannot set the date of a file");
+    }
+}
 
 /// Makes many files and folders durable at a time: the disk writes its journal once for all that wait.
 fn sync_together(

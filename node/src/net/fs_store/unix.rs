@@ -3,7 +3,10 @@
 use std::{
     fs::File,
     io,
-    os::{fd::OwnedFd, unix::fs::FileExt},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::FileExt,
+    },
     path::{Path, PathBuf},
     sync::OnceLock,
 };
@@ -121,6 +124,15 @@ const fn is_refused_name(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::ILSEQ | Errno::NOENT)
 }
 
+/// Changes the mode of an open file or folder, unless the disk has no modes.
+fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(u32) -> u32) -> Result<(), StoreError> {
+    let mode = fs::fstat(file).map_err(failed(path))?.st_mode & 0o7777;
+    match fs::fchmod(file, Mode::from_raw_mode(change(mode))) {
+        Err(error) if error == Errno::PERM || is_unsupported(error) => Ok(()),
+        set => set.map_err(failed(path)),
+    }
+}
+
 fn kind(mode: u32) -> Kind {
     match FileType::from_raw_mode(mode) {
         FileType::RegularFile => Kind::File,
@@ -197,12 +209,31 @@ impl Store for FsStore {
     }
 
     fn set_executable(&self, file: &FsFile, executable: bool) -> Result<(), StoreError> {
-        let mode = Mode::from_raw_mode(if executable { 0o755 } else { 0o644 });
-        match fs::fchmod(&file.file, mode) {
-            // The disk has no modes.
-            Err(error) if error == Errno::PERM || is_unsupported(error) => Ok(()),
-            set => set.map_err(failed(&file.path)),
+        // From the mode that the file was made with, so that the umask counts.
+        change_mode(&file.file, &file.path, |mode| {
+            if executable { mode | 0o100 | ((mode & 0o044) >> 2) } else { mode & !0o111 }
+        })
+    }
+
+    fn mode(&self, path: &str) -> Result<Option<u32>, StoreError> {
+        let stat = self
+            .place(path)
+            .and_then(|(dir, name)| fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(failed(path)));
+        match stat {
+            Err(error) if error.is_not_found() => Ok(None),
+            stat => Ok(Some(stat?.st_mode & 0o777)),
         }
+    }
+
+    fn restrict(&self, path: &str, allowed: u32) -> Result<(), StoreError> {
+        let (dir, name) = self.place(path)?;
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
+        let file = fs::openat(&dir, name, flags, Mode::empty()).map_err(failed(path))?;
+        change_mode(&file, path, |mode| mode & (allowed | !0o077))
+    }
+
+    fn set_modified(&self, file: &FsFile, modified_ns: i64) {
+        super::set_modified(&file.file, modified_ns);
     }
 
     fn sync(&self, file: &FsFile) -> Result<(), StoreError> {

@@ -235,6 +235,10 @@ impl Store for FsStore {
         Ok(())
     }
 
+    fn set_modified(&self, file: &FsFile, modified_ns: i64) {
+        super::set_modified(&file.file, modified_ns);
+    }
+
     fn sync(&self, file: &FsFile) -> Result<(), StoreError> {
         if file.can_write {
             return file.file.sync_all().map_err(failed(&file.path));

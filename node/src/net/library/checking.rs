@@ -9,12 +9,12 @@ use super::{
 use crate::library::{
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
-    unpack::{Archives, Limits, Unpacker},
+    unpack::{Archives, Installer, Limits, Unpacker},
 };
 
 /// How packages are installed.
 pub(super) fn unpacker() -> (&'static dyn Unpacker, Limits) {
-    (&Archives::ALL, Limits::default())
+    (&Installer::FULL, Limits::default())
 }
 
 /// What a job that is to bring a package has found in place.
@@ -81,7 +81,7 @@ impl Job {
 /// Blocks.
 fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> Result<Finding, LibraryError> {
     let mut go_on = |_| !job.cancel.is_cancelled();
-    let is_copy = !matches!(local.content, Content::Made(_));
+    let is_copy = !matches!(local.content, Content::Made(..));
     let local = if is_copy { root.audit(folder, job.package, Depth::Times, &mut go_on)? } else { local };
     if local.whole().is_none() {
         return Ok(Finding::Damaged(local));
@@ -111,7 +111,8 @@ fn audit_installed(
 ) -> Result<Option<Audit>, LibraryError> {
     let is_whole = root.packages().get(folder).is_some_and(|local| local.whole().is_some());
     if is_whole && root.library.installed(folder)? == Some(job.package) {
-        root.library.take_inventory(folder, unpacker(), &job.cancel)?;
+        // Only the first release wrote none, and this is how it unpacked.
+        root.library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
     }
     Ok(root.library.audit_installed(folder, depth, now_ns(), progress)?)
 }
@@ -131,7 +132,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
         !job.cancel.is_cancelled()
     };
     let in_package = match &local.content {
-        Content::Made(manifest) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
+        Content::Made(manifest, _) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
         _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
     };
     if job.cancel.is_cancelled() {
@@ -150,7 +151,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
         }
         return Ok(());
     }
-    let is_authors = in_package.is_some() && matches!(local.content, Content::Made(_));
+    let is_authors = in_package.is_some() && matches!(local.content, Content::Made(..));
     let clauses: Vec<String> = [in_package, in_local, edited].into_iter().flatten().collect();
     let text = format!("{} is not what it was: {}", root.path.join(folder).display(), clauses.join("; "));
     Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })

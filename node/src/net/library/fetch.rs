@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     library::{
+        attributes::Attributes,
         author::Author,
         catalog::Holding,
         download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
@@ -63,10 +64,11 @@ impl Shared {
             None => self.fetch_manifest(job).await?,
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
-        let mut authors = damaged.as_ref().map(|local| local.authors().to_vec()).unwrap_or_default();
-        if authors.is_empty() {
-            authors = self.ask_authors(job.package, &self.informants(job, &liars)).await;
-        }
+        let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
+        let (authors, attributes) = match receipt {
+            Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
+            None => self.ask_beside_manifest(job, &manifest, &self.informants(job, &liars)).await?,
+        };
         let purpose = Purpose {
             package: job.package,
             name: title.name.clone(),
@@ -77,9 +79,9 @@ impl Shared {
             authors,
         };
         let (folder, Purpose { had_by, authors, .. }, opened) =
-            self.open_download(job, &root, purpose, &manifest).await?;
+            self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
         lock(&job.had).extend(had_by);
-        let Some(opened) = opened else {
+        let Some((opened, attributes)) = opened else {
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.refresh();
             return result;
@@ -95,6 +97,7 @@ impl Shared {
             title,
             manifest,
             authors: authors.clone(),
+            attributes,
             have: Mutex::new(opened.have().clone()),
         });
         lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
@@ -127,8 +130,8 @@ impl Shared {
         job: &Arc<Job>,
         root: &Arc<Root>,
         purpose: Purpose,
-        manifest: &Arc<Manifest>,
-    ) -> Result<(String, Purpose, Option<DiskDownload>), LibraryError> {
+        (manifest, attributes): (&Arc<Manifest>, Option<Attributes>),
+    ) -> Result<(String, Purpose, Option<(DiskDownload, Option<Attributes>)>), LibraryError> {
         job.phase("running", "checking");
         let (shared, job, root, manifest) = (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
         self.blocking(move || {
@@ -138,12 +141,14 @@ impl Shared {
                 // It would fail again at each start.
                 root.want(&folder, None)?;
             }
-            let mut opened = opened?;
-            if let Some(download) = &mut opened {
-                let go_on = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-                reuse::fill(download, (&root, &folder), &shared.donors(&root, &folder), &job, &go_on)?;
-            }
-            Ok((folder, purpose, opened))
+            let Some(mut download) = opened? else { return Ok((folder, purpose, None)) };
+            let attributes = match attributes {
+                Some(attributes) => download.set_attributes(&attributes).map(|()| Some(attributes))?,
+                None => download.attributes()?,
+            };
+            let go_on = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            reuse::fill(&mut download, (&root, &folder), &shared.donors(&root, &folder), &job, &go_on)?;
+            Ok((folder, purpose, Some((download, attributes))))
         })
         .await
     }

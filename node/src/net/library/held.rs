@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     library::{
+        attributes::Attributes,
         author::Author,
         bitfield::PieceSet,
         manifest::Manifest,
@@ -31,6 +32,7 @@ pub(super) struct Partial {
     pub(super) title: Title,
     pub(super) manifest: Arc<Manifest>,
     pub(super) authors: Vec<Author>,
+    pub(super) attributes: Option<Attributes>,
     /// Pieces that were checked and written.
     pub(super) have: Mutex<PieceSet>,
 }

@@ -4,6 +4,7 @@
 //! (`service`), one sees which shared folders are there (`folders`), one watches each (`watching`), one asks each peer that something is fetched from
 //! (`source`), one answers each peer that asks (`serving`), and one drives each job (`fetch`, `operations`).
 
+mod attributes;
 mod batch;
 mod buffers;
 mod checking;

@@ -35,7 +35,7 @@ impl Shared {
     /// The answer to the question who made a package; `None`: this node does not offer it.
     pub(super) fn authors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         let authors = match self.held(package)? {
-            Held::Complete { root, local, .. } if matches!(local.content, Content::Made(_)) => {
+            Held::Complete { root, local, .. } if matches!(local.content, Content::Made(..)) => {
                 vec![Author::new(self.me, root.library.id())]
             }
             Held::Complete { local, .. } => local.authors().to_vec(),
@@ -44,21 +44,24 @@ impl Shared {
         Some(author::encode(&authors))
     }
 
-    /// Asks some of `peers` who made a package, the first ones before the others.
-    pub(super) async fn ask_authors(self: &Arc<Self>, package: PackageId, peers: &[PeerId]) -> Vec<Author> {
-        let ask = |peer: &PeerId| self.question(*peer, What::Authors(package));
-        let mut asked: FuturesUnordered<_> = peers.iter().take(AUTHORS_MAX).map(ask).collect();
-        let (mut authors, mut deadline) = (Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
-        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
-            author::merge(
-                &mut authors,
-                answer.and_then(Result::ok).map(|bytes| author::decode(&bytes)).unwrap_or_default(),
-            );
-            if !authors.is_empty() {
+    /// Asks some of `peers` who made a package, the first ones before the others. Returns also those that knew.
+    pub(super) async fn ask_authors(
+        self: &Arc<Self>,
+        package: PackageId,
+        peers: &[PeerId],
+    ) -> (Vec<Author>, Vec<PeerId>) {
+        let ask = |peer: PeerId| async move { (peer, self.question(peer, What::Authors(package)).await) };
+        let mut asked: FuturesUnordered<_> = peers.iter().copied().take(AUTHORS_MAX).map(ask).collect();
+        let (mut authors, mut informed, mut deadline) = (Vec::new(), Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
+        while let Ok(Some((peer, answer))) = timeout_at(deadline, asked.next()).await {
+            let named = answer.and_then(Result::ok).map(|bytes| author::decode(&bytes)).unwrap_or_default();
+            if !named.is_empty() {
+                author::merge(&mut authors, named);
+                informed.push(peer);
                 deadline = deadline.min(Instant::now() + AUTHORS_GRACE);
             }
         }
-        authors
+        (authors, informed)
     }
 
     pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
@@ -87,7 +90,7 @@ impl Shared {
         };
         current.sources.retain(|peer| lock(&self.state).members.contains_key(peer));
         if current.provenance.authors.is_empty() && local.fetched && !others.is_empty() {
-            current.provenance.authors = self.ask_authors(here.package, &here.peers).await;
+            current.provenance.authors = self.ask_authors(here.package, &here.peers).await.0;
         }
         let provenances = join_all(others.iter().map(|other| self.provenance(other, &current))).await;
         let accepted = others.iter().zip(&provenances).filter(|(other, from)| current.accepts(from, order(other)));
@@ -122,7 +125,7 @@ impl Shared {
     async fn provenance(self: &Arc<Self>, version: &ListedVersion, current: &Current) -> Provenance {
         let mut asked: Vec<PeerId> = version.peers.iter().chain(&version.partial).copied().collect();
         asked.sort_by_key(|peer| !current.provenance.authors.iter().any(|author| author.peer == *peer));
-        Provenance { authors: self.ask_authors(version.package, &asked).await, holders: version.peers.clone() }
+        Provenance { authors: self.ask_authors(version.package, &asked).await.0, holders: version.peers.clone() }
     }
 
     fn why_not_taken(&self, name: &str, other: &ListedVersion, order: Ordering) -> String {

@@ -6,12 +6,16 @@ use std::{
 };
 
 use notify::{EventKind, RecursiveMode, Watcher, event::ModifyKind};
-use tokio::time::{sleep, sleep_until};
+use tokio::{
+    sync::Notify,
+    time::{sleep, sleep_until},
+};
 
 use super::{
     Shared,
     root::{Fault, Root},
 };
+use crate::library::transaction::Cancel;
 
 /// All folders are read this often, even if no change was seen.
 const RESCAN: Duration = Duration::from_secs(300);
@@ -30,6 +34,8 @@ impl Shared {
             tracing::warn!(root = %root.path.display(), %error, "changes are seen only every 5 minutes");
             root.set_fault(Fault::Unwatched, Some(format!("changes are seen only every 5 minutes: {error}")));
         }
+        let has_scanned = Arc::new(Notify::new());
+        self.spawn(Arc::clone(&self).check_archives(Arc::clone(&root), Arc::clone(&has_scanned)));
         let mut rescan_at = Instant::now();
         while !self.stop.is_cancelled() && !root.given_up.is_cancelled() {
             let (overflowed, due) = root.poll_changes();
@@ -58,7 +64,23 @@ impl Shared {
                 _ => sleep(SCAN_RETRY).await,
             }
             self.refresh();
+            has_scanned.notify_one();
         }
+    }
+
+    /// After each scan, tries to unpack the archives that are new in packages made here.
+    async fn check_archives(self: Arc<Self>, root: Arc<Root>, scanned: Arc<Notify>) {
+        let cancel = Cancel::default();
+        let check = async {
+            loop {
+                scanned.notified().await;
+                let (root, cancel) = (Arc::clone(&root), cancel.clone());
+                // A panic shows in the log, and the next scan tries again.
+                let _ = self.spawn_blocking(move || root.check_archives(&cancel)).await;
+            }
+        };
+        self.stop.run_until_cancelled(root.given_up.run_until_cancelled(check)).await;
+        cancel.cancel();
     }
 }
 

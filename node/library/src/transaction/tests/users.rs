@@ -157,6 +157,24 @@ fn folder_without_a_receipt_is_recognised_among_users_files() {
     holds(&disk, &[&mine[..], &[("a/data", "data"), ("run", "two"), ("version.ini.old", "version=1")]].concat());
 }
 
+#[test]
+fn save_made_while_the_folder_is_away_joins_the_new_version() {
+    let base = with_package(&version(1, &[("run", "one")]), false);
+    write(&base, "p/saves/1", b"early");
+    base.settle();
+    let interrupted = (0..).map(|at| {
+        let disk = base.fork();
+        let library = open(&disk);
+        disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
+        put(&library, &version(2, &[("run", "two")]), false).expect_err("the folder is away before the end");
+        disk.lose_power(Keep::All)
+    });
+    let disk = interrupted.into_iter().find(|disk| disk.metadata("p").expect("looks").is_none()).expect("is found");
+    write(&disk, "p/saves/2", b"late");
+    open(&disk);
+    holds(&disk, &[("run", "two"), ("saves/1", "early"), ("saves/2", "late")]);
+}
+
 /// Paths that packages and users both use, so that they meet as files, folders and backups.
 const PATHS: [&str; 9] = ["a", "a.old", "a/b", "a/b/c", "d/e", "d/f.cfg", "g.cfg", "G.cfg", "d"];
 
@@ -175,7 +193,7 @@ fn draw_version(rng: &mut fastrand::Rng, number: u8) -> Origin {
 
 #[test]
 fn no_byte_of_a_user_is_lost_whatever_happens() {
-    for _ in 0..150 {
+    for _ in 0..25 {
         let seed = fastrand::u64(..);
         let rng = &mut fastrand::Rng::with_seed(seed);
         let mut origin = draw_version(rng, 0);

@@ -1,6 +1,6 @@
 //! A package that is in place in a root: made there by hand, or fetched and whole, or fetched and damaged.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::library::{
     author::Author,
@@ -23,8 +23,8 @@ pub(in crate::net::library) struct Local {
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
 pub(in crate::net::library) enum Content {
-    /// It was made by hand: the package is whatever it holds.
-    Made(Arc<Manifest>),
+    /// It was made by hand: the package is whatever it holds. With its encoded attributes, once a peer has asked for them.
+    Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>),
     /// It was fetched: the package is what the receipt says, and the audit tells how the folder differs.
     Copy(Arc<Receipt>, Arc<Audit>),
     /// It was fetched without a receipt and has been changed since. A peer that has the package knows its files.
@@ -34,7 +34,7 @@ pub(in crate::net::library) enum Content {
 impl Local {
     pub(in crate::net::library) fn package(&self) -> PackageId {
         match &self.content {
-            Content::Made(manifest) => manifest.id(),
+            Content::Made(manifest, _) => manifest.id(),
             Content::Copy(receipt, _) => receipt.manifest.id(),
             Content::Unknown(package) => *package,
         }
@@ -42,7 +42,7 @@ impl Local {
 
     pub(in crate::net::library) fn manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
-            Content::Made(manifest) => Some(manifest),
+            Content::Made(manifest, _) => Some(manifest),
             Content::Copy(receipt, _) => Some(&receipt.manifest),
             Content::Unknown(_) => None,
         }
@@ -53,12 +53,16 @@ impl Local {
         self.manifest().filter(|_| !matches!(&self.content, Content::Copy(_, audit) if !audit.is_intact()))
     }
 
+    pub(in crate::net::library) fn receipt(&self) -> Option<&Receipt> {
+        match &self.content {
+            Content::Copy(receipt, _) => Some(receipt),
+            Content::Made(..) | Content::Unknown(_) => None,
+        }
+    }
+
     /// Who is known to have made a copy.
     pub(in crate::net::library) fn authors(&self) -> &[Author] {
-        match &self.content {
-            Content::Copy(receipt, _) => &receipt.authors,
-            Content::Made(_) | Content::Unknown(_) => &[],
-        }
+        self.receipt().map_or(&[], |receipt| &receipt.authors)
     }
 
     pub(in crate::net::library) fn entry(&self) -> Entry {
@@ -71,7 +75,7 @@ impl Local {
     /// How the folder differs from the package; `None`: it is whole.
     pub(in crate::net::library) fn damage(&self) -> Option<String> {
         match &self.content {
-            Content::Made(_) => None,
+            Content::Made(..) => None,
             Content::Copy(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
             Content::Unknown(_) => Some("files differ, and only a peer that has the package can tell which".to_owned()),
         }

@@ -1,5 +1,6 @@
 //! A folder that is shared: what is in it, and who may change it.
 
+mod archives;
 mod changes;
 mod downloads;
 mod local;
@@ -8,7 +9,7 @@ mod scanning;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -20,15 +21,16 @@ use std::{
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::{
+    archives::Checks,
+    changes::{Change, Changes},
+    downloads::{Sources, load_sources},
+    scanning::{Hashes, Remarks},
+};
 pub(super) use self::{
     changes::Due,
     downloads::Purpose,
     local::{Content, Local, differences, named},
-};
-use self::{
-    changes::{Change, Changes},
-    downloads::{Sources, load_sources},
-    scanning::{Hashes, Remarks},
 };
 use super::{LibraryError, Shared, lock};
 use crate::{
@@ -83,6 +85,9 @@ pub(super) struct Root {
     /// What else is wrong, as long as it is.
     faults: Mutex<BTreeMap<Fault, String>>,
     hashes: Mutex<Hashes>,
+    checks: Mutex<Checks>,
+    /// Folders that were read since their archives were last tried.
+    unchecked: Mutex<BTreeSet<String>>,
     changes: Mutex<Changes>,
     /// Wakes the task that reads changed folders.
     pub(super) changed: Notify,
@@ -128,6 +133,7 @@ impl Root {
         for (folder, error) in &recovered.failed {
             tracing::warn!(root = %path.display(), folder, %error, "cannot finish what was interrupted");
         }
+        let checks = Checks::load(library.store());
         let root = Self {
             path,
             library,
@@ -135,6 +141,8 @@ impl Root {
             remarks: Mutex::default(),
             faults: Mutex::default(),
             hashes: Mutex::new(Hashes::new(index)),
+            checks: Mutex::new(checks),
+            unchecked: Mutex::default(),
             changes: Mutex::default(),
             changed: Notify::new(),
             sources: Mutex::new(sources),
@@ -185,9 +193,10 @@ impl Root {
     /// What is wrong with it, then with its folders, then what else is to be said of them.
     pub(super) fn problems(&self) -> Vec<String> {
         let faults: Vec<String> = lock(&self.faults).values().cloned().collect();
+        let of_archives = self.archive_problems();
         let remarks = lock(&self.remarks);
         let problems = remarks.values().filter_map(|remarks| remarks.problem.as_ref());
-        let all = problems.chain(remarks.values().flat_map(|remarks| &remarks.others));
+        let all = problems.chain(&of_archives).chain(remarks.values().flat_map(|remarks| &remarks.others));
         let count = all.clone().count();
         let told = if count > PROBLEMS_MAX { PROBLEMS_MAX - 1 } else { count };
         let more = (count > told).then(|| format!("and {} more", count - told));

@@ -178,6 +178,7 @@ impl Root {
         let others = foreign.into_iter().chain(self.own_local(folder, &local)).collect();
         self.set_remarks(folder, Remarks { problem, others, ..Remarks::default() });
         self.packages().insert(folder.to_owned(), local);
+        lock(&self.unchecked).insert(folder.to_owned());
     }
 
     fn set_remarks(&self, folder: &str, remarks: Remarks) {
@@ -233,7 +234,8 @@ impl Root {
         if due == Due::Quiet && lock(&self.changes).is_pending(folder) {
             return Ok(Reading::Busy(size));
         }
-        let (content, installed) = (Content::Made(Arc::new(manifest)), self.library.installed(folder)?.is_some());
+        let (content, installed) =
+            (Content::Made(Arc::new(manifest), Arc::default()), self.library.installed(folder)?.is_some());
         Ok(Reading::Package(Local { title, content, installed, fetched: false }))
     }
 
@@ -301,7 +303,7 @@ impl Root {
         let text = read_all(self.library.store(), &path_of(folder, SENTINEL), SENTINEL_BYTES_MAX as u64).ok().flatten();
         let text = text.filter(|text| sentinel.is_some_and(|file| blake3::hash(text) == file.root));
         let title = text.and_then(|text| Title::read(&text, folder).ok());
-        let receipt = Receipt { manifest, title, authors: Vec::new() };
+        let receipt = Receipt { manifest, title, authors: Vec::new(), attributes: None };
         if let Err(error) = self.library.add_receipt(folder, &receipt) {
             tracing::debug!(folder, %error, "cannot write a receipt");
         }

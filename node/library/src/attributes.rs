@@ -1,0 +1,165 @@
+//! What a copy keeps of files beside their content: dates, and modes that keep other users out.
+//!
+//! Attributes are no part of a manifest, so they do not change a package's id. They travel beside it, and are not checked
+//! against anything: the worst that wrong ones do is to misdate files or to make them private.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    manifest::{Manifest, PackageId},
+    path::PackagePath,
+    scan,
+    store::{Kind, Store, StoreError, parent, path_of},
+    transaction::modified_ns,
+};
+
+/// The attributes of a package's files and folders.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attributes {
+    /// For each file of the manifest its modification time, in nanoseconds since 1970.
+    pub(crate) modified_ns: Vec<Option<i64>>,
+    /// Files that not everybody may read, by their index in the manifest, with their modes.
+    pub(crate) private_files: Vec<(u32, u32)>,
+    /// Folders that not everybody may read, with their modes.
+    pub(crate) private_folders: Vec<(PackagePath, u32)>,
+}
+
+/// Whether permission bits keep the group or others from reading.
+pub(crate) const fn is_private(mode: u32) -> bool {
+    mode & 0o777 != 0 && mode & 0o044 != 0o044
+}
+
+/// The folders above these paths, each once.
+pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
+    let mut folders = BTreeSet::new();
+    for path in paths {
+        let mut folder = parent(path);
+        while !folder.is_empty() && folders.insert(folder) {
+            folder = parent(folder);
+        }
+    }
+    folders
+}
+
+/// The id under which peers are asked for the attributes of a package, as if for a manifest; and the reverse.
+#[must_use]
+pub fn request_id(package: PackageId) -> PackageId {
+    PackageId(package.0.map(|byte| !byte))
+}
+
+impl Attributes {
+    /// Reads the attributes of the package in `dir` from the disk.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn read<S: Store>(store: &S, dir: &str, manifest: &Manifest) -> Result<Self, StoreError> {
+        let mut attributes = Self::default();
+        let place = |path: &PackagePath| {
+            let plain = path_of(dir, path.as_str());
+            let is_plain = store.metadata(&plain).is_ok_and(|found| found.is_some_and(|it| it.kind != Kind::Other));
+            // Otherwise a link leads to it, or it is spelt otherwise.
+            if is_plain { Some(plain) } else { scan::place(store, dir, path).ok() }
+        };
+        for (index, file) in (0..).zip(manifest.files()) {
+            let Some(place) = place(&file.path) else {
+                attributes.modified_ns.push(None);
+                continue;
+            };
+            attributes.modified_ns.push(store.metadata(&place)?.as_ref().map(modified_ns));
+            attributes
+                .private_files
+                .extend(store.mode(&place)?.filter(|mode| is_private(*mode)).map(|mode| (index, mode)));
+        }
+        for folder in folders_of(manifest.files().iter().map(|file| file.path.as_str())) {
+            let Some((path, place)) =
+                PackagePath::new(folder).ok().and_then(|path| Some((path.clone(), place(&path)?)))
+            else {
+                continue;
+            };
+            attributes
+                .private_folders
+                .extend(store.mode(&place)?.filter(|mode| is_private(*mode)).map(|mode| (path, mode)));
+        }
+        Ok(attributes)
+    }
+
+    /// As CBOR.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(self, &mut bytes).expect("writing to memory does not fail");
+        bytes
+    }
+
+    /// Reads attributes; `None`: they are malformed, or not those of this manifest's files and folders.
+    #[must_use]
+    pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
+        let files = manifest.files();
+        // Each number in memory takes up to sixteen times its encoding.
+        if bytes.len() > Self::bytes_max(manifest) {
+            return None;
+        }
+        let attributes: Self = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok()?;
+        let folders = folders_of(files.iter().map(|file| file.path.as_str()));
+        let fits = attributes.modified_ns.len() == files.len()
+            && attributes.private_files.iter().all(|(index, _)| (*index as usize) < files.len())
+            && attributes.private_folders.iter().all(|(path, _)| folders.contains(path.as_str()));
+        fits.then_some(attributes)
+    }
+
+    /// The size if every file and folder is private.
+    fn bytes_max(manifest: &Manifest) -> usize {
+        let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
+        128 + 20 * manifest.files().len() + folders.iter().map(|folder| folder.len() + 10).sum::<usize>()
+    }
+
+    /// Restricts the private files and folders of a download in `dir`; `place` says where a file is.
+    pub(crate) fn restrict<S: Store>(
+        &self,
+        store: &S,
+        dir: &str,
+        place: impl Fn(usize) -> Option<String>,
+    ) -> Result<(), StoreError> {
+        let folders = self.private_folders.iter().map(|(path, mode)| (path_of(dir, path.as_str()), *mode));
+        let files = self.private_files.iter().filter_map(|(index, mode)| Some((place(*index as usize)?, *mode)));
+        folders.chain(files).try_for_each(|(path, mode)| store.restrict(&path, mode))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::manifest::FileEntry;
+
+    fn manifest() -> Manifest {
+        Manifest::new(vec![FileEntry::empty_folder("a/b").expect("short enough")]).expect("valid")
+    }
+
+    #[test]
+    fn attributes_of_other_files_than_the_packages_are_refused() {
+        let folder = |path: &str| vec![(path.parse().expect("valid"), 0o700)];
+        let right =
+            Attributes { modified_ns: vec![Some(-1)], private_files: vec![(0, 0o600)], private_folders: folder("a") };
+        assert_eq!(Attributes::decode(&right.encode(), &manifest()), Some(right.clone()));
+        for wrong in [
+            Attributes { modified_ns: Vec::new(), ..right.clone() },
+            Attributes { private_files: vec![(1, 0o600)], ..right.clone() },
+            Attributes { private_files: vec![(0, 0o600); 100], ..right.clone() },
+            Attributes { private_folders: folder("local"), ..right },
+        ] {
+            assert_eq!(Attributes::decode(&wrong.encode(), &manifest()), None, "{wrong:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_attributes_or_none(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let decoded = Attributes::decode(&bytes, &manifest());
+            prop_assert!(decoded.is_none_or(|attributes| attributes.modified_ns.len() == 1));
+        }
+    }
+}

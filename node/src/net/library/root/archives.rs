@@ -1,0 +1,107 @@
+//! Trial installs of the packages that were made here, so that their author learns what guests cannot unpack.
+//!
+//! A trial reads the whole package, so its result is kept on the disk until the archives or the sentinel change.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Content, Root, lock};
+use crate::{
+    library::{
+        manifest::Manifest,
+        sentinel::SENTINEL,
+        store::{Store, read_all, replace_file},
+        transaction::{Cancel, TransactionError},
+        unpack::{Installer, UnpackError},
+    },
+    net::library::checking::unpacker,
+};
+
+/// The file with the results.
+const CHECKS: &str = ".banyan/archives";
+const CHECKS_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// The results, by folder.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Checks(BTreeMap<String, Check>);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Check {
+    /// The [`fingerprint`] of the package that was tried.
+    fingerprint: [u8; 32],
+    problems: Vec<String>,
+}
+
+impl Checks {
+    /// Blocks.
+    pub(super) fn load(store: &impl Store) -> Self {
+        let bytes = read_all(store, CHECKS, CHECKS_BYTES_MAX).ok().flatten().unwrap_or_default();
+        ciborium::from_reader(&bytes[..]).unwrap_or_default()
+    }
+}
+
+/// A hash of all that a trial depends on: the names of all files, and the content of archives and sentinel. `None`: the
+/// package has no archive.
+fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
+    let (mut hasher, mut has_archive) = (blake3::Hasher::new(), false);
+    for file in manifest.files() {
+        let is_archive = Installer::is_archive(file.path.as_str());
+        hasher.update(file.path.as_str().as_bytes()).update(&[0]);
+        if is_archive || file.path.as_str() == SENTINEL {
+            hasher.update(&file.root);
+        }
+        has_archive |= is_archive;
+    }
+    has_archive.then(|| hasher.finalize().into())
+}
+
+impl Root {
+    /// What the trials have found.
+    pub(super) fn archive_problems(&self) -> Vec<String> {
+        let checks = lock(&self.checks);
+        let of_folder = |(folder, check): (&String, &Check)| -> Vec<String> {
+            check.problems.iter().map(|problem| format!("{folder}: {problem}")).collect()
+        };
+        checks.0.iter().flat_map(of_folder).collect()
+    }
+
+    /// Tries the packages that were read since the last call, unless they were tried as they are. Blocks.
+    pub(in crate::net::library) fn check_archives(&self, cancel: &Cancel) {
+        let mut has_changed = false;
+        for folder in std::mem::take(&mut *lock(&self.unchecked)) {
+            let manifest = match self.packages().get(&folder).map(|local| &local.content) {
+                Some(Content::Made(manifest, _)) => Some(manifest.clone()),
+                _ => None,
+            };
+            let fingerprint = manifest.as_deref().and_then(fingerprint);
+            if lock(&self.checks).0.get(&folder).map(|check| check.fingerprint) == fingerprint {
+                continue;
+            }
+            has_changed = true;
+            lock(&self.checks).0.remove(&folder);
+            let Some(fingerprint) = fingerprint else { continue };
+            let problems = match self.library.try_install(&folder, unpacker(), cancel) {
+                Ok(remarks) => remarks,
+                Err(TransactionError::Unpack(error)) if !matches!(error, UnpackError::Package(_)) => {
+                    vec![format!("guests cannot install it: {error}")]
+                }
+                // The folder has changed meanwhile, the disk fails, or the node stops.
+                Err(_) => continue,
+            };
+            problems.iter().for_each(|problem| tracing::warn!(folder, "{problem}"));
+            lock(&self.checks).0.insert(folder, Check { fingerprint, problems });
+        }
+        let mut checks = lock(&self.checks);
+        let before = checks.0.len();
+        checks.0.retain(|folder, _| self.is_folder(folder));
+        if (has_changed || checks.0.len() < before) && !self.is_read_only() {
+            let mut bytes = Vec::new();
+            ciborium::into_writer(&*checks, &mut bytes).expect("writing to memory does not fail");
+            drop(checks);
+            if let Err(error) = replace_file(self.library.store(), CHECKS, &bytes) {
+                tracing::debug!(%error, "archives will be tried again at the next start");
+            }
+        }
+    }
+}
