@@ -293,7 +293,7 @@ impl Builder {
         let started = Instant::now();
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
-        let (port, library_requests) = Port::new(host.clone());
+        let (port, library_requests) = Port::new(host.clone(), requests.downgrade());
         let (library, door) = Library::start(
             mesh.me(),
             port,

@@ -154,3 +154,39 @@ async fn cancelled_push_leaves_nothing_at_its_targets() {
         assert!(!taker.folder.join("set").exists());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn push_names_the_nodes_that_were_meant_and_got_nothing() {
+    let [a, b, c] = folders();
+    package(a.path(), "app", "1", 1000);
+    package(b.path(), "own-1", "1", 10);
+    let source = Shared::start(a.path(), None).await;
+    let labelled = async |folder: &Path, label: &str| {
+        Shared::builder(folder, Some(&source)).await.label(label.parse().expect("a label")).library_accept(Accept::All)
+    };
+    let _able = labelled(b.path(), "web-1").await.start().await.expect("it starts");
+    let dead = Mortal::run(c.path(), labelled(c.path(), "web-2").await).await;
+    let bare =
+        banyan_node::Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").bootstrap(source.address().await);
+    let _bare = bare.label("web-3".parse().expect("a label")).start().await.expect("it starts");
+    let states = async || -> Vec<String> {
+        let peers = source.node.peers().await.expect("it runs").peers;
+        peers.into_iter().filter(|peer| peer.label.is_some()).map(|peer| peer.state).collect()
+    };
+    until("all are known", async || (states().await.len() == 3).then_some(())).await;
+    knows_sharers(&source, 1).await;
+    dead.kill().await;
+    until("one is dead", async || states().await.contains(&"dead".to_owned()).then_some(())).await;
+
+    let web = Targets::Label("web-*".to_owned());
+    let job = source.ended(source.library().push(&select("app"), &web, None).await.expect("it begins")).await;
+    let message = job.error.expect("it fails").message;
+    assert!(
+        ["1 of 3", "web-2: lost", "web-3: refused: it has no library"].iter().all(|part| message.contains(part)),
+        "{message}"
+    );
+    assert!(same(&a.path().join("app"), &b.path().join("app")));
+    // `all` means those that share a folder now.
+    let job = source.done(source.library().push(&select("app"), &Targets::All, None).await).await;
+    assert!(job.note.as_ref().is_some_and(|note| note.contains("web-2 is dead") && !note.contains("web-3")), "{job:?}");
+}

@@ -28,6 +28,7 @@ mod selector;
 mod service;
 mod serving;
 mod source;
+mod targets;
 mod update;
 mod watching;
 
@@ -120,8 +121,8 @@ struct State {
     changed: bool,
     /// Packages that are pushed to others: what of them is told to whom.
     pushes: BTreeMap<PackageId, Offers>,
-    /// Peers that share folders, with what people call them.
-    members: BTreeMap<PeerId, Option<String>>,
+    /// Peers that share folders.
+    members: BTreeSet<PeerId>,
     /// What people call peers.
     labels: BTreeMap<String, String>,
     jobs: Jobs,
@@ -174,7 +175,7 @@ impl Library {
             held: BTreeMap::new(),
             changed: false,
             pushes: BTreeMap::new(),
-            members: BTreeMap::new(),
+            members: BTreeSet::new(),
             labels: BTreeMap::new(),
             jobs: Jobs::default(),
         };
@@ -314,7 +315,7 @@ impl Library {
         activate_when: Option<u8>,
     ) -> Result<JobView, LibraryError> {
         drop(self.state()?);
-        self.shared.push(package, to, activate_when)
+        self.shared.push(package, to, activate_when).await
     }
 
     /// The jobs that run, and the last that ended.

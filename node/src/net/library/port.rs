@@ -12,10 +12,11 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     net::{
         activity::Activity,
+        core::Request,
         host::{Host, Multiaddr, OpenError, Stream},
         pace::SharedPace,
     },
-    views::Event,
+    views::{Event, Peer},
 };
 
 /// Requests of the library that wait for the core.
@@ -123,14 +124,16 @@ impl Drop for Inbox {
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
     requests: mpsc::Sender<LibraryRequest>,
+    /// Weak, since the core runs for as long as somebody can ask it.
+    node: mpsc::WeakSender<Request>,
     host: Host,
 }
 
 impl Port {
     /// The library's end, and what the core receives of it.
-    pub(crate) fn new(host: Host) -> (Self, mpsc::Receiver<LibraryRequest>) {
+    pub(crate) fn new(host: Host, node: mpsc::WeakSender<Request>) -> (Self, mpsc::Receiver<LibraryRequest>) {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
-        (Self { requests, host }, received)
+        (Self { requests, node, host }, received)
     }
 
     /// Does nothing once the core has stopped.
@@ -143,6 +146,13 @@ impl Port {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Rows { since, reply }).await;
         answer.await.ok().flatten()
+    }
+
+    /// All peers that the node knows, also those that are gone.
+    pub(super) async fn peers(&self) -> Option<Vec<Peer>> {
+        let (reply, answer) = oneshot::channel();
+        self.node.upgrade()?.send(Request::Peers(reply)).await.ok()?;
+        Some(answer.await.ok()?.peers)
     }
 
     /// Says in the own row what this node offers.

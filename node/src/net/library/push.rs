@@ -16,6 +16,7 @@ use super::{
     Job, Kind, LibraryError, Selector, Shared, lock,
     operations::find,
     source::{Attached, Command, FromSource, INBOX_MESSAGES},
+    targets::{self, Absence, Absent},
 };
 use crate::{
     library::{
@@ -34,16 +35,22 @@ const TARGETS_MAX: usize = 256;
 const LOST_AFTER: Duration = Duration::from_secs(20);
 /// How often progress is told.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Nodes that a message names; `banyan library jobs ID` shows all targets.
+const NAMED_MAX: usize = 20;
 /// What comes is handled in bursts of so much before more is offered.
 const BURST: usize = 64;
 
 impl Shared {
-    pub(super) fn push(
+    pub(super) async fn push(
         self: &Arc<Self>,
         selector: &Selector,
         to: &Targets,
         activate_when: Option<u8>,
     ) -> Result<JobView, LibraryError> {
+        let live = self.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
+        let (peers, mut absent) = targets::select(to, &live, &self.port.peers().await.unwrap_or_default());
+        let is_strict = *to != Targets::All;
+        absent.retain(|absent| is_strict || absent.why != Absence::NoLibrary);
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
         let found = find(&lock(&self.state), selector, |version| complete.contains(&version.here))?;
         let package = found.version.package;
@@ -59,11 +66,12 @@ impl Shared {
                 found.name
             )));
         }
-        let meant = state.members.iter().filter(|(peer, label)| to.matches(peer, label.as_deref()));
-        let peers: Vec<PeerId> = meant.map(|(peer, _)| *peer).collect();
         if peers.is_empty() {
-            return Err(LibraryError::NotFound("no other node that shares a folder is meant".to_owned()));
+            let why = listed(absent.iter().map(Absent::describe));
+            return Err(LibraryError::NotFound(format!("no other node that shares a folder is meant{why}")));
         }
+        let (missed, excused): (Vec<Absent>, _) =
+            absent.into_iter().partition(|it| is_strict && it.why != Absence::Left);
         if peers.len() > TARGETS_MAX {
             let text = format!("{} nodes are meant: at most {TARGETS_MAX} at a time", peers.len());
             return Err(LibraryError::Busy(text));
@@ -75,10 +83,11 @@ impl Shared {
         let ahead = ahead_bytes(bytes, peers.len());
         state.pushes.insert(package, Offers::new(manifest.piece_sizes(), ahead, peers.iter().copied()));
         drop(state);
-        let targets = peers.into_iter().map(|peer| (peer, Target::new())).collect();
+        let missed = missed.into_iter().map(|absent| (absent.peer, Target::absent(absent)));
+        let targets = peers.into_iter().map(|peer| (peer, Target::new())).chain(missed).collect();
         let (events, inbox) = mpsc::channel(INBOX_MESSAGES);
         let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
-        let push = Push { shared, job: job_running, manifest, activate_when, targets, open: false };
+        let push = Push { shared, job: job_running, manifest, activate_when, targets, excused, open: false };
         self.spawn(push.run(events, inbox));
         Ok(job.view())
     }
@@ -93,6 +102,13 @@ impl Shared {
     }
 }
 
+/// The first clauses, each after a semicolon, and how many more there are.
+fn listed(clauses: impl Iterator<Item = String>) -> String {
+    let clauses: Vec<String> = clauses.collect();
+    let more = (clauses.len() > NAMED_MAX).then(|| format!("and {} more", clauses.len() - NAMED_MAX));
+    clauses.into_iter().take(NAMED_MAX).chain(more).flat_map(|clause| ["; ".to_owned(), clause]).collect()
+}
+
 struct Push {
     shared: Arc<Shared>,
     job: Arc<Job>,
@@ -100,6 +116,8 @@ struct Push {
     /// Percent of the targets.
     activate_when: Option<u8>,
     targets: BTreeMap<PeerId, Target>,
+    /// Nodes that get nothing, and are only named.
+    excused: Vec<Absent>,
     /// Enough have it: whoever has it installs it.
     open: bool,
 }
@@ -110,6 +128,8 @@ struct Target {
     state: State,
     /// Nothing was heard since, because there is no stream.
     away: Option<Instant>,
+    /// The label of one that was absent from the start.
+    label: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,7 +142,12 @@ enum State {
 
 impl Target {
     fn new() -> Self {
-        Self { commands: None, state: State::Asked, away: Some(Instant::now()) }
+        Self { commands: None, state: State::Asked, away: Some(Instant::now()), label: None }
+    }
+
+    fn absent(Absent { label, why, .. }: Absent) -> Self {
+        let refused = State::Said(PushState::Refused("it has no library".to_owned()));
+        Self { state: if why == Absence::NoLibrary { refused } else { State::Lost }, label, ..Self::new() }
     }
 
     /// Whether it will have the package, or has it.
@@ -167,12 +192,15 @@ impl Push {
         self.targets.values().for_each(|target| target.tell(Command::Detach(self.job.id)));
         lock(&self.shared.state).pushes.remove(&self.job.package);
         self.tell_progress();
+        if result.is_ok() {
+            self.note_who_lacks_it();
+        }
         self.job.end(result);
     }
 
     fn attach(&mut self, events: &mpsc::Sender<(PeerId, FromSource)>) {
-        let all: Vec<PeerId> = self.targets.keys().copied().collect();
-        for (at, (peer, target)) in self.targets.iter_mut().enumerate() {
+        let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.is_with_us()).map(|(peer, _)| *peer).collect();
+        for (at, (peer, target)) in self.targets.iter_mut().filter(|(_, it)| it.is_with_us()).enumerate() {
             // Those that follow it around the circle, so that all are named about as often.
             let others = all[at + 1..].iter().chain(&all[..at]);
             let offer = Offer {
@@ -301,14 +329,30 @@ impl Push {
     }
 
     fn failed(&self, what: String) -> LibraryError {
-        let first = self.targets.iter().find(|(_, target)| !target.is_with_us());
-        let why = first.map(|(peer, target)| format!("; {}: {}", self.name(peer), target.word()));
-        LibraryError::PushFailed(what + &why.unwrap_or_default())
+        LibraryError::PushFailed(what + &self.who_lacks_it())
     }
 
-    fn name(&self, peer: &PeerId) -> String {
-        let label = lock(&self.shared.state).labels.get(&peer.to_string()).cloned();
-        label.unwrap_or_else(|| peer.to_string())
+    fn note_who_lacks_it(&self) {
+        let lacking = self.who_lacks_it();
+        if !lacking.is_empty() {
+            let (done, all) = (self.targets.values().filter(|target| target.is_done()).count(), self.targets.len());
+            self.job.note([format!(
+                "pushed {} {} to {done} of {}{lacking}",
+                self.job.name,
+                self.job.version,
+                all + self.excused.len()
+            )]);
+        }
+    }
+
+    /// A clause for each node that was meant and will not have the package.
+    fn who_lacks_it(&self) -> String {
+        let state = lock(&self.shared.state);
+        let failed = self.targets.iter().filter(|(_, target)| !target.is_with_us()).map(|(peer, target)| {
+            let peer = peer.to_string();
+            format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.word())
+        });
+        listed(failed.chain(self.excused.iter().map(Absent::describe)))
     }
 
     fn tell_progress(&self) {
@@ -318,7 +362,7 @@ impl Push {
         let view = |(peer, target): (&PeerId, &Target)| {
             let peer_id = peer.to_string();
             SourceView {
-                label: state.labels.get(&peer_id).cloned(),
+                label: state.labels.get(&peer_id).or(target.label.as_ref()).cloned(),
                 peer_id,
                 bytes: if target.is_ready() { whole } else { offers.map_or(0, |offers| offers.have_bytes(peer)) },
                 rate: 0.0,

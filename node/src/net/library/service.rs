@@ -183,7 +183,7 @@ impl Shared {
                 state.members.clear();
                 for row in rows.rows {
                     if row.library.is_some() {
-                        state.members.insert(row.peer, row.label.clone());
+                        state.members.insert(row.peer);
                     }
                     state.merged.handle_row(row.peer, row.library);
                     if let Some(label) = row.label {

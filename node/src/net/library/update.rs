@@ -88,7 +88,7 @@ impl Shared {
             provenance: Provenance { authors: local.authors().to_vec(), holders: here.peers.clone() },
             sources: root.sources(&folder, here.package),
         };
-        current.sources.retain(|peer| lock(&self.state).members.contains_key(peer));
+        current.sources.retain(|peer| lock(&self.state).members.contains(peer));
         if current.provenance.authors.is_empty() && local.fetched && !others.is_empty() {
             current.provenance.authors = self.ask_authors(here.package, &here.peers).await.0;
         }
