@@ -69,6 +69,8 @@ pub(crate) enum Command {
     Config(config::ConfigCommand),
     /// Packages: what the mesh has, fetched from everyone who has it, and installed.
     Library(library::Library),
+    /// Send a file or folder to other nodes, and say who has it.
+    Send(library::Send),
     /// Open the library in a browser: see what the mesh has, and click to get it.
     Open(open::OpenArgs),
     /// See it work: real nodes on this machine, a stream, and kills.

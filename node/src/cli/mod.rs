@@ -154,6 +154,7 @@ async fn execute(asked: Asked) -> Outcome {
         Command::Key(args) => key::key(args).await,
         Command::Invite(args) => key::invite(args).await,
         Command::Library(args) => library::library(args).await,
+        Command::Send(args) => library::send(args).await,
         Command::Open(args) => open::open(args).await,
         Command::Bench(bench) => bench::bench(bench).await,
     }

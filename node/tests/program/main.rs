@@ -24,6 +24,7 @@ mod open;
 mod page;
 mod power_cut;
 mod rtmp;
+mod send;
 mod settings;
 mod supervised;
 mod top;

@@ -160,7 +160,8 @@ pub struct SourceView {
     /// Bytes per second at present.
     pub rate: f64,
     /// `idle`, `sending`, `stalled`, `busy`, `lost`, or `quarantined: ` and why. Of a push: `asked`,
-    /// `fetching`, `ready`, `done`, `lost`, or `refused: `, `failed: ` and why.
+    /// `fetching`, `ready`, `done`, `lost`, or `refused: `, `failed: ` and why. Of `banyan send` also `done: ` and
+    /// the folder.
     pub state: String,
 }
 

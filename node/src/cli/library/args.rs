@@ -115,7 +115,7 @@ pub(super) struct Push {
     pub(super) activate_when: Option<u8>,
 }
 
-fn checked_targets(text: &str) -> Result<String, String> {
+pub(super) fn checked_targets(text: &str) -> Result<String, String> {
     parse_targets(text).map(|_| text.to_owned())
 }
 

@@ -38,7 +38,7 @@ impl Bar {
     }
 
     /// Takes it from the screen.
-    pub(super) fn clear(self) {
+    pub(super) fn clear(&self) {
         self.bar.finish_and_clear();
     }
 }

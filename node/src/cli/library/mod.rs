@@ -2,6 +2,8 @@
 
 mod args;
 mod bar;
+mod outbox;
+mod send;
 mod wait;
 mod watch;
 
@@ -20,6 +22,7 @@ use crate::views::{
 };
 
 pub(crate) use args::Library;
+pub(crate) use send::{Send, send};
 
 /// Carries out a command.
 pub(crate) async fn library(Library { action, read }: Library) -> Outcome {

@@ -33,24 +33,25 @@ const LINES: Duration = Duration::from_secs(10);
 const JSON_LINES: Duration = Duration::from_secs(1);
 
 /// Waits until a job has ended. A signal ends the waiting, not the job.
-pub(super) async fn wait(client: &Client, mut job: JobView, format: Format) -> Outcome {
-    let mut signals = Signals::listen()?;
+pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outcome {
+    let (mut signals, id) = (Signals::listen()?, job.id);
+    tokio::select! {
+        job = follow(client, job, format) => ended(job?, format),
+        () = signals.next() => Err(interrupted(id)),
+    }
+}
+
+/// Shows the progress of a job, and returns the job when it has ended.
+pub(super) async fn follow(client: &Client, mut job: JobView, format: Format) -> Outcome<JobView> {
     let mut report = Report::new(format);
     let mut pause = PAUSE_FIRST;
     while is_running(&job) {
         report.show(&job)?;
-        tokio::select! {
-            () = sleep(pause) => {}
-            () = signals.next() => {
-                report.end();
-                return Err(interrupted(job.id));
-            }
-        }
+        sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
         job = client.view(&format!("/v1/library/jobs/{}", job.id)).await?;
     }
-    report.end();
-    ended(job, format)
+    Ok(job)
 }
 
 /// Whether a job goes on.
@@ -126,8 +127,10 @@ impl Report {
         }
         Ok(())
     }
+}
 
-    fn end(self) {
+impl Drop for Report {
+    fn drop(&mut self) {
         if let Self::Bar(bar) = self {
             bar.clear();
         }

@@ -172,7 +172,7 @@ impl Shared {
 
     /// Where the package goes, and the manifest of the download that is under way there.
     async fn place_for(&self, job: &Job) -> Result<(Arc<Root>, String, Option<Arc<Manifest>>), LibraryError> {
-        let mut roots: Vec<Arc<Root>> = lock(&self.state).roots().cloned().collect();
+        let mut roots: Vec<Arc<Root>> = lock(&self.state).roots().filter(|root| !root.is_outbox).cloned().collect();
         if roots.is_empty() && !self.stop.is_cancelled() {
             return Err(lock(&self.state).no_root());
         }

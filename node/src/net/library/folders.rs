@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::{
     LibraryError, Root, Shared, State, lock,
-    root::{Presence, new_id},
+    root::{OUTBOX_MARKER, Presence, new_id},
 };
 use crate::{
     library::transaction::{LibraryId, Recovery},
@@ -151,7 +151,7 @@ impl Shared {
     pub(super) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let (mut memory, path) = (self.memory.lock().await, absolute(path));
         let mut lists = memory.lists.clone();
-        if !lists.added.contains(&path) {
+        if !lists.added.contains(&path) && !path.join(OUTBOX_MARKER).exists() {
             lists.added.push(path.clone());
         }
         if lists.added.len() > REMEMBERED_MAX {
@@ -270,6 +270,10 @@ impl Shared {
                     Ok(Presence::Gone) => self.close(&path, &root),
                     Ok(Presence::Emptied) if is_needed || root.is_quiet() => self.close(&path, &root),
                     _ => continue,
+                }
+                if root.is_outbox {
+                    lock(&self.state).folders.retain(|folder| folder.path != path);
+                    continue;
                 }
                 root.released().await;
             }

@@ -51,6 +51,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use error::LibraryError;
+#[cfg(feature = "net")]
+pub(crate) use root::OUTBOX_MARKER;
 pub use selector::{ID_DIGITS_MIN, Selector};
 
 use super::{pace::SharedPace, system::lock, types::BuildError};

@@ -7,15 +7,16 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use futures::future::join_all;
 use tokio::{
     sync::mpsc,
-    time::{MissedTickBehavior, interval},
+    time::{MissedTickBehavior, interval, timeout},
 };
 
 use super::{
     Job, Kind, LibraryError, Selector, Shared, lock,
     operations::find,
-    source::{Attached, Command, FromSource, INBOX_MESSAGES},
+    source::{Attached, Command, FromSource, INBOX_MESSAGES, What},
     targets::{self, Absence, Absent},
 };
 use crate::{
@@ -23,6 +24,7 @@ use crate::{
         bitfield::PieceSet,
         catalog::Holding,
         manifest::Manifest,
+        path::PATH_BYTES_MAX,
         push::{Offers, Targets, ahead_bytes},
         wire::{OFFER_PEERS_MAX, Offer, PushState},
     },
@@ -35,6 +37,8 @@ const TARGETS_MAX: usize = 256;
 const LOST_AFTER: Duration = Duration::from_secs(20);
 /// How often progress is told.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Time for a target to say where it has put the package.
+const PLACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nodes that a message names; `banyan library jobs ID` shows all targets.
 const NAMED_MAX: usize = 20;
 /// What comes is handled in bursts of so much before more is offered.
@@ -49,12 +53,13 @@ impl Shared {
     ) -> Result<JobView, LibraryError> {
         let live = self.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
         let (peers, mut absent) = targets::select(to, &live, &self.port.peers().await.unwrap_or_default());
-        let is_strict = *to != Targets::All;
-        absent.retain(|absent| is_strict || absent.why != Absence::NoLibrary);
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
         let found = find(&lock(&self.state), selector, |version| complete.contains(&version.here))?;
         let package = found.version.package;
-        let (_, _, local) = self.here(package)?;
+        let (root, _, local) = self.here(package)?;
+        // `all` means every node for `banyan send`, and otherwise those that share a folder.
+        let is_strict = *to != Targets::All || root.is_outbox;
+        absent.retain(|absent| is_strict || absent.why != Absence::NoLibrary);
         let mut state = lock(&self.state);
         let Some(super::Held::Complete { manifest, .. }) = state.held.get(&package).cloned() else {
             let damage = local.damage().unwrap_or_default();
@@ -66,7 +71,7 @@ impl Shared {
                 found.name
             )));
         }
-        if peers.is_empty() {
+        if peers.is_empty() && !(root.is_outbox && absent.iter().any(|absent| absent.why != Absence::Left)) {
             let why = listed(absent.iter().map(Absent::describe));
             return Err(LibraryError::NotFound(format!("no other node that shares a folder is meant{why}")));
         }
@@ -87,7 +92,16 @@ impl Shared {
         let targets = peers.into_iter().map(|peer| (peer, Target::new())).chain(missed).collect();
         let (events, inbox) = mpsc::channel(INBOX_MESSAGES);
         let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
-        let push = Push { shared, job: job_running, manifest, activate_when, targets, excused, open: false };
+        let push = Push {
+            shared,
+            job: job_running,
+            manifest,
+            activate_when,
+            targets,
+            excused,
+            asks_places: root.is_outbox,
+            open: false,
+        };
         self.spawn(push.run(events, inbox));
         Ok(job.view())
     }
@@ -118,6 +132,8 @@ struct Push {
     targets: BTreeMap<PeerId, Target>,
     /// Nodes that get nothing, and are only named.
     excused: Vec<Absent>,
+    /// Whether the targets are asked at the end where they have put it.
+    asks_places: bool,
     /// Enough have it: whoever has it installs it.
     open: bool,
 }
@@ -130,6 +146,8 @@ struct Target {
     away: Option<Instant>,
     /// The label of one that was absent from the start.
     label: Option<String>,
+    /// Where it has put the package.
+    place: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,7 +160,7 @@ enum State {
 
 impl Target {
     fn new() -> Self {
-        Self { commands: None, state: State::Asked, away: Some(Instant::now()), label: None }
+        Self { commands: None, state: State::Asked, away: Some(Instant::now()), label: None, place: None }
     }
 
     fn absent(Absent { label, why, .. }: Absent) -> Self {
@@ -168,7 +186,9 @@ impl Target {
             State::Asked => "asked".to_owned(),
             State::Said(PushState::Fetching) => "fetching".to_owned(),
             State::Said(PushState::Ready) => "ready".to_owned(),
-            State::Said(PushState::Done) => "done".to_owned(),
+            State::Said(PushState::Done) => {
+                self.place.as_ref().map_or("done".to_owned(), |place| format!("done: {place}"))
+            }
             State::Said(PushState::Refused(reason)) => format!("refused: {reason}"),
             State::Said(PushState::Failed(reason)) => format!("failed: {reason}"),
             State::Lost => "lost".to_owned(),
@@ -191,11 +211,27 @@ impl Push {
         }
         self.targets.values().for_each(|target| target.tell(Command::Detach(self.job.id)));
         lock(&self.shared.state).pushes.remove(&self.job.package);
+        if self.asks_places {
+            self.ask_places().await;
+        }
         self.tell_progress();
         if result.is_ok() {
             self.note_who_lacks_it();
         }
         self.job.end(result);
+    }
+
+    async fn ask_places(&mut self) {
+        let (shared, package) = (&self.shared, self.job.package);
+        let done: Vec<PeerId> =
+            self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer).collect();
+        let ask =
+            |peer| async move { (peer, timeout(PLACE_TIMEOUT, shared.question(peer, What::Place(package))).await) };
+        for (peer, answer) in join_all(done.into_iter().map(ask)).await {
+            if let (Ok(Some(Ok(path))), Some(target)) = (answer, self.targets.get_mut(&peer)) {
+                target.place = String::from_utf8(path).ok().filter(|path| path.len() <= PATH_BYTES_MAX);
+            }
+        }
     }
 
     fn attach(&mut self, events: &mpsc::Sender<(PeerId, FromSource)>) {

@@ -6,8 +6,10 @@ use banyan_gossip::PeerId;
 
 use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_more, held::Held, jobs::Pushed, lock};
 use crate::library::{
+    attributes::request_id,
     bitfield::PieceSet,
     catalog::Holding,
+    manifest::PackageId,
     sentinel::Title,
     wire::{Answer, Offer, PushState},
 };
@@ -79,6 +81,12 @@ impl Shared {
         let title = (&*title.name, &*title.version);
         let job = self.begin_fetch(kind, offer.package, title, offer.install, Some(pushed));
         job.map(Bringing::By).map_err(|error| error.to_string())
+    }
+
+    /// The answer to the question where a package is; `None`: the request is another one, or the peer may not push.
+    pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
+        let (root, folder, _) = self.accept.permits(peer).then(|| self.here(request_id(request)).ok())??;
+        Some(root.path.join(folder).display().to_string().into_bytes())
     }
 
     /// How much of what is offered is here.

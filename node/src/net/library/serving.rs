@@ -215,12 +215,10 @@ impl Shared {
             activity.note();
             let mut out = Vec::new();
             match Ask::decode(&frame)? {
-                Ask::Catalog(id, digest) => {
-                    match self.own_catalog(digest).or_else(|| self.authors_blob(PackageId(digest))) {
-                        Some(bytes) => send_blob(id, &bytes, answers).await,
-                        None => Answer::Gone(id).put(&mut out),
-                    }
-                }
+                Ask::Catalog(id, digest) => match self.small_blob(&session.peer, digest) {
+                    Some(bytes) => send_blob(id, &bytes, answers).await,
+                    None => Answer::Gone(id).put(&mut out),
+                },
                 Ask::Manifest(id, package) => match self.held(package) {
                     Some(held) => {
                         let encode = move || held.manifest().encode();
@@ -282,6 +280,13 @@ impl Shared {
                 return Ok(());
             }
         }
+    }
+
+    /// The answer to a request for a catalog, which also carries two questions about packages.
+    fn small_blob(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
+        let about_package =
+            || self.authors_blob(PackageId(digest)).or_else(|| self.place_blob(peer, PackageId(digest)));
+        self.own_catalog(digest).or_else(about_package)
     }
 
     fn on_pieces(

@@ -168,6 +168,24 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     text
 }
 
+/// What has come of a push at each target.
+pub(crate) fn deliveries(style: Style, job: &JobView) -> String {
+    let row = |target: &SourceView| {
+        let outcome = match target.state.split_once(": ").unwrap_or((&target.state, "")) {
+            ("done", "") => "has it".to_owned(),
+            ("done", place) => format!("has it: {place}"),
+            ("refused", "it has no library") => "has no library".to_owned(),
+            ("refused", reason) => format!("refuses: {reason}"),
+            ("lost", _) => "is gone".to_owned(),
+            _ => target.state.clone(),
+        };
+        vec![target.label.clone().unwrap_or_else(|| short(&target.peer_id).to_owned()), outcome]
+    };
+    let mut rows: Vec<_> = job.sources.iter().map(row).collect();
+    rows.sort();
+    table(style, &["NODE", "OUTCOME"], &rows)
+}
+
 /// Why a job is not faster.
 pub(crate) fn explanation(style: Style, explanation: &ExplainView) -> String {
     let ExplainView { id, text, hint, .. } = explanation;

@@ -45,6 +45,9 @@ use crate::{
     platform::files::canonical,
 };
 
+/// A file that makes a library folder an outbox: it is shared for one push. Nothing is fetched into it, and it is not
+/// remembered.
+pub(crate) const OUTBOX_MARKER: &str = ".banyan-outbox";
 /// The version of a package that is made here by a click.
 const FIRST_VERSION: &str = "1";
 /// Where the hashes of unchanged files are kept.
@@ -78,6 +81,8 @@ pub(super) type DiskLibrary = transaction::Library<FsStore>;
 pub(super) struct Root {
     pub(super) path: PathBuf,
     pub(super) library: Arc<DiskLibrary>,
+    /// See [`OUTBOX_MARKER`].
+    pub(super) is_outbox: bool,
     /// By folder.
     packages: Mutex<BTreeMap<String, Local>>,
     /// By folder; only for those of which there is something to say.
@@ -135,6 +140,7 @@ impl Root {
         }
         let checks = Checks::load(library.store());
         let root = Self {
+            is_outbox: path.join(OUTBOX_MARKER).exists(),
             path,
             library,
             packages: Mutex::default(),
@@ -167,7 +173,7 @@ impl Root {
         if canonical(path).ok().is_none_or(|now| now != self.path) || store.is_replaced() {
             return Presence::Gone;
         }
-        let is_emptied = !self.is_read_only() && matches!(store.metadata(OWNER), Ok(None));
+        let is_emptied = !self.is_read_only() && !self.is_outbox && matches!(store.metadata(OWNER), Ok(None));
         if is_emptied { Presence::Emptied } else { Presence::There }
     }
 

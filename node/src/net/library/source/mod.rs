@@ -78,6 +78,8 @@ pub(super) enum What {
     Manifest(PackageId),
     /// Who made a package. Asked as the catalog with the package's id, which nodes that do not know the question lack.
     Authors(PackageId),
+    /// The path of a package's folder at a node that it was pushed to. Asked as the catalog with the inverted id.
+    Place(PackageId),
 }
 
 /// What a job is told.

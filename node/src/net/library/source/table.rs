@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use super::{Attached, FromSource, Question, What};
 use crate::library::{
+    attributes::request_id,
     bitfield::PieceSet,
     catalog::CATALOG_BYTES_MAX,
     download::{End, RequestId},
@@ -66,6 +67,7 @@ impl Table {
         match question.what {
             What::Catalog(digest) => Ask::Catalog(id, digest),
             What::Authors(package) => Ask::Catalog(id, package.0),
+            What::Place(package) => Ask::Catalog(id, request_id(package).0),
             What::Manifest(package) => Ask::Manifest(id, package),
         }
         .put(out);
@@ -106,7 +108,7 @@ impl Table {
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
                     let most = match question.what {
-                        What::Catalog(_) | What::Authors(_) => CATALOG_BYTES_MAX,
+                        What::Catalog(_) | What::Authors(_) | What::Place(_) => CATALOG_BYTES_MAX,
                         What::Manifest(_) => MANIFEST_BYTES_MAX,
                     };
                     blob.expect(bytes, most)?;

@@ -1,0 +1,120 @@
+//! An outbox: a temporary library folder with one package, whose files are hard links to those that are to be sent.
+
+use std::{
+    fs, io,
+    path::Path,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use tempfile::TempDir;
+
+use crate::{
+    cli::exit::{Exit, Failure, Outcome},
+    library::{
+        path::PackagePath,
+        sentinel::{SENTINEL, SENTINEL_BYTES_MAX, Title, is_called},
+        store::TREE_DEPTH_MAX,
+        transaction::PACKAGE_MARKER,
+    },
+    net::library::OUTBOX_MARKER,
+    platform::files::canonical,
+};
+
+/// The package's folder in the outbox.
+const FOLDER: &str = "package";
+
+/// Dropping it removes it.
+#[derive(Debug)]
+pub(super) struct Outbox {
+    dir: TempDir,
+    title: Title,
+}
+
+impl Outbox {
+    /// An outbox whose package is called like the file or folder, with the time as its version. The content of a folder
+    /// is the package, unless names in it would be taken for the library's: then the package holds the folder itself.
+    pub(super) fn of(given: &Path) -> Outcome<Self> {
+        let failed = |error: io::Error| {
+            let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
+            Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
+        };
+        let source = canonical(given).map_err(failed)?;
+        if source.join(PACKAGE_MARKER).exists() {
+            let message = format!("{} is a fetched package, and may hold your own files too", given.display());
+            return Err(Failure::usage(message, "send the package with `banyan library push`"));
+        }
+        let name = source.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let sentinel = format!("name=\"{name}\"\nversion={seconds}\nunpack=none\n");
+        let title = Title::read(&sentinel.as_bytes()[..sentinel.len().min(SENTINEL_BYTES_MAX)], FOLDER)
+            .map_err(|error| Failure::usage(format!("{}: {error}", given.display()), "give it another name"))?;
+        let dir = make_dir(&source).map_err(failed)?;
+        fill(&source, name, &dir.path().join(FOLDER), &sentinel).map_err(failed)?;
+        fs::write(dir.path().join(OUTBOX_MARKER), "").map_err(failed)?;
+        Ok(Self { dir, title })
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub(super) const fn title(&self) -> &Title {
+        &self.title
+    }
+
+    /// What names its package.
+    pub(super) fn selector(&self) -> String {
+        format!("{}@{}", self.title.name, self.title.version)
+    }
+}
+
+/// Makes the outbox beside `source`, where hard links are possible, or else with the temporary files.
+fn make_dir(source: &Path) -> io::Result<TempDir> {
+    let within = |dir: &Path| tempfile::Builder::new().prefix(".banyan-send-").tempdir_in(dir);
+    let beside = source.parent().and_then(|above| within(above).ok());
+    beside.map_or_else(|| within(&canonical(&std::env::temp_dir())?), Ok)
+}
+
+fn fill(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<()> {
+    let is_taken =
+        |name: &str| is_called(name, SENTINEL) || PackagePath::new(name).is_ok_and(|path| path.is_reserved());
+    let holds_taken =
+        source.is_dir() && fs::read_dir(source)?.flatten().any(|it| it.file_name().to_str().is_some_and(is_taken));
+    let place = match (source.is_dir() && !holds_taken, is_taken(name)) {
+        (true, _) => package.to_owned(),
+        (false, false) => package.join(name),
+        (false, true) => package.join("files").join(name),
+    };
+    fs::create_dir_all(place.parent().unwrap_or(package))?;
+    link(source, &place, 0)?;
+    fs::write(package.join(SENTINEL), sentinel)
+}
+
+/// Gives `from`, and all that is in it, a second name below `to`. Copies what the disk cannot link.
+fn link(from: &Path, to: &Path, depth: usize) -> io::Result<()> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
+    let metadata = from.symlink_metadata().map_err(named)?;
+    if depth > TREE_DEPTH_MAX {
+        return Err(named(io::Error::other(format!("more than {TREE_DEPTH_MAX} nested folders"))));
+    }
+    if metadata.is_dir() {
+        fs::create_dir(to)?;
+        for entry in fs::read_dir(from).map_err(named)? {
+            let name = entry?.file_name();
+            link(&from.join(&name), &to.join(&name), depth + 1)?;
+        }
+        // A folder that cannot be written could not be removed.
+        let permissions = metadata.permissions();
+        return if permissions.readonly() { Ok(()) } else { fs::set_permissions(to, permissions) };
+    }
+    // The node says what it makes of links and devices.
+    match fs::hard_link(from, to) {
+        Err(_) if from.is_file() => {
+            fs::copy(from, to).map_err(named)?;
+            // The date is a courtesy.
+            let _ = fs::File::options().write(true).open(to).and_then(|copy| copy.set_modified(metadata.modified()?));
+            Ok(())
+        }
+        linked => linked.map_err(named),
+    }
+}

@@ -1,0 +1,85 @@
+//! `banyan send`, from a node that has no library.
+
+use std::{fs, path::Path, process::Stdio, time::Duration};
+
+use banyan_node::Accept;
+use tokio::{
+    process::Command,
+    time::{sleep, timeout},
+};
+
+use crate::kit::served::Served;
+
+/// Time for anything to happen.
+const LIMIT: Duration = Duration::from_secs(180);
+
+/// The exit code, and what is printed.
+async fn send(from: &Served, path: &Path, to: &str) -> (Option<i32>, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
+    command.arg("send").arg(path).args(["--to", to]).env("BANYAN_SOCKET", &from.path).env_remove("BANYAN_MESH");
+    let output =
+        timeout(LIMIT, command.stdin(Stdio::null()).output()).await.expect("it ends in time").expect("it starts");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[tokio::test]
+async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = |path: &str| folder.path().join(path);
+    for dir in ["taker", "closed", "mine/site/local"] {
+        fs::create_dir_all(at(dir)).expect("makes it");
+    }
+    for (path, text) in
+        [("mine/notes.txt", "hello"), ("mine/site/local/page", "page"), ("mine/site/version.ini", "mine")]
+    {
+        fs::write(at(path), text).expect("writes");
+    }
+    let sender = Served::start().await;
+    let address = sender.node.status().await.expect("it runs").addresses[0].clone();
+    let mut others = Vec::new();
+    for label in ["taker", "closed", "bare"] {
+        let (address, library) = (address.clone(), at(label));
+        let node = Served::start_with(move |builder| {
+            let builder = builder.bootstrap(address).label(label.parse().expect("a label"));
+            match label {
+                "taker" => builder.library(library).library_accept(Accept::All),
+                "closed" => builder.library(library),
+                _ => builder,
+            }
+        });
+        others.push(node.await);
+    }
+    // Until the sender has heard of all three, and of their libraries.
+    let lines = async {
+        loop {
+            let (code, text) = send(&sender, &at("mine/notes.txt"), "all").await;
+            if ["has it", "--library-accept", "has no library"]
+                .iter()
+                .all(|part| text.lines().any(|line| line.contains(part) && !line.contains("hint")))
+            {
+                return (code, text);
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let (code, text) = timeout(LIMIT, lines).await.expect("all are named");
+    assert!(code == Some(9) && text.contains("1 of 3 nodes have notes.txt"), "{code:?}: {text}");
+    let place = at("taker/notes.txt").canonicalize().expect("it is there");
+    assert!(text.lines().any(|line| line.starts_with("taker") && line.trim_end().ends_with("notes.txt")), "{text}");
+    assert_eq!(fs::read_to_string(place.join("notes.txt")).expect("reads"), "hello");
+    assert!(!at("closed/notes.txt").exists());
+
+    // Names that a package keeps for itself arrive all the same.
+    let (code, text) = send(&sender, &at("mine/site"), "label=taker").await;
+    assert_eq!(code, Some(0), "{text}");
+    for (path, text) in [("local/page", "page"), ("version.ini", "mine")] {
+        assert_eq!(fs::read_to_string(at("taker/site/site").join(path)).expect("reads"), text);
+    }
+    assert_eq!(fs::read_dir(at("mine")).expect("lists").count(), 2, "no outbox is left");
+    let library = sender.node.library().expect("it has shared an outbox");
+    assert!(library.view().await.expect("it runs").roots.is_empty());
+    assert_eq!(send(&sender, &at("mine/nothing"), "all").await.0, Some(3));
+    for node in others.into_iter().chain([sender]) {
+        node.stop().await;
+    }
+}
