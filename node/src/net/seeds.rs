@@ -13,10 +13,10 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use futures::future::join_all;
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -28,6 +28,8 @@ use super::{
 const SEEDS_MAX: usize = 1024;
 /// Most seeds that are asked in one round.
 const ASKED_MAX: usize = 8;
+/// Delay from asking one seed to asking the next. The first stranger ends the round, because its gossip may bring all others.
+const STAGGER: Duration = Duration::from_millis(250);
 /// A seed that no name has led to for this long is forgotten.
 const SEED_LIFE: Duration = Duration::from_secs(600);
 /// Pause between rounds after news; it doubles from here.
@@ -146,21 +148,27 @@ async fn round(
     }
     let resolved = join_all(bootstraps.into_iter().map(|address| host::resolve_all(address, SEEDS_MAX))).await;
     let members = ask(core, ControlRequest::Members).await?;
-    let asked = rounds.choose(Instant::now(), resolved.concat(), &members).into_iter().map(async |seed| {
-        match host.identify(seed.clone()).await {
+    let chosen = rounds.choose(Instant::now(), resolved.concat(), &members);
+    let asked = chosen.into_iter().zip(0..).map(async |(seed, place)| {
+        sleep(STAGGER * place).await;
+        (host.identify(seed.clone()).await, seed)
+    });
+    let (mut asked, mut answers) = (asked.collect::<FuturesUnordered<_>>(), Vec::new());
+    while let Some((found, seed)) = asked.next().await {
+        answers.push(match found {
             Ok(peer) if !members.peers.contains(&peer) => {
                 // Gossip may have brought it meanwhile.
-                if ask(core, ControlRequest::Members).await.is_some_and(|members| !members.peers.contains(&peer)) {
+                if !ask(core, ControlRequest::Members).await?.peers.contains(&peer) {
                     tracing::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
-                    ask(core, |reply| ControlRequest::Join(seed, reply)).await;
+                    // If this fails, the next round finds the stranger again.
+                    let _ = ask(core, |reply| ControlRequest::Join(seed, reply)).await?;
                 }
-                Answer::Stranger
+                return Some(rounds.finish(&[Answer::Stranger], &members));
             }
             Ok(_) | Err(DialFailure::SelfDial | DialFailure::NotThisMesh) => Answer::Settled,
             Err(_) => Answer::Nobody,
-        }
-    });
-    let answers = join_all(asked).await;
+        });
+    }
     Some(rounds.finish(&answers, &members))
 }
 
