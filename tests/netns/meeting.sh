@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Nodes meet where the network makes it hard: on a bare cable, behind one name, and behind port mappings.
+# Nodes meet where the network makes it hard: on a bare cable, behind one name or load balancer, and behind port mappings.
 #
 #   tests/netns/meeting.sh [path to banyan] [nodes behind the name, default 6] [runs of that, default 1]
 #
@@ -24,6 +24,18 @@ ask() { "$banyan" "${@:2}" --socket "$work/h$1.sock"; }
 has_peers() { ask "$1" wait "peers=$2" --timeout 60 >/dev/null || fail "host $1 has fewer than $2 peers"; }
 reachable() { { ask "$1" doctor --format json 2>/dev/null || true; } | jq -r '.data.findings[] | select(.check == "reachable").level'; }
 
+# become_one BOOTSTRAP: starts all of $hosts at the same moment, $runs times.
+become_one() {
+    for run in $(seq "$runs"); do
+        begun=$(date +%s%3N)
+        for host in $hosts; do start "$host" --no-mdns --bootstrap "$1"; done
+        for host in $hosts; do has_peers "$host" $((nodes - 1)); done
+        say "run $run: one mesh after $(($(date +%s%3N) - begun)) ms"
+        for host in $hosts; do kill_host "$host"; done
+        sleep 0.5
+    done
+}
+
 say "two hosts with link-local addresses only"
 for host in 1 2; do
     add_host "$host"
@@ -41,14 +53,15 @@ for host in $hosts; do
     add_host "$host"
     for other in $((host - (host + 1) % 2)) $((host + host % 2)) $hosts; do echo "10.78.0.$other seeds"; done >"$work/hosts.$host"
 done
-for run in $(seq "$runs"); do
-    begun=$(date +%s%3N)
-    for host in $hosts; do start "$host" --no-mdns --bootstrap seeds; done
-    for host in $hosts; do has_peers "$host" $((nodes - 1)); done
-    say "run $run: one mesh after $(($(date +%s%3N) - begun)) ms"
-    for host in $hosts; do kill_host "$host"; done
-    sleep 0.5
+become_one seeds
+
+say "the same nodes behind the address of a load balancer"
+targets=$(for host in $hosts; do printf '%d : 10.78.0.%d, ' $((host - 11)) "$host"; done)
+for host in $hosts; do
+    inside "$host" nft "table ip nat { chain out { type nat hook output priority -100;
+        ip daddr 10.78.0.250 dnat to numgen random mod $nodes map { $targets }; }; }"
 done
+become_one 10.78.0.250
 for host in $hosts; do remove_host "$host"; done
 
 say "three containers with the same inner address; the mapping of the third changes the port"

@@ -91,7 +91,7 @@ fn secrets(keyring: &Keyring) -> Vec<[u8; 32]> {
     if keys.is_empty() { vec![secret(&[])] } else { keys.iter().map(|key| secret(key.as_bytes())).collect() }
 }
 
-/// A dialer's nonce that hints at its keys: 16 random bytes, then a [`hint`] for each key; the rest stays random.
+/// A dialer's nonce that hints at its keys: 16 random bytes, then a hint for each key; the rest stays random.
 #[must_use]
 pub fn hinting_nonce(mut random: [u8; 32], keyring: &Keyring) -> [u8; 32] {
     let (salt, hints) = random.split_at_mut(SALT_BYTES);

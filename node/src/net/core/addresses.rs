@@ -1,7 +1,8 @@
 //! Which of its addresses a node tells the mesh: a row has room for a few, and a machine may have dozens.
 //!
 //! Behind a port mapping the useful address is none of the machine's own. The user can name it; else peers tell where they see this
-//! node. Such an *observed* address is advertised on trial, and withdrawn if a peer cannot dial it back.
+//! node. Such an *observed* address is advertised on trial, and withdrawn if a peer cannot dial it back. An address
+//! that peers have only dialled may be a load balancer's, which leads here now and then, so its trials go on at growing intervals.
 
 use std::{
     collections::BTreeSet,
@@ -21,12 +22,33 @@ const OBSERVED_ADVERTISED_MAX: usize = 2;
 /// An observed address that could not be dialled back is not tried again for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// The result of the last dial back to an observed address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Trial {
-    Pending,
-    Passed,
-    Failed(Instant),
+/// Longest interval between two trials of an address; the interval doubles from one second.
+const TRIAL_INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// An address at which a peer has seen this node.
+#[derive(Debug)]
+struct Observed {
+    address: Multiaddr,
+    /// Connections of this node have come from it, so it is no load balancer's.
+    is_source: bool,
+    passes: u32,
+    failed_last: bool,
+    /// When to have it dialled back; `None`: never again.
+    trial_at: Option<Instant>,
+    withdrawn: Option<Instant>,
+}
+
+impl Observed {
+    fn on_trial(&mut self, now: Instant, reached: bool) {
+        // After a pass, one failure may be chance, or come from a peer behind the same mapping.
+        if !reached && (self.passes == 0 || (self.failed_last && !self.is_source)) {
+            self.withdrawn = Some(now);
+        }
+        self.passes = self.passes.saturating_add(reached.into());
+        self.failed_last = !reached;
+        let interval = Duration::from_secs(1 << self.passes.saturating_sub(1).min(10)).min(TRIAL_INTERVAL_MAX);
+        self.trial_at = (self.withdrawn.is_none() && !self.is_source).then_some(now + interval);
+    }
 }
 
 /// The addresses of this node.
@@ -37,7 +59,7 @@ pub(super) struct OwnAddresses {
     /// Addresses that the user named. They replace all others.
     named: Vec<Multiaddr>,
     /// The newest first.
-    observed: Vec<(Multiaddr, Trial)>,
+    observed: Vec<Observed>,
 }
 
 impl OwnAddresses {
@@ -55,13 +77,22 @@ impl OwnAddresses {
         if !self.named.is_empty() || is_local(&address) || ip.is_unspecified() || ip.is_multicast() {
             return false;
         }
-        self.observed.retain(|(_, trial)| !matches!(trial, Trial::Failed(at) if now >= *at + RETRY_AFTER));
-        if let Some((_, trial)) = self.observed.iter().find(|(known, _)| *known == address) {
-            return *trial == Trial::Pending;
+        self.observed.retain(|known| known.withdrawn.is_none_or(|at| now < at + RETRY_AFTER));
+        if let Some(known) = self.observed.iter_mut().find(|known| known.address == address) {
+            known.is_source |= !was_dialled;
+            return known.trial_at.is_some_and(|at| at <= now);
         }
-        self.observed.insert(0, (address, Trial::Pending));
-        // Failures give way first.
-        self.observed.sort_by_key(|(_, trial)| matches!(trial, Trial::Failed(_)));
+        let new = Observed {
+            address,
+            is_source: !was_dialled,
+            passes: 0,
+            failed_last: false,
+            trial_at: Some(now),
+            withdrawn: None,
+        };
+        self.observed.insert(0, new);
+        // Withdrawn addresses give way first.
+        self.observed.sort_by_key(|known| known.withdrawn.is_some());
         self.observed.truncate(OBSERVED_MAX);
         true
     }
@@ -69,15 +100,22 @@ impl OwnAddresses {
     /// A peer has dialled these addresses back, each with or without success. Returns whether an observed one is withdrawn.
     pub(super) fn dialled_back(&mut self, now: Instant, results: &[(String, bool)]) -> bool {
         let mut withdrawn = false;
-        for (address, trial) in &mut self.observed {
-            if let Some((_, reached)) = results.iter().find(|(dialled, _)| *dialled == address.to_string()) {
-                // One peer behind the same mapping may fail where another has passed.
-                let fails = !reached && *trial != Trial::Passed;
-                *trial = if fails { Trial::Failed(now) } else { Trial::Passed };
-                withdrawn |= fails;
+        for known in self.observed.iter_mut().filter(|known| known.withdrawn.is_none()) {
+            if let Some((_, reached)) = results.iter().find(|(dialled, _)| *dialled == known.address.to_string()) {
+                known.on_trial(now, *reached);
+                withdrawn |= known.withdrawn.is_some();
             }
         }
         withdrawn
+    }
+
+    /// When the next dial back to an advertised address is due.
+    pub(super) fn trial_at(&self) -> Option<Instant> {
+        self.observed_advertised().filter_map(|known| known.trial_at).min()
+    }
+
+    fn observed_advertised(&self) -> impl Iterator<Item = &Observed> {
+        self.observed.iter().filter(|known| known.withdrawn.is_none()).take(OBSERVED_ADVERTISED_MAX)
     }
 
     pub(super) fn listen(&mut self, address: Multiaddr) {
@@ -119,10 +157,9 @@ impl OwnAddresses {
             }
         };
         wide.sort_by_key(rank);
-        let observed = self.observed.iter().filter(|(_, trial)| !matches!(trial, Trial::Failed(_)));
-        let mut told: Vec<&Multiaddr> = observed
-            .map(|(address, _)| address)
-            .take(OBSERVED_ADVERTISED_MAX)
+        let mut told: Vec<&Multiaddr> = self
+            .observed_advertised()
+            .map(|known| &known.address)
             .chain(wide)
             .filter(|address| address.to_string().len() <= ADDRESS_BYTES_MAX)
             .take(ADDRESSES_MAX)
@@ -218,5 +255,19 @@ mod tests {
         assert_eq!((own.observed.len(), own.advertised(&[]).len()), (OBSERVED_MAX, OBSERVED_ADVERTISED_MAX + 2));
         own.named = vec!["/dns/outer/tcp/1".parse().expect("an address")];
         assert_eq!(own.advertised(&[]), ["/dns/outer/tcp/1"]);
+    }
+
+    #[test]
+    fn the_address_of_a_load_balancer_is_withdrawn_although_it_has_led_here() {
+        let (mut now, mut own) = (Instant::now(), own(&["172.17.0.2"]));
+        let balancer: Multiaddr = "/ip4/10.0.0.1/tcp/4001".parse().expect("an address");
+        assert!(own.observe(now, &balancer, true));
+        for (reached, wait_s) in [(true, 1), (true, 2), (false, 2), (true, 4), (false, 4)] {
+            assert!(!own.dialled_back(now, &[(balancer.to_string(), reached)]));
+            now += Duration::from_secs(wait_s);
+            assert_eq!(own.trial_at(), Some(now));
+        }
+        assert!(own.dialled_back(now, &[(balancer.to_string(), false)]));
+        assert_eq!((own.advertised(&[]).len(), own.trial_at()), (2, None));
     }
 }

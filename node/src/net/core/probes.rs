@@ -12,8 +12,9 @@ use std::{
 use banyan_gossip::PeerId;
 use tokio::{
     sync::oneshot,
-    time::{sleep, timeout},
+    time::{sleep_until, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Core, insight::not_one};
 use crate::{
@@ -62,6 +63,8 @@ pub(super) struct Probes {
     next: u64,
     /// Peers that are dialled back for.
     dialling_back: BTreeMap<PeerId, Instant>,
+    /// The timer of the next trial of observed addresses, and when it ends.
+    trial: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
 #[derive(Debug)]
@@ -134,13 +137,20 @@ impl Core {
         }
     }
 
-    /// Has a peer check the addresses that this node has just begun to advertise.
-    pub(super) fn ask_for_dial_back(&self, peer: PeerId) {
+    /// Has a peer dial this node's observed addresses back when their next trial is due.
+    pub(super) fn ask_for_dial_back(&mut self, peer: PeerId) {
+        let Some(due) = self.own_addresses.trial_at() else { return };
+        let due = due.max(Instant::now() + ROW_DELAY);
+        // One timer at a time; a pending one is not put off.
+        if self.probes.trial.as_ref().is_some_and(|(at, timer)| *at <= due && !timer.is_finished()) {
+            return;
+        }
         let tasks = self.tasks.clone();
-        tokio::spawn(async move {
-            sleep(ROW_DELAY).await;
+        let timer = tokio::spawn(async move {
+            sleep_until(due.into()).await;
             let _ = tasks.send(super::FromTask::DialBackDue(peer)).await;
         });
+        self.probes.trial = Some((due, AbortOnDropHandle::new(timer)));
     }
 
     pub(super) fn on_probed(&mut self, from: PeerId, mut probed: Probed) {
@@ -155,6 +165,9 @@ impl Core {
         }
         if self.own_addresses.dialled_back(Instant::now(), &probed.reached) {
             self.tell_addresses(Instant::now());
+        }
+        if !probed.reached.is_empty() {
+            self.ask_for_dial_back(from);
         }
         let rtt = waiting.sent.map(|sent| sent.elapsed()).unwrap_or_default();
         // The peer looked at its clock when it was asked, about half the round trip ago: a dial back may
