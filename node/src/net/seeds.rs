@@ -40,7 +40,7 @@ const SETTLED_PAUSE: Duration = Duration::from_secs(30);
 /// All pauses hold for this many members. Larger meshes stretch them, so that a seed is not asked more often.
 const MEMBERS_PER_PAUSE: usize = 24;
 
-/// The mesh as this node knows it, itself included.
+/// The mesh as this node knows it: itself, and the members that have not said goodbye.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     pub(crate) peers: BTreeSet<PeerId>,

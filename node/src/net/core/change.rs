@@ -6,6 +6,7 @@ use banyan_gossip::{
     PeerId,
     op::UserEventError,
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX, TAGS_MAX},
+    table::Status,
 };
 use banyan_tree::Rules;
 use tokio::sync::oneshot;
@@ -69,7 +70,9 @@ impl Core {
                 self.try_dial(dial, None, vec![address]);
             }
             ControlRequest::Members(reply) => {
-                let rows = || self.mesh.table().iter_live();
+                // The mesh itself dials those that it thinks dead. More dials would only add to an overload that caused the loss.
+                let rows =
+                    || self.mesh.table().iter().filter(|(status, _)| *status != Status::Left).map(|(_, row)| row);
                 let peers =
                     rows().map(|row| row.peer).chain(self.links.keys().copied()).chain([self.mesh.me()]).collect();
                 let addresses = rows().flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
