@@ -21,11 +21,15 @@ const PROBES: u64 = 4;
 pub struct TrackKey(u64);
 
 impl TrackKey {
-    /// That of a track.
+    /// The Bloom filter key of a track name.
     #[must_use]
     pub fn of(track: &TrackName) -> Self {
         let hash = blake3::hash(track.as_str().as_bytes());
         Self(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")))
+    }
+
+    pub(crate) const fn number(self) -> u64 {
+        self.0
     }
 }
 

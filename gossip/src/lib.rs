@@ -11,6 +11,7 @@
 
 mod deed;
 mod digest;
+mod extension;
 mod gossip;
 pub mod id;
 mod io;
@@ -39,3 +40,9 @@ pub use op::Reason;
 pub use own_row::RowBody;
 pub use row::{LibraryDigest, Presence, RelayPolicy, Role, Row, TrackEntry};
 pub use suspicion::{Suspected, SuspicionConfig};
+
+/// Items for the other crates of Banyan. They may change in any version.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::extension::RowExtension;
+}

@@ -6,6 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     Keys, MeshName, PeerId, Row, Signed,
+    extension::RowExtension,
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, TrackEntry, tag_fits},
 };
 
@@ -168,6 +169,7 @@ struct Inner {
     bytes: Box<[u8]>,
     signature: [u8; 64],
     op: OnceLock<Result<Op, Reason>>,
+    extension: OnceLock<Option<RowExtension>>,
 }
 
 impl SignedOp {
@@ -185,14 +187,22 @@ impl SignedOp {
         Self::decoded(bytes, signature, op)
     }
 
+    /// Encodes and signs this node's row with its extension.
+    pub(crate) fn sign_extended(row: Row, extension: &RowExtension, mesh: &MeshName, keys: &dyn Keys) -> Self {
+        let bytes = extension.encode_with(&row);
+        let signature = keys.sign(&Signed::op(mesh, &bytes));
+        Self::decoded(bytes, signature, Op::Row(row))
+    }
+
     fn decoded(bytes: Vec<u8>, signature: [u8; 64], op: Op) -> Self {
         let op = if bytes.len() <= ROW_BYTES_MAX { op.within_bounds() } else { Err(Reason::Malformed) };
-        Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into() }))
+        Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into(), extension: OnceLock::new() }))
     }
 
     /// A row as it is shown to this node itself, with what only it was told. It has no bytes and is never sent.
     pub(crate) fn shown(row: Row) -> Self {
-        Self(Arc::new(Inner { bytes: Box::default(), signature: [0; 64], op: Ok(Op::Row(row)).into() }))
+        let op = Ok(Op::Row(row)).into();
+        Self(Arc::new(Inner { bytes: Box::default(), signature: [0; 64], op, extension: None.into() }))
     }
 
     /// The op, or why the bytes are none within the bounds. Nothing is said of the signature.
@@ -211,6 +221,11 @@ impl SignedOp {
             Some(Op::Row(row)) => Some(row),
             _ => None,
         }
+    }
+
+    /// The extension, if the op is a row that has one.
+    pub(crate) fn extension(&self) -> Option<&RowExtension> {
+        self.0.extension.get_or_init(|| RowExtension::decode_from(&self.0.bytes)).as_ref()
     }
 
     /// Whether `author` signed it for this mesh.
@@ -265,7 +280,7 @@ impl<'de> Deserialize<'de> for SignedOp {
         let (bytes, signature): (serde_bytes::ByteBuf, serde_bytes::ByteArray<64>) =
             Deserialize::deserialize(deserializer)?;
         let (bytes, signature) = (bytes.into_vec().into(), signature.into_array());
-        Ok(Self(Arc::new(Inner { bytes, signature, op: OnceLock::new() })))
+        Ok(Self(Arc::new(Inner { bytes, signature, op: OnceLock::new(), extension: OnceLock::new() })))
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 
 use crate::{
     Label, PeerId, Presence, RelayPolicy, Role, Row, TrackDigest, TrackEntry, TrackName,
+    extension::RowExtension,
     op::{Op, OpId, encode},
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LibraryDigest, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, tag_fits},
 };
@@ -18,6 +19,12 @@ const URGENT_BURST: u32 = 20;
 
 /// How long it may wait that a place is lost: most repairs are done by then.
 const SETBACK_HOLD: Duration = Duration::from_millis(50);
+
+/// How long a sparse row holds back depths and counts: a peer that goes by old ones is only refused once.
+const SPARSE_HOLD: Duration = Duration::from_secs(5);
+
+/// Room that each row leaves for its extension.
+pub(crate) const EXTENSION_BYTES_MAX: usize = 160;
 
 /// What a node says of itself; the rest of its row is gossip's own business.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -102,7 +109,7 @@ impl RowBody {
         loop {
             let bytes = encode(&op).len();
             let Op::Row(mut row) = op else { unreachable!("made as a row") };
-            if bytes <= ROW_BYTES_MAX || !shorten(&mut row) {
+            if bytes + EXTENSION_BYTES_MAX <= ROW_BYTES_MAX || !shorten(&mut row) {
                 return row;
             }
             op = Op::Row(row);
@@ -136,7 +143,10 @@ enum Change {
 #[derive(Debug)]
 pub(crate) struct OwnRow {
     pub(crate) body: RowBody,
-    published: Option<(RowBody, Instant)>,
+    pub(crate) extension: Option<RowExtension>,
+    /// Whether changes of placement wait for [`SPARSE_HOLD`].
+    pub(crate) relaxed: bool,
+    published: Option<(RowBody, Option<RowExtension>, Instant)>,
     /// Since when the row differs from what was published.
     changed: Option<Instant>,
     due: Option<Instant>,
@@ -146,25 +156,35 @@ pub(crate) struct OwnRow {
 
 impl OwnRow {
     pub(crate) fn new() -> Self {
-        Self { body: RowBody::default(), published: None, changed: None, due: None, paid_at: None }
+        Self {
+            body: RowBody::default(),
+            extension: None,
+            relaxed: false,
+            published: None,
+            changed: None,
+            due: None,
+            paid_at: None,
+        }
     }
 
     pub(crate) fn update(&mut self, now: Instant, body: RowBody, interval: Duration) {
         self.body = body;
         let ahead_max = URGENT_INTERVAL * (URGENT_BURST - 1);
         let ready_at = self.paid_at.and_then(|at| at.checked_sub(ahead_max)).map_or(now, |at| at.max(now));
-        let Some((published, published_at)) = &self.published else {
+        let Some((published, extension, published_at)) = &self.published else {
             self.due = Some(now);
             return;
         };
-        if *published == self.body {
+        if *published == self.body && *extension == self.extension {
             (self.changed, self.due) = (None, None);
             return;
         }
         let changed = *self.changed.get_or_insert(now);
         let at = match self.body.change_since(published) {
+            _ if *extension != self.extension => now,
             Change::Urgent => now,
             Change::Setback => changed + SETBACK_HOLD,
+            Change::Placement if self.relaxed => changed + SPARSE_HOLD,
             Change::Placement => changed + interval,
             Change::Other => *published_at + interval,
         };
@@ -177,7 +197,7 @@ impl OwnRow {
 
     /// The row is going out now.
     pub(crate) fn publish(&mut self, now: Instant) {
-        self.published = Some((self.body.clone(), now));
+        self.published = Some((self.body.clone(), self.extension.clone(), now));
         self.paid_at = Some(self.paid_at.map_or(now, |at| at.max(now)) + URGENT_INTERVAL);
         (self.changed, self.due) = (None, None);
     }

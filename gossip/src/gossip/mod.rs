@@ -7,7 +7,8 @@ use std::{
 };
 
 use crate::{
-    Keys, PeerId, Presence, TrackEntry, TrackName,
+    Keys, PeerId, Presence, RowBody, TrackEntry, TrackName,
+    extension::RowExtension,
     io::{Config, Event, Input, LocalPeer, Output},
     message::Message,
     offences::Offences,
@@ -180,6 +181,13 @@ impl Gossip {
         self.table.take_parts(now, peer, parts);
     }
 
+    /// As [`Input::Update`], for a row with an extension. A `relaxed` row holds changes of depths and counts back for seconds.
+    #[doc(hidden)]
+    pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
+        (self.own.extension, self.own.relaxed) = (Some(extension), relaxed);
+        self.handle_input(now, Input::Update(body));
+    }
+
     /// When [`Gossip::handle_timeout`] wants to be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
@@ -341,7 +349,11 @@ impl Gossip {
     }
 
     fn publish(&mut self, now: Instant, op: Op) {
-        let signed = SignedOp::sign(op, &self.config.mesh, &*self.keys);
+        let (mesh, keys) = (&self.config.mesh, &*self.keys);
+        let signed = match (op, &self.own.extension) {
+            (Op::Row(row), Some(extension)) => SignedOp::sign_extended(row, extension, mesh, keys),
+            (op, _) => SignedOp::sign(op, mesh, keys),
+        };
         match signed.op() {
             Some(Op::Row(_)) => {
                 self.table.merge_row(now, signed.clone());

@@ -13,7 +13,7 @@ use crate::{
     message::{Message, WANTED_MAX},
     op::SignedOp,
     sync::ops_messages,
-    table::{Entry, Publication},
+    table::Entry,
 };
 
 /// How long the push of the origin's row may take, and the longest wait between two questions.
@@ -84,16 +84,10 @@ impl Gossip {
             let Some((_, origin, publication)) = published.next_back() else {
                 return Vec::new();
             };
-            let feeders = feeders(publication).filter(|peer| *peer != origin).take(FEEDERS);
+            let feeders =
+                publication.open_down_to(u8::MAX).map(|row| row.peer).filter(|peer| *peer != origin).take(FEEDERS);
             std::iter::once(origin).chain(feeders).filter_map(|peer| row(&peer)).collect()
         };
         ops_messages(tracks.iter().flat_map(of).collect())
     }
-}
-
-/// Who has a slot for anybody, the shallowest first.
-fn feeders(publication: &Publication) -> impl Iterator<Item = PeerId> {
-    let depths =
-        std::iter::successors(publication.depth_from(0), |depth| publication.depth_from(depth.checked_add(1)?));
-    depths.flat_map(|depth| publication.open_at(depth)).map(|row| row.peer)
 }

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use crate::{
-    Presence, Row, TrackEntry, TrackName,
+    Presence, Role, Row, TrackEntry, TrackName,
+    extension::RowExtension,
     op::{Claim, Op, SignedOp},
     table::Status,
 };
@@ -46,6 +47,16 @@ impl Entry {
     /// The row as its owner signed it.
     pub(crate) const fn signed_row(&self) -> Option<&SignedOp> {
         self.row.as_ref()
+    }
+
+    /// The extension of the row, if the row has one and still counts.
+    pub(super) fn extension(&self) -> Option<&RowExtension> {
+        self.row.as_ref().filter(|_| self.is_live())?.extension()
+    }
+
+    /// Whether the row, as its owner signed it, has an entry for `track`.
+    pub(super) fn lists(&self, track: &TrackName) -> bool {
+        self.row.as_ref().and_then(SignedOp::row).is_some_and(|row| row.tracks.contains_key(track))
     }
 
     /// The row, if it still counts.
@@ -119,11 +130,16 @@ impl Entry {
                 (rare.death, rare.spared) = (None, false);
             }
         }
-        // What the row lists no more, and does not deny, stays as it was last known.
+        // An entry stays as it was last known while the digest names its track. So does the answer of a member whose row is sparse.
+        let sparse = signed.extension().is_some_and(RowExtension::is_sparse);
+        let has_digest = row.more.as_ref().is_some_and(|more| !more.is_empty());
         let lives_on = row.incarnation == known.0 && row.presence == Presence::Alive;
-        let before = self.row().filter(|_| lives_on && row.more.as_ref().is_some_and(|more| !more.is_empty()));
+        let before = self.row().filter(|_| lives_on && (sparse || has_digest));
         let before = before.into_iter().flat_map(|before| &before.tracks);
-        let kept = before.filter(|(track, _)| !row.tracks.contains_key(*track) && row.may_have(track));
+        let was_answered = |track, entry: &TrackEntry| sparse && entry.role == Role::Member && !self.lists(track);
+        let kept = before.filter(|(track, entry)| {
+            !row.tracks.contains_key(*track) && (row.may_have(track) || was_answered(track, entry))
+        });
         let kept = kept.take(PARTS_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect();
         self.row = Some(signed);
         self.show(kept);
@@ -153,6 +169,14 @@ impl Entry {
                 None => drop(known.remove(track)),
             }
         }
+        self.show(known);
+        true
+    }
+
+    /// Shows the row with `parts` in place of all that was known of their tracks.
+    pub(super) fn overlay(&mut self, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) -> bool {
+        let mut known = self.row().map(|row| row.tracks.clone()).unwrap_or_default();
+        known.extend(parts);
         self.show(known);
         true
     }

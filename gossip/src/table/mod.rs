@@ -26,6 +26,7 @@ use self::{
 };
 use crate::{
     PeerId, Row, TrackEntry, TrackName,
+    extension::RowExtension,
     op::{Op, SignedOp},
 };
 
@@ -67,8 +68,8 @@ pub(crate) struct Merged {
     pub(crate) after: Option<Status>,
 }
 
-/// Dead rows that a draw of a live one passes over.
-const PASSED_MAX: usize = 64;
+/// Entries that a draw of a live row looks at.
+const DRAWN_AMONG: usize = 64;
 
 impl PeerTable {
     /// An empty table. The salt is secret, and decides in which order equal candidates of a track come.
@@ -123,6 +124,49 @@ impl PeerTable {
         self.derived.digests
     }
 
+    /// The extension of a live peer's row; `None` also for a node of version 0.1.0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extension(&self, peer: &PeerId) -> Option<&RowExtension> {
+        self.entries.get(peer)?.extension()
+    }
+
+    /// Whether a live peer may follow tracks that neither its row nor its digest names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sparse(&self, peer: &PeerId) -> bool {
+        self.extension(peer).is_some_and(RowExtension::is_sparse)
+    }
+
+    /// Live peers whose rows are [sparse](Self::is_sparse).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn sparse_len(&self) -> usize {
+        self.derived.sparse
+    }
+
+    /// Live peers whose rows have no extension.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn legacy_len(&self) -> usize {
+        self.derived.legacy
+    }
+
+    /// Whether a peer's entry for `track` is in its signed row, and so in every table, rather than an answer to this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lists(&self, peer: &PeerId, track: &TrackName) -> bool {
+        self.entries.get(peer).is_some_and(|entry| entry.lists(track))
+    }
+
+    /// Shows a peer's row with `parts` in place of all that was known of their tracks. For copies that are only looked at.
+    #[doc(hidden)]
+    pub fn overlay(&mut self, now: Instant, peer: PeerId, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) {
+        if self.live(&peer).is_some() {
+            self.change(now, peer, |entry| entry.overlay(parts));
+        }
+    }
+
     /// Everything held, tombstones included.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -135,7 +179,7 @@ impl PeerTable {
         self.entries.is_empty()
     }
 
-    /// A live row drawn at random, about evenly if ids lie evenly between the least and the greatest.
+    /// A live row drawn at random: evenly from a table of up to 64 entries, and nearly so from a larger one.
     #[must_use]
     pub fn sample_live(&self, rng: &mut fastrand::Rng) -> Option<&Row> {
         let place = |peer: &PeerId| u128::from_be_bytes(*peer.key_bytes().first_chunk().expect("an id has 32 bytes"));
@@ -145,8 +189,10 @@ impl PeerTable {
         let mut start = [0; 32];
         start[..16].copy_from_slice(&rng.u128(least..=greatest.saturating_add(gap)).to_be_bytes());
         let start = PeerId::from_key_bytes(start);
-        let circle = self.entries.range(start..).chain(self.entries.range(..start));
-        let near = circle.take(PASSED_MAX).find(|(_, entry)| entry.is_live());
+        // The first id after `start` would be drawn in proportion to the gap before it. Over many ids the gaps even out.
+        let mut circle = self.entries.range(start..).chain(self.entries.range(..start));
+        let drawn = circle.nth(rng.usize(..self.entries.len().min(DRAWN_AMONG)));
+        let near = drawn.filter(|(_, entry)| entry.is_live());
         let far = || self.iter_live().nth(rng.usize(..self.derived.live.max(1)));
         near.and_then(|(_, entry)| entry.row()).or_else(far)
     }
@@ -285,6 +331,8 @@ struct Derived {
     tombstones: Tombstones,
     live: usize,
     digests: usize,
+    sparse: usize,
+    legacy: usize,
 }
 
 fn has_digest(row: &SignedOp) -> bool {
@@ -301,6 +349,8 @@ impl Derived {
             self.tracks.insert(row);
             self.live += 1;
             self.digests += usize::from(has_digest(row));
+            self.sparse += usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
+            self.legacy += usize::from(entry.extension().is_none());
         }
         if let Some(at) = entry.buried() {
             self.tombstones.insert(at, peer, entry.is_shared());
@@ -315,6 +365,8 @@ impl Derived {
             self.tracks.remove(row);
             self.live -= 1;
             self.digests -= usize::from(has_digest(row));
+            self.sparse -= usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
+            self.legacy -= usize::from(entry.extension().is_none());
         }
         if let Some(at) = entry.buried() {
             self.tombstones.remove(at, peer, entry.is_shared());

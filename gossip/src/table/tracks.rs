@@ -53,6 +53,13 @@ impl Publication {
         self.ranks(rank(depth, false, 0, 0)..=rank(depth, false, u16::MAX, u32::MAX))
     }
 
+    /// The rows that have a slot for anybody, down to depth `deepest`; the shallowest first.
+    #[doc(hidden)]
+    pub fn open_down_to(&self, deepest: u8) -> impl Iterator<Item = &Row> {
+        let depths = std::iter::successors(self.depth_from(0), |depth| self.depth_from(depth.checked_add(1)?));
+        depths.take_while(move |depth| *depth <= deepest).flat_map(|depth| self.open_at(depth))
+    }
+
     /// The rows at a depth that have a slot for repairs only.
     pub fn reserved_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
         self.ranks(rank(depth, true, 0, 0)..=rank(depth, true, u16::MAX, u32::MAX))

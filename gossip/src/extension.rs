@@ -1,0 +1,87 @@
+//! Fields of a row that [`Row`] does not have. They travel under the key `x`, which nodes of version 0.1.0 skip.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Row, TrackKey};
+
+/// Most tracks in the roll call of one row.
+const ROLL_CALL_MAX: usize = 16;
+
+/// The extension of a row. Its presence says that the owner speaks the protocol of version 0.1.1.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RowExtension {
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    sparse: bool,
+    #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]
+    roll_call: Vec<u64>,
+}
+
+impl RowExtension {
+    /// An extension with the first 16 tracks of `roll_call`; see the getters.
+    pub fn new(sparse: bool, roll_call: impl Iterator<Item = TrackKey>) -> Self {
+        Self { sparse, roll_call: roll_call.take(ROLL_CALL_MAX).map(TrackKey::number).collect() }
+    }
+
+    /// Whether the owner may follow or relay tracks that neither its row nor its digest names.
+    #[must_use]
+    pub const fn is_sparse(&self) -> bool {
+        self.sparse
+    }
+
+    /// Whether the owner publishes `track` and needs the entry of every member in the table.
+    #[must_use]
+    pub fn calls_roll(&self, track: TrackKey) -> bool {
+        self.roll_call.contains(&track.number())
+    }
+
+    /// The CBOR of the op that carries `row` with this extension.
+    pub(crate) fn encode_with(&self, row: &Row) -> Vec<u8> {
+        #[derive(Serialize)]
+        enum Extended<'a> {
+            #[serde(rename = "r")]
+            Row {
+                #[serde(flatten)]
+                row: &'a Row,
+                x: &'a RowExtension,
+            },
+        }
+        let mut bytes = Vec::with_capacity(256);
+        ciborium::into_writer(&Extended::Row { row, x: self }, &mut bytes).expect("writing to memory does not fail");
+        bytes
+    }
+
+    /// The extension in the CBOR of an op; `None` if the op is no row, or has no readable extension.
+    pub(crate) fn decode_from(op: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        enum Extended {
+            #[serde(rename = "r")]
+            Row { x: Option<RowExtension> },
+        }
+        let Extended::Row { x } = ciborium::de::from_reader_with_recursion_limit(op, 16).ok()?;
+        x
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        PeerId, Presence, RowBody, TrackName,
+        op::{Op, OpId, encode},
+    };
+
+    #[test]
+    fn a_row_reads_the_same_with_and_without_an_extension() {
+        let id = OpId { author: PeerId::from_key_bytes([1; 32]), incarnation: 2, version: 3 };
+        let row = RowBody { capacity: 7, uplink: Some(9), ..RowBody::default() }.to_row(id, Presence::Alive);
+        let keys: Vec<TrackKey> =
+            (0..=ROLL_CALL_MAX).map(|n| TrackKey::of(&TrackName::new(&format!("t/{n}")).expect("valid"))).collect();
+        let bytes = RowExtension::new(true, keys.iter().copied()).encode_with(&row);
+        let plain = Op::Row(row);
+        assert_eq!(ciborium::from_reader::<Op, _>(&bytes[..]).expect("unknown keys are skipped"), plain);
+        assert!(bytes.len() <= encode(&plain).len() + crate::own_row::EXTENSION_BYTES_MAX);
+        let read = RowExtension::decode_from(&bytes).expect("it has one");
+        assert!(read.is_sparse() && read.calls_roll(keys[ROLL_CALL_MAX - 1]) && !read.calls_roll(keys[ROLL_CALL_MAX]));
+        assert_eq!(RowExtension::decode_from(&encode(&plain)), None);
+    }
+}
