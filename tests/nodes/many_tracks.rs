@@ -157,3 +157,46 @@ async fn everybody_follows_everything() {
         done.expect("it went well");
     }
 }
+
+/// So many tracks make the rows sparse, so each stream begins on the link's connection. Two of them then grow heavy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_track_that_grows_heavy_among_light_ones_loses_nothing() {
+    const LIGHT: u64 = 3;
+    const ALL: u64 = 400;
+    let payload = |id: u64| vec![id as u8; if id < LIGHT { 10 } else { 64 * 1024 }];
+    let nodes = mesh(5, |_, builder| builder.capacity(2)).await;
+    let mut tasks = JoinSet::new();
+    for (node, index) in nodes[1..].iter().flat_map(|node| (0..20).map(move |index| (node, index))) {
+        let mut subscriber = subscribe(node, index).await;
+        if index >= 2 {
+            tasks.spawn(read(subscriber, format!("track {index}")));
+            continue;
+        }
+        tasks.spawn(async move {
+            for expected in 0..ALL {
+                match tokio::time::timeout(Duration::from_secs(120), subscriber.next()).await.expect("an object comes")
+                {
+                    Item::Object { id, payload: got } => assert!(id == expected && got == payload(id), "object {id}"),
+                    other => panic!("track {index}, object {expected}: {other:?}"),
+                }
+            }
+        });
+    }
+    for index in 0..20 {
+        let mut publisher = publish(&nodes[0], index).await;
+        if index >= 2 {
+            tasks.spawn(feed(publisher));
+            continue;
+        }
+        tasks.spawn(async move {
+            for id in 0..ALL {
+                publisher.send(payload(id).into()).await.expect("sends");
+                sleep(Duration::from_millis(if id < LIGHT { 700 } else { 5 })).await;
+            }
+            publisher.finish().await.expect("finishes");
+        });
+    }
+    while let Some(done) = tasks.join_next().await {
+        done.expect("it went well");
+    }
+}

@@ -25,7 +25,6 @@ macro_rules! scenarios {
         #[test]
         fn every_scenario_is_run() {
             let tested = [$($name,)* "liar", "random"];
-            let tested = [&tested[..], &WITH_COSTS].concat();
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -63,6 +62,11 @@ scenarios! {
     a_striped_track_reaches_more_than_a_chain_holds: "live-striped",
     a_crowd_gets_a_striped_track_that_flows: "striped-rush",
     a_reliable_track_fills_the_links: "flat-out",
+    a_waiting_crowd_is_fed_by_a_slow_origin: "waiting-crowd",
+    a_waiting_crowd_is_fed_on_two_cores: "crowd-on-two-cores",
+    many_publishers_cost_little: "many-publishers",
+    few_slots_are_shared_fairly: "few-slots",
+    the_mesh_recovers_from_an_overload: "overload",
 }
 
 /// Each table holds a third of the mesh.

@@ -12,6 +12,8 @@ use crate::{queue::Nanos, uplink::Unsent};
 pub(crate) enum Packet {
     /// On a link.
     Control(Control),
+    /// The same.
+    Extension(banyan_node::mesh::unstable::Extension),
     /// The first of a data stream, from the child.
     Opening(Vec<u8>),
     /// From a parent.

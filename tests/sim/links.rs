@@ -102,6 +102,10 @@ impl World {
 
     fn on_packet(&mut self, host: u32, other: u32, id: ConnId, link: bool, packet: Packet) {
         match packet {
+            Packet::Extension(message) => {
+                let from = self.peer(other);
+                self.with_mesh(host, |mesh, now| mesh.handle_extension(now, from, message));
+            }
             Packet::Control(message) => {
                 // What a superseded connection still says was meant for this node all the same.
                 let from = self.peer(other);
@@ -149,7 +153,7 @@ impl World {
     pub(crate) fn carry_out(&mut self, host: u32) {
         loop {
             let Some(output) = self.process(host).and_then(|process| process.mesh.poll_output()) else {
-                return;
+                return self.send_extensions(host);
             };
             let place = &mut self.hosts[host as usize];
             if let Some(left) = &mut place.doomed {
@@ -257,6 +261,18 @@ impl World {
         };
         if !self.transmit(link.conn, side, Packet::Control(message), size) && !heals {
             self.close_link(host, to);
+        }
+    }
+
+    fn send_extensions(&mut self, host: u32) {
+        while let Some((to, message)) = self.process(host).and_then(|process| process.mesh.poll_extension()) {
+            let link = self.host_of(&to).and_then(|other| self.process(host)?.links.get(&other).copied());
+            let way = link.and_then(|link| Some((link.conn, 1 - self.conns.get(link.conn)?.side(host))));
+            if let Some((conn, side)) = way {
+                let size = 4 + message.encode().len();
+                self.hosts[host as usize].traffic.bytes += size as u64;
+                self.transmit(conn, side, Packet::Extension(message), size);
+            }
         }
     }
 

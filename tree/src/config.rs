@@ -15,7 +15,7 @@ pub struct LinkSettings {
     pub ring_ms: u32,
     /// Payload bytes that the child's ring keeps at most.
     pub ring_bytes: u32,
-    /// Between two pulses of the parent, in milliseconds.
+    /// Interval between two pulses of the parent, in milliseconds. From a parent, 0 means that each pulse holds until the next.
     pub heartbeat_ms: u32,
     /// Parents that the child chooses in advance.
     pub backups: u8,

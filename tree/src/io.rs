@@ -43,6 +43,11 @@ pub trait Links {
     fn feeders(&self) -> &[PeerId] {
         &[]
     }
+    /// How many peers the node's trees have dialled in the second before `now`.
+    #[doc(hidden)]
+    fn recent_dials(&self, _now: Instant) -> u32 {
+        0
+    }
     /// Its round-trip time, if known.
     fn rtt(&self, peer: &PeerId) -> Option<Duration>;
 }

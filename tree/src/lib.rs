@@ -25,6 +25,10 @@
 //! to relay it ([`Message::Summon`]). Such a *volunteer* takes part like any other ([`Input::Volunteer`]),
 //! and leaves when nobody has needed it for a while.
 //!
+//! # What keeps a crowd from running at the origin
+//! In a large mesh the table lists few members of a track. A seeker also knows the places of its linked peers, asks those
+//! at once, and dials a listed peer only after a random delay that grows with the crowd.
+//!
 //! # What keeps a parent from keeping things to itself
 //! When nothing has come for longer than usual, somebody else is opened beside the parent. What that one brings and the
 //! parent does not ([`Input::Brought`]), the parent has withheld: it is given up and named.
@@ -58,3 +62,12 @@ pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;
 pub use stripes::{LENDER_SLOTS, LENDERS_MAX, Stripes};
+
+/// Items for the other crates of Banyan. They may change in any version.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::{
+        load::LIGHT_BYTES_PER_S,
+        machine::crowd::{DOUBLING, Offers},
+    };
+}

@@ -36,6 +36,13 @@ impl Load {
         self.children_max.is_some_and(|most| most > 0)
     }
 
+    /// Whether the track sends too little to matter to a link.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_light(&self) -> bool {
+        self.rate < LIGHT_BYTES_PER_S && !self.takes_all() && self.stripes.is_none()
+    }
+
     /// How many children fit, if `room` of an uplink's bytes a second is left for several, or `alone` for a single one.
     #[must_use]
     pub fn fitting(rate: u64, room: f64, alone: f64) -> u16 {
@@ -58,6 +65,10 @@ impl Load {
         uplink as f64 * SHARE_ALONE >= self.rate as f64
     }
 }
+
+/// Rate of a track, to one child, below which regular pulses, probes and a connection of its own would cost a tenth of the
+/// track or more.
+pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
 /// Of what an uplink carries, children that follow at their pace may take this; the rest is to catch up with.
 pub const SHARE: f64 = 0.7;

@@ -74,7 +74,7 @@ pub enum Message {
         /// Other children of the sender.
         backups: Vec<PeerId>,
     },
-    /// To a child, at regular intervals.
+    /// To a child: at regular intervals, or when its content changes ([`LinkSettings::heartbeat_ms`]).
     Pulse {
         /// How long ago the sender heard of the origin, in milliseconds.
         origin_age_ms: u64,

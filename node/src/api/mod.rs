@@ -132,9 +132,10 @@ async fn peers(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiEr
     Ok(shown(shared.node.peers().await?))
 }
 
-async fn tracks(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+async fn tracks(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     query::none(&uri)?;
-    Ok(shown(shared.node.tracks().await?))
+    let asks_nobody = headers.get(axum::http::header::CACHE_CONTROL).is_some_and(|value| value == "only-if-cached");
+    Ok(shown(if asks_nobody { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
 }
 
 async fn stream_events(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {

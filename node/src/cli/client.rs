@@ -95,6 +95,17 @@ impl Client {
         self.send(Method::GET, path, None::<&()>).await
     }
 
+    /// The tracks that the node knows without asking the mesh. For commands that a whole crowd may run at once.
+    pub(crate) async fn known_tracks(&self) -> Outcome<crate::views::Tracks> {
+        let mut request = request(Method::GET, "/v1/tracks", empty());
+        request.headers_mut().insert(header::CACHE_CONTROL, header::HeaderValue::from_static("only-if-cached"));
+        let answer = async {
+            let (response, _connection) = self.request(request).await?;
+            self.read_view(response).await
+        };
+        timeout(ANSWER, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+    }
+
     /// Asks for a document as it is.
     pub(crate) async fn document(&self, path: &str) -> Outcome<serde_json::Value> {
         let answer = async {

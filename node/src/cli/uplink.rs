@@ -29,7 +29,7 @@ const ASK_EVERY: Duration = Duration::from_secs(4);
 
 /// A table of what tracks need of the node's uplink, and who was sent to others for it. Empty if all are light.
 pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<String> {
-    let Tracks { tracks, .. } = client.view("/v1/tracks").await?;
+    let Tracks { tracks, .. } = client.known_tracks().await?;
     let wanted = tracks.iter().filter(|track| only.is_none_or(|only| only.as_str() == track.track));
     let parts = wanted.filter_map(|track| Some((&track.track, track.here.as_ref()?)));
     let mut heavy: Vec<_> = parts.filter(|(_, here)| takes_all(here) || here.needs_bytes_per_s >= LIGHT).collect();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::client::Client;
 use crate::text::distance;
-use crate::views::{Track, Tracks};
+use crate::views::Track;
 
 /// How long nothing may come before anything is said.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 5;
 pub(super) async fn tell(client: Client, track: String) {
     tokio::time::sleep(PATIENCE).await;
     // Whoever subscribes hears from the subscription itself what is wrong with the node.
-    if let Ok(tracks) = client.view::<Tracks>("/v1/tracks").await
+    if let Ok(tracks) = client.known_tracks().await
         && let Some(text) = words(&track, &tracks.tracks)
     {
         eprintln!("{text}");

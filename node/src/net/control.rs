@@ -23,7 +23,7 @@ use super::{
     host::{ConnectionId, Host, Stream},
     meters::{Meters, Queued},
 };
-use crate::mesh::{Control, message::CONTROL_BYTES_MAX};
+use crate::mesh::{Control, message::CONTROL_BYTES_MAX, unstable::Extension};
 
 /// Version of the control and data protocols. Peers of another version are refused.
 pub(crate) const PROTOCOL_VERSION: u16 = 2;
@@ -111,7 +111,48 @@ pub(crate) struct FromLink {
     pub(crate) peer: PeerId,
     pub(crate) connection: ConnectionId,
     /// `None`: nothing more will come.
-    pub(crate) message: Option<Control>,
+    pub(crate) message: Option<LinkMessage>,
+}
+
+/// One message of the control stream.
+#[derive(Debug)]
+pub(crate) enum LinkMessage {
+    Control(Control),
+    Extension(Extension),
+}
+
+impl LinkMessage {
+    fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Control(message) => message.encode(),
+            Self::Extension(message) => message.encode(),
+        }
+    }
+
+    fn decode(cbor: &[u8]) -> io::Result<Self> {
+        let message = match Extension::decode(cbor) {
+            Some(extension) => extension.map(Self::Extension),
+            None => Control::decode(cbor).map(Self::Control),
+        };
+        message.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
+
+    /// Whether the message may be dropped when the peer does not keep up: it is repeated, or made up for.
+    pub(crate) const fn is_expendable(&self) -> bool {
+        use Control::{Gossip, Ping, Pong, Probe, Probed};
+        matches!(self, Self::Extension(_) | Self::Control(Gossip(_) | Ping(_) | Pong(_) | Probe(_) | Probed(_)))
+    }
+
+    /// Its label in the metrics.
+    pub(crate) const fn kind(&self) -> &'static str {
+        match self {
+            Self::Control(Control::Gossip(_)) => "gossip",
+            Self::Control(Control::Tree { .. }) => "tree",
+            Self::Control(Control::Report { .. }) => "report",
+            Self::Control(Control::Ping(_) | Control::Pong(_)) => "ping",
+            _ => "other",
+        }
+    }
 }
 
 /// The writing end of a link. Dropping it closes the link after what was queued is written.
@@ -125,7 +166,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Queues a message; `false` if the peer does not keep up.
-    pub(crate) fn try_send(&self, message: &Control) -> bool {
+    pub(crate) fn try_send(&self, message: &LinkMessage) -> bool {
         if self.waiting.load(Relaxed) >= OUTBOX_BYTES {
             return false;
         }
@@ -134,7 +175,7 @@ impl Outbox {
         let taken = self.messages.try_send((bytes, queued)).is_ok();
         if taken {
             self.waiting.fetch_add(length, Relaxed);
-            self.meters.on_sent(message, length);
+            self.meters.on_sent(message.kind(), length);
         }
         taken
     }
@@ -223,8 +264,8 @@ async fn read_messages(
         cbor.clear();
         cbor.resize(length, 0);
         stream.read_exact(&mut cbor).await?;
-        let message = Control::decode(&cbor).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        meters.on_received(&message, length);
+        let message = LinkMessage::decode(&cbor)?;
+        meters.on_received(message.kind(), length);
         if inbox.send(FromLink { peer, connection, message: Some(message) }).await.is_err() {
             return Ok(());
         }
@@ -246,13 +287,16 @@ mod tests {
     fn what_waits_for_a_link_that_does_not_read_is_bounded() {
         let (messages, mut queue) = mpsc::channel(OUTBOX_MESSAGES);
         let outbox = Outbox { messages, meters: meters(), waiting: Arc::default() };
-        assert!((0..OUTBOX_MESSAGES).all(|_| outbox.try_send(&Control::Release)));
-        assert!(!outbox.try_send(&Control::Release));
+        assert!((0..OUTBOX_MESSAGES).all(|_| outbox.try_send(&LinkMessage::Control(Control::Release))));
+        assert!(!outbox.try_send(&LinkMessage::Control(Control::Release)));
         queue.try_recv().expect("one is written");
-        assert!(outbox.try_send(&Control::Release));
+        assert!(outbox.try_send(&LinkMessage::Control(Control::Release)));
         queue.try_recv().expect("one is written");
         outbox.waiting.store(OUTBOX_BYTES, Relaxed);
-        assert!(!outbox.try_send(&Control::Release), "there is room for a message, but not for its bytes");
+        assert!(
+            !outbox.try_send(&LinkMessage::Control(Control::Release)),
+            "there is room for a message, but not for its bytes"
+        );
     }
 
     /// What the reader of a link makes of these bytes.

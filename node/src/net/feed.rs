@@ -109,6 +109,7 @@ async fn write_frames(
         match feeder.fill(line, yields.as_ref().map_or(BATCH_BYTES, SharedPace::batch_bytes)) {
             Fill::Some(bytes) => {
                 if let Some(pace) = &yields {
+                    feeder.note_yielding();
                     pace.wait_for_live(bytes as u64).await;
                 }
                 while !unless_stalled(poll_fn(|cx| feeder.poll_send(cx))).await? {}

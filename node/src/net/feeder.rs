@@ -51,6 +51,8 @@ pub(crate) struct Sent {
     written: AtomicU64,
     /// Runs while something that was taken for the child is not on its way.
     unsent: Stopwatch,
+    /// Runs while the child's connection takes no more, or a live track goes first.
+    pub(crate) blocked: Stopwatch,
 }
 
 impl Sent {
@@ -149,7 +151,19 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 
     /// Sends some of it; says whether nothing is left and all of it is on its way.
     pub(super) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
-        self.lock().poll_send(cx)
+        let mut sending = self.lock();
+        let sent = sending.poll_send(cx);
+        if sent.is_pending() {
+            sending.sent.blocked.start(Instant::now());
+        } else if sending.sent.blocked.is_running() {
+            sending.sent.blocked.stop(Instant::now());
+        }
+        sent
+    }
+
+    /// The batch waits for live tracks until [`Feeder::poll_send`] is called.
+    pub(super) fn note_yielding(&self) {
+        self.lock().sent.blocked.start(Instant::now());
     }
 }
 

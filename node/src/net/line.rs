@@ -170,7 +170,7 @@ pub(crate) struct TrackState {
 pub(crate) struct SharedTrack {
     pub(crate) name: TrackName,
     state: Mutex<TrackState>,
-    /// Rings when an epoch begins, the origin goes or comes, or the track closes.
+    /// Rings when an epoch begins, the origin goes or comes, a subscriber leaves, or the track closes.
     pub(crate) changed: Bell,
 }
 

@@ -16,7 +16,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use crate::{mesh::Control, views::Event};
+use crate::views::Event;
 
 /// Why a repair is needed.
 const CAUSES: [&str; 4] = ["parent_lost", "parent_silent", "parent_gone", "other"];
@@ -87,22 +87,15 @@ impl Meters {
         }
     }
 
-    pub(crate) fn on_received(&self, message: &Control, bytes: usize) {
-        self.on_message("in", message, bytes);
+    pub(crate) fn on_received(&self, kind: &'static str, bytes: usize) {
+        self.on_message("in", kind, bytes);
     }
 
-    pub(crate) fn on_sent(&self, message: &Control, bytes: usize) {
-        self.on_message("out", message, bytes);
+    pub(crate) fn on_sent(&self, kind: &'static str, bytes: usize) {
+        self.on_message("out", kind, bytes);
     }
 
-    fn on_message(&self, direction: &'static str, message: &Control, bytes: usize) {
-        let kind = match message {
-            Control::Gossip(_) => "gossip",
-            Control::Tree { .. } => "tree",
-            Control::Report { .. } => "report",
-            Control::Ping(_) | Control::Pong(_) => "ping",
-            _ => "other",
-        };
+    fn on_message(&self, direction: &'static str, kind: &'static str, bytes: usize) {
         let labels = [("direction", direction), ("kind", kind)];
         self.messages.get_or_create(&labels).inc();
         self.bytes.get_or_create(&labels).inc_by(bytes as u64);

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     admission::Admission,
-    core::{Answer, Request, THROUGH_MAX, figures::Figures, insight::Facts},
+    core::{Answer, Request, Subject, THROUGH_MAX, figures::Figures, insight::Facts},
     event_log::{EventLog, Since},
     library::{Library, LibraryError},
     meters::Meters,
@@ -29,6 +29,7 @@ use super::{
     types::{NodeError, PublishOptions, SubscribeOptions},
 };
 use crate::{
+    mesh::unstable::Question,
     streams::{OpenError, StreamConfig, StreamId},
     views::{
         Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
@@ -97,15 +98,26 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn peers(&self) -> Result<Peers, NodeError> {
+        self.census(Subject::Question(Question::Slots)).await?;
         self.ask(Request::Peers).await
     }
 
-    /// Every known track.
+    /// Every track of the mesh. If rows leave tracks out, all nodes are asked, which takes 1.5 s at most.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn tracks(&self) -> Result<Tracks, NodeError> {
+        self.census(Subject::Question(Question::Tracks)).await?;
+        self.known_tracks().await
+    }
+
+    /// The tracks that this node knows without asking: its own, and those that rows list.
+    pub(crate) async fn known_tracks(&self) -> Result<Tracks, NodeError> {
         self.ask(Request::Tracks).await
+    }
+
+    async fn census(&self, subject: Subject) -> Result<(), NodeError> {
+        self.ask(|reply| Request::Census(subject, reply)).await
     }
 
     /// Asks peers for a track in which this node has no part, if their rows do not list it: [`Node::tracks`] and the others
@@ -114,11 +126,12 @@ impl Node {
         self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
     }
 
-    /// The tree of a track as this node's table sees it.
+    /// The tree of a track. If rows leave members out, all nodes are asked, which takes 1.5 s at most.
     ///
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
     pub async fn tree(&self, track: &TrackName) -> Result<TreeView, NodeError> {
+        self.census(Subject::Question(Question::Track(track.clone()))).await?;
         self.ask(|reply| Request::Tree(track.clone(), reply)).await?
     }
 
@@ -127,6 +140,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
     pub async fn offload(&self, track: &TrackName) -> Result<OffloadView, NodeError> {
+        self.census(Subject::Question(Question::Track(track.clone()))).await?;
         self.ask(|reply| Request::Offload(track.clone(), reply)).await?
     }
 
@@ -162,6 +176,7 @@ impl Node {
     /// [`NodeError::UnknownName`], [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`],
     /// [`NodeError::Shutdown`].
     pub async fn why(&self, what: &str) -> Result<Why, NodeError> {
+        self.census(Subject::Name(what.to_owned())).await?;
         self.ask(|reply| Request::Why(what.to_owned(), reply)).await?
     }
 
@@ -170,6 +185,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`], [`NodeError::Shutdown`].
     pub async fn peer_detail(&self, peer: &str) -> Result<PeerDetail, NodeError> {
+        self.census(Subject::Name(format!("peer:{peer}"))).await?;
         self.ask(|reply| Request::PeerDetail(peer.to_owned(), reply)).await?
     }
 
@@ -207,7 +223,8 @@ impl Node {
     }
 
     /// Starts publishing a track from object id 0 of a new epoch. If this node's former publication of the track has only
-    /// just ended, those that waited for it get it first, for which this call waits 2 s at most.
+    /// just ended, those that waited for it get it first; and a peer that may publish the track without listing it is asked.
+    /// For both this call waits 2 s at most.
     ///
     /// # Errors
     /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],

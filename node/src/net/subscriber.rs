@@ -282,6 +282,7 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         self.shared.lock().epochs.part(Instant::now(), self.place);
+        self.shared.changed.ring();
     }
 }
 

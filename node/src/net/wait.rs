@@ -56,7 +56,7 @@ impl Node {
             }
             Condition::Track(name) => {
                 self.look_for(name).await?;
-                let tracks = self.tracks().await?.tracks;
+                let tracks = self.known_tracks().await?.tracks;
                 let track = tracks.into_iter().find(|track| track.track == name.as_str());
                 match track {
                     None => Some(format!("nobody publishes or follows {name}")),

@@ -68,8 +68,9 @@ fn top_shows_a_repair_obeys_keys_and_leaves_the_terminal_clean() {
 
     terminal.press("Down");
     terminal.press("i");
-    let peer = terminal.shows("fed by     n0");
-    assert!(peer.contains("round trip") && peer.contains("/ip4/127.0.0.1/tcp/"), "{peer}");
+    // The pane's last line: a capture may come while the pane is drawn.
+    let peer = terminal.shows("/ip4/127.0.0.1/tcp/");
+    assert!(peer.contains("round trip") && peer.contains("fed by     n0"), "{peer}");
     terminal.press("Escape");
 
     let (_, label) = fleet.kill_relay();

@@ -11,7 +11,7 @@ const OUTDATED: usize = 50;
 
 impl World {
     /// What keeps the tables from being equal; `Ok` if nothing does. A node with more peers than its
-    /// table holds has a part of them; all but one in fifty as they are now.
+    /// table holds has a part of them; all but one in fifty, rounded up, as they are now.
     pub fn tables_equal(&self) -> Result<(), String> {
         let version = |host: &Host| {
             let mesh = host.mesh()?;
@@ -38,7 +38,7 @@ impl World {
                     continue;
                 }
                 outdated += 1;
-                if count <= most || outdated * OUTDATED > table.live_len() {
+                if count <= most || outdated > table.live_len().div_ceil(OUTDATED) {
                     let what = if current.is_some() { "has an old row of" } else { "believes in" };
                     return Err(format!("host {host} {what} {}", self.name(&row.peer)));
                 }
@@ -69,9 +69,11 @@ impl World {
     }
 }
 
-/// Whether the last change of a row went out.
+/// Whether the last change of a row went out. A sparse row may be behind in its free slots, but hides none.
 fn says_what_is(row: &Row, mesh: &Mesh) -> bool {
     let entries = mesh.trees().filter_map(|(track, tree)| Some((track, tree.entry()?)));
-    (row.capacity, row.free) == (mesh.slots().capacity(), mesh.slots().free())
+    let (free, is_sparse) = (mesh.slots().free(), mesh.table().is_sparse(&mesh.me()));
+    row.capacity == mesh.slots().capacity()
+        && (row.free == free || is_sparse && row.free >= free.min(2))
         && row.tracks.iter().map(|(track, entry)| (track, entry.clone())).eq(entries)
 }

@@ -1,5 +1,6 @@
 //! Data connections, in a world where computing costs time. As in `net/host/data.rs` and `net/core/spares.rs`, the streams
 //! to a peer share one connection that is dialled for the first of them, and a node keeps one to each of its backups.
+//! A light track in a crowd uses the connection of the link instead; here it stays there if it becomes heavy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,7 +124,8 @@ impl World {
     /// The backups that a host keeps a data connection to.
     fn spares(&self, host: u32) -> Option<Vec<u32>> {
         let mesh = self.mesh(host)?;
-        let backups = mesh.trees().flat_map(|(_, tree)| tree.backups());
+        let backups =
+            mesh.trees().filter(|(track, _)| !mesh.is_light_in_crowd(track)).flat_map(|(_, tree)| tree.backups());
         let linked = backups.filter(|peer| mesh.links().link(peer).is_some());
         Some(linked.take(SPARES_MAX).filter_map(|peer| self.host_of(peer)).collect())
     }

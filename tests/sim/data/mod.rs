@@ -59,7 +59,7 @@ impl LocalTrack {
         self.epochs.line().is_none_or(|line| {
             let (oldest, next) = line.bounds();
             let track = line.lock();
-            self.told == (line.epoch, oldest, next) && track.acked() >= next && !track.is_awaited()
+            self.told == (line.epoch, oldest, next) && track.has_consumed(next) && !track.is_awaited()
         })
     }
 }
@@ -123,9 +123,10 @@ impl World {
             return;
         };
         let tracks: Vec<TrackName> = process.tracks.keys().cloned().collect();
-        let late = process.tick_due.take().filter(|_| costs).map_or(0, |due| now - due);
+        process.tick_due = None;
         if !tracks.is_empty() {
-            let pause = if costs && process.tracks.values().all(LocalTrack::is_quiet) { QUIET_TICK } else { TICK };
+            let is_slow = |(track, local): (_, &LocalTrack)| local.is_quiet() || process.mesh.is_slow_in_crowd(track);
+            let pause = if costs && process.tracks.iter().all(is_slow) { QUIET_TICK } else { TICK };
             process.tick_due = Some(now + pause);
             self.queue.push(now + pause, Event::Arrive { host, life, arrival: Arrival::Tick });
         }
@@ -138,7 +139,7 @@ impl World {
                 self.report_forwarded(host, track);
             }
         }
-        self.sample_traffic(host, late);
+        self.sample_traffic(host);
         if costs {
             self.tend_connections(host);
         }

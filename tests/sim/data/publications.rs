@@ -46,7 +46,10 @@ impl World {
     pub(super) fn tend_awaited(&mut self, host: u32, track: &TrackName) -> Option<()> {
         let age = self.now - self.track(host, track)?.awaited_since?;
         let line = self.line(host, track)?.clone();
-        if age < HEARD || (Duration::from_nanos(age) < YOUNG && self.mesh(host)?.is_awaited(track, line.epoch)) {
+        let heard = Duration::from_nanos(HEARD) + self.mesh(host)?.crowd_delay();
+        if Duration::from_nanos(age) < heard
+            || (Duration::from_nanos(age) < YOUNG && self.mesh(host)?.is_awaited(track, line.epoch))
+        {
             return None;
         }
         line.lock().set_awaited(false);

@@ -68,13 +68,14 @@ impl World {
         let Opening { track, ticket, epoch, .. } = opening.clone();
         let lives = [self.hosts[host as usize].life, self.hosts[other as usize].life];
         let runs = self.hosts[other as usize].process.is_some();
+        let on_link = self.mesh(host).is_some_and(|mesh| mesh.is_light_in_crowd(&track));
         let conn = self.conns.add([host, other], lives, Use::Data { track, ticket, epoch });
         let handshake = self.now + 3 * self.net.base_latency(host, other);
         if let Some(conn) = self.conns.get_mut(conn) {
             conn.open[1] = runs;
             conn.pipes[1].last = handshake;
         }
-        if self.costs {
+        if self.costs && !on_link {
             self.open_when_connected(host, other, conn, opening.encode());
         } else {
             self.send_opening(host, conn, opening.encode());

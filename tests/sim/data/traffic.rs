@@ -45,8 +45,8 @@ impl Sampled {
 }
 
 impl World {
-    /// Takes a sample if one is due. The tick has waited `late` for the processor.
-    pub(super) fn sample_traffic(&mut self, host: u32, late: Nanos) {
+    /// Takes a sample if one is due.
+    pub(super) fn sample_traffic(&mut self, host: u32) {
         let now = self.now;
         let place = &mut self.hosts[host as usize];
         let Some(process) = place.process.as_mut().filter(|_| place.uplink.is_some() || self.costs) else {
@@ -57,14 +57,15 @@ impl World {
         }
         process.traffic_sampled = now;
         let names: Vec<TrackName> = process.tracks.keys().cloned().collect();
-        let tracks = names.into_iter().filter_map(|track| self.sample(host, track, late)).collect();
+        let tracks = names.into_iter().filter_map(|track| self.sample(host, track)).collect();
         self.input(host, Input::Traffic(Traffic { tracks, packages: 0 }));
     }
 
     /// Tells the mesh what was forwarded of a track, if that is due; it reports this to the parent.
     pub(super) fn report_forwarded(&mut self, host: u32, track: TrackName) -> Option<()> {
         let now = self.now;
-        let local = self.track(host, &track).filter(|local| now >= local.reported + REPORT_INTERVAL)?;
+        let interval = if self.mesh(host)?.is_light_in_crowd(&track) { 10 * REPORT_INTERVAL } else { REPORT_INTERVAL };
+        let local = self.track(host, &track).filter(|local| now >= local.reported + interval)?;
         local.reported = now;
         let sent: Vec<_> = local.feeds.iter().map(|((child, _), feeding)| (*child, feeding.sent)).collect();
         let total = sent.iter().fold(Volume::default(), |sum, (_, volume)| sum.plus(*volume));
@@ -73,7 +74,7 @@ impl World {
         Some(())
     }
 
-    fn sample(&mut self, host: u32, track: TrackName, late: Nanos) -> Option<Carried> {
+    fn sample(&mut self, host: u32, track: TrackName) -> Option<Carried> {
         let (now, instant) = (self.now, self.instant());
         let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
@@ -91,8 +92,6 @@ impl World {
         let flows = feeds.values_mut().zip(peers).map(|(feeding, child)| {
             let ours = feeding.line.lock();
             let (behind, reach) = (ours.behind(instant, feeding.feed.reader()), ours.reach(instant));
-            // The program's feed tasks wait for the processor as long as its tick does.
-            let behind = if feeding.given > 0 { behind.max(Duration::from_nanos(late)) } else { behind };
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();

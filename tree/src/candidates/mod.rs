@@ -22,7 +22,7 @@ const LEVEL_FACTOR: f64 = 0.25;
 const RTT_HALF: Duration = Duration::from_millis(10);
 /// What a peer without a link is taken for.
 const RTT_UNKNOWN: Duration = Duration::from_millis(1);
-/// How much more a linked peer weighs in a repair: a dial takes longer than a refusal. And how much more one that feeds
+/// How much more a linked peer weighs in a repair or a crowd: a dial takes longer than a refusal. And how much more one that feeds
 /// this node on another track: it takes no slot of anybody else.
 const LINKED_FACTOR: f64 = 4.0;
 
@@ -63,6 +63,8 @@ pub(crate) struct Query<'a> {
     pub(crate) avoid: Option<PeerId>,
     /// Candidates that come last are better than none.
     pub(crate) desperate: bool,
+    /// Peers without a link are passed over.
+    pub(crate) linked_only: bool,
     pub(crate) standing: &'a dyn Fn(&Row) -> Standing,
 }
 
@@ -217,7 +219,7 @@ fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
 
 /// How a candidate is fed and what it weighs; `None` and a note if it cannot be asked.
 fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain, f64)> {
-    if row.peer == query.me {
+    if row.peer == query.me || query.linked_only && !query.links.linked(&row.peer) {
         return None;
     }
     match (query.standing)(row) {
@@ -249,7 +251,7 @@ pub(crate) fn weight(query: &Query<'_>, row: &Row) -> Option<f64> {
     let linked = query.links.linked(&row.peer);
     let rtt = query.links.rtt(&row.peer).unwrap_or(RTT_UNKNOWN);
     let nearness = RTT_HALF.as_secs_f64() / (RTT_HALF + rtt).as_secs_f64();
-    let warm = if feeds || (query.repair && linked) { LINKED_FACTOR } else { 1.0 };
+    let warm = if feeds || linked && (query.repair || query.peers.is_sparse(&query.me)) { LINKED_FACTOR } else { 1.0 };
     Some(free * LEVEL_FACTOR.powi(i32::from(entry.depth?)) * nearness * warm)
 }
 
@@ -275,12 +277,17 @@ pub(crate) fn chain(query: &Query<'_>, candidate: PeerId) -> Chain {
         };
         let Some(TrackEntry { depth: Some(_), parent: Some(parent), .. }) = row.tracks.get(query.track) else {
             // Who does not list the track may have a place in it all the same.
-            let unknown = !row.tracks.contains_key(query.track) && row.may_have(query.track);
+            let unknown = !row.tracks.contains_key(query.track) && may_have(query.peers, row, query.track);
             return if unknown { Chain::Clean } else { Chain::Doubtful };
         };
         at = *parent;
     }
     Chain::Doubtful
+}
+
+/// Whether the owner of `row` has a part in `track`, or may have one that the table does not show.
+pub(crate) fn may_have(peers: &PeerTable, row: &Row, track: &TrackName) -> bool {
+    row.may_have(track) || peers.is_sparse(&row.peer)
 }
 
 /// The greatest publication of a track that a live peer offers, of those whose origins count.

@@ -109,6 +109,7 @@ impl Mesh {
             repair: false,
             avoid: None,
             desperate: true,
+            linked_only: false,
             standing: &standing,
         };
         change(&mut query);

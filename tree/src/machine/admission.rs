@@ -10,7 +10,7 @@ use super::{
     children::{Child, Shed, Stage},
 };
 use crate::{
-    Context, DetachReason, Message, RefuseReason, Right, ShedFor, Source,
+    Context, DetachReason, LinkSettings, Message, RefuseReason, Right, ShedFor, Source,
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
@@ -41,7 +41,7 @@ impl Tree {
             _ => taken,
         };
         match taken {
-            Ok(source) => self.accept(now, from, &join, source, leaf),
+            Ok(source) => self.accept(now, cx, from, &join, source, leaf),
             Err(reason) => {
                 self.calls.give_up(from);
                 let entry = cx.peers.live(&from).and_then(|row| row.tracks.get(&self.track));
@@ -195,15 +195,34 @@ impl Tree {
         }
     }
 
-    fn accept(&mut self, now: Instant, from: PeerId, join: &Join, source: Source, instead_of: Option<PeerId>) {
+    fn accept(
+        &mut self,
+        now: Instant,
+        cx: &Context<'_>,
+        from: PeerId,
+        join: &Join,
+        source: Source,
+        instead_of: Option<PeerId>,
+    ) {
         let ticket = self.rng.u64(1..);
         let stage = Stage::Reserved { until: now + self.config.reserve };
         let height = join.height;
         let backups = self.siblings_of(from);
-        self.children.insert(
-            from,
-            Child { ticket, height, last: None, stage, shed: None, deferred: false, slow_until: None, instead_of },
-        );
+        let leased = cx.peers.extension(&from).is_some();
+        let heartbeat_ms = if leased { 0 } else { self.config.settings.heartbeat_ms.max(1) };
+        let child = Child {
+            ticket,
+            height,
+            last: None,
+            stage,
+            shed: None,
+            deferred: false,
+            slow_until: None,
+            instead_of,
+            leased,
+            told: None,
+        };
+        self.children.insert(from, child);
         let message = Message::Accept {
             request: join.request,
             ticket,
@@ -211,7 +230,7 @@ impl Tree {
             source,
             origin_age_ms: self.origin_age_ms(now),
             backups,
-            settings: self.config.settings,
+            settings: LinkSettings { heartbeat_ms, ..self.config.settings },
         };
         self.send(from, message);
         if self.is_tight() {

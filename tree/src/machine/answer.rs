@@ -166,6 +166,7 @@ impl Tree {
             path: opening.path,
             siblings: opening.siblings,
             settings: opening.settings,
+            fresh: opening.fresh,
             silent: false,
             shed: None,
         });

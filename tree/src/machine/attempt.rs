@@ -38,6 +38,15 @@ pub(super) struct Attempt {
     pub(super) last_failure: Option<StuckReason>,
     /// Height that the peer being asked was told.
     pub(super) told_height: u8,
+    /// When peers without a link may be asked, once that is drawn.
+    pub(super) dials_from: Option<Instant>,
+}
+
+impl Attempt {
+    /// Whether the node can do without another parent.
+    pub(super) const fn is_optional(&self) -> bool {
+        matches!(self.reason, MoveReason::MovedUp | MoveReason::Withheld)
+    }
 }
 
 /// How far a search has come.
@@ -75,13 +84,15 @@ pub(super) struct Opening {
     pub(super) shed: Option<Vec<PeerId>>,
     /// What a pulse said that came before the stream worked.
     pub(super) load: Option<Load>,
+    /// Whether its last pulse said that the origin is alive.
+    pub(super) fresh: bool,
 }
 
 /// Most hints kept.
 pub(super) const HINTS_MAX: usize = 16;
 /// Most requests whose late answers are still welcome.
 const LATE_MAX: usize = 4;
-/// How long a link may take to come up while the stream waits; then somebody else is asked.
+/// How long a link may take to come up while the stream waits, or while a crowd may be dialling the same peer; then somebody else is asked.
 const CONNECT_IN_REPAIR: Duration = Duration::from_millis(500);
 /// How long a node that is sent on in a chain waits for an answer. If it asks elsewhere, it takes another one's place.
 const ANSWER_IN_CHAIN: Duration = Duration::from_millis(300);
@@ -148,6 +159,7 @@ impl Tree {
                 any_object: false,
                 last_failure: None,
                 told_height: 0,
+                dials_from: None,
             });
             return self.next_try(now, cx);
         };
@@ -157,7 +169,7 @@ impl Tree {
         }
         (attempt.reason, attempt.deepest, attempt.hints) = (reason, deepest, hints.into());
         attempt.drawn.clear();
-        attempt.burst = 0;
+        (attempt.burst, attempt.dials_from) = (0, None);
         match &mut attempt.phase {
             Phase::Waiting { .. } => self.next_try(now, cx),
             Phase::Asked { until, .. } => *until = (*until).min(now + self.config.repair_timeout + RTT_GRANT),
@@ -216,7 +228,7 @@ impl Tree {
         let Some(reason) = self.upstream.attempt.as_ref().map(|attempt| attempt.reason) else {
             return;
         };
-        let hurry = if self.is_repair(reason) { CONNECT_IN_REPAIR } else { Duration::MAX };
+        let hurry = if self.is_repair(reason) || self.is_in_crowd(cx) { CONNECT_IN_REPAIR } else { Duration::MAX };
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };

@@ -17,6 +17,8 @@ pub(super) struct Backups {
     pub(super) list: Vec<PeerId>,
     /// Peers whose links were asked for, or could not be had; not asked for again before then.
     asked: BTreeMap<PeerId, Instant>,
+    /// Whether the last look found no backup of a fast track among the linked peers.
+    lacked: bool,
 }
 
 /// Most peers remembered as asked for.
@@ -56,13 +58,21 @@ impl Tree {
     /// Drops backups that became useless, and fills up: the grandparent, peers drawn from the table
     /// that are not fed by the parent, and siblings if there is nobody else.
     pub(super) fn refresh_backups(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if self.is_in_crowd(cx) && !self.is_fast() {
+            return self.backups.list.clear();
+        }
         let mut rng = self.rng.fork();
         let Some((source, parent)) = self.source.zip(self.upstream.parent.as_ref()) else {
             return;
         };
         let wanted = usize::from(parent.settings.backups).min(BACKUPS_MAX);
         let deepest = self.upstream.last_depth.unwrap_or(u8::MAX);
-        let wish = Wish { source, repair: true, deepest, avoid: Some(parent.peer), desperate: true };
+        // In a crowd everybody would dial the same few listed peers. Linked ones serve, and one is dialled if there are none.
+        let has_linked = self.backups.list.iter().any(|peer| cx.links.linked(peer));
+        let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.lacked));
+        let linked_only = in_crowd && (has_linked || !has_waited);
+        let wanted = if in_crowd && !linked_only { wanted.min(1) } else { wanted };
+        let wish = Wish { source, repair: true, deepest, avoid: Some(parent.peer), desperate: true, linked_only };
         let grandparent = parent.path.len().checked_sub(2).map(|index| parent.path[index]);
         let siblings = parent.siblings.clone();
         let mut clean: Vec<PeerId> = Vec::new();
@@ -80,12 +90,13 @@ impl Tree {
         };
         let known = self.backups.list.iter().copied().chain(grandparent).collect();
         if consider(known)
-            && consider(self.with_query(now, cx, wish, |query| candidates::sample(query, 2 * wanted, &mut rng)))
+            && (in_crowd
+                || consider(self.with_query(now, cx, wish, |query| candidates::sample(query, 2 * wanted, &mut rng))))
         {
             consider(self.with_query(now, cx, wish, |query| candidates::survey(query, wanted, &mut rng)).drawn);
             consider(siblings.clone());
         }
-        let unknown = grandparent.into_iter().chain(siblings).filter(|_| clean.len() < wanted);
+        let unknown = grandparent.into_iter().chain(siblings).filter(|_| clean.len() < wanted && !linked_only);
         let unknown: Vec<PeerId> = unknown.filter(|peer| self.is_unlisted(cx, peer)).take(wanted).collect();
         // The grandparent hears first that the parent is gone, and has its slot.
         if let Some(index) = clean.iter().position(|peer| Some(*peer) == grandparent) {
@@ -96,13 +107,18 @@ impl Tree {
             clean = doubtful;
             clean.truncate(wanted);
         }
+        if linked_only && clean.is_empty() {
+            self.backups.lacked = true;
+            self.wake_upkeep(now);
+        }
         self.backups.list = clean;
         self.warm_backups(now, cx, unknown);
     }
 
     /// Whether a peer may have a place in the track that its row does not list. It says so itself once it is linked.
     fn is_unlisted(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
-        let unlisted = |row: &Row| !row.tracks.contains_key(&self.track) && row.may_have(&self.track);
+        let unlisted =
+            |row: &Row| !row.tracks.contains_key(&self.track) && candidates::may_have(cx.peers, row, &self.track);
         *peer != self.me && self.parent() != Some(*peer) && cx.peers.live(peer).is_some_and(unlisted)
     }
 
@@ -111,7 +127,8 @@ impl Tree {
         let unusable = peer == self.me
             || self.parent() == Some(peer)
             || self.children.contains_key(&peer)
-            || cx.links.silent(&peer);
+            || cx.links.silent(&peer)
+            || wish.linked_only && !cx.links.linked(&peer);
         let failed = !cx.links.linked(&peer)
             && !self.backups.list.contains(&peer)
             && self.backups.asked.get(&peer).is_some_and(|until| *until > now);

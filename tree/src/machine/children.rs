@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use super::Tree;
+use super::{Tree, pulses::Told};
 use crate::{Context, DetachReason, Event, Message, Output, ShedFor};
 
 /// One child, or a slot reserved for one.
@@ -24,6 +24,9 @@ pub(super) struct Child {
     pub(super) slow_until: Option<Instant>,
     /// Who makes room for it, and is told so once it is fed.
     pub(super) instead_of: Option<PeerId>,
+    /// Whether the child takes pulses as leases, and the content of its last one.
+    pub(super) leased: bool,
+    pub(super) told: Option<Told>,
 }
 
 /// How far a child has come.

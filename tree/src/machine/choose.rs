@@ -7,6 +7,7 @@ use banyan_gossip::{PeerId, Role, Row, TrackEntry};
 use super::{
     Tree,
     attempt::{Attempt, Phase},
+    crowd::Restraint,
 };
 use crate::{
     Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason,
@@ -21,6 +22,7 @@ pub(super) struct Wish {
     pub(super) deepest: u8,
     pub(super) avoid: Option<PeerId>,
     pub(super) desperate: bool,
+    pub(super) linked_only: bool,
 }
 
 /// Candidates drawn from the table at a time.
@@ -51,7 +53,7 @@ impl Tree {
             if attempt.reason == MoveReason::Called {
                 return self.follow_call(now, cx);
             }
-            let only_better = matches!(attempt.reason, MoveReason::MovedUp | MoveReason::Withheld);
+            let only_better = attempt.is_optional();
             if attempt.burst >= if only_better { MOVE_TRIES } else { self.config.burst } {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);
                 return self.rest(now, cx, reason);
@@ -59,10 +61,12 @@ impl Tree {
             // A file with a gap is of no use, and who is sent on is still fed.
             let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
             let gives_in = attempt.behind >= BEHIND_MAX && !attempt.any_object && !takes_no_gap;
-            let reason = match self.pick(now, cx) {
-                Ok(peer) if !gives_in => return self.approach(now, cx, peer),
-                Ok(_) => StuckReason::Refused(RefuseReason::Behind),
-                Err(reason) => reason,
+            let restraint = self.restraint(now, cx);
+            let reason = match (self.pick(now, cx, restraint), restraint) {
+                (Ok(peer), _) if !gives_in => return self.approach(now, cx, peer),
+                (Ok(_), _) => StuckReason::Refused(RefuseReason::Behind),
+                (Err(_), Some(restraint)) => return self.wait_to_dial(now, cx, restraint.until),
+                (Err(reason), None) => reason,
             };
             let Some(attempt) = self.upstream.attempt.as_mut() else {
                 return;
@@ -73,6 +77,19 @@ impl Tree {
             // Nobody holds what this node needs: the best that is left is to go on with a gap.
             attempt.any_object = true;
             self.upstream.forgive_behind();
+        }
+    }
+
+    /// No linked peer has a place, and the restraint lasts `until`. An optional search draws anew later instead.
+    fn wait_to_dial(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
+        match self.upstream.attempt.as_mut() {
+            Some(attempt) if attempt.reason == MoveReason::Withheld => self.end_doubt(now, cx),
+            Some(attempt) if attempt.reason == MoveReason::MovedUp => {
+                self.upstream.attempt = None;
+                self.retry_move(now);
+            }
+            Some(attempt) => attempt.phase = Phase::Waiting { until },
+            None => {}
         }
     }
 
@@ -119,11 +136,12 @@ impl Tree {
         }
     }
 
-    fn pick(&mut self, now: Instant, cx: &Context<'_>) -> Result<PeerId, StuckReason> {
+    fn pick(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>) -> Result<PeerId, StuckReason> {
+        let linked_only = restraint.is_some();
         // Each of those that refuse names others below it. Whoever is not in a hurry does not follow them to the bottom.
         let astray = |attempt: &Attempt| attempt.reason == MoveReason::Shed && attempt.burst >= NAMED_TRIES;
         let astray = self.upstream.attempt.as_ref().is_some_and(astray);
-        while let Some(peer) = if astray { None } else { self.next_hint(cx) } {
+        while let Some(peer) = if astray { None } else { self.next_hint(cx, linked_only) } {
             if self.may_ask(now, cx, peer) {
                 return Ok(peer);
             }
@@ -133,15 +151,15 @@ impl Tree {
                 return Ok(peer);
             }
         }
-        let mut survey = self.survey(now, cx);
+        let mut survey = self.survey(now, cx, restraint);
         if survey.drawn.is_empty() {
-            while let Some(peer) = self.next_hint(cx) {
+            while let Some(peer) = self.next_hint(cx, linked_only) {
                 if self.may_ask(now, cx, peer) {
                     return Ok(peer);
                 }
             }
             let own = self.own_slot(now, cx, &survey);
-            let knock = own.or_else(|| self.may_displace(now, cx, &survey));
+            let knock = own.or_else(|| self.may_displace(now, cx, &survey).filter(|_| !linked_only));
             return knock.ok_or_else(|| self.why_nobody(cx, &survey));
         }
         let peer = survey.drawn.remove(0);
@@ -153,12 +171,12 @@ impl Tree {
 
     /// In a repair those that are linked come first: a dial takes longer than several questions. Whoever was told to go is
     /// fed meanwhile, and asks in the order in which peers were named: each has a place of its own.
-    fn next_hint(&mut self, cx: &Context<'_>) -> Option<PeerId> {
+    fn next_hint(&mut self, cx: &Context<'_>, linked_only: bool) -> Option<PeerId> {
         let reason = self.upstream.attempt.as_ref()?.reason;
         let hurry = self.is_repair(reason) && reason != MoveReason::Shed;
         let hints = &mut self.upstream.attempt.as_mut()?.hints;
-        let warm = hints.iter().position(|peer| hurry && cx.links.linked(peer));
-        hints.remove(warm.unwrap_or(0))
+        let warm = hints.iter().position(|peer| (hurry || linked_only) && cx.links.linked(peer));
+        hints.remove(if linked_only { warm? } else { warm.unwrap_or(0) })
     }
 
     /// The parent that was given up for its silence and is heard again, whose row counts this node's slot as taken.
@@ -178,7 +196,7 @@ impl Tree {
         (feeds && open && !only_better && survey.origin_live && all_full).then_some(origin)
     }
 
-    fn survey(&mut self, now: Instant, cx: &Context<'_>) -> Survey {
+    fn survey(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>) -> Survey {
         let (Some(source), Some(attempt)) = (self.source, self.upstream.attempt.as_ref()) else {
             return Survey::default();
         };
@@ -188,9 +206,10 @@ impl Tree {
         let wish = Wish {
             source,
             repair: self.is_repair(attempt.reason),
-            deepest: attempt.deepest,
+            deepest: attempt.deepest.min(restraint.map_or(u8::MAX, |restraint| restraint.deepest)),
             avoid: if only_better || goes_down { None } else { self.parent().or(self.upstream.lost) },
             desperate: !only_better,
+            linked_only: restraint.is_some(),
         };
         let mut rng = self.rng.fork();
         let survey = self.with_query(now, cx, wish, |query| candidates::survey(query, DRAWN, &mut rng));
@@ -218,6 +237,7 @@ impl Tree {
             repair: wish.repair,
             avoid: wish.avoid,
             desperate: wish.desperate,
+            linked_only: wish.linked_only,
             standing: &standing,
         })
     }
@@ -253,7 +273,7 @@ impl Tree {
         let feeds = cx.links.feeders().contains(&peer);
         let takes = |entry: &TrackEntry| entry.role == Role::Member || entry.free > 0 || row.free > 0 || feeds;
         let hosts = row.capacity > 0 && entry.is_none_or(takes);
-        let wish = Wish { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true };
+        let wish = Wish { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true, linked_only: false };
         let chain = self.with_query(now, cx, wish, |query| candidates::chain(query, peer));
         fits && hosts && depth <= attempt.deepest && chain != Chain::Below
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{Context, Load, Message, ShedFor};
+use crate::{Context, Load, ShedFor};
 
 /// How long a child whose link is slow feeds nobody.
 const SLOW_FOR: Duration = Duration::from_secs(60);
@@ -60,11 +60,9 @@ impl Tree {
         }
         if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
             // Those below are to know it before anybody comes to them.
-            if self.next_pulse.is_some() {
-                self.pulse(now);
-            }
+            self.pulse(now);
             self.fit_children(now, cx);
-        } else if before.stripes != load.stripes && self.next_pulse.is_some() {
+        } else if before.stripes != load.stripes {
             self.pulse(now);
         }
     }
@@ -121,7 +119,7 @@ impl Tree {
     pub(super) fn on_fit(&mut self, now: Instant, cx: &mut Context<'_>, children_max: u16, uplink: Option<u64>) {
         let before = std::mem::replace(&mut self.uplink, uplink);
         self.fitting = children_max;
-        if before != uplink && self.next_pulse.is_some() {
+        if before != uplink {
             // Those that stay are to know what fits before the others come to them.
             self.pulse(now);
         }
@@ -143,9 +141,5 @@ impl Tree {
             let shed = self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link));
             shed.take(usize::from(cap - staying)).for_each(|child| child.shed = None);
         }
-    }
-
-    pub(super) fn pulse_message(&self, now: Instant, child: &PeerId) -> Message {
-        Message::Pulse { origin_age_ms: self.origin_age_ms(now), load: self.load_for(now, child) }
     }
 }

@@ -7,6 +7,7 @@ mod backup;
 mod calls;
 mod children;
 mod choose;
+pub(crate) mod crowd;
 mod explain;
 mod fit;
 mod fork;
@@ -14,6 +15,7 @@ mod layout;
 mod leaving;
 mod moves;
 mod publication;
+mod pulses;
 mod upstream;
 mod view;
 mod volunteer;
@@ -21,14 +23,14 @@ mod withheld;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
-    admission::Join, backup::Backups, calls::Calls, children::Child, explain::Recent, fork::Fork, moves::Moves,
-    upstream::Upstream, volunteer::Summons, withheld::Pauses,
+    admission::Join, backup::Backups, calls::Calls, children::Child, crowd::Crowd, explain::Recent, fork::Fork,
+    moves::Moves, upstream::Upstream, volunteer::Summons, withheld::Pauses,
 };
 use crate::{
     Config, Context, DetachReason, Event, Input, Load, Message, MoveReason, Output, Right, ShedFor, Source, State,
@@ -54,6 +56,8 @@ pub struct Tree {
     part: Part,
     source: Option<Source>,
     age: Option<OriginAge>,
+    /// Whether the parent's lease says that the origin is alive, whatever `age` says.
+    vouched: bool,
     /// What the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
     upstream: Upstream,
@@ -64,6 +68,7 @@ pub struct Tree {
     summons: Summons,
     calls: Calls,
     fork: Fork,
+    crowd: Crowd,
     /// What the track puts on links.
     load: Load,
     /// Children of this track that the node's uplink carries, and what it carries, if that was measured.
@@ -120,6 +125,7 @@ impl Tree {
             part: Part::Idle,
             source: None,
             age: None,
+            vouched: false,
             ring: None,
             upstream: Upstream::default(),
             children: BTreeMap::new(),
@@ -129,6 +135,7 @@ impl Tree {
             summons: Summons::default(),
             calls: Calls::default(),
             fork: Fork::default(),
+            crowd: Crowd::default(),
             load: Load::default(),
             fitting: u16::MAX,
             uplink: None,
@@ -226,6 +233,7 @@ impl Tree {
             return;
         }
         self.stepped = now;
+        self.crowd.fast_until.take_if(|until| *until <= now);
         self.expire_children(now, cx);
         if self.next_pulse.is_some_and(|at| at <= now) {
             self.pulse(now);
@@ -247,8 +255,8 @@ impl Tree {
             return None;
         }
         // Only a parent's pulses make an age; without a parent nothing depends on it.
-        let stale_at =
-            self.age.filter(|_| self.state == State::Attached).map(|age| age.reaches(self.config.origin_fresh));
+        let ages = self.state == State::Attached && !self.vouched;
+        let stale_at = self.age.filter(|_| ages).map(|age| age.reaches(self.config.origin_fresh));
         let attempt = self.upstream.attempt.as_ref().map(|attempt| attempt.phase.deadline());
         let own = [
             self.next_pulse,
@@ -261,6 +269,7 @@ impl Tree {
             self.summons.at,
             self.calls.deadline(),
             self.idle_until,
+            self.crowd.fast_until,
         ];
         own.into_iter().flatten().chain(self.children.values().filter_map(Child::deadline)).min()
     }
@@ -292,6 +301,7 @@ impl Tree {
                     brings: false,
                     shed: None,
                     load: None,
+                    fresh: true,
                 };
                 self.on_accept(now, cx, request, opening);
             }
@@ -364,15 +374,6 @@ impl Tree {
         }
     }
 
-    fn pulse(&mut self, now: Instant) {
-        for peer in self.open_children() {
-            let pulse = self.pulse_message(now, &peer);
-            self.send(peer, pulse);
-        }
-        let interval = Duration::from_millis(u64::from(self.config.settings.heartbeat_ms.max(1)));
-        self.next_pulse = Some(now + interval);
-    }
-
     /// Ends every step: tells parent, children and the outside what is different now.
     fn settle(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.watch_need(now);
@@ -388,9 +389,8 @@ impl Tree {
         self.defer_children();
         self.tell_children(cx);
         self.tell_parent();
-        if !self.children.values().any(Child::is_open) {
-            self.next_pulse = None;
-        }
+        self.watch_lease(now);
+        self.tend_pulses(now);
         let state = self.current_state(now);
         if state == State::Stalled && self.state != state {
             self.event(Event::Stuck { reason: StuckReason::OriginSilent });
@@ -459,26 +459,9 @@ impl Tree {
             || (self.source.is_some() && self.root_path().first() == self.source.map(|s| s.origin).as_ref())
     }
 
-    /// Whether the origin was heard of lately.
-    fn is_fresh(&self, now: Instant) -> bool {
-        self.is_origin() || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
-    }
-
-    fn origin_age_ms(&self, now: Instant) -> u64 {
-        if self.is_origin() {
-            return 0;
-        }
-        let age = self.age.map_or(Duration::MAX, |age| age.at(now));
-        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
-    }
-
     fn path_of_children(&self) -> Vec<PeerId> {
         let mut path = self.root_path().to_vec();
         path.push(self.me);
         path
-    }
-
-    fn open_children(&self) -> Vec<PeerId> {
-        self.children.iter().filter(|(_, child)| child.is_open()).map(|(peer, _)| *peer).collect()
     }
 }

@@ -68,6 +68,12 @@ impl Tree {
         self.moves.upkeep_at = Some(now);
     }
 
+    /// A move was due, and this node has not drawn the right to dial: the move stays due.
+    pub(super) fn retry_move(&mut self, now: Instant) {
+        self.moves.one_level = Some(now);
+        self.wake_upkeep(now);
+    }
+
     /// While a tree is fitted to its uplinks many places are free for a moment that others are sent to. Whoever has just been
     /// moved, by itself or down with a parent, looks for a better one later.
     pub(super) fn rest_while_fitting(&mut self, now: Instant) {
@@ -107,7 +113,7 @@ impl Tree {
         let Some(parent) = self.parent() else {
             return;
         };
-        let unlisted = || cx.peers.live(&parent).is_some_and(|row| !row.may_have(&self.track));
+        let unlisted = || cx.peers.live(&parent).is_some_and(|row| !candidates::may_have(cx.peers, row, &self.track));
         let gone = matches!(cx.peers.status(&parent), Some(Status::Dead | Status::Left)) || unlisted();
         let doubting = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::ParentGone);
         match (gone, self.moves.parent_gone) {
@@ -143,13 +149,14 @@ impl Tree {
         }
         // A new parent at `depth - 1 - gain` gains that many levels.
         let gaining = |gain: u8| depth.checked_sub(gain.saturating_add(1)).map(|deepest| deepest.min(parent_max));
-        if let Some(deepest) =
-            gaining(self.config.move_gain).filter(|deepest| self.has_place(now, cx, source, *deepest))
-        {
+        // A slow track in a crowd is not worth a new connection at once.
+        let linked_only = self.is_in_crowd(cx) && !self.is_fast();
+        let has_place = |deepest: &u8, linked_only| self.has_place(now, cx, source, *deepest, linked_only);
+        if let Some(deepest) = gaining(self.config.move_gain).filter(|deepest| has_place(deepest, linked_only)) {
             self.moves.one_level = None;
             return self.begin_attempt(now, cx, MoveReason::MovedUp, deepest, Vec::new());
         }
-        let Some(deepest) = gaining(1).filter(|deepest| self.has_place(now, cx, source, *deepest)) else {
+        let Some(deepest) = gaining(1).filter(|deepest| has_place(deepest, false)) else {
             self.moves.one_level = None;
             return;
         };
@@ -190,8 +197,8 @@ impl Tree {
         (depth > near && self.admitted_max() > 0).then_some(near.saturating_sub(1))
     }
 
-    fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8) -> bool {
-        let wish = Wish { source, repair: false, deepest, avoid: None, desperate: false };
+    fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8, linked_only: bool) -> bool {
+        let wish = Wish { source, repair: false, deepest, avoid: None, desperate: false, linked_only };
         let mut rng = self.rng.clone();
         let ask = |query: &candidates::Query<'_>| candidates::survey(query, 1, &mut rng);
         !self.with_query(now, cx, wish, ask).drawn.is_empty()

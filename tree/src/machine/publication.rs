@@ -51,7 +51,7 @@ impl Tree {
         self.summons = Summons::default();
         self.calls = Calls::of_new_publication(self.load.stripes.take().is_some());
         self.ring = None;
-        self.age = None;
+        (self.age, self.vouched) = (None, false);
     }
 
     /// Whether there are publications, and none that may be followed.

@@ -14,7 +14,6 @@ use super::{
 };
 use crate::{
     Context, DetachReason, Event, LinkSettings, Message, MoveReason, Output, RefuseReason, Source, StuckReason,
-    source::OriginAge,
 };
 
 /// Who feeds this node, and what it knows of those who could.
@@ -51,6 +50,8 @@ pub(super) struct Parent {
     pub(super) path: Vec<PeerId>,
     pub(super) siblings: Vec<PeerId>,
     pub(super) settings: LinkSettings,
+    /// Whether its last pulse said that the origin is alive.
+    pub(super) fresh: bool,
     /// Nothing is heard of it at the moment.
     pub(super) silent: bool,
     /// It wants this node to go, and named these.
@@ -165,6 +166,13 @@ impl Upstream {
         stands.then(|| (exclusion.why, exclusion.until.saturating_duration_since(now)))
     }
 
+    /// Ends an exclusion that a new row of the peer would end.
+    pub(super) fn forget_refusal(&mut self, peer: &PeerId) {
+        if self.exclusions.get(peer).is_some_and(|exclusion| exclusion.row.is_some()) {
+            self.exclusions.remove(peer);
+        }
+    }
+
     /// Peers that refused because they no longer hold what was asked for may be asked for less.
     pub(super) fn forgive_behind(&mut self) {
         self.exclusions.retain(|_, exclusion| exclusion.why != NotAsked::Refused(RefuseReason::Behind));
@@ -220,7 +228,8 @@ impl Tree {
             _ => self.upstream.exclude_while_row_stands(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
         }
         // Where uplinks carry one child, the place that the parent leaves may be the only one. It was taken a moment ago.
-        let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| self.is_tight());
+        // In a crowd it may be the only one that this node knows of.
+        let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| self.is_tight() || self.is_in_crowd(cx));
         let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
         self.upstream.exclusions.retain(|peer, exclusion| Some(*peer) != grandparent || !was_full(exclusion));
         self.seek_among(now, cx, why, grandparent.into_iter().collect());
@@ -367,14 +376,6 @@ impl Tree {
             if looped || too_deep || !attached {
                 self.fail_target(now, cx);
             }
-        }
-    }
-
-    pub(super) fn on_pulse(&mut self, now: Instant, from: PeerId, age: OriginAge) {
-        if self.parent() == Some(from) {
-            self.age.get_or_insert(age).merge(now, age);
-        } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
-            opening.age.merge(now, age);
         }
     }
 

@@ -103,14 +103,7 @@ impl Tree {
                 && !row.may_have(&self.track)
                 && self.standing(now, cx, row.peer) == Standing::Open
         };
-        // Among few, a draw hardly ever finds a peer whose id is close to another.
-        let drawn: Vec<&Row> = if cx.peers.live_len() <= SAMPLES {
-            let mut all: Vec<&Row> = cx.peers.iter_live().filter(fits).collect();
-            rng.shuffle(&mut all);
-            all
-        } else {
-            (0..SAMPLES).filter_map(|_| cx.peers.sample_live(&mut rng)).filter(fits).collect()
-        };
+        let drawn: Vec<&Row> = (0..SAMPLES).filter_map(|_| cx.peers.sample_live(&mut rng)).filter(fits).collect();
         let most = drawn.iter().map(|row| row.relay).max()?;
         let two = drawn.into_iter().filter(|row| row.relay == most).take(2);
         two.max_by_key(|row| row.believed_free()).map(|row| row.peer)

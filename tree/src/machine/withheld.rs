@@ -60,6 +60,10 @@ impl Tree {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);
             self.pauses.usual = pause.max(self.pauses.usual.mul_f64(0.9)).min(USUAL_MAX);
+            if self.crowd.on_objects(now, pause) {
+                // Only a fast track has backups in a crowd.
+                self.wake_upkeep(now);
+            }
             self.begin_pause(now);
         }
         self.ring = Some((oldest, next));

@@ -136,6 +136,8 @@ pub(crate) struct Connector {
     calls: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
+    /// Probes in a row that found their peer since the alarm began. Each doubles the interval: most deaths are single ones.
+    answered: u32,
     /// Dials under way that are probes.
     probes: BTreeSet<PeerId>,
     next_pass: Option<Instant>,
@@ -167,6 +169,7 @@ impl Connector {
             calls: BTreeSet::new(),
             probe_at: now,
             alarmed_until: now,
+            answered: 0,
             probes: BTreeSet::new(),
             next_pass: Some(now),
         }
@@ -222,7 +225,9 @@ impl Connector {
             *entry = Bootstrap { peer: Some(peer), backoff: entry.backoff, ..Bootstrap::new(now) };
         }
         self.wake(now);
-        self.probes.remove(&peer) || visit
+        let probe = self.probes.remove(&peer);
+        self.answered = self.answered.saturating_add(probe.into());
+        probe || visit
     }
 
     /// Somebody said goodbye.
@@ -241,7 +246,7 @@ impl Connector {
     pub(crate) fn died(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.miss(now, peers, peer, false);
         if self.alarmed_until <= now {
-            self.probe_at = now;
+            (self.probe_at, self.answered) = (now, 0);
         }
         self.alarmed_until = now + self.config.alarm;
         self.wake(now);
@@ -274,7 +279,9 @@ impl Connector {
 
     pub(crate) fn peer_failed(&mut self, now: Instant, peer: PeerId) {
         self.dialling.remove(&peer);
-        self.probes.remove(&peer);
+        if self.probes.remove(&peer) {
+            (self.probe_at, self.answered) = (self.probe_at.min(now + self.config.probe.1), 0);
+        }
         self.discovered.remove(&peer);
         self.fail(now, peer);
         self.wake(now);
@@ -444,7 +451,7 @@ impl Connector {
             return;
         }
         let (calm, alarmed) = self.config.probe;
-        let interval = if now < self.alarmed_until { alarmed } else { calm };
+        let interval = if now < self.alarmed_until { (alarmed * (1 << self.answered.min(8))).min(calm) } else { calm };
         self.probe_at = now + interval / 2 + interval.mul_f64(self.rng.f64());
         if let Some(peer) = (0..DRAWS).find_map(|_| self.draw(peers, links)) {
             let before = dials.len();

@@ -91,13 +91,14 @@ impl Mesh {
         };
         let why = self.why_closed.remove(&peer).unwrap_or("connection closed");
         self.connector.unlinked(now, peer, &link);
-        self.on_parts_link_down(&peer);
+        self.on_parts_link_down(now, peer);
+        self.on_census_link_down(now, peer);
         self.gossip.handle_input(now, banyan_gossip::Input::LinkDown { peer, graceful: link.graceful });
         self.all_trees(now, || banyan_tree::Input::LinkDown { peer });
         self.outputs.push_back(Output::Event(Event::LinkDown(peer, why)));
     }
 
-    fn on_heard(&mut self, now: Instant, peer: PeerId) {
+    pub(super) fn on_heard(&mut self, now: Instant, peer: PeerId) {
         if self.links.heard(now, &peer) {
             self.all_trees(now, || banyan_tree::Input::Heard { peer });
         }
@@ -145,6 +146,11 @@ impl Mesh {
     }
 
     fn on_tree_message(&mut self, now: Instant, from: PeerId, track: TrackName, message: banyan_tree::Message) {
+        if let banyan_tree::Message::Pulse { load, .. } = &message
+            && (load.is_some_and(|load| !load.is_light()) || self.table().extension(&from).is_none())
+        {
+            self.links.heard_heartbeat(&from);
+        }
         if self.trees.contains_key(&track) {
             self.tree_input(now, &track, banyan_tree::Input::Message { from, message });
         } else if let banyan_tree::Message::Summon { source } = message {

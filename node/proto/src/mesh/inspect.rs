@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{
     PeerId, Role, Row, TrackEntry, TrackName,
-    table::{Publication, Status as PeerStatus},
+    table::{PeerTable, Publication, Status as PeerStatus},
 };
 use banyan_tree::{Right, State, Tree};
 
 use super::{
     Mesh,
+    census::{Question, is_partial},
     offload::{Offload, Volume},
 };
 use crate::views::{
@@ -66,7 +67,7 @@ pub fn peers(mesh: &Mesh) -> Peers {
             state: self::state(state).to_owned(),
             addresses: row.addresses.clone(),
             capacity: row.capacity,
-            slots_free: row.free,
+            slots_free: mesh.counted_slots(&Question::Slots, row),
             linked: mesh.links().link(&row.peer).is_some(),
             rtt_ms: rtt.map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
         }
@@ -90,15 +91,25 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
         mesh.trees().filter_map(|(track, tree)| Some((track, tree.entry()?))).collect();
     let mut entries: BTreeMap<&TrackName, Vec<(PeerId, &TrackEntry)>> =
         own.iter().map(|(track, entry)| (*track, vec![(mesh.me(), entry)])).collect();
-    for row in mesh.table().iter_live().filter(|row| row.peer != mesh.me()) {
-        for (track, entry) in &row.tracks {
+    let (table, counted) = (mesh.counted_table(&Question::Tracks), mesh.counted_members());
+    for row in table.iter_live().filter(|row| row.peer != mesh.me()) {
+        let is_counted = counted.is_some() && is_partial(&table, row);
+        for (track, entry) in row.tracks.iter().filter(|(_, entry)| !is_counted || entry.role != Role::Member) {
             entries.entry(track).or_default().push((row.peer, entry));
         }
     }
-    Tracks { tracks: entries.into_iter().map(|(track, entries)| self::track(mesh, track, &entries)).collect() }
+    for track in counted.into_iter().flat_map(BTreeMap::keys) {
+        entries.entry(track).or_default();
+    }
+    let view = |(name, entries): (&TrackName, Vec<_>)| {
+        let others = counted.and_then(|counted| counted.get(name)).map_or(0, |members| *members as usize);
+        track(mesh, name, &entries, others)
+    };
+    Tracks { tracks: entries.into_iter().map(view).collect() }
 }
 
-fn track(mesh: &Mesh, track: &TrackName, entries: &[(PeerId, &TrackEntry)]) -> Track {
+/// `counted`: the members beside those of `entries`.
+fn track(mesh: &Mesh, track: &TrackName, entries: &[(PeerId, &TrackEntry)], counted: usize) -> Track {
     let origin = origin_of(mesh, track, entries.iter().copied());
     Track {
         track: track.to_string(),
@@ -110,7 +121,7 @@ fn track(mesh: &Mesh, track: &TrackName, entries: &[(PeerId, &TrackEntry)]) -> T
             _ => "waiting",
         }
         .to_owned(),
-        members: entries.iter().filter(|(_, entry)| entry.role == Role::Member && !entry.volunteer).count(),
+        members: counted + entries.iter().filter(|(_, entry)| entry.role == Role::Member && !entry.volunteer).count(),
         here: mesh.tree(track).and_then(here),
     }
 }
@@ -126,8 +137,8 @@ pub fn has_origin(mesh: &Mesh, track: &TrackName) -> bool {
 }
 
 /// The origin that trees follow: the greatest (epoch, id) of those that may publish.
-fn origin<'a>(mesh: &'a Mesh, track: &TrackName) -> Option<(PeerId, &'a TrackEntry)> {
-    origin_of(mesh, track, mesh.table().iter_live().filter_map(|row| Some((row.peer, row.tracks.get(track)?))))
+fn origin<'a>(mesh: &Mesh, table: &'a PeerTable, track: &TrackName) -> Option<(PeerId, &'a TrackEntry)> {
+    origin_of(mesh, track, table.iter_live().filter_map(|row| Some((row.peer, row.tracks.get(track)?))))
 }
 
 fn origin_of<'a>(
@@ -174,12 +185,13 @@ pub(super) const fn role(entry: &TrackEntry) -> &'static str {
     }
 }
 
-/// The tree of a track as this node's table sees it; `None` if nobody has a part in it.
+/// The tree of a track by this node's table and its last census; `None` if nobody has a part in it.
 #[must_use]
 pub fn tree(mesh: &Mesh, track: &TrackName) -> Option<TreeView> {
-    let rows = || mesh.table().iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
+    let table = mesh.counted_table(&Question::Track(track.clone()));
+    let rows = || table.iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
     rows().next()?;
-    let origin = origin(mesh, track);
+    let origin = origin(mesh, &table, track);
     let mut nodes: Vec<TreeNode> = rows().map(|(row, entry)| node(row, entry)).collect();
     nodes.sort_by(|a, b| (a.depth.unwrap_or(u8::MAX), &a.peer_id).cmp(&(b.depth.unwrap_or(u8::MAX), &b.peer_id)));
     Some(TreeView {

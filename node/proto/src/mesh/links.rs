@@ -1,19 +1,18 @@
 //! The links of this node: how lively they are, and what they are used for.
 //!
 //! Liveness is local: both ends of a link watch it, and nothing of it goes into rows. Any byte from
-//! a peer is a sign of life, so a ping is sent only when nothing came: a parent that pulses needs
-//! none. A parent that is silent is left long before its link is given up: that it is of no use now
+//! a peer is a sign of life, so a ping is sent only when nothing came. A parent that is silent is left long before its link is given up: that it is of no use now
 //! is no evidence that it is dead (see `docs/decisions/0002`).
 //!
 //! How soon a parent's silence is strange depends on what flows: one that sends an object every 5 ms is
-//! asked after 20 ms, an idle one after its pulse is due. Whoever answers was only quiet, and is given
-//! twice as long the next time.
+//! asked after 20 ms, one whose tracks are all silent after 1.25 s. Whoever answers was only quiet, and is given
+//! twice as long the next time. So a link has one heartbeat, at the pace of its fastest track.
 //!
 //! A node that was itself starved of time does not blame its peers (the self-awareness of Lifeguard,
 //! <https://arxiv.org/abs/1707.00788>): what its timers run late is granted to everyone.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
@@ -22,21 +21,22 @@ use banyan_gossip::PeerId;
 /// How links are watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkConfig {
-    /// A parent that is silent for this long is pinged: a little more than passes between its pulses.
+    /// A parent of a fast track that is silent for this long is pinged: a little more than passes between the pulses of a
+    /// heavy track. That of a slow one has twice the interval of its objects.
     pub parent_ping: Duration,
     /// It is pinged after four times what passes between its objects, but not sooner than this.
     pub parent_ping_soonest: Duration,
     /// Between pings to a parent that stays silent.
     pub parent_ping_again: Duration,
     /// Anybody else who is silent for this long is pinged by the end that dialled, and then again and
-    /// again; the other end leaves it a quarter more.
+    /// again; the other end leaves it a quarter more. A node with more than 12 links pings idle ones less often.
     pub ping: Duration,
     /// However talkative a peer is, it is pinged this often to measure the round-trip time.
     pub measure: Duration,
     /// A parent that does not answer a ping for this long, beside the round trip, gets a backup beside it.
     /// After a false alarm it is given twice as long, at most three times, for half a minute.
     pub parent_answer: Duration,
-    /// A parent that is silent for this long is given up by the trees, but not yet its link.
+    /// A parent of a fast track that is silent for this long is given up by the trees, but not yet its link.
     pub parent_lost: Duration,
     /// A link over which nothing came for this long after a ping is lost.
     pub lost: Duration,
@@ -63,11 +63,19 @@ impl Default for LinkConfig {
 /// Objects of a parent that may fail to come before it is asked whether it is still there.
 const PACES: u32 = 4;
 /// A slower pace makes no difference.
-const PACE_MAX: Duration = Duration::from_millis(100);
+const PACE_MAX: Duration = Duration::from_millis(625);
 /// How long anybody but a parent may take to answer, beside the round trip.
 const ANSWER: Duration = Duration::from_millis(200);
 /// How long a false alarm makes patient.
 const ALARM_EASE: Duration = Duration::from_secs(30);
+
+/// A node pings at most this many idle links in each [`LinkConfig::ping`], but each of them within [`STRETCH_MAX`] times that.
+/// A peer with many links has as many watchers, so its death is noticed as soon.
+const PINGED_MAX: u32 = 12;
+const STRETCH_MAX: u32 = 3;
+/// Dials of trees that are remembered, and how long each counts as recent.
+const DIALS_REMEMBERED: usize = 8;
+const RECENT: Duration = Duration::from_secs(1);
 
 /// One link.
 #[derive(Debug, Clone)]
@@ -81,8 +89,9 @@ pub struct Link {
     /// Whether the peer said that it closes the link on purpose.
     pub graceful: bool,
     heard: Instant,
-    /// What passes between signs of life on data streams, smoothed.
+    /// Smoothed interval between reads on data streams, and the time of the last one.
     pace: Duration,
+    data_at: Option<Instant>,
     /// The last false alarm, and how long an answer may take since then.
     alarmed: Option<(Instant, Duration)>,
     pinged: Option<Instant>,
@@ -92,6 +101,10 @@ pub struct Link {
     awaited: Option<(u32, Instant)>,
     rtt: Option<Duration>,
     silence: Silence,
+    /// How much longer than the parent of a fast track the peer may be silent; follows from `pace`.
+    slack: Duration,
+    /// Silence after which the end that dialled pings, while nothing fast flows.
+    idle_ping: Duration,
 }
 
 /// What was made of a parent's silence so far.
@@ -117,34 +130,42 @@ impl Link {
         self.rtt
     }
 
-    /// For how long nothing was heard of it, if it has not answered in time either.
+    /// For how long nothing was heard of it, if it has not answered in time either. On a slow link the time that a child would
+    /// wait longer for it does not count.
     #[must_use]
     pub fn unanswered_for(&self, now: Instant) -> Option<Duration> {
         let due = self.unanswered? + ANSWER + self.rtt.unwrap_or_default();
-        (due <= now).then(|| now.saturating_duration_since(self.heard))
+        (due <= now).then(|| now.saturating_duration_since(self.heard + self.slack))
     }
 
-    fn hear(&mut self, now: Instant) {
+    fn hear(&mut self, config: &LinkConfig, now: Instant) {
         if self.unanswered.take().is_some() {
-            self.pace = (self.pace * 2).min(PACE_MAX);
+            self.set_pace(config, self.pace * 2);
         }
         self.heard = self.heard.max(now);
     }
 
     /// Data came `times` times since it was heard last, at last `at`.
-    fn hear_data(&mut self, at: Instant, times: u32) {
-        let sample = at.saturating_duration_since(self.heard) / times.max(1);
-        self.hear(at);
-        self.pace = (self.pace + sample.min(PACE_MAX)) / 2;
+    fn hear_data(&mut self, config: &LinkConfig, at: Instant, times: u32) {
+        let times = times.clamp(1, u32::from(u16::MAX));
+        let sample = self.data_at.replace(at).map_or(self.pace, |before| at.saturating_duration_since(before) / times);
+        self.hear(config, at);
+        self.set_pace(config, (self.pace + sample.min(PACE_MAX) * times) / (1 + times));
+    }
+
+    fn set_pace(&mut self, config: &LinkConfig, pace: Duration) {
+        self.pace = pace.min(PACE_MAX);
+        self.slack = self.quiet(config, true).saturating_sub(config.parent_ping) * 3 / 2;
     }
 
     /// How long it may be silent before it is pinged.
     fn quiet(&self, config: &LinkConfig, parent: bool) -> Duration {
+        let ping = if self.slack.is_zero() { config.ping } else { self.idle_ping };
         match (parent, self.dialer) {
-            (true, _) => (self.pace * PACES).max(config.parent_ping_soonest).min(config.parent_ping),
-            (false, true) => config.ping,
+            (true, _) => (self.pace * PACES).max(config.parent_ping_soonest).min(config.parent_ping.max(self.pace * 2)),
+            (false, true) => ping,
             // One ping with its answer is a sign of life for both ends.
-            (false, false) => config.ping * 5 / 4,
+            (false, false) => ping * 5 / 4,
         }
     }
 
@@ -152,14 +173,16 @@ impl Link {
         let Some(pinged) = self.pinged else {
             return self.since;
         };
-        let again = if parent { config.parent_ping_again } else { config.ping };
+        let again = if parent { config.parent_ping_again + self.slack } else { config.ping };
         let due = if self.unanswered.is_some() { pinged + again } else { self.heard + self.quiet(config, parent) };
         due.min(pinged + config.measure)
     }
 
-    /// Until when its silence means nothing.
+    /// Until when its silence means nothing. A slow track gets no backup on trial: a busy machine would cause work for a
+    /// pause that nobody notices.
     fn patience(&self, config: &LinkConfig) -> Option<Instant> {
-        let asked = self.unanswered?.max(self.heard + self.quiet(config, true));
+        let asked =
+            self.unanswered.filter(|_| self.slack < config.parent_lost)?.max(self.heard + self.quiet(config, true));
         Some(asked + self.answer(config, asked) + self.rtt.unwrap_or_default())
     }
 
@@ -175,10 +198,14 @@ impl Link {
         self.alarmed = Some((self.heard, answer.min(3 * config.parent_answer)));
     }
 
+    fn given_up_at(&self, config: &LinkConfig) -> Instant {
+        self.heard + config.parent_lost + self.slack
+    }
+
     fn deadline(&self, config: &LinkConfig, parent: bool) -> Instant {
         let left = match (parent, self.silence) {
-            (true, Silence::None) => self.patience(config),
-            (true, Silence::Noticed) => Some(self.heard + config.parent_lost),
+            (true, Silence::None) => self.patience(config).or(Some(self.given_up_at(config))),
+            (true, Silence::Noticed) => Some(self.given_up_at(config)),
             (true, Silence::GivenUp) | (false, _) => None,
         };
         let lost = self.unanswered.map(|pinged| pinged + config.lost);
@@ -212,6 +239,8 @@ pub struct Links {
     /// `next` has to be sought anew.
     stale: bool,
     nonce: u32,
+    /// When trees dialled last, the newest at the back.
+    dialled: VecDeque<Instant>,
 }
 
 impl Links {
@@ -224,6 +253,7 @@ impl Links {
             next: None,
             stale: false,
             nonce: 0,
+            dialled: VecDeque::new(),
         }
     }
 
@@ -257,7 +287,11 @@ impl Links {
             used: now,
             graceful: false,
             heard: now,
-            pace: PACE_MAX,
+            // As for a fast track, also once the first ping is answered.
+            pace: self.config.parent_ping / PACES,
+            data_at: None,
+            slack: Duration::ZERO,
+            idle_ping: self.config.ping,
             alarmed: None,
             pinged: None,
             unanswered: None,
@@ -267,6 +301,14 @@ impl Links {
         };
         self.links.insert(peer, link);
         self.stale = true;
+    }
+
+    /// A tree dials a peer.
+    pub(crate) fn note_dial(&mut self, now: Instant) {
+        if self.dialled.len() == DIALS_REMEMBERED {
+            self.dialled.pop_front();
+        }
+        self.dialled.push_back(now);
     }
 
     pub(crate) fn down(&mut self, peer: &PeerId) -> Option<Link> {
@@ -283,7 +325,7 @@ impl Links {
         for peer in parents.difference(&self.parents) {
             if let Some(link) = self.links.get_mut(peer) {
                 // It may have had nothing to say for a second until now.
-                link.hear(now);
+                link.hear(&self.config, now);
             }
         }
         self.feeders = parents.iter().copied().collect();
@@ -293,21 +335,29 @@ impl Links {
 
     /// A sign of life. Says whether the peer was noted as silent.
     pub(crate) fn heard(&mut self, now: Instant, peer: &PeerId) -> bool {
-        self.note(peer, |link| link.hear(now))
+        self.note(peer, |link, config| link.hear(config, now))
     }
 
     /// As [`Links::heard`], of data streams.
     pub(crate) fn heard_data(&mut self, at: Instant, times: u32, peer: &PeerId) -> bool {
-        self.note(peer, |link| link.hear_data(at, times))
+        self.note(peer, |link, config| link.hear_data(config, at, times))
     }
 
-    fn note(&mut self, peer: &PeerId, hear: impl FnOnce(&mut Link)) -> bool {
+    /// A pulse has come of a track that has one at each heartbeat: the peer is watched as the parent of a fast track.
+    pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
+        self.note(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
+    }
+
+    fn note(&mut self, peer: &PeerId, hear: impl FnOnce(&mut Link, &LinkConfig)) -> bool {
         let Some(link) = self.links.get_mut(peer) else {
             return false;
         };
-        // It only puts off what is due, as a rule: [`Links::watch`] may be called too early for once.
+        // It only puts off what is due, as a rule: [`Links::watch`] may be called too early for once. On a slow link
+        // that would be a wake-up for each object.
         let before = link.quiet(&self.config, true);
-        hear(link);
+        self.stale |=
+            !link.slack.is_zero() && self.next == Some(link.deadline(&self.config, self.parents.contains(peer)));
+        hear(link, &self.config);
         self.stale |= link.quiet(&self.config, true) < before;
         let silence = std::mem::replace(&mut link.silence, Silence::None);
         if silence == Silence::Noticed {
@@ -332,8 +382,10 @@ impl Links {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.saturating_duration_since(deadline));
         let grant = if late > self.config.starved { late } else { Duration::ZERO };
         let config = &self.config;
+        let count = (self.links.len() as u32).clamp(PINGED_MAX, PINGED_MAX * STRETCH_MAX);
         let mut findings = Vec::new();
         for (peer, link) in &mut self.links {
+            link.idle_ping = config.ping * count / PINGED_MAX;
             let parent = self.parents.contains(peer);
             link.heard = (link.heard + grant).min(now);
             link.unanswered = link.unanswered.map(|pinged| (pinged + grant).min(now));
@@ -341,8 +393,7 @@ impl Links {
                 findings.push(Finding::Lost(*peer));
                 continue;
             }
-            let silence = now.saturating_duration_since(link.heard);
-            if parent && silence >= config.parent_lost && link.silence < Silence::GivenUp {
+            if parent && now >= link.given_up_at(config) && link.silence < Silence::GivenUp {
                 link.silence = Silence::GivenUp;
                 findings.push(Finding::GivenUp(*peer));
             } else if parent && link.silence < Silence::Noticed && link.patience(config).is_some_and(|at| at <= now) {
@@ -394,6 +445,10 @@ impl banyan_tree::Links for Links {
 
     fn feeders(&self) -> &[PeerId] {
         &self.feeders
+    }
+
+    fn recent_dials(&self, now: Instant) -> u32 {
+        self.dialled.iter().filter(|at| now < **at + RECENT).count() as u32
     }
 
     fn rtt(&self, peer: &PeerId) -> Option<Duration> {
@@ -448,7 +503,7 @@ mod tests {
 
     #[test]
     fn how_soon_a_silence_is_strange_depends_on_what_flows() {
-        for (pace, asked) in [(1, 20), (5, 20), (10, 40), (20, 80), (60, 110)] {
+        for (pace, asked) in [(1, 20), (5, 20), (10, 40), (20, 80), (40, 110), (200, 400), (1_000, 1_250)] {
             let start = Instant::now();
             let mut links = linked(start);
             let last = stream(&mut links, start, ms(pace), 20);
@@ -457,7 +512,11 @@ mod tests {
             let off = (at - last).abs_diff(ms(asked));
             assert!(off < ms(2), "pace {pace}: {:?}", at - last);
             let (silent, finding) = next(&mut links, Duration::ZERO);
-            assert_eq!((silent - at, finding), (ms(30), Finding::Silent(PARENT)));
+            if asked <= 110 {
+                assert_eq!((silent - at, finding), (ms(30), Finding::Silent(PARENT)));
+            } else {
+                assert!(finding == Finding::GivenUp(PARENT) && silent - at >= ms(300), "pace {pace}: {finding:?}");
+            }
         }
     }
 
@@ -476,7 +535,10 @@ mod tests {
         }
         assert_eq!(pings, 20);
         let (at, _) = next(&mut links, Duration::ZERO);
-        assert_eq!(at - last, ms(110), "as an idle parent, whose pulses come in time");
+        assert_eq!(at - last, ms(1_250), "as any idle link");
+        links.heard(at, &PARENT);
+        links.heard_heartbeat(&PARENT);
+        assert_eq!(next(&mut links, Duration::ZERO).0 - at, ms(110), "the pulses of a heavy track come in time");
     }
 
     #[test]

@@ -2,9 +2,12 @@
 //!
 //! The others are *unlisted*: the row says no more of them than a digest, and peers ask this node itself ([`super::parts`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES};
+
+/// Publications that are listed ahead of the others because they began or ended last: half of what a row holds.
+const RECENT_MAX: usize = 6;
 
 /// What the own row says of tracks.
 #[derive(Debug, Default)]
@@ -16,6 +19,8 @@ pub(super) struct Listing {
     pub(super) news: u64,
     /// Tracks that are not listed.
     unlisted: usize,
+    /// The tracks that were noted last, the newest at the back.
+    recent: VecDeque<TrackName>,
 }
 
 /// A node's part in a track.
@@ -27,7 +32,16 @@ impl Listing {
         self.unlisted == 0
     }
 
-    /// Chooses what is listed. Those come first that peers `need` who know no other way; then what this node publishes, what
+    /// A publication has begun or ended that a crowd may follow. Listed for a while, it is in every table without a question.
+    pub(super) fn note_recent(&mut self, track: &TrackName) {
+        self.recent.retain(|other| other != track);
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(track.clone());
+    }
+
+    /// Chooses what is listed. Those come first that peers `need` who know no other way; then recent ones, what this node publishes, what
     /// it is fed, and the rest; of these each time those that were listed before, so that rows stay as they are.
     pub(super) fn choose(
         &mut self,
@@ -47,9 +61,10 @@ impl Listing {
         let rank = |(track, _, entry): &Part| match (entry.role, entry.depth) {
             (Role::Origin, _) if needed(track) => 0,
             (_, Some(_)) if needed(track) => 1,
-            (Role::Origin, _) => 2,
-            (Role::Member, Some(_)) => 3,
-            (Role::Member | Role::Ended, _) => 4,
+            (Role::Origin | Role::Ended, _) if self.recent.contains(track) => 2,
+            (Role::Origin, _) => 3,
+            (Role::Member, Some(_)) => 4,
+            (Role::Member | Role::Ended, _) => 5,
         };
         let mut ranked: Vec<(u8, bool, Part)> =
             parts.into_iter().map(|part| (rank(&part), !self.listed.contains(&part.0), part)).collect();

@@ -1,7 +1,7 @@
 //! What two linked nodes say to each other on the control stream.
 
 use banyan_gossip::{Deed, TrackEntry, TrackName};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::offload::Report;
 
@@ -41,7 +41,7 @@ pub enum Control {
         report: Report,
     },
     /// The sender takes part in tracks, or wants to, that the receiver's row does not list: answer with [`Control::Parts`]
-    /// at once and whenever something changes, until the link ends. Only for those who have a digest in their rows.
+    /// at once and whenever something changes, until the link ends. Only for peers whose rows have a digest or are sparse.
     #[serde(rename = "a")]
     Ask {
         /// Tracks that it asks about from now on.
@@ -142,9 +142,14 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError`] if the bytes are not exactly one message.
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, ControlError> {
-        let message = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 32)
-            .map_err(|error| ControlError(error.to_string()))?;
-        if bytes.is_empty() { Ok(message) } else { Err(ControlError("bytes follow it".to_owned())) }
+    pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
+        decode(bytes)
     }
+}
+
+/// Reads exactly one CBOR value.
+pub(super) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, ControlError> {
+    let message = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 32)
+        .map_err(|error| ControlError(error.to_string()))?;
+    if bytes.is_empty() { Ok(message) } else { Err(ControlError("bytes follow it".to_owned())) }
 }

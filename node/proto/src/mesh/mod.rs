@@ -12,8 +12,12 @@
 //! what they cause comes out as outputs too. Everything else only looks.
 
 mod address_book;
+mod budget;
+mod census;
 mod connector;
 mod deeds;
+mod extension;
+mod fairness;
 mod inputs;
 pub mod inspect;
 mod io;
@@ -24,6 +28,7 @@ pub mod offload;
 mod parts;
 pub mod repairs;
 mod requests;
+mod search;
 mod seek;
 pub mod select;
 mod session;
@@ -46,9 +51,13 @@ use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, t
 use banyan_tree::{Context, SlotPool, Tree};
 
 pub use address_book::{AddressBook, CONTACTS_MAX};
+use budget::Budget;
+use census::Census;
 use connector::Connector;
 pub use connector::ConnectorConfig;
 use deeds::Deeds;
+use extension::Extension;
+use fairness::Fairness;
 pub use io::{CAPACITY_CEILING, Config, Event, Input, Output, RequestError, TRACKS_MAX};
 use links::Finding;
 pub use links::{Link, LinkConfig, Links};
@@ -56,11 +65,21 @@ use listing::Listing;
 pub use message::{ByeReason, Control};
 use offload::{Forwarded, Offload};
 use parts::Parts;
+use search::Searches;
 pub use session::{Session, supersedes};
 use trees::Trees;
 use uplink::{Headroom, Sounding, Uplink};
 use volunteer::Askers;
 pub use whereabouts::Whereabouts;
+
+/// Items for the drivers of this workspace: the node and the simulator. They may change in any version.
+#[doc(hidden)]
+pub mod unstable {
+    pub use super::{
+        census::{Question, Returns},
+        extension::Extension,
+    };
+}
 
 /// Gossip, trees and links of one node.
 pub struct Mesh {
@@ -71,8 +90,12 @@ pub struct Mesh {
     gossip: Gossip,
     trees: Trees,
     /// What the own row says of them.
+    budget: Budget,
     listing: Listing,
     parts: Parts,
+    searches: Searches,
+    census: Census,
+    fairness: Fairness,
     /// What origins have signed; of the tracks that have a tree.
     deeds: BTreeMap<TrackName, Deeds>,
     /// Who forwards how much; of the tracks that have a tree.
@@ -106,6 +129,7 @@ pub struct Mesh {
     left: bool,
     next_idle_check: Instant,
     outputs: VecDeque<Output>,
+    extensions: VecDeque<(PeerId, Extension)>,
 }
 
 impl std::fmt::Debug for Mesh {
@@ -129,8 +153,12 @@ impl Mesh {
             keys,
             gossip,
             trees: Trees::default(),
+            budget: Budget::default(),
             listing: Listing::default(),
-            parts: Parts::new(now),
+            parts: Parts::default(),
+            searches: Searches::new(now),
+            census: Census::default(),
+            fairness: Fairness::default(),
             deeds: BTreeMap::new(),
             offload: BTreeMap::new(),
             life,
@@ -155,6 +183,7 @@ impl Mesh {
             left: false,
             next_idle_check: now + config.link_idle / seek::IDLE_CHECKS,
             outputs: VecDeque::new(),
+            extensions: VecDeque::new(),
             config,
         };
         mesh.settle(now);
@@ -227,7 +256,7 @@ impl Mesh {
         }
         // A node that leaves dials nobody any more.
         let connector = self.connector.deadline().filter(|_| self.leaving.is_none());
-        let trees = [self.trees.next_wake(), self.parts.at, self.row_due()];
+        let trees = [self.trees.next_wake(), self.parts.at, self.row_due(), self.census.deadline()];
         let own = [self.gossip.poll_timeout(), self.links.deadline(), connector, self.leaving];
         trees.into_iter().chain(own).flatten().chain([self.next_idle_check]).min()
     }
@@ -256,6 +285,9 @@ impl Mesh {
         }
         if self.parts.at.is_some_and(|at| at <= now) {
             self.exchange_parts(now);
+        }
+        if self.census.deadline().is_some_and(|at| at <= now) {
+            self.on_census_timeout(now);
         }
         if self.connector.deadline().is_some_and(|at| at <= now) && self.leaving.is_none() {
             self.reconcile(now);

@@ -165,7 +165,10 @@ impl Mesh {
             return;
         };
         let offload = self.offload.entry(track.clone()).or_default();
-        offload.set_own(self.me, own);
+        // A leaf has nothing to report.
+        if own.total != Volume::default() {
+            offload.set_own(self.me, own);
+        }
         if let Some(parent) = parent
             && let Some(report) = offload.report(self.me, parent)
         {

@@ -45,6 +45,7 @@ impl Mesh {
         self.open_tree(now, track)?;
         self.last_epoch = epoch;
         self.sign_deed(now, track, epoch, terms);
+        self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
         self.settle(now);
         Ok(epoch)
@@ -82,8 +83,15 @@ impl Mesh {
 
     /// The track that this node publishes has come to its end; it is served on.
     pub fn end_publish(&mut self, now: Instant, track: &TrackName) {
+        self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::EndPublish);
         self.settle(now);
+    }
+
+    fn note_recent(&mut self, track: &TrackName) {
+        if self.table().sparse_len() > 0 {
+            self.listing.note_recent(track);
+        }
     }
 
     /// Takes part in a track.
@@ -225,5 +233,6 @@ impl Mesh {
     pub(super) fn add_tree(&mut self, now: Instant, track: &TrackName) {
         let tree = Tree::new(self.me, track.clone(), self.config.tree.clone(), self.rng.fork(), now);
         self.trees.insert(track.clone(), tree);
+        self.note_demand(track);
     }
 }

@@ -22,6 +22,7 @@ impl Mesh {
             self.wanted.insert(peer);
         } else if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
             self.wanted.insert(peer);
+            self.links.note_dial(now);
             self.outputs.push_back(Output::Dial { peer, addresses });
         } else {
             self.tree_input(now, track, banyan_tree::Input::ConnectFailed { peer });
@@ -29,7 +30,8 @@ impl Mesh {
     }
 
     pub(super) fn reconcile(&mut self, now: Instant) {
-        let in_use = self.in_use();
+        // The trees of a crowd grow along the random links. To replace each one that they use would end in a full mesh.
+        let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.in_use() };
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
         for dial in self.connector.reconcile(now, self.gossip.table(), &self.links, random) {
             self.outputs.push_back(match dial {

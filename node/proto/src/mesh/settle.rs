@@ -23,6 +23,7 @@ impl Mesh {
             if self.gossip.table().revision() != self.table_seen {
                 self.table_seen = self.gossip.table().revision();
                 self.connector.wake(now + Duration::from_millis(20));
+                self.review_size();
                 self.all_trees(now, || banyan_tree::Input::TableChanged);
             }
             self.collect_trees(now);
@@ -32,8 +33,9 @@ impl Mesh {
                 break;
             }
             (self.row_changed, self.row_made, self.free_told) = (false, now, free);
+            self.review_size();
             let body = self.row_body();
-            self.gossip.handle_input(now, banyan_gossip::Input::Update(body));
+            self.gossip.update_extended(now, body, self.budget.extension(), self.budget.is_relaxed());
         }
         if let Some(feeders) = self.trees.take_feeders() {
             self.links.set_parents(now, feeders);
@@ -122,18 +124,20 @@ impl Mesh {
     }
 
     fn row_body(&mut self) -> RowBody {
-        let parts = self.trees.keyed().filter_map(|(track, key, tree)| Some((track.clone(), key, tree.entry()?)));
+        let part = |(track, key, tree)| Some((TrackName::clone(track), key, self.budget.entry(track, tree)?));
+        let parts: Vec<_> = self.trees.keyed().filter_map(part).collect();
         let table = self.gossip.table();
         // Peers of an earlier build know a track by the rows that list it.
         let plain = table.iter_live().filter(|row| row.more.is_none());
         let needed: BTreeSet<&TrackName> = plain.flat_map(|row| row.tracks.keys()).collect();
-        let (tracks, more) = self.listing.choose(parts.collect(), |track| needed.contains(track));
+        let (tracks, more) = self.listing.choose(parts, |track| needed.contains(track));
+        let free = self.budget.free(self.slots.free(), !tracks.is_empty());
         RowBody {
             label: self.config.label.clone(),
             addresses: self.addresses.clone(),
             tags: self.config.tags.clone(),
             capacity: self.slots.capacity(),
-            free: self.slots.free(),
+            free,
             relay: self.config.relay,
             tracks,
             more,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackKey, TrackName};
-use banyan_tree::{Output, Tree};
+use banyan_tree::{Output, Tree, unstable::Offers};
 
 /// All trees, by track.
 #[derive(Debug, Default)]
@@ -31,6 +31,7 @@ struct Place {
     key: TrackKey,
     wake: Option<Instant>,
     parent: Option<PeerId>,
+    offers: Offers,
 }
 
 impl Trees {
@@ -62,12 +63,17 @@ impl Trees {
         self.trees.iter().map(|(track, place)| (track, &place.tree))
     }
 
+    /// The trees of `tracks`, in their order.
+    pub(super) fn of<'a>(&'a self, tracks: &'a [TrackName]) -> impl Iterator<Item = (&'a TrackName, &'a Tree)> {
+        tracks.iter().filter_map(|track| Some((track, self.get(track)?)))
+    }
+
     /// Each tree with the number that stands for its track in digests.
     pub(super) fn keyed(&self) -> impl Iterator<Item = (&TrackName, TrackKey, &Tree)> {
         self.trees.iter().map(|(track, place)| (track, place.key, &place.tree))
     }
 
-    /// Grows whenever a tree comes or goes.
+    /// Grows whenever a tree comes or goes, or needs other [`Offers`].
     pub(super) const fn revision(&self) -> u64 {
         self.revision
     }
@@ -75,7 +81,8 @@ impl Trees {
     pub(super) fn insert(&mut self, track: TrackName, tree: Tree) {
         self.revision += 1;
         self.touched.insert(track.clone());
-        self.trees.insert(track.clone(), Place { tree, key: TrackKey::of(&track), wake: None, parent: None });
+        let key = TrackKey::of(&track);
+        self.trees.insert(track, Place { tree, key, wake: None, parent: None, offers: Offers::None });
     }
 
     pub(super) fn remove(&mut self, track: &TrackName) {
@@ -110,6 +117,8 @@ impl Trees {
             if let Some(output) = place.tree.poll_output() {
                 return Some((track.clone(), output));
             }
+            let offers = place.tree.offers();
+            self.revision += u64::from(std::mem::replace(&mut place.offers, offers) != offers);
             let now = (place.tree.poll_timeout(), place.tree.parent());
             let before = (std::mem::replace(&mut place.wake, now.0), std::mem::replace(&mut place.parent, now.1));
             let track = self.touched.pop_first().expect("there is one");

@@ -93,7 +93,9 @@ impl Whereabouts {
             let Some(entry) = entry.filter(|entry| !entry.volunteer || entry.children > 0) else { continue };
             if entry.depth.is_some() {
                 self.placed.insert(row.peer, None);
-            } else if let Some(since) = before.get(&row.peer).map(|since| since.unwrap_or(now)) {
+            } else if before.contains_key(&row.peer) || entry.parent.is_some() && mesh.table().is_sparse(&row.peer) {
+                // A sparse row did not list the place. Its entry names the lost parent instead.
+                let since = before.get(&row.peer).copied().flatten().unwrap_or(now);
                 self.placed.insert(row.peer, Some(since));
                 if mesh.allows(Right::Subscribe, track, &row.peer) {
                     self.until = self.until.max(Some(since + PATIENCE));

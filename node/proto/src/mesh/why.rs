@@ -7,7 +7,9 @@ use banyan_gossip::{PeerId, Row, TrackName};
 use banyan_tree::{Context, Step, Verdict};
 
 use super::{
-    Mesh, inspect,
+    Mesh,
+    census::Question,
+    inspect,
     select::{self, NotOne},
 };
 use crate::views::{
@@ -66,8 +68,9 @@ pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
             moves: Vec::new(),
         });
     };
+    let table = mesh.counted_table(&Question::Track(name.clone()));
     let explained =
-        tree.explain(now, &Context { peers: mesh.table(), slots: &mut mesh.slots().clone(), links: mesh.links() });
+        tree.explain(now, &Context { peers: &table, slots: &mut mesh.slots().clone(), links: mesh.links() });
     let past = |(ago, event)| Past { ago_ms: ms(ago), event: event_view(name, event) };
     Some(WhyTrack {
         track: name.to_string(),
@@ -134,7 +137,8 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
 /// # Errors
 /// [`NotOne::Unknown`] if its row is not known.
 pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, NotOne> {
-    let table = mesh.table();
+    let question = Question::Peer(*peer);
+    let table = mesh.counted_table(&question);
     let (row, status) = table.row(peer).zip(table.status(peer)).ok_or(NotOne::Unknown)?;
     let suspicion = mesh.gossip.suspicion(peer).map(|suspicion| Suspicion {
         by: suspicion.accusers.iter().map(|peer| inspect::name(mesh, peer)).collect(),
@@ -152,7 +156,7 @@ pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, No
         addresses: row.addresses.clone(),
         tags: row.tags.clone(),
         capacity: row.capacity,
-        slots_free: row.free,
+        slots_free: mesh.counted_slots(&question, row),
         relay: row.relay.as_str().to_owned(),
         uplink_bytes_per_s: row.uplink,
         suspicion,

@@ -25,7 +25,10 @@ impl Core {
                 let from = event.id.author.to_string();
                 self.emit(Event::User { id, from, name: event.name, payload: event.payload });
             }
-            mesh::Event::Tree(track, event) => self.on_tree_event(&track, event),
+            mesh::Event::Tree(track, event) => {
+                self.wake_track(&track);
+                self.on_tree_event(&track, event);
+            }
             mesh::Event::Liar(track, peer) => {
                 self.emit(Event::PeerLied { track: track.to_string(), peer_id: peer.to_string() });
             }

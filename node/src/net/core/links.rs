@@ -12,7 +12,7 @@ use crate::{
     mesh::{self, Control, Session, supersedes},
     net::{
         activity::Activity,
-        control::{self, FromLink, Hello, Outbox},
+        control::{self, FromLink, Hello, LinkMessage, Outbox},
         data,
         host::{self, ConnectionId, DialFailure, HostEvent, Multiaddr, Stream},
     },
@@ -310,7 +310,8 @@ impl Core {
         let current = self.links.get(&from.peer).is_some_and(|link| link.connection == from.connection);
         match from.message {
             // What a superseded connection still says was meant for this node all the same.
-            Some(message) if self.links.contains_key(&from.peer) => {
+            Some(LinkMessage::Extension(message)) => self.mesh.handle_extension(Instant::now(), from.peer, message),
+            Some(LinkMessage::Control(message)) if self.links.contains_key(&from.peer) => {
                 match &message {
                     Control::Probe(probe) => self.on_probe(from.peer, probe.clone()),
                     Control::Probed(probed) => self.on_probed(from.peer, probed.clone()),
@@ -323,16 +324,11 @@ impl Core {
         }
     }
 
-    pub(super) fn send(&mut self, to: PeerId, message: &Control) {
+    pub(super) fn send(&mut self, to: PeerId, message: &LinkMessage) {
         let Some(link) = self.links.get(&to) else {
             return;
         };
-        if !link.outbox.try_send(message)
-            && !matches!(
-                message,
-                Control::Gossip(_) | Control::Ping(_) | Control::Pong(_) | Control::Probe(_) | Control::Probed(_)
-            )
-        {
+        if !link.outbox.try_send(message) && !message.is_expendable() {
             tracing::debug!(peer = %to, "the peer does not keep up with control messages; closing its link");
             self.close_link(&to, "too slow for control messages");
             self.mesh.handle_input(Instant::now(), mesh::Input::LinkDown { peer: to });

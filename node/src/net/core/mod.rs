@@ -7,6 +7,7 @@
 
 mod addresses;
 mod book;
+mod census;
 mod change;
 mod events;
 pub(crate) mod figures;
@@ -31,11 +32,12 @@ use std::{
 use banyan_gossip::{Keys, PeerId, TrackName};
 use tokio::{
     sync::{mpsc, oneshot, watch},
+    task,
     time::sleep_until,
 };
 
 use super::{
-    control::{FromLink, Hello},
+    control::{FromLink, Hello, LinkMessage},
     data_dir::DataDir,
     event_log::EventLog,
     host::{Host, HostEvent, Multiaddr, Stream},
@@ -47,7 +49,7 @@ use super::{
     types::{From, NodeError},
 };
 use crate::{
-    mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog},
+    mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
     relay::{Opening, Terms, TrackConfig, memory::Shares, pull::Begin},
     views::{
         Event, OffloadView, Peers, Status, Tracks, TreeView,
@@ -57,6 +59,7 @@ use crate::{
 };
 use addresses::OwnAddresses;
 pub(crate) use book::BookKeeper;
+pub(crate) use census::Subject;
 pub(crate) use change::{ControlRequest, check_tags};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
@@ -76,13 +79,16 @@ use unreached::Unreached;
 #[derive(Debug)]
 pub(crate) enum Request {
     Publish(TrackName, Terms, oneshot::Sender<Result<Publisher, NodeError>>),
-    /// Whether the former publication of a track here has reached those that wait for it.
+    /// Whether a track may be published now: its former publication here has reached those that wait for it, and no peer that
+    /// may publish it has yet to answer.
     IsThrough(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
     Status(oneshot::Sender<Status>),
     Peers(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
     LookFor(TrackName),
+    /// Answered when the views of the subject are complete.
+    Census(Subject, oneshot::Sender<()>),
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
     Offload(TrackName, oneshot::Sender<Result<OffloadView, NodeError>>),
     Repairs(oneshot::Sender<Repairs>),
@@ -110,13 +116,13 @@ pub(crate) enum FromTask {
     /// A child said what it wants.
     ChildOpening { peer: PeerId, stream: Stream, opening: Opening },
     /// A feed has ended.
-    FeedEnded { track: TrackName, peer: PeerId, ticket: u64, reason: String },
+    FeedEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
     /// A stream was opened in advance, or could not be.
     SpareOpened { peer: PeerId, stream: Option<Stream> },
     /// A parent serves.
     PullOpened { track: TrackName, peer: PeerId, ticket: u64, begin: Begin },
     /// A pull has ended.
-    PullEnded { track: TrackName, peer: PeerId, ticket: u64, reason: String },
+    PullEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
     /// A parent passes on what the origin has not signed.
     ParentLied { track: TrackName, peer: PeerId },
     /// This node opened a session for streams, or could not.
@@ -211,6 +217,8 @@ pub(crate) struct Core {
     /// For how long nothing had come over links that are being closed.
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
+    /// Views that wait for a census.
+    counting: Vec<(Question, oneshot::Sender<()>)>,
     mismatches: Mismatches,
     unreached: Unreached,
     heartbeat: Option<Heartbeat>,
@@ -277,6 +285,7 @@ pub(crate) async fn run(parts: Parts) {
         repairs: RepairLog::new(started),
         silences: BTreeMap::new(),
         probes: Probes::default(),
+        counting: Vec::new(),
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),
         inbox,
@@ -364,11 +373,14 @@ impl Core {
 
     fn on_time(&mut self) {
         let now = Instant::now();
-        if self.mesh.poll_timeout().is_some_and(|at| at <= now) {
+        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        if is_due(self.mesh.poll_timeout()) || is_due(self.next_tick) {
             self.note_activity(now);
+        }
+        if is_due(self.mesh.poll_timeout()) {
             self.mesh.handle_timeout(now);
         }
-        if self.next_tick.is_some_and(|at| at <= now) {
+        if is_due(self.next_tick) {
             self.tend_tracks(now);
         }
         if let Some(heartbeat) = &mut self.heartbeat {
@@ -387,12 +399,16 @@ impl Core {
         // takes, now or later, is dropped with the answer and undoes what was done for it.
         match request {
             Request::Publish(track, terms, reply) => drop(reply.send(self.publish(track, terms))),
-            Request::IsThrough(track, reply) => drop(reply.send(self.is_through(&track))),
+            Request::IsThrough(track, reply) => {
+                let has_rivals = self.mesh.checks_rivals(Instant::now(), &track);
+                let _ = reply.send(self.is_through(&track) && !has_rivals);
+            }
             Request::Subscribe(track, from, reply) => drop(reply.send(self.subscribe(track, from))),
             Request::Status(reply) => drop(reply.send(self.status())),
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
+            Request::Census(subject, reply) => self.take_census(subject, reply),
             Request::Tree(track, reply) => {
                 self.mesh.look_for(Instant::now(), track.clone());
                 let tree = inspect::tree(&self.mesh, &track).ok_or(NodeError::UnknownTrack(track));
@@ -424,7 +440,9 @@ impl Core {
             FromTask::NotGreeted { dial, reason } => self.on_not_greeted(dial, &reason),
             FromTask::ChildOpening { peer, stream, opening } => self.on_child_opening(peer, stream, opening),
             FromTask::SpareOpened { peer, stream } => self.spares.opened(Instant::now(), peer, stream),
-            FromTask::FeedEnded { track, peer, ticket, reason } => self.on_feed_ended(track, peer, ticket, &reason),
+            FromTask::FeedEnded { track, peer, ticket, task, reason } => {
+                self.on_feed_ended(track, (peer, ticket), task, &reason)
+            }
             FromTask::PullOpened { track, peer, ticket, begin } => {
                 if let Some(local) = self.tracks.get_mut(&track) {
                     local.note_begin(peer, ticket, begin);
@@ -434,7 +452,9 @@ impl Core {
                 // Others may ask for a place at once: the tree has to know where the ring begins.
                 self.tend_track(now, &track);
             }
-            FromTask::PullEnded { track, peer, ticket, reason } => self.on_pull_ended(track, peer, ticket, reason),
+            FromTask::PullEnded { track, peer, ticket, task, reason } => {
+                self.on_pull_ended(track, (peer, ticket), task, reason)
+            }
             FromTask::ParentLied { track, peer } => {
                 self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
             }
@@ -454,14 +474,14 @@ impl Core {
     fn carry_out(&mut self) {
         while let Some(output) = self.mesh.poll_output() {
             match output {
-                mesh::Output::Send { to, message } => self.send(to, &message),
+                mesh::Output::Send { to, message } => self.send(to, &LinkMessage::Control(message)),
                 mesh::Output::Dial { peer, addresses } => self.dial_peer(peer, &addresses),
                 mesh::Output::DialBootstrap(index) => self.dial_bootstrap(index),
                 mesh::Output::CloseLink { peer, reason } => self.close_link(&peer, reason),
                 mesh::Output::PersistIncarnation(incarnation) => self.store_incarnation(incarnation),
                 mesh::Output::StreamsWanted { peer } => self.on_streams_wanted(peer),
                 mesh::Output::Open { track, parent, ticket, epoch, origin, terms, age, depth } => {
-                    self.open_pull(track, parent, ticket, Publication { epoch, origin, terms, age, depth });
+                    self.open_pull(track, parent, ticket, Publication { epoch, origin, terms, depth }, age);
                 }
                 mesh::Output::Close { track, parent, ticket, owed } => self.close_pull(&track, parent, ticket, owed),
                 mesh::Output::Serve { track, child, ticket } => self.serve(track, child, ticket),
@@ -473,6 +493,10 @@ impl Core {
                 mesh::Output::Left => self.left = true,
             }
         }
+        while let Some((to, message)) = self.mesh.poll_extension() {
+            self.send(to, &LinkMessage::Extension(message));
+        }
+        self.answer_counted();
         self.silences.clear();
     }
 

@@ -23,6 +23,7 @@ use crate::{
         message::{Probe, Probed, REACHED_MAX},
         select,
     },
+    net::control::LinkMessage,
     net::{
         host::{Multiaddr, Protocol},
         types::NodeError,
@@ -133,7 +134,7 @@ impl Core {
         if let Some(waiting) = self.probes.waiting.get_mut(&nonce) {
             waiting.sent = Some(now);
             let (peer, reach) = (waiting.peer, waiting.reach);
-            self.send(peer, &Control::Probe(Probe { nonce, reach, padding: Vec::new() }));
+            self.send(peer, &LinkMessage::Control(Control::Probe(Probe { nonce, reach, padding: Vec::new() })));
         }
     }
 
@@ -193,7 +194,7 @@ impl Core {
         let dialling = &mut self.probes.dialling_back;
         dialling.retain(|_, since| now.saturating_duration_since(*since) < 2 * DIAL_BACK);
         if !probe.reach || dialling.len() >= DIALS_BACK_MAX || dialling.contains_key(&from) {
-            return self.send(from, &Control::Probed(probed));
+            return self.send(from, &LinkMessage::Control(Control::Probed(probed)));
         }
         dialling.insert(from, now);
         let is_tcp = |address: &Multiaddr| address.iter().any(|part| matches!(part, Protocol::Tcp(_)));
@@ -211,7 +212,7 @@ impl Core {
 
     pub(super) fn on_dialled_back(&mut self, peer: PeerId, probed: Probed) {
         self.probes.dialling_back.remove(&peer);
-        self.send(peer, &Control::Probed(probed));
+        self.send(peer, &LinkMessage::Control(Control::Probed(probed)));
     }
 
     /// Whoever asked has given up.

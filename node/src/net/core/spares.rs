@@ -85,7 +85,10 @@ impl Core {
             return;
         }
         self.spares.due = Some(now + SPARES_TICK);
-        let backups = self.mesh.trees().flat_map(|(_, tree)| tree.backups());
+        // A light track in a crowd opens its stream on the link, which takes one round trip.
+        let dialling =
+            self.mesh.trees().filter(|(track, tree)| !tree.backups().is_empty() && !self.mesh.is_light_in_crowd(track));
+        let backups = dialling.flat_map(|(_, tree)| tree.backups());
         let linked = backups.filter(|peer| self.links.contains_key(*peer));
         let wanted = linked.copied().take(SPARES_MAX).collect();
         for peer in self.spares.renew(now, &wanted) {

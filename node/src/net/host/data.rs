@@ -21,7 +21,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A connection that closes sooner than this was refused by the remote: an idle one lasts longer.
 const YOUNG: Duration = Duration::from_secs(5);
 /// Most streams that wait for the data connection of one peer.
-const WAITING_MAX: usize = 1024;
+const WAITING_MAX: usize = super::DATA_STREAMS;
 
 /// What to do for a request.
 #[derive(Debug)]

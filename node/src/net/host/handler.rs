@@ -154,11 +154,11 @@ impl Handler {
         match kind {
             Kind::Control if self.role == Role::Listener && !self.has_control => {
                 self.has_control = true;
-                let stream = Stream::new(stream, Arc::new(()), self.same_machine);
+                let stream = Stream::new(stream, Arc::new(()), self.same_machine, self.has_control);
                 self.tell(Event::Control { stream, dialer: false });
             }
             Kind::Bulk(bulk) if self.has_room(&self.inbound) => {
-                let stream = Stream::new(stream, Arc::clone(&self.inbound), self.same_machine);
+                let stream = Stream::new(stream, Arc::clone(&self.inbound), self.same_machine, self.has_control);
                 self.tell(Event::Bulk(bulk, stream));
             }
             Kind::Control => tracing::debug!("a second control stream, or one from the listener, is reset"),
@@ -169,11 +169,11 @@ impl Handler {
     fn on_outbound(&mut self, request: Request, stream: libp2p::Stream) {
         match request {
             Request::Control => {
-                let stream = Stream::new(stream, Arc::new(()), self.same_machine);
+                let stream = Stream::new(stream, Arc::new(()), self.same_machine, self.has_control);
                 self.tell(Event::Control { stream, dialer: true });
             }
             Request::Data { reply, slot } => {
-                let _ = reply.send(Ok(Stream::new(stream, slot, self.same_machine))); // who asked may have given up
+                let _ = reply.send(Ok(Stream::new(stream, slot, self.same_machine, self.has_control))); // who asked may have given up
             }
         }
     }

@@ -98,9 +98,12 @@ pub struct Limits {
     pub data_streams: usize,
 }
 
+/// Data streams of a connection: one for each track that a node may follow, and some for trials, loans and typed streams.
+const DATA_STREAMS: usize = crate::mesh::TRACKS_MAX + 32;
+
 impl Default for Limits {
     fn default() -> Self {
-        Self { connections_per_peer: 8, connections: 1000, pending_incoming: 128, data_streams: 1024 }
+        Self { connections_per_peer: 8, connections: 1000, pending_incoming: 128, data_streams: DATA_STREAMS }
     }
 }
 

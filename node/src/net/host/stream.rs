@@ -20,13 +20,15 @@ pub struct Stream {
     inner: libp2p::Stream,
     drives: bool,
     same_machine: bool,
+    /// Whether the connection also carries a control stream.
+    on_link: bool,
     /// Counted by the connection's handler.
     _slot: Arc<()>,
 }
 
 impl Stream {
-    pub(super) fn new(inner: libp2p::Stream, slot: Arc<()>, same_machine: bool) -> Self {
-        Self { inner, drives: false, same_machine, _slot: slot }
+    pub(super) fn new(inner: libp2p::Stream, slot: Arc<()>, same_machine: bool, on_link: bool) -> Self {
+        Self { inner, drives: false, same_machine, on_link, _slot: slot }
     }
 
     /// Whether the peer runs on this machine, so that what it is sent uses no link.
@@ -36,8 +38,9 @@ impl Stream {
 
     /// From now on, what comes for the stream's connection wakes whoever reads the stream, without another task between.
     /// Until the stream is dropped, that task must read on soon whenever it is woken, or pause by a read into an empty buffer.
+    /// No stream drives the connection of a link: control messages must not depend on its reader.
     pub(crate) const fn drive(&mut self) {
-        self.drives = true;
+        self.drives = !self.on_link;
     }
 }
 

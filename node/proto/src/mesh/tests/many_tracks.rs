@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use banyan_gossip::{PeerId, TrackName};
 
-use super::World;
+use super::{World, drawn_seeds};
 use crate::{
     mesh::{Control, Input, Output, RequestError, TRACKS_MAX, inspect},
     relay::Terms,
 };
 
-fn name(index: usize) -> TrackName {
+pub(super) fn name(index: usize) -> TrackName {
     TrackName::new(&format!("cam/{index:03}")).expect("valid")
 }
 
-fn publish(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
+pub(super) fn publish(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
     let now = world.now;
     for index in tracks {
         world.mesh(node).publish(now, &name(index), Terms::default()).expect("publishes");
@@ -22,7 +22,7 @@ fn publish(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
     world.collect();
 }
 
-fn subscribe(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
+pub(super) fn subscribe(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
     let now = world.now;
     for index in tracks {
         world.mesh(node).subscribe(now, &name(index)).expect("subscribes");
@@ -31,7 +31,7 @@ fn subscribe(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
 }
 
 /// How many of these tracks a node is fed.
-fn fed(world: &mut World, node: usize, tracks: std::ops::Range<usize>) -> usize {
+pub(super) fn fed(world: &mut World, node: usize, tracks: std::ops::Range<usize>) -> usize {
     let mesh = world.mesh(node);
     tracks.filter(|index| mesh.tree(&name(*index)).is_some_and(|tree| tree.depth().is_some())).count()
 }
@@ -61,20 +61,49 @@ fn a_subscriber_that_waits_finds_a_track_that_comes_unlisted() {
     assert_eq!(fed(&mut world, 2, 60..100), 40, "within the time for which everything is kept");
 }
 
+/// The mesh has room whenever two slots a node are open to joins: a ring through all nodes takes one.
 #[test]
-fn everyone_follows_a_hundred_tracks_with_few_slots() {
-    let mut world = World::new(12, |config| config.capacity = Some(7));
+fn everyone_follows_all_tracks_with_few_slots() {
+    for seed in drawn_seeds(6) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (nodes, each, capacity) = (rng.usize(6..=14), rng.usize(1..=5), rng.u16(3..=7));
+        let mut world = World::seeded(seed, nodes, |config| config.capacity = Some(capacity));
+        world.run(Duration::from_secs(2));
+        let (tracks, publishes_first) = (nodes * each, rng.bool());
+        for publishes in [publishes_first, !publishes_first] {
+            for node in 0..nodes {
+                if publishes {
+                    publish(&mut world, node, node * each..(node + 1) * each);
+                } else {
+                    // A node that follows a track already can publish it.
+                    subscribe(&mut world, node, 0..tracks);
+                }
+                world.run(Duration::from_millis(rng.u64(0..40)));
+            }
+        }
+        world.run(Duration::from_secs(20));
+        for node in 0..nodes {
+            assert_eq!(
+                fed(&mut world, node, 0..tracks),
+                tracks,
+                "seed {seed}: node {node} of {nodes}, {capacity} slots"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_name_that_a_peer_publishes_unlisted_is_refused_once_the_peer_has_answered() {
+    let mut world = World::new(3, |_| {});
     world.run(Duration::from_secs(2));
-    for node in 0..12 {
-        publish(&mut world, node, node * 5..node * 5 + 5);
-    }
-    for node in 0..12 {
-        subscribe(&mut world, node, 0..60);
-    }
-    world.run(Duration::from_secs(20));
-    for node in 0..12 {
-        assert_eq!(fed(&mut world, node, 0..60), 60, "{node}");
-    }
+    publish(&mut world, 1, 0..50);
+    world.run(Duration::from_secs(2));
+    let (now, first) = (world.now, world.order[1]);
+    assert!(world.mesh(2).checks_rivals(now, &name(49)));
+    world.run(Duration::from_millis(200));
+    let now = world.now;
+    assert!(!world.mesh(2).checks_rivals(now, &name(49)));
+    assert_eq!(world.mesh(2).publish(now, &name(49), Terms::default()), Err(RequestError::PublishedBy(first)));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Meshes of machines in virtual time, with links and data streams that obey.
 
 mod bounds;
+mod crowd;
 mod many_tracks;
 mod power_cut;
 mod volunteers;
@@ -14,13 +15,18 @@ use std::{
 
 use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 
-use super::{Config, Control, Event, Input, Mesh, Output};
+use super::{Config, Control, Event, Input, Mesh, Output, unstable::Extension};
 use crate::relay::Terms;
 
 const LATENCY: Duration = Duration::from_millis(1);
 
 enum Do {
     Input(PeerId, Box<Input>),
+    Extension {
+        from: PeerId,
+        to: PeerId,
+        message: Extension,
+    },
     Dial {
         from: PeerId,
         to: PeerId,
@@ -37,6 +43,7 @@ enum Do {
 
 struct World {
     now: Instant,
+    seed: u64,
     nodes: BTreeMap<PeerId, Mesh>,
     order: Vec<PeerId>,
     /// The number of the machine on which each runs, which makes its address.
@@ -52,12 +59,21 @@ struct World {
     sequence: u64,
     dials: Vec<(PeerId, PeerId)>,
     pings: Vec<(PeerId, PeerId)>,
+    /// Bytes of all control messages so far.
+    sent_bytes: usize,
     events: Vec<(PeerId, Event)>,
     left: BTreeSet<PeerId>,
 }
 
 fn track() -> TrackName {
     TrackName::new("feed").expect("valid")
+}
+
+/// Seeds that differ from run to run; `BANYAN_SEED` names the first, to repeat a failure. `BANYAN_SEEDS` replaces `count`.
+fn drawn_seeds(count: u64) -> std::ops::Range<u64> {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
+    let first = number("BANYAN_SEED").unwrap_or_else(|| fastrand::u64(..1 << 32));
+    first..first + number("BANYAN_SEEDS").unwrap_or(count)
 }
 
 fn pair(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
@@ -71,9 +87,15 @@ fn address(machine: usize) -> String {
 impl World {
     /// Nodes whose bootstrap address is that of the first.
     fn new(count: usize, configure: impl Fn(&mut Config)) -> Self {
+        Self::seeded(0, count, configure)
+    }
+
+    /// The same with other random choices for each `seed`.
+    fn seeded(seed: u64, count: usize, configure: impl Fn(&mut Config)) -> Self {
         let now = Instant::now();
         let mut world = Self {
             now,
+            seed,
             nodes: BTreeMap::new(),
             order: Vec::new(),
             machines: BTreeMap::new(),
@@ -85,6 +107,7 @@ impl World {
             sequence: 0,
             dials: Vec::new(),
             pings: Vec::new(),
+            sent_bytes: 0,
             events: Vec::new(),
             left: BTreeSet::new(),
         };
@@ -100,7 +123,7 @@ impl World {
         let mut config = Config::new(MeshName::new("test").expect("valid"));
         config.bootstraps = 1;
         configure(&mut config);
-        let rng = fastrand::Rng::with_seed(index as u64);
+        let rng = fastrand::Rng::with_seed(self.seed.wrapping_mul(1_000).wrapping_add(index as u64));
         let mut mesh = Mesh::new(LocalPeer { peer, incarnation }, config, Arc::new(keys), rng, self.now);
         let machine = *self.machines.entry(peer).or_insert(index);
         mesh.handle_input(self.now, Input::Addresses(vec![address(machine)]));
@@ -172,6 +195,12 @@ impl World {
             while let Some(output) = self.nodes.get_mut(&peer).and_then(Mesh::poll_output) {
                 self.carry_out(peer, output);
             }
+            while let Some((to, message)) = self.nodes.get_mut(&peer).and_then(Mesh::poll_extension) {
+                let message = Extension::decode(&message.encode()).expect("it is one").expect("it can be read");
+                if self.links.contains(&pair(peer, to)) && !self.cut.contains(&peer) && !self.cut.contains(&to) {
+                    self.later(Do::Extension { from: peer, to, message });
+                }
+            }
         }
     }
 
@@ -181,7 +210,9 @@ impl World {
                 if matches!(message, Control::Ping(_)) {
                     self.pings.push((me, to));
                 }
-                let message = Control::decode(&message.encode()).expect("what is encoded can be decoded");
+                let bytes = message.encode();
+                self.sent_bytes += bytes.len();
+                let message = Control::decode(&bytes).expect("what is encoded can be decoded");
                 let cut = self.cut.contains(&me) || self.cut.contains(&to);
                 if !self.links.contains(&pair(me, to)) {
                     return;
@@ -267,6 +298,12 @@ impl World {
             if queued == Some(next) {
                 match self.queue.pop_first().expect("there is one").1 {
                     Do::Input(peer, input) => self.input(peer, *input),
+                    Do::Extension { from, to, message } => {
+                        if let Some(mesh) = self.nodes.get_mut(&to) {
+                            mesh.handle_extension(self.now, from, message);
+                        }
+                        self.collect();
+                    }
                     Do::Dial { from, to, bootstrap } => self.dial(from, to, bootstrap),
                     Do::WrongPeer { from, expected, found, addresses } => {
                         self.input(from, Input::DialFailed { peer: expected, unreachable: false });
@@ -438,13 +475,19 @@ fn a_crash_of_a_relay_is_repaired_at_once_and_the_subtree_stays() {
 }
 
 #[test]
-fn a_silent_parent_is_left_in_less_than_half_a_second() {
+fn a_silent_parent_of_a_fast_track_is_left_in_less_than_half_a_second() {
     let mut world = World::new(12, narrow);
     world.run(Duration::from_secs(1));
     world.publish_and_subscribe(1);
     world.run(Duration::from_secs(2));
     let relay = world.relay(1);
     let children = world.children(relay);
+    for _ in 0..25 {
+        world.run(Duration::from_millis(40));
+        for child in &children {
+            world.input(world.order[*child], Input::Heard { peer: world.order[relay], at: world.now, times: 1 });
+        }
+    }
     world.cut.insert(world.order[relay]);
     world.run(Duration::from_millis(450));
     for child in children {
@@ -469,7 +512,8 @@ fn a_relay_that_stalls_is_left_but_neither_unlinked_nor_suspected() {
     let children = world.children(relay);
     world.events.clear();
     world.cut.insert(world.order[relay]);
-    world.run(Duration::from_secs(2));
+    // The track is silent, which gives its parents two seconds.
+    world.run(Duration::from_millis(2_100));
     for child in children {
         assert!(world.parent(child).is_some_and(|parent| parent != relay), "{child} still hangs on");
     }
@@ -500,10 +544,18 @@ fn pings_are_for_silence_and_now_and_then_for_the_round_trip_time() {
     world.run(Duration::from_secs(60));
     for child in 1..3 {
         let parent = world.parent(child).expect("attached");
-        let pair = (world.order[child], world.order[parent]);
-        let pings = world.pings.iter().filter(|ping| **ping == pair).count();
-        assert!((1..5).contains(&pings), "{pings} pings in a minute to a parent that pulses");
+        let link = pair(world.order[child], world.order[parent]);
+        let pings = world.pings.iter().filter(|(from, to)| pair(*from, *to) == link).count();
+        assert!((40..70).contains(&pings), "{pings} pings in a minute on the link of a silent track");
     }
+    world.pings.clear();
+    let (child, parent) = (world.order[1], world.order[0]);
+    for _ in 0..600 {
+        world.input(child, Input::Heard { peer: parent, at: world.now, times: 1 });
+        world.run(Duration::from_millis(100));
+    }
+    let pings = world.pings.iter().filter(|ping| **ping == (child, parent)).count();
+    assert!((1..5).contains(&pings), "{pings} pings in a minute to a parent whose objects come");
 }
 
 #[test]

@@ -24,7 +24,7 @@ mod train;
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{Load, Right, State, Stripes, Tree};
+use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
 
 pub(super) use gauge::Uplink;
 use gauge::{DOUBTFUL_FOR, DOUBTFUL_FOR_EACH, Expected};
@@ -77,6 +77,11 @@ pub struct Flow {
 /// Time between two samples at least.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
+/// Whether a paced track is so heavy that uplinks, and not slots, may limit the children of a node.
+fn strains(load: &Load) -> bool {
+    !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
+}
+
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
     #[must_use]
@@ -101,10 +106,13 @@ impl Mesh {
     /// Takes a sample of what went out, and fits the trees to the uplink.
     pub(super) fn on_traffic(&mut self, now: Instant, traffic: &Traffic) {
         self.sound(now);
+        // A track that the sample leaves out is silent: it takes nothing of the uplink.
+        let sampled = traffic.tracks.iter().map(|carried| &carried.track);
+        let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
         let trees = &self.trees;
         let need =
             |track: &TrackName| trees.get(track).map(Tree::load).filter(|load| !load.takes_all()).map(|load| load.rate);
-        let expected = self.expected(now);
+        let expected = self.expected(now, &tracks);
         let (mut slow, mut measured) = self.uplink.note(now, traffic, need, expected);
         if let Some(carries) = self.sounding.found.take().filter(|_| self.uplink.carries.is_none()) {
             self.uplink.on_sounded(carries, need);
@@ -125,15 +133,14 @@ impl Mesh {
                 self.outputs.push_back(Output::Event(Event::SlowChild(track, peer)));
             }
         }
-        let tracks: Vec<TrackName> = self.trees.keys().cloned().collect();
         for track in &tracks {
-            if let Some(load) = self.load_of(now, track) {
+            if let Some(load) = self.load_of(now, track).filter(|load| self.is_ready_for(now, track, load)) {
                 self.tree_input(now, track, banyan_tree::Input::Load(load));
             }
         }
-        let staying = |trees: &Trees| trees.values().map(|tree| usize::from(tree.staying())).sum();
+        let staying = |trees: &Trees| trees.of(&tracks).map(|(_, tree)| usize::from(tree.staying())).sum();
         let before: usize = staying(&self.trees);
-        let uses: Vec<Use> = self.trees.iter().map(|(track, tree)| self.use_of(now, track, tree)).collect();
+        let uses: Vec<Use> = self.trees.of(&tracks).map(|(track, tree)| self.use_of(now, track, tree)).collect();
         self.uplink.grow(now, uses.iter().any(|of| of.wanted));
         let share_out = self.uplink.is_to_be_shared_out(now, measured, uses.iter().map(|of| of.rate).sum());
         let fitting = self.uplink.share(&uses, share_out);
@@ -153,9 +160,19 @@ impl Mesh {
         self.watch_hunger(now);
     }
 
+    /// Whether the origin of `track` may pass `load` on. A tree that fills uplinks is laid out by the rows of all its members, so
+    /// their roll is called. A chain or stripes wait for the rows: their shape depends on the number of members.
+    fn is_ready_for(&mut self, now: Instant, track: &TrackName, load: &Load) -> bool {
+        let is_shaped = load.takes_all() || load.stripes.is_some();
+        let is_fitted = is_shaped || strains(&Load { uplink: self.uplink(), ..*load });
+        !is_fitted || self.call_roll(now, track) || !is_shaped
+    }
+
     /// Returns whether the uplink has turned out to be full although few children lag.
     fn check_headroom(&mut self, now: Instant) -> bool {
-        match self.headroom.step(now, self.uplink.doubt(now, self.headroom.is_checking()), &mut self.rng) {
+        let is_heavy = || self.trees.values().any(|tree| !tree.load().is_light());
+        let doubt = self.uplink.doubt(now, self.headroom.is_checking()).filter(|_| is_heavy());
+        match self.headroom.step(now, doubt, &mut self.rng) {
             Some(Step::Send(train)) => train.probes().for_each(|(to, probe)| self.send(to, probe)),
             Some(Step::Full(carries)) => {
                 self.uplink.on_full(now, carries);
@@ -167,17 +184,17 @@ impl Mesh {
     }
 
     /// What the children need, and what this node's uplink is believed to carry if it was never measured.
-    fn expected(&self, now: Instant) -> Expected {
-        let uses = || self.trees.iter().map(|(track, tree)| self.use_of(now, track, tree));
-        let believed = self.uplink.carries().or_else(|| uses().filter_map(|of| of.believed).min());
+    fn expected(&self, now: Instant, tracks: &[TrackName]) -> Expected {
+        let uses: Vec<Use> = self.trees.of(tracks).map(|(track, tree)| self.use_of(now, track, tree)).collect();
+        let believed = self.uplink.carries().or_else(|| uses.iter().filter_map(|of| of.believed).min());
         let nodes = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
         let children: Vec<PeerId> =
-            self.trees.values().flat_map(|tree| tree.children().map(|(peer, _)| peer)).collect();
+            self.trees.of(tracks).flat_map(|(_, tree)| tree.children().map(|(peer, _)| peer)).collect();
         let measured = || children.iter().filter_map(|peer| self.table().live(peer)).filter(|row| row.uplink.is_some());
         Expected {
             believed,
             known: shape::usual_uplink(measured()).filter(|_| 4 * measured().count() >= 3 * children.len()),
-            needs: uses().map(|of| of.takes()).fold(0, u64::saturating_add),
+            needs: uses.iter().map(|of| of.takes()).fold(0, u64::saturating_add),
             news: DOUBTFUL_FOR_EACH.saturating_mul(nodes).min(DOUBTFUL_FOR),
         }
     }
@@ -196,9 +213,14 @@ impl Mesh {
         }
         // Small changes are no news; but a child more or less may depend on a few percent more.
         let rate = pace.rate(now);
-        let is_news = rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9;
+        let is_news = if rate.max(before.rate) < LIGHT_BYTES_PER_S {
+            // Each change costs a light track a pulse on every edge, and its pauses are no change.
+            rate > before.rate * 2 || rate > 0 && rate * 4 < before.rate
+        } else {
+            rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9
+        };
         let rate = if is_news { rate } else { before.rate };
-        let full = before.full || self.uplink.is_strained();
+        let full = before.full || self.uplink.is_strained() && rate >= LIGHT_BYTES_PER_S;
         let load = Load { rate, full, ..Load::default() };
         // Most tracks are so light that nobody need count their followers.
         let own = self.uplink.carries().filter(|own| rate > own / u64::from(CAPACITY_CEILING));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 use banyan_tree::{State, Tree};
 
-use super::{shape, train::Train};
+use super::{shape, strains, train::Train};
 use crate::mesh::{Mesh, message::Probed};
 
 /// Most peers that are tried.
@@ -59,7 +59,7 @@ impl Mesh {
         }
         let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);
         let loads = || followed().map(Tree::load).filter(|load| load.rate > 0 && !load.takes_all());
-        if !loads().any(|load| load.full || load.uplink.is_some()) {
+        if !loads().any(|load| strains(&load)) {
             return;
         }
         let rate = loads().map(|load| load.rate).max().unwrap_or(0);

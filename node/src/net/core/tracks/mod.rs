@@ -1,6 +1,7 @@
 //! The tracks of the node: publishing and subscribing.
 
 mod loans;
+mod rest;
 mod routes;
 mod tending;
 mod traffic;
@@ -15,7 +16,10 @@ use banyan_gossip::{PeerId, TrackName};
 use tokio::task::AbortHandle;
 
 pub(super) use self::routes::Publication;
-use self::routes::{Feeding, Pulling};
+use self::{
+    rest::Rest,
+    routes::{Feeding, Pulling},
+};
 use super::{Core, TRACK_TICK};
 use crate::{
     mesh::{RequestError, Whereabouts, inspect, offload::Volume},
@@ -39,7 +43,7 @@ const HEARD: Duration = Duration::from_millis(500);
 pub(in crate::net) const THROUGH_MAX: Duration = Duration::from_secs(2);
 
 /// Names a data stream: the peer at the other end and the parent's ticket.
-type StreamKey = (PeerId, u64);
+pub(super) type StreamKey = (PeerId, u64);
 
 /// A track in which this node has a part.
 #[derive(Debug)]
@@ -77,6 +81,10 @@ pub(super) struct LocalTrack {
     provided: bool,
     pub(super) repair: Option<Repair>,
     switch: Option<Switch>,
+    /// Set while nothing happens on the track.
+    rest: Option<Rest>,
+    /// When something last happened, and the bytes that had arrived by then.
+    active: (Instant, u64),
 }
 
 /// A repair whose first object is awaited.
@@ -112,6 +120,8 @@ impl LocalTrack {
             provided: false,
             repair: None,
             switch: None,
+            rest: None,
+            active: (now, 0),
         }
     }
 
@@ -138,7 +148,7 @@ impl LocalTrack {
 
     pub(super) fn note_begin(&mut self, parent: PeerId, ticket: u64, begin: Begin) {
         if let Some(pulling) = self.pulls.get_mut(&(parent, ticket)) {
-            pulling.begin = Some(begin);
+            (pulling.begin, pulling.replaced) = (Some(begin), None);
         }
     }
 
@@ -150,7 +160,7 @@ impl LocalTrack {
 
 impl Drop for LocalTrack {
     fn drop(&mut self) {
-        self.pulls.values().for_each(|pulling| pulling.task.abort());
+        self.pulls.values().for_each(Pulling::abort);
         self.feeds.values().for_each(|feeding| feeding.task.abort());
         self.borrowers.iter().for_each(|(_, task)| task.abort());
     }
@@ -160,7 +170,16 @@ impl Core {
     fn local_track(&mut self, track: &TrackName) -> &mut LocalTrack {
         let now = Instant::now();
         self.next_tick.get_or_insert(now + TRACK_TICK);
-        self.tracks.entry(track.clone()).or_insert_with(|| LocalTrack::new(track.clone(), now))
+        let local = self.tracks.entry(track.clone()).or_insert_with(|| LocalTrack::new(track.clone(), now));
+        local.rest = None;
+        local
+    }
+
+    /// Has a track looked after at the next tick, also if it rests.
+    pub(super) fn wake_track(&mut self, track: &TrackName) {
+        if let Some(local) = self.tracks.get_mut(track) {
+            local.rest = None;
+        }
     }
 
     pub(super) fn publish(&mut self, track: TrackName, terms: Terms) -> Result<Publisher, NodeError> {
@@ -194,8 +213,9 @@ impl Core {
     pub(super) fn is_through(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };
+        let is_heard = local.shared.lock().epochs.age(Instant::now()).is_none_or(|age| age >= self.mesh.crowd_delay());
         local.ended.is_some_and(|at| at.elapsed() >= THROUGH_MAX)
-            || !self.mesh.is_awaited(track, line.epoch) && line.lock().is_read()
+            || !self.mesh.is_awaited(track, line.epoch) && is_heard && line.lock().is_read()
     }
 
     fn scope(&self, track: &TrackName, epoch: u64, origin: PeerId) -> Scope {

@@ -9,11 +9,14 @@ use banyan_gossip::{PeerId, Role, TrackName};
 use banyan_tree::Tree;
 use tokio::{
     sync::{mpsc, oneshot},
-    task::AbortHandle,
+    task::{self, AbortHandle},
     time::timeout,
 };
 
-use super::super::{Core, FromTask};
+use super::{
+    super::{Core, FromTask},
+    StreamKey,
+};
 use crate::{
     mesh,
     net::{
@@ -35,7 +38,6 @@ pub(in crate::net::core) struct Publication {
     pub(in crate::net::core) epoch: u64,
     pub(in crate::net::core) origin: PeerId,
     pub(in crate::net::core) terms: Terms,
-    pub(in crate::net::core) age: Option<Duration>,
     pub(in crate::net::core) depth: u8,
 }
 
@@ -49,6 +51,10 @@ pub(super) struct Feeding {
     pub(super) remote: bool,
     /// Bytes that were given to the child's connections when traffic was last sampled.
     pub(super) written: u64,
+    /// For how long they had been blocked by then.
+    pub(super) blocked: Duration,
+    /// Whether the child gets only what the others leave.
+    pub(super) deferred: bool,
 }
 
 impl Feeding {
@@ -73,29 +79,60 @@ pub(super) struct Pulling {
     /// Where the stream began, once it is open.
     pub(super) begin: Option<Begin>,
     pub(super) loans: Loans,
+    /// What is pulled, if the stream was opened on the link's connection.
+    on_link: Option<Publication>,
+    /// The stream on the link's connection whose place this one takes. It ends once this one is open.
+    pub(super) replaced: Option<Box<Self>>,
+}
+
+impl Pulling {
+    pub(super) fn abort(&self) {
+        self.task.abort();
+        self.replaced.iter().for_each(|replaced| replaced.abort());
+    }
 }
 
 impl Core {
     // --- Pulling from parents ----------------------------------------------------------------
 
+    /// `age`: how long ago the publication began, if the parent says so.
     pub(in crate::net::core) fn open_pull(
         &mut self,
         track: TrackName,
         parent: PeerId,
         ticket: u64,
         publication: Publication,
+        age: Option<Duration>,
     ) {
-        let Publication { epoch, origin, terms, age, depth } = publication;
-        let scope = self.scope(&track, epoch, origin);
-        let wanted = Wanted { ticket, scope, terms, depth, keys: Arc::clone(&self.keys) };
-        let (addresses, spare) = (self.addresses_of(&parent), self.spares.take(&parent));
-        let activity = self.links.get(&parent).map(|link| Arc::clone(&link.activity)).unwrap_or_default();
-        let (host, tasks, config) = (self.host.clone(), self.tasks.clone(), self.track_config);
+        let Publication { epoch, origin, .. } = publication;
         let ended = self.mesh.table().live(&origin).and_then(|row| row.tracks.get(&track));
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
-        let local = self.local_track(&track);
+        self.local_track(&track).shared.lock().epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
+        // A parent of version 0.1.0 could not move the stream to another connection later.
+        let on_link = self.mesh.is_light_in_crowd(&track) && self.mesh.table().extension(&parent).is_some();
+        self.spawn_pull(&track, (parent, ticket), publication, on_link);
+    }
+
+    /// The track has turned out to be heavy: its streams move from links to data connections, where they delay no heartbeat.
+    pub(super) fn leave_links(&mut self, track: &TrackName) {
+        let pulls = self.tracks.get(track).into_iter().flat_map(|local| &local.pulls);
+        let open = pulls.filter_map(|(key, pulling)| Some((*key, pulling.begin.and(pulling.on_link)?)));
+        for (key, publication) in open.collect::<Vec<_>>() {
+            self.spawn_pull(track, key, publication, false);
+        }
+    }
+
+    fn spawn_pull(&mut self, track: &TrackName, (parent, ticket): StreamKey, publication: Publication, on_link: bool) {
+        let Publication { epoch, origin, terms, depth } = publication;
+        let scope = self.scope(track, epoch, origin);
+        let wanted = Wanted { ticket, scope, terms, depth, keys: Arc::clone(&self.keys) };
+        // Without an address the host dials no data connection.
+        let addresses = if on_link { Vec::new() } else { self.addresses_of(&parent) };
+        let spare = self.spares.take(&parent);
+        let activity = self.links.get(&parent).map(|link| Arc::clone(&link.activity)).unwrap_or_default();
+        let (host, tasks, config) = (self.host.clone(), self.tasks.clone(), self.track_config);
+        let local = self.local_track(track);
         let shared = Arc::clone(&local.shared);
-        shared.lock().epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
         let (name, (leave, left)) = (track.clone(), oneshot::channel());
         let (loans, answers) = Loans::new(parent);
         let inputs = Inputs { leave: left, answers };
@@ -120,9 +157,13 @@ impl Core {
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "opening the data stream timed out".to_owned(),
             };
-            let _ = tasks.send(FromTask::PullEnded { track: name, peer: parent, ticket, reason }).await;
+            let _ =
+                tasks.send(FromTask::PullEnded { track: name, peer: parent, ticket, task: task::id(), reason }).await;
         });
-        local.pulls.insert((parent, ticket), Pulling { task: task.abort_handle(), leave, begin: None, loans });
+        let replaced = local.pulls.remove(&(parent, ticket)).map(Box::new);
+        let (task, on_link) = (task.abort_handle(), on_link.then_some(publication));
+        let begin = replaced.as_ref().and_then(|replaced| replaced.begin);
+        local.pulls.insert((parent, ticket), Pulling { task, leave, begin, loans, on_link, replaced });
     }
 
     pub(in crate::net::core) fn addresses_of(&self, peer: &PeerId) -> Vec<Multiaddr> {
@@ -132,7 +173,7 @@ impl Core {
     pub(in crate::net::core) fn close_pull(&mut self, track: &TrackName, parent: PeerId, ticket: u64, owed: bool) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         match local.pulls.remove(&(parent, ticket)) {
-            Some(pulling) if owed => pulling.task.abort(),
+            Some(pulling) if owed => pulling.abort(),
             // Another parent does not keep what its children had consumed before this node came.
             Some(pulling) => {
                 let begun = local.pulls.values().filter_map(|other| other.begin);
@@ -143,9 +184,17 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn on_pull_ended(&mut self, track: TrackName, peer: PeerId, ticket: u64, reason: String) {
-        let pulled = self.tracks.get_mut(&track).and_then(|local| local.pulls.remove(&(peer, ticket)));
-        if pulled.is_some() {
+    pub(in crate::net::core) fn on_pull_ended(
+        &mut self,
+        track: TrackName,
+        key: StreamKey,
+        task: task::Id,
+        reason: String,
+    ) {
+        let Some(local) = self.tracks.get_mut(&track) else { return };
+        if local.pulls.get(&key).is_some_and(|pulling| pulling.task.id() == task) {
+            local.pulls.remove(&key);
+            let (peer, ticket) = key;
             tracing::debug!(%track, parent = %peer, reason, "the stream from the parent ended");
             let input = mesh::Input::ParentClosed { track, peer, ticket, reason };
             self.mesh.handle_input(Instant::now(), input);
@@ -162,10 +211,14 @@ impl Core {
         let Some(local) = self.tracks.get_mut(&track) else {
             return;
         };
-        if local.feeds.contains_key(&(peer, ticket)) || local.waiting.contains_key(&(peer, ticket)) {
+        if local.waiting.contains_key(&(peer, ticket)) {
             return;
         }
         local.waiting.insert((peer, ticket), (stream, opening));
+        if local.feeds.contains_key(&(peer, ticket)) {
+            // The child moves its stream to another connection. The tree notices nothing.
+            return self.serve(track, peer, ticket);
+        }
         self.mesh.handle_input(Instant::now(), mesh::Input::ChildOpened { track, peer, ticket });
     }
 
@@ -190,14 +243,18 @@ impl Core {
         }
         let sent = Arc::clone(local.sent.entry(child).or_default());
         let (remote, written) = (!stream.is_same_machine(), sent.written());
+        let blocked = sent.blocked.total(Instant::now());
         stream.drive();
         let fed = Child::new(Arc::clone(&line), owner, &opening);
         let reader = fed.reader();
         let task = tokio::spawn(async move {
             let reason = feed::feed(fed, stream, activity, sent, pace, remote).await.to_string();
-            let _ = tasks.send(FromTask::FeedEnded { track, peer: child, ticket, reason }).await;
+            let _ = tasks.send(FromTask::FeedEnded { track, peer: child, ticket, task: task::id(), reason }).await;
         });
-        let feeding = Feeding { task: task.abort_handle(), line: Arc::clone(&line), reader, remote, written };
+        let replaced = local.feeds.remove(&(child, ticket)).inspect(|replaced| replaced.task.abort());
+        let (task, deferred) = (task.abort_handle(), replaced.is_some_and(|replaced| replaced.deferred));
+        line.lock().set_deferred(reader, deferred);
+        let feeding = Feeding { task, line: Arc::clone(&line), reader, remote, written, blocked, deferred };
         local.feeds.insert((child, ticket), feeding);
         line.lock().set_way(local.crosses_links(), levels);
         // The publisher may have waited for its first child.
@@ -206,8 +263,9 @@ impl Core {
 
     /// A child comes last, or not any more.
     pub(in crate::net::core) fn defer_child(&mut self, track: &TrackName, child: PeerId, ticket: u64, deferred: bool) {
-        let feeding = self.tracks.get(track).and_then(|local| local.feeds.get(&(child, ticket)));
+        let feeding = self.tracks.get_mut(track).and_then(|local| local.feeds.get_mut(&(child, ticket)));
         if let Some(feeding) = feeding {
+            feeding.deferred = deferred;
             feeding.line.lock().set_deferred(feeding.reader, deferred);
             feeding.line.announce(Instant::now());
         }
@@ -222,9 +280,17 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn on_feed_ended(&mut self, track: TrackName, peer: PeerId, ticket: u64, reason: &str) {
-        let fed = self.tracks.get_mut(&track).and_then(|local| local.feeds.remove(&(peer, ticket)));
-        if fed.is_some() {
+    pub(in crate::net::core) fn on_feed_ended(
+        &mut self,
+        track: TrackName,
+        key: StreamKey,
+        task: task::Id,
+        reason: &str,
+    ) {
+        let Some(local) = self.tracks.get_mut(&track) else { return };
+        if local.feeds.get(&key).is_some_and(|feeding| feeding.task.id() == task) {
+            local.feeds.remove(&key);
+            let (peer, ticket) = key;
             tracing::debug!(%track, child = %peer, reason, "the stream to the child ended");
             self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer, ticket });
         }

@@ -7,9 +7,9 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::unstable::ms;
-use banyan_tree::Tree;
+use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{HEARD, LocalTrack, Repair};
+use super::{HEARD, LocalTrack, Repair, Rest};
 use crate::{
     mesh::{self, inspect},
     net::{
@@ -33,23 +33,55 @@ const ENDED_LINGER: Duration = Duration::from_secs(60);
 /// Between two questions to Kademlia for a track of which no origin is known; doubled each time, up to 64 times.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Between two reports of what was forwarded.
+/// Interval between two reports of what was forwarded, and that of a light track in a crowd, where reports would outweigh the objects.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL_LIGHT: Duration = Duration::from_secs(10);
+
+/// A track that brings this much between two ticks is heavy, whatever its origin has measured so far.
+const BURST_BYTES: u64 = 128 * 1024;
+
+/// How soon a track needs the next visit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::net::core) enum Need {
+    /// Nothing has come or gone, and nobody is waited for.
+    Quiet,
+    /// A few bytes have come on a slow track in a crowd.
+    Slow,
+    Soon,
+}
 
 impl Core {
-    /// Looks after every track: tells the trees what the rings hold, ages the rings, notices what
+    /// Looks after every track that does not rest: tells the trees what the rings hold, ages the rings, notices what
     /// publishers and subscribers have dropped.
     pub(in crate::net::core) fn tend_tracks(&mut self, now: Instant) {
-        let names: Vec<TrackName> = self.tracks.keys().cloned().collect();
+        let revision = self.mesh.table().revision();
+        let rests =
+            |local: &LocalTrack| local.rest.as_ref().is_some_and(|rest| rest.lasts(now, &local.shared, revision));
+        let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
+        // An ended publication is closed by the clock.
+        let silent_since = |local: &LocalTrack| if local.ended.is_some() { now } else { local.active.0 };
+        let awake: Vec<_> = awake
+            .map(|(track, local)| (track.clone(), Rest::begin(now, silent_since(local), &local.shared, revision)))
+            .collect();
         self.provide_next();
-        self.share_memory();
-        let mut quiet = true;
-        for track in &names {
-            quiet &= self.tend_track(now, track);
+        if !awake.is_empty() {
+            self.share_memory();
         }
-        self.sample_traffic(now);
+        let (mut most, mut all_slow) = (Need::Quiet, self.mesh.table().is_sparse(&self.mesh.me()));
+        for (track, rest) in awake {
+            let need = self.tend_track(now, &track);
+            most = most.max(need);
+            all_slow &= need < Need::Soon && self.mesh.is_slow_in_crowd(&track);
+            // The traffic of a heavy track is sampled, and its loans are kept, also while it pauses.
+            let is_light = self.mesh.tree(&track).is_none_or(|tree| tree.load().is_light());
+            if let Some(local) = self.tracks.get_mut(&track) {
+                local.rest = (need == Need::Quiet && is_light && local.unused.is_none()).then_some(rest);
+            }
+        }
+        self.sample_traffic(now, all_slow);
         self.tend_spares(now);
-        self.next_tick = (!self.tracks.is_empty()).then(|| now + if quiet { QUIET_TICK } else { TRACK_TICK });
+        self.next_tick =
+            (!self.tracks.is_empty()).then(|| now + if most < Need::Soon { QUIET_TICK } else { TRACK_TICK });
     }
 
     /// Lets the rings of all tracks keep as much as there is memory for them.
@@ -90,16 +122,17 @@ impl Core {
         }
     }
 
-    /// Returns whether nothing happens on it: nothing has come or gone, and nobody is waited for.
-    pub(in crate::net::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> bool {
+    /// Looks after one track.
+    pub(in crate::net::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Need {
         let Some(local) = self.tracks.get_mut(track) else {
-            return true;
+            return Need::Quiet;
         };
         for ((child, _), feeding) in &local.feeds {
             let silence = self.mesh.links().link(child).and_then(|link| link.unanswered_for(now));
             feeding.tend(silence.is_some_and(|silence| silence >= self.track_config.hold));
         }
-        let (mut finished, mut quiet) = (false, local.repair.is_none());
+        let (mut finished, mut quiet, mut arrived) = (false, local.repair.is_none(), 0);
+        let mut is_urgent = !quiet;
         let age = local.shared.lock().epochs.age(now);
         if let Some(line) = local.shared.line() {
             let mut state = line.lock();
@@ -111,14 +144,21 @@ impl Core {
             news |= state.handle_timeout(now);
             if state.is_awaited() {
                 let awaited = match age {
-                    Some(age) if age < YOUNG => age < HEARD || self.mesh.is_awaited(track, line.epoch),
+                    Some(age) if age < YOUNG => {
+                        age < HEARD + self.mesh.crowd_delay() || self.mesh.is_awaited(track, line.epoch)
+                    }
                     _ => false,
                 };
                 state.set_awaited(awaited);
                 (news, quiet) = (news || !awaited, quiet && !awaited);
             }
             let bounds = (line.epoch, state.ring().oldest(), state.newest());
-            quiet &= local.told == bounds && state.acked() >= state.newest();
+            quiet &= local.told == bounds && state.has_consumed(state.newest());
+            if local.told != bounds || !quiet {
+                let (_, before) = std::mem::replace(&mut local.active, (now, state.counters().bytes));
+                arrived = local.active.1.saturating_sub(before);
+                is_urgent |= line.held.is_running() || arrived >= LIGHT_BYTES_PER_S / 2;
+            }
             let trial = self.mesh.tree(track).is_some_and(Tree::on_trial);
             let brought: Vec<_> = if trial { state.brought().collect() } else { Vec::new() };
             drop(state);
@@ -137,6 +177,9 @@ impl Core {
                 self.mesh.handle_input(now, mesh::Input::Ring { track: track.clone(), oldest, next });
             }
         }
+        if arrived >= BURST_BYTES || self.mesh.tree(track).is_some_and(|tree| !tree.load().is_light()) {
+            self.leave_links(track);
+        }
         self.tend_loans(track);
         self.report_forwarded(now, track);
         self.report_repair(track);
@@ -154,11 +197,16 @@ impl Core {
             let known = local.shared.line().is_some();
             local.shared.set_origin_lost(lost && known && local.published.is_none() && !finished);
         }
-        quiet
+        match quiet {
+            true => Need::Quiet,
+            false if !is_urgent && self.mesh.is_slow_in_crowd(track) => Need::Slow,
+            false => Need::Soon,
+        }
     }
 
     fn report_forwarded(&mut self, now: Instant, track: &TrackName) {
-        let due = |local: &&mut LocalTrack| now.saturating_duration_since(local.reported) >= REPORT_INTERVAL;
+        let interval = if self.mesh.is_light_in_crowd(track) { REPORT_INTERVAL_LIGHT } else { REPORT_INTERVAL };
+        let due = |local: &&mut LocalTrack| now.saturating_duration_since(local.reported) >= interval;
         if let Some(local) = self.tracks.get_mut(track).filter(due) {
             local.reported = now;
             let (total, children) = local.forwarded();

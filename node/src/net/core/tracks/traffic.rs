@@ -11,16 +11,25 @@ use crate::mesh::{
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 
+/// A light track is left out of the samples once nothing has happened on it for this long.
+const SAMPLED_FOR: Duration = Duration::from_millis(2_500);
+/// Interval between samples while all tracks are slow ones in a crowd, and no connection is blocked.
+const SAMPLE_SLOW: Duration = Duration::from_secs(1);
+
 impl Core {
     /// Takes a sample if one is due.
-    pub(super) fn sample_traffic(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.traffic_sampled) < SAMPLE_EVERY {
+    pub(super) fn sample_traffic(&mut self, now: Instant, all_slow: bool) {
+        let is_blocked =
+            |local: &LocalTrack| local.rest.is_none() && local.sent.values().any(|sent| sent.blocked.is_running());
+        let interval = if all_slow && !self.tracks.values().any(is_blocked) { SAMPLE_SLOW } else { SAMPLE_EVERY };
+        if now.saturating_duration_since(self.traffic_sampled) < interval {
             return;
         }
-        self.traffic_sampled = now;
+        let period = now.saturating_duration_since(std::mem::replace(&mut self.traffic_sampled, now));
         let mesh = &self.mesh;
-        let sample = |(track, local): (&TrackName, &mut LocalTrack)| local.sample(now, track, mesh.tree(track));
-        let tracks = self.tracks.iter_mut().map(sample).collect();
+        let busy =
+            self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + SAMPLED_FOR);
+        let tracks = busy.map(|(track, local)| local.sample(now, period, track, mesh.tree(track))).collect();
         let packages = self.library.pace().take_sent();
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));
     }
@@ -32,7 +41,7 @@ impl LocalTrack {
         self.feeds.values().any(|feeding| feeding.remote)
     }
 
-    fn sample(&mut self, now: Instant, track: &TrackName, tree: Option<&Tree>) -> Carried {
+    fn sample(&mut self, now: Instant, period: Duration, track: &TrackName, tree: Option<&Tree>) -> Carried {
         let (mut arrived, mut held) = (0, Duration::ZERO);
         if let Some(line) = self.shared.line() {
             let (epoch, bytes, waited) = self.sampled;
@@ -58,7 +67,11 @@ impl LocalTrack {
             let written = sent.written();
             let bytes = written - std::mem::replace(&mut feeding.written, written);
             let (behind, reach) = feeding.behind(now);
-            Some(Flow { child: *child, bytes, behind: behind.max(sent.unsent_for(now)), reach })
+            // Late is not full: objects that wait for this node's processor say nothing of its uplink.
+            let blocked = sent.blocked.total(now);
+            let is_blocked = 4 * blocked.saturating_sub(std::mem::replace(&mut feeding.blocked, blocked)) >= period;
+            let behind = if is_blocked || feeding.deferred { behind.max(sent.unsent_for(now)) } else { Duration::ZERO };
+            Some(Flow { child: *child, bytes, behind, reach })
         });
         let lent = self.lent.volume().bytes;
         let lent = lent - std::mem::replace(&mut self.lent_sampled, lent);

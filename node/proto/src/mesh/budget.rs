@@ -1,0 +1,250 @@
+//! The budget of gossip: which entries of members go into the own row.
+//!
+//! Each change of a row reaches every node, so a mesh in which all members list their places pays the square of its size for
+//! each track. Beyond [`ENTRIES_MAX`] a row is *sparse*: it lists what the node publishes, and a member's entry only if
+//!
+//! - the table lacks free slots at this depth or above: the node *advertises* its own;
+//! - the node is an orphan of a reliable track, for which the origin is to wait;
+//! - the origin *calls the roll*, because the track fills uplinks and its tree is laid out by the rows;
+//! - a node of version 0.1.0 has a part in the track.
+//!
+//! In the first two cases a few entries are enough. Each candidate waits for a random time, and stays silent if others came first.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::RowExtension};
+use banyan_tree::{Source, State, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
+
+use super::{CAPACITY_CEILING, Mesh, search::has_digest};
+use crate::relay::Mode;
+
+/// A row lists all its entries while the live peers times the tracks that the node follows are at most this many. It does so
+/// again from three quarters of that down.
+pub(super) const ENTRIES_MAX: usize = 48;
+/// Free slots that the table should show of a track whose origin is full, and the most rows that advertise them.
+const ADVERTISED_SLOTS: usize = 16;
+const ADVERTISERS_MAX: usize = 8;
+/// An orphan is listed after this time and up to twice as much: most repairs are done by then, and its claim lasts 1.5 s.
+const ORPHAN_AFTER: Duration = Duration::from_millis(400);
+/// Orphans of a track that the table should show.
+const ORPHANS_MAX: usize = 4;
+/// Time for a roll call to reach the members, and for their rows to come back.
+const ROLL_CALL: Duration = Duration::from_millis(400);
+
+/// Why a sparse row lists the entry of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    Advertised,
+    Orphan,
+    /// By a roll call, or by a node of version 0.1.0.
+    Demanded,
+}
+
+/// The members' entries that a sparse row lists.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    sparse: bool,
+    listed: BTreeMap<TrackName, Reason>,
+    /// Entries that the table lacks, and when this node lists its own unless others have by then.
+    pending: BTreeMap<TrackName, (Reason, Instant)>,
+    /// The publications of this node whose roll it calls, and since when.
+    roll_calls: BTreeMap<TrackName, (Source, Instant)>,
+    /// Free slots as the row says.
+    free: u16,
+}
+
+impl Budget {
+    pub(super) const fn is_sparse(&self) -> bool {
+        self.sparse
+    }
+
+    /// Whether others can wait seconds for exact depths and counts.
+    pub(super) fn is_relaxed(&self) -> bool {
+        self.sparse && self.roll_calls.is_empty() && !self.listed.values().any(|reason| *reason == Reason::Demanded)
+    }
+
+    pub(super) fn extension(&self) -> RowExtension {
+        RowExtension::new(self.sparse, self.roll_calls.keys().map(TrackKey::of))
+    }
+
+    /// The entry of a tree for the row, if the row is to have it. That of an orphan names the lost parent.
+    pub(super) fn entry(&self, track: &TrackName, tree: &Tree) -> Option<TrackEntry> {
+        let entry = tree.entry()?;
+        match self.listed.get(track) {
+            _ if !self.sparse || entry.role != Role::Member => Some(entry),
+            Some(Reason::Advertised) => Some(entry).filter(has_room),
+            Some(Reason::Orphan) => Some(TrackEntry { parent: entry.parent.or(tree.lost_parent()), ..entry }),
+            Some(Reason::Demanded) => Some(entry),
+            None => None,
+        }
+    }
+
+    /// The free slots for the row. A sparse row without entries keeps its number, unless that would turn seekers away.
+    pub(super) fn free(&mut self, free: u16, has_entries: bool) -> u16 {
+        if !self.sparse || has_entries || self.free < free.min(VOLUNTEER_SLOTS_MIN) {
+            self.free = free;
+        }
+        self.free
+    }
+}
+
+const fn has_room(entry: &TrackEntry) -> bool {
+    entry.depth.is_some() && entry.free > 0
+}
+
+impl Mesh {
+    /// Makes the row sparse or complete, by the size of the mesh and the number of tracks.
+    pub(super) fn review_size(&mut self) {
+        let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);
+        let peers = self.table().live_len();
+        let most = if self.budget.sparse { ENTRIES_MAX * 3 / 4 } else { ENTRIES_MAX };
+        let sparse = peers * followed().take(most + 1).count().max(1) > most;
+        self.row_changed |= std::mem::replace(&mut self.budget.sparse, sparse) != sparse;
+    }
+
+    /// Decides anew which members' entries are listed. Returns when to call again, besides after each change of the table.
+    pub(super) fn review_budget(&mut self, now: Instant) -> Option<Instant> {
+        let (trees, calls) = (&self.trees, self.budget.roll_calls.len());
+        let is_published = |tree: &Tree, source| tree.state() == State::Origin && tree.source() == Some(source);
+        self.budget
+            .roll_calls
+            .retain(|track, (source, _)| trees.get(track).is_some_and(|of| is_published(of, *source)));
+        let (mut listed, mut pending) = (BTreeMap::new(), BTreeMap::new());
+        let legacy = self.legacy_tracks();
+        let members = self.trees.keyed().filter(|(.., tree)| self.budget.sparse && tree.state() != State::Origin);
+        let mut rng = self.rng.clone();
+        for (track, key, tree) in members {
+            let Some(reason) = self.reason_to_list(track, key, tree, &legacy) else { continue };
+            let due = match self.budget.pending.get(track) {
+                _ if reason == Reason::Demanded || self.budget.listed.get(track) == Some(&reason) => now,
+                Some((before, due)) if *before == reason => *due,
+                _ => now + self.listing_delay(reason, tree, &mut rng),
+            };
+            if due <= now {
+                listed.insert(track.clone(), reason);
+            } else {
+                pending.insert(track.clone(), (reason, due));
+            }
+        }
+        self.rng = rng;
+        self.row_changed |= listed != self.budget.listed || calls != self.budget.roll_calls.len();
+        (self.budget.listed, self.budget.pending) = (listed, pending);
+        self.budget.pending.values().map(|(_, due)| *due).min()
+    }
+
+    fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree, legacy: &Legacy<'_>) -> Option<Reason> {
+        let (table, listed) = (self.table(), self.budget.listed.get(track).copied());
+        let is_called = |source: Source| table.extension(&source.origin).is_some_and(|of| of.calls_roll(key));
+        if legacy.has_part(track) || tree.source().is_some_and(is_called) {
+            return Some(Reason::Demanded);
+        }
+        let (source, entry) = tree.source().zip(tree.entry())?;
+        if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {
+            // An advertiser gives way to shallower ones only, or all of a depth would withdraw at once.
+            let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
+            return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
+        }
+        let is_orphan = entry.depth.is_none() && tree.lost_parent().is_some();
+        let counts =
+            || self.terms_of(track, source).mode == Mode::Reliable && !(entry.volunteer && entry.children == 0);
+        let is_needed = || listed == Some(Reason::Orphan) || listed_orphans(table, track) < ORPHANS_MAX;
+        (is_orphan && counts() && is_needed()).then_some(Reason::Orphan)
+    }
+
+    /// Whether the origin is full, and the other rows down to depth `deepest` list too few free slots.
+    fn lacks_slots(&self, track: &TrackName, source: Source, deepest: u8) -> bool {
+        let table = self.table();
+        let publication = table.publication(track, source.epoch, source.origin);
+        let Some(publication) = publication.filter(|of| of.is_published() && of.open_at(0).next().is_none()) else {
+            return false;
+        };
+        let entry = |row: &Row| row.tracks.get(track).map_or((0, 0), |entry| (entry.children, entry.free));
+        let fed = table.live(&source.origin).map_or(0, |row| entry(row).0);
+        let wanted = table.live_len().saturating_sub(1 + usize::from(fed)).min(ADVERTISED_SLOTS);
+        let listed =
+            publication.open_down_to(deepest).filter(|row| row.peer != self.me && table.lists(&row.peer, track));
+        let free: Vec<usize> = listed.take(ADVERTISERS_MAX).map(|row| usize::from(entry(row).1)).collect();
+        free.len() < ADVERTISERS_MAX && free.iter().sum::<usize>() < wanted
+    }
+
+    /// Of the candidates at one depth, one is due after the first [`DOUBLING`], and twice as many after each further one.
+    fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
+        let Some(depth) = tree.depth().filter(|_| reason == Reason::Advertised) else {
+            return ORPHAN_AFTER.mul_f64(1.0 + rng.f64());
+        };
+        let fan_out = f64::from(self.slots.capacity().clamp(2, CAPACITY_CEILING));
+        let candidates = fan_out.powi(depth.into()).min(self.table().live_len() as f64);
+        let levels_above = f64::from(depth.saturating_sub(1).min(2));
+        DOUBLING.mul_f64((1.0 + rng.f64() * candidates).log2() + levels_above)
+    }
+
+    fn legacy_tracks(&self) -> Legacy<'_> {
+        let table = self.table();
+        let rows = table.iter_live().filter(|row| table.extension(&row.peer).is_none()).take(table.legacy_len());
+        let mut legacy = Legacy::default();
+        for row in rows {
+            legacy.listed.extend(row.tracks.keys());
+            legacy.has_digest |= has_digest(row);
+        }
+        legacy
+    }
+
+    /// Asks all members of a track that this node publishes to list their entries. Returns whether the table has them by now.
+    pub(super) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
+        let Some(source) = self.trees.get(track).and_then(Tree::source).filter(|_| self.table().sparse_len() > 0)
+        else {
+            return true;
+        };
+        let (_, since) = *self.budget.roll_calls.entry(track.clone()).or_insert((source, now));
+        self.row_changed |= since == now;
+        now >= since + ROLL_CALL
+    }
+
+    /// Whether a track is light as far as is known, in a mesh so large that a connection for each edge, or a report each
+    /// second, would cost more than the track.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_light_in_crowd(&self, track: &TrackName) -> bool {
+        self.budget.sparse && self.trees.get(track).is_some_and(|tree| tree.load().is_light())
+    }
+
+    /// Whether a track is light in a crowd and slow besides: nothing on it needs attention within 200 ms.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_slow_in_crowd(&self, track: &TrackName) -> bool {
+        self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
+    }
+
+    /// How long after the start of a publication a follower may still be unknown to the origin and to every linked peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn crowd_delay(&self) -> Duration {
+        let table = self.table();
+        let peers = if table.sparse_len() > 0 { table.live_len() } else { 0 };
+        DOUBLING.mul_f64((peers as f64 / ADVERTISED_SLOTS as f64).max(1.0).log2())
+    }
+}
+
+/// The tracks of the nodes of version 0.1.0, which find parents by rows and digests alone.
+#[derive(Debug, Default)]
+struct Legacy<'a> {
+    listed: BTreeSet<&'a TrackName>,
+    /// Whether such a node has more tracks than its row lists. No digest names those that it waits for.
+    has_digest: bool,
+}
+
+impl Legacy<'_> {
+    fn has_part(&self, track: &TrackName) -> bool {
+        self.has_digest || self.listed.contains(track)
+    }
+}
+
+fn listed_orphans(table: &PeerTable, track: &TrackName) -> usize {
+    let is_orphan = |peer: &PeerId, entry: &TrackEntry| entry.depth.is_none() && table.lists(peer, track);
+    let orphans =
+        table.iter_live().filter(|row| row.tracks.get(track).is_some_and(|entry| is_orphan(&row.peer, entry)));
+    orphans.take(ORPHANS_MAX).count()
+}

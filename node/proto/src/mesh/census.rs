@@ -1,0 +1,305 @@
+//! The census: what rows leave out is collected from the whole mesh when a person looks.
+//!
+//! It is the echo algorithm (Chang, 1982). The question floods over the links that exist, and each node remembers the link that
+//! brought it first. Returns flow back along those links and are merged on the way. A link carries one question and one answer at
+//! most, and nobody is dialled. Returns are hearsay: they are shown to people, and no choice of the node depends on them.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName, table::PeerTable};
+use serde::{Deserialize, Serialize};
+
+use super::{Mesh, extension::Extension, parts::MESSAGE_TRACKS, search::has_digest};
+
+/// How long a node gathers returns before it passes them on as they come: a frozen peer must not hold back the others.
+const GATHER: Duration = Duration::from_millis(300);
+/// How long the asker waits for the last returns, and how long every node remembers a census.
+const WAIT: Duration = Duration::from_millis(1_500);
+const REMEMBERED: Duration = Duration::from_secs(3);
+/// Most censuses that a node takes part in at a time, and most results that it keeps.
+pub(super) const CENSUSES_MAX: usize = 64;
+/// Most items in the returns of one census: about 12 MiB. Further ones are left out.
+pub(super) const RETURNS_MAX: usize = 65_536;
+/// A result answers the same question again for this long for each live peer, within [`REUSE`], and as long again for
+/// each census of another node that is remembered. So the rate of all censuses together has a bound, as that of RTCP reports has.
+const REUSE_FOR_PEER: Duration = Duration::from_millis(10);
+const REUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+/// How long a result is still shown after that.
+const SHOWN: Duration = Duration::from_secs(1);
+
+/// The subject of a census.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Question {
+    /// The origins of all tracks, and the number of members of each.
+    #[serde(rename = "a")]
+    Tracks,
+    /// Everybody's place in one track.
+    #[serde(rename = "t")]
+    Track(TrackName),
+    /// The places and the free slots of one peer.
+    #[serde(rename = "p")]
+    Peer(PeerId),
+    /// Everybody's free slots.
+    #[serde(rename = "s")]
+    Slots,
+}
+
+/// What a part of the mesh answers.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Returns {
+    #[serde(rename = "p")]
+    places: Vec<(PeerId, TrackName, TrackEntry)>,
+    /// Members of each track, of the peers whose rows [are partial](is_partial).
+    #[serde(rename = "m")]
+    members: BTreeMap<TrackName, u32>,
+    /// Free slots of the peers whose rows say another number.
+    #[serde(rename = "s")]
+    slots: BTreeMap<PeerId, u16>,
+}
+
+impl Returns {
+    fn len(&self) -> usize {
+        self.places.len() + self.members.len() + self.slots.len()
+    }
+
+    fn merge(&mut self, other: Self) {
+        if self.len() + other.len() > RETURNS_MAX {
+            return;
+        }
+        self.places.extend(other.places);
+        self.slots.extend(other.slots);
+        for (track, count) in other.members {
+            let sum = self.members.entry(track).or_default();
+            *sum = sum.saturating_add(count);
+        }
+    }
+
+    /// Takes as much as fits into a message.
+    fn take_message(&mut self) -> Self {
+        let places = self.places.split_off(self.places.len().saturating_sub(MESSAGE_TRACKS));
+        let members = std::iter::from_fn(|| self.members.pop_first()).take(MESSAGE_TRACKS - places.len()).collect();
+        let slots = std::iter::from_fn(|| self.slots.pop_first()).take(MESSAGE_TRACKS).collect();
+        Self { places, members, slots }
+    }
+}
+
+/// This node's part in one census.
+#[derive(Debug)]
+struct Wave {
+    question: Question,
+    /// The peer that brought the question; `None` at the asker.
+    upstream: Option<PeerId>,
+    began: Instant,
+    /// Links whose answer is open.
+    awaited: BTreeSet<PeerId>,
+    returns: Returns,
+    /// Whether [`GATHER`] is over, and whether the last returns were passed on.
+    streaming: bool,
+    done: bool,
+}
+
+impl Wave {
+    fn deadline(&self) -> Instant {
+        self.began
+            + match self.upstream {
+                None if !self.done => WAIT,
+                Some(_) if !self.done && !self.streaming => GATHER,
+                _ => REMEMBERED,
+            }
+    }
+}
+
+/// The result of an own census, and until when it answers its question.
+#[derive(Debug)]
+struct Count {
+    returns: Returns,
+    fresh_until: Instant,
+}
+
+/// The censuses under way, and the last results.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    waves: BTreeMap<u64, Wave>,
+    counts: BTreeMap<Question, Count>,
+}
+
+impl Census {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let counts = self.counts.values().map(|count| count.fresh_until + SHOWN);
+        self.waves.values().map(Wave::deadline).chain(counts).min()
+    }
+}
+
+/// Whether a row leaves tracks out, and its owner answers a census.
+pub(super) fn is_partial(table: &PeerTable, row: &Row) -> bool {
+    table.extension(&row.peer).is_some_and(|extension| extension.is_sparse() || has_digest(row))
+}
+
+impl Mesh {
+    /// Starts a census, unless the table or a recent result answers the question.
+    #[doc(hidden)]
+    pub fn take_census(&mut self, now: Instant, question: &Question) {
+        let table = self.table();
+        let partial = || table.iter_live().filter(|row| row.peer != self.me && is_partial(table, row));
+        let is_needed = match question {
+            Question::Tracks | Question::Track(_) => partial().next().is_some(),
+            Question::Peer(peer) => partial().any(|row| row.peer == *peer),
+            // Without a publication all slots are free.
+            Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
+        };
+        let is_known = self.census.counts.get(question).is_some_and(|count| now < count.fresh_until);
+        if is_needed && !is_known && !self.is_counting(question) && self.census.waves.len() < CENSUSES_MAX {
+            let id = self.rng.u64(..);
+            self.join_wave(now, None, id, question.clone(), Returns::default());
+        }
+    }
+
+    /// Whether an own census is under way: 1.5 s at most.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_counting(&self, question: &Question) -> bool {
+        self.census.waves.values().any(|wave| wave.upstream.is_none() && !wave.done && wave.question == *question)
+    }
+
+    pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question) {
+        match self.census.waves.get(&id) {
+            // The two questions have crossed, and each answers the other.
+            Some(wave) if wave.awaited.contains(&from) => self.on_returns(now, from, id, Returns::default(), true),
+            None if self.census.waves.len() < CENSUSES_MAX => {
+                let own = self.own_returns(&question);
+                self.join_wave(now, Some(from), id, question, own);
+            }
+            _ => self.send_extension(from, Extension::Returns(id, Returns::default(), true)),
+        }
+    }
+
+    fn join_wave(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, question: Question, returns: Returns) {
+        let answers = self.links.iter().filter(|(_, link)| link.unanswered_for(now).is_none()).map(|(peer, _)| *peer);
+        let awaited: BTreeSet<PeerId> =
+            answers.filter(|peer| Some(*peer) != upstream && self.speaks_extensions(peer)).collect();
+        for peer in &awaited {
+            self.send_extension(*peer, Extension::Census(id, question.clone()));
+        }
+        let wave = Wave { question, upstream, began: now, awaited, returns, streaming: false, done: false };
+        self.census.waves.insert(id, wave);
+        self.advance_wave(now, id);
+    }
+
+    pub(super) fn on_returns(&mut self, now: Instant, from: PeerId, id: u64, returns: Returns, last: bool) {
+        if let Some(wave) = self.census.waves.get_mut(&id).filter(|wave| wave.awaited.contains(&from)) {
+            wave.returns.merge(returns);
+            if last {
+                wave.awaited.remove(&from);
+            }
+            self.advance_wave(now, id);
+        }
+    }
+
+    pub(super) fn on_census_link_down(&mut self, now: Instant, peer: PeerId) {
+        for id in self.census.waves.keys().copied().collect::<Vec<_>>() {
+            self.on_returns(now, peer, id, Returns::default(), true);
+        }
+    }
+
+    pub(super) fn on_census_timeout(&mut self, now: Instant) {
+        self.census.counts.retain(|_, count| now < count.fresh_until + SHOWN);
+        let due = self.census.waves.iter_mut().filter(|(_, wave)| wave.deadline() <= now);
+        let due = due.map(|(id, wave)| {
+            wave.streaming = true;
+            *id
+        });
+        for id in due.collect::<Vec<_>>() {
+            self.advance_wave(now, id);
+        }
+        self.census.waves.retain(|_, wave| now < wave.began + REMEMBERED);
+    }
+
+    /// Passes the returns on, or keeps them as the result, if it is time for that.
+    fn advance_wave(&mut self, now: Instant, id: u64) {
+        let Some(wave) = self.census.waves.get_mut(&id).filter(|wave| !wave.done) else { return };
+        let complete = wave.awaited.is_empty();
+        if !complete && !wave.streaming {
+            return;
+        }
+        let mut returns = std::mem::take(&mut wave.returns);
+        wave.done = complete || wave.upstream.is_none();
+        let Some(upstream) = wave.upstream else {
+            let question = wave.question.clone();
+            return self.keep_count(now, question, returns);
+        };
+        loop {
+            let message = returns.take_message();
+            let rest = returns.len();
+            if message.len() > 0 || complete {
+                self.send_extension(upstream, Extension::Returns(id, message, complete && rest == 0));
+            }
+            if rest == 0 {
+                return;
+            }
+        }
+    }
+
+    fn keep_count(&mut self, now: Instant, question: Question, returns: Returns) {
+        let others = self.census.waves.values().filter(|wave| wave.upstream.is_some()).count() as u32;
+        let peers = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
+        let reuse = (REUSE_FOR_PEER.saturating_mul(peers).max(REUSE.0) * (1 + others)).min(REUSE.1);
+        if self.census.counts.len() >= CENSUSES_MAX {
+            self.census.counts.pop_last();
+        }
+        self.census.counts.insert(question, Count { returns, fresh_until: now + reuse });
+    }
+
+    fn own_returns(&self, question: &Question) -> Returns {
+        let (me, table) = (self.me, self.table());
+        let mut returns = Returns::default();
+        let Some(row) = table.live(&me).filter(|row| is_partial(table, row)) else { return returns };
+        let place = |track: &TrackName| Some((me, track.clone(), self.trees.get(track)?.entry()?));
+        let places = || self.trees.keys().filter_map(place);
+        match question {
+            Question::Tracks => {
+                let unlisted = |track: &TrackName| !table.lists(&me, track);
+                returns.places = places().filter(|(_, of, entry)| entry.role != Role::Member && unlisted(of)).collect();
+                let members = places().filter(|(.., entry)| entry.role == Role::Member);
+                returns.members = members.map(|(_, track, entry)| (track, u32::from(!entry.volunteer))).collect();
+            }
+            Question::Track(track) => returns.places.extend(place(track)),
+            Question::Peer(peer) if *peer == me => returns.places = places().collect(),
+            Question::Peer(_) | Question::Slots => {}
+        }
+        if row.free != self.slots.free() && [Question::Slots, Question::Peer(me)].contains(question) {
+            returns.slots.insert(me, self.slots.free());
+        }
+        returns
+    }
+
+    // --- Results -----------------------------------------------------------------------------
+
+    /// The table with the places that the last census of `question` has found.
+    pub(super) fn counted_table(&self, question: &Question) -> Cow<'_, PeerTable> {
+        let Some(count) = self.census.counts.get(question) else { return Cow::Borrowed(self.table()) };
+        let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
+        for (peer, track, entry) in count.returns.places.iter().filter(|(peer, ..)| *peer != self.me).cloned() {
+            of_peers.entry(peer).or_default().push((track, entry));
+        }
+        let mut table = self.table().clone();
+        for (peer, places) in of_peers {
+            table.overlay(count.fresh_until, peer, places);
+        }
+        Cow::Owned(table)
+    }
+
+    /// The members of each track among the other peers whose rows [are partial](is_partial), if a census has counted them.
+    pub(super) fn counted_members(&self) -> Option<&BTreeMap<TrackName, u32>> {
+        self.census.counts.get(&Question::Tracks).map(|count| &count.returns.members)
+    }
+
+    /// The free slots of the owner of `row`, by the last census of `question` or else by the row.
+    pub(super) fn counted_slots(&self, question: &Question, row: &Row) -> u16 {
+        let counted = self.census.counts.get(question).and_then(|count| count.returns.slots.get(&row.peer));
+        if row.peer == self.me { self.slots.free() } else { counted.copied().unwrap_or(row.free) }
+    }
+}

@@ -1,0 +1,89 @@
+//! Control messages that [`Control`](super::Control) does not have. They share its stream, as a map with the key `x`, and go only to
+//! peers whose rows have an extension: a node of version 0.1.0 would close the link.
+
+use std::time::Instant;
+
+use banyan_gossip::{PeerId, TrackName};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Mesh,
+    census::{Question, Returns},
+    message::{self, ControlError},
+};
+
+/// The start of each such message: a CBOR map of one entry whose key is `x`.
+const PREFIX: [u8; 3] = [0xA1, 0x61, b'x'];
+/// Most messages that wait for [`Mesh::poll_extension`]. A driver that never calls it loses the oldest.
+const QUEUED_MAX: usize = 16_384;
+
+/// One message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Extension {
+    /// Pass the question of a census on, and answer for all who get it from you first.
+    #[serde(rename = "c")]
+    Census(u64, Question),
+    /// Returns of a census, and whether they are the last of the sender.
+    #[serde(rename = "r")]
+    Returns(u64, Returns, bool),
+    /// The sender finds every slot of this track taken: ask a child to vacate its slot.
+    #[serde(rename = "s")]
+    Starving(TrackName),
+    /// To a child: get your tracks from your other parents if you can.
+    #[serde(rename = "v")]
+    Vacate,
+}
+
+impl Extension {
+    /// The CBOR of the message, without the length.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = PREFIX.to_vec();
+        ciborium::into_writer(self, &mut bytes).expect("writing to memory does not fail");
+        bytes
+    }
+
+    /// Reads a message of the control stream; `None` if the message is no extension.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Result<Self, ControlError>> {
+        bytes.strip_prefix(&PREFIX).map(message::decode)
+    }
+}
+
+impl Mesh {
+    /// Takes a message that came over the link to `from`.
+    #[doc(hidden)]
+    pub fn handle_extension(&mut self, now: Instant, from: PeerId, message: Extension) {
+        if self.links.link(&from).is_none() {
+            return;
+        }
+        self.on_heard(now, from);
+        match message {
+            Extension::Census(id, question) => self.on_census(now, from, id, question),
+            Extension::Returns(id, returns, last) => self.on_returns(now, from, id, returns, last),
+            Extension::Starving(track) => self.on_starving(now, from, &track),
+            Extension::Vacate => self.on_vacate(now, from),
+        }
+        self.settle(now);
+    }
+
+    /// The next message to send, and its receiver. Poll it along with [`Mesh::poll_output`].
+    #[doc(hidden)]
+    pub fn poll_extension(&mut self) -> Option<(PeerId, Extension)> {
+        self.extensions.pop_front()
+    }
+
+    /// Whether a peer is linked and understands extensions.
+    pub(super) fn speaks_extensions(&self, peer: &PeerId) -> bool {
+        self.links.link(peer).is_some() && self.table().extension(peer).is_some()
+    }
+
+    pub(super) fn send_extension(&mut self, to: PeerId, message: Extension) {
+        if self.speaks_extensions(&to) {
+            if self.extensions.len() == QUEUED_MAX {
+                self.extensions.pop_front();
+            }
+            self.extensions.push_back((to, message));
+        }
+    }
+}

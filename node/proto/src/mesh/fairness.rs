@@ -1,0 +1,88 @@
+//! Fair slots. A slot serves one peer on any number of tracks, so a peer with several parents can often do without one of them.
+//!
+//! A node that finds every slot of a track taken tells one linked member. That member asks one of its children to vacate its slot,
+//! and the child moves each track to another of its parents, if one accepts. Nobody is dropped, so each round can only
+//! add to the subscriptions that are fed.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::{State, StuckReason, Tree};
+
+use super::{Mesh, extension::Extension};
+
+/// First and longest interval between two pleas of a starving node.
+const PLEA: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+/// Least interval between two children that are asked to vacate, and between two parents that are left for it.
+const VACATE_PAUSE: Duration = Duration::from_millis(100);
+
+/// When this node pleads, and when it last acted on the plea of another.
+#[derive(Debug, Default)]
+pub(super) struct Fairness {
+    /// Since when a track starves here, and the time of the next plea.
+    starving: Option<(Instant, Instant)>,
+    asked_child: Option<Instant>,
+    vacated: Option<Instant>,
+}
+
+/// Notes `now` in `last` and returns `true`, unless `last` is less than [`VACATE_PAUSE`] ago.
+fn take_turn(last: &mut Option<Instant>, now: Instant) -> bool {
+    let is_due = last.is_none_or(|last| now >= last + VACATE_PAUSE);
+    *last = if is_due { Some(now) } else { *last };
+    is_due
+}
+
+impl Mesh {
+    /// Pleads for one starving track if that is due. Returns when to call again.
+    pub(super) fn plead(&mut self, now: Instant) -> Option<Instant> {
+        let starves = |tree: &Tree| {
+            matches!(
+                tree.state(),
+                State::Seeking { reason: None | Some(StuckReason::AllFull | StuckReason::Refused(_)) }
+            ) && tree.source().is_some()
+        };
+        let starving: Vec<&TrackName> = self.trees.iter().filter(|(_, tree)| starves(tree)).map(|(of, _)| of).collect();
+        let Some(track) = self.rng.choice(starving).cloned() else {
+            self.fairness.starving = None;
+            return None;
+        };
+        let (since, due) = *self.fairness.starving.get_or_insert((now, now + PLEA.0));
+        if now < due {
+            return Some(due);
+        }
+        let is_full = |peer: &PeerId| {
+            let entry =
+                self.gossip.table().live(peer).filter(|row| row.capacity > 0).and_then(|row| row.tracks.get(&track));
+            entry.is_some_and(|entry| entry.depth.is_some() && entry.free == 0)
+        };
+        let full: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).filter(is_full).collect();
+        let is_stuck = self.trees.get(&track).is_some_and(|tree| tree.state() != State::Seeking { reason: None });
+        if let Some(member) = self.rng.choice(full).filter(|_| is_stuck) {
+            self.send_extension(member, Extension::Starving(track));
+        }
+        let next = now + (now.saturating_duration_since(since) / 8).clamp(PLEA.0, PLEA.1);
+        self.fairness.starving = Some((since, next));
+        Some(next)
+    }
+
+    pub(super) fn on_starving(&mut self, now: Instant, from: PeerId, track: &TrackName) {
+        let is_full = self.slots.free_for_joins(self.config.tree.repair_slots) == 0 && !self.slots.is_held_by(&from);
+        let may_follow = self.trees.contains_key(track) && self.allows(banyan_tree::Right::Subscribe, track, &from);
+        if is_full && may_follow && take_turn(&mut self.fairness.asked_child, now) {
+            let holders = self.links.iter().map(|(peer, _)| *peer).filter(|peer| self.slots.is_held_by(peer));
+            if let Some(child) = self.rng.choice(holders.collect::<Vec<_>>()) {
+                self.send_extension(child, Extension::Vacate);
+            }
+        }
+    }
+
+    pub(super) fn on_vacate(&mut self, now: Instant, parent: PeerId) {
+        if !take_turn(&mut self.fairness.vacated, now) {
+            return;
+        }
+        let fed = self.trees.iter().filter(|(_, tree)| tree.parent() == Some(parent));
+        for track in fed.map(|(track, _)| track.clone()).collect::<Vec<_>>() {
+            self.with_tree(&track, |tree, cx| tree.vacate(now, cx));
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The search for peers whose digests name a track: first its publisher, then peers with a place in it. They are dialled, and
+//! say over the link what their part is ([`super::parts`]).
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName};
+use banyan_tree::{State, Tree, unstable::DOUBLING};
+
+use super::{Mesh, TRACKS_MAX};
+
+/// Interval between two searches for peers in a track; doubled each time, up to [`SEARCH_LONGEST`].
+const SEARCH: Duration = Duration::from_millis(250);
+/// See [`SEARCH`].
+const SEARCH_LONGEST: Duration = Duration::from_secs(8);
+/// Peers dialled for one track in a search.
+const DIALLED: usize = 2;
+/// Peers remembered that have no part in a track though their digests said so; about 40 bytes each.
+const VAIN_MAX: usize = 32;
+/// Interval between two searches for another publisher of this node's tracks.
+const RIVALS: Duration = Duration::from_secs(1);
+/// How long a user's question about a track without a tree here is followed up.
+const CURIOUS: Duration = Duration::from_secs(10);
+
+/// The searches of a node.
+#[derive(Debug)]
+pub(super) struct Searches {
+    tracks: BTreeMap<TrackName, Search>,
+    /// Tracks without a tree here that a user asks about, and until when; at most [`TRACKS_MAX`].
+    pub(super) curious: BTreeMap<TrackName, (TrackKey, Instant)>,
+    rivals_sought: Instant,
+}
+
+/// The search for somebody in a track.
+#[derive(Debug, Default)]
+struct Search {
+    times: u32,
+    next: Option<Instant>,
+    /// Peers that have no part in it, with the marks of their digests.
+    vain: BTreeMap<PeerId, u64>,
+}
+
+impl Searches {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { tracks: BTreeMap::new(), curious: BTreeMap::new(), rivals_sought: now }
+    }
+
+    /// The owner of `row` has said that it has no part in `track`.
+    pub(super) fn note_absent(&mut self, track: &TrackName, row: &Row) {
+        if let (Some(search), Some(more)) = (self.tracks.get_mut(track), &row.more)
+            && (search.vain.len() < VAIN_MAX || search.vain.contains_key(&row.peer))
+        {
+            search.vain.insert(row.peer, more.mark());
+        }
+    }
+}
+
+impl Mesh {
+    /// Somebody wants to know of a track: for some seconds peers are asked about it that may have a part in it.
+    pub fn look_for(&mut self, now: Instant, track: TrackName) {
+        let known = self.searches.curious.contains_key(&track);
+        let unlisted = self.table().digests() > 0 && !self.trees.contains_key(&track);
+        if unlisted && (known || self.searches.curious.len() < TRACKS_MAX) {
+            let key = TrackKey::of(&track);
+            self.searches.curious.insert(track, (key, now + CURIOUS));
+            if !known {
+                self.parts.choose_anew(now);
+            }
+        }
+    }
+
+    /// Whether a peer may publish `track` without listing it, and has not answered yet. Asks such peers. A publication should wait
+    /// for their answers, or it would take the track from one of them.
+    #[doc(hidden)]
+    pub fn checks_rivals(&mut self, now: Instant, track: &TrackName) -> bool {
+        let (key, table) = (TrackKey::of(track), self.table());
+        let is_open = |row: &Row| {
+            row.peer != self.me
+                && row.may_say(key, Said::Published)
+                && !table.lists(&row.peer, track)
+                && !self.parts.has_answered(&row.peer, track)
+        };
+        let is_unclear = table.digests() > 0 && table.iter_live().any(is_open);
+        if is_unclear {
+            self.look_for(now, track.clone());
+        }
+        is_unclear
+    }
+
+    /// A linked member has a place below an origin whose row does not list the track, and this node knows no origin. If the origin's
+    /// digest agrees, the member is believed, which spares the origin a dial. The deed in an `Accept` is the proof.
+    pub(super) fn learn_origin(&mut self, now: Instant, track: TrackName, member: Option<TrackEntry>) {
+        let Some(TrackEntry { role: Role::Member, origin: Some(origin), epoch, depth: Some(_), .. }) = member else {
+            return;
+        };
+        let table = self.table();
+        let is_named = |row: &Row| row.peer != self.me && row.may_say(TrackKey::of(&track), Said::Published);
+        let is_unknown = || !table.publications(&track).any(|(.., publication)| publication.is_published());
+        let is_sought = self.trees.get(&track).is_some_and(|tree| tree.source().is_none());
+        if is_sought && is_unknown() && table.live(&origin).is_some_and(is_named) {
+            let (role, depth) = (Role::Origin, Some(0));
+            let entry = TrackEntry {
+                role,
+                origin: Some(origin),
+                epoch,
+                depth,
+                parent: None,
+                children: 0,
+                free: 0,
+                volunteer: false,
+            };
+            self.gossip.take_parts(now, origin, &[(track, Some(entry))]);
+        }
+    }
+
+    /// Dials peers that may feed trees without a parent, or may publish what this node does. Returns when to call again.
+    pub(super) fn search(&mut self, now: Instant) -> Option<Instant> {
+        let trees = &self.trees;
+        let is_hungry = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
+        let rivals = now.saturating_duration_since(self.searches.rivals_sought) >= RIVALS;
+        let seeks = |tree: &Tree| is_hungry(tree) || tree.state() == State::Origin;
+        let curious = &self.searches.curious;
+        let is_sought = |track: &TrackName| curious.contains_key(track) || trees.get(track).is_some_and(seeks);
+        self.searches.tracks.retain(|track, _| is_sought(track));
+        let table = self.gossip.table();
+        if table.digests() == 0 {
+            return None;
+        }
+        // A crowd dials an origin by turns, as it does a listed one: most hear of it from a linked peer before their turn.
+        let turn = DOUBLING.mul_f64(-(1.0 - self.rng.f64()).log2());
+        let dial_at = now + self.crowd_delay().saturating_sub(turn);
+        let rows: Vec<&Row> = table.iter_live().filter(|row| row.peer != self.me && has_digest(row)).collect();
+        let mut dialled: BTreeMap<PeerId, TrackName> = BTreeMap::new();
+        let mut next: Option<Instant> = None;
+        let trees = trees.keyed().map(|(track, key, tree)| (track, key, Some(tree)));
+        for (track, key, tree) in trees.chain(curious.iter().map(|(track, (key, _))| (track, *key, None))) {
+            let origin = tree.is_some_and(|tree| tree.state() == State::Origin);
+            if !(tree.is_none_or(is_hungry) || (origin && rivals && dialled.is_empty())) {
+                continue;
+            }
+            let search = self.searches.tracks.entry(track.clone()).or_default();
+            if let Some(at) = search.next.filter(|at| *at > now && !origin) {
+                next = Some(next.map_or(at, |next| next.min(at)));
+                continue;
+            }
+            // An entry of the origin that no row lists may be old: a user is to hear the origin itself.
+            let known = !origin && tree.is_some() && table.publications(track).any(|(.., of)| of.is_published());
+            if known && search.times == 0 {
+                // The tree is about to ask whom it knows.
+                let at = now + SEARCH;
+                (search.times, search.next) = (1, Some(at));
+                next = Some(next.map_or(at, |next| next.min(at)));
+                continue;
+            }
+            let said = if known { Said::Here } else { Said::Published };
+            let mut found = named(&rows, key, said, |row| {
+                let vain = || row.more.as_ref().map(|more| more.mark()) == search.vain.get(&row.peer).copied();
+                self.links.link(&row.peer).is_none() && !vain()
+            });
+            if found.is_empty() && !known && !origin {
+                found = named(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());
+            }
+            if found.is_empty() && search.times == 0 {
+                // The next change of the table brings the next look.
+                continue;
+            }
+            if !origin && tree.is_some() && search.next.is_none() && dial_at > now {
+                search.next = Some(dial_at);
+                next = Some(next.map_or(dial_at, |next| next.min(dial_at)));
+                continue;
+            }
+            // One link serves many tracks.
+            self.rng.shuffle(&mut found);
+            found.sort_by_key(|peer| !dialled.contains_key(peer));
+            for peer in found.into_iter().take(if origin { 1 } else { DIALLED }) {
+                dialled.entry(peer).or_insert_with(|| track.clone());
+            }
+            if !origin {
+                let at = now + SEARCH.saturating_mul(1 << search.times.min(8)).min(SEARCH_LONGEST);
+                (search.times, search.next) = (search.times + 1, Some(at));
+                next = Some(next.map_or(at, |next| next.min(at)));
+            }
+        }
+        if rivals {
+            self.searches.rivals_sought = now;
+        }
+        for (peer, track) in dialled {
+            self.connect(now, &track, peer);
+        }
+        next
+    }
+}
+
+pub(super) fn has_digest(row: &Row) -> bool {
+    row.more.as_ref().is_some_and(|more| !more.is_empty())
+}
+
+fn named(rows: &[&Row], key: TrackKey, said: Said, counts: impl Fn(&Row) -> bool) -> Vec<PeerId> {
+    rows.iter().filter(|row| row.may_say(key, said) && counts(row)).map(|row| row.peer).collect()
+}

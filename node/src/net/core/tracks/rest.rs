@@ -1,0 +1,44 @@
+//! Tracks on which nothing happens are left alone, so that the work of a node follows its traffic and not the number of its tracks.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::net::line::{Line, SharedTrack};
+
+/// Least and most time between two visits to a resting track, for what depends on time alone: the age of its ring, and its end.
+/// Between them, a track rests as long as it has been silent.
+const REST: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+
+/// The state in which a resting track was left.
+#[derive(Debug)]
+pub(super) struct Rest {
+    until: Instant,
+    line: Option<Arc<Line>>,
+    signals: u64,
+    table_revision: u64,
+}
+
+impl Rest {
+    /// To be taken before the visit, so that nothing is missed that happens during it.
+    pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack, table_revision: u64) -> Self {
+        // Before the line: if another one begins after this, the track signals it.
+        let changes = shared.changed.times();
+        let line = shared.line();
+        let until = now + now.saturating_duration_since(silent_since).clamp(REST.0, REST.1);
+        Self { until, signals: changes + signals(line.as_deref()), line, table_revision }
+    }
+
+    /// Whether publishers, subscribers, streams and the table have left the track as it was.
+    pub(super) fn lasts(&self, now: Instant, shared: &SharedTrack, table_revision: u64) -> bool {
+        now < self.until
+            && table_revision == self.table_revision
+            && shared.changed.times() + signals(self.line.as_deref()) == self.signals
+    }
+}
+
+/// How often objects and acknowledgements were signalled.
+fn signals(line: Option<&Line>) -> u64 {
+    line.map_or(0, |line| line.data.times() + line.acks.times())
+}

@@ -1,0 +1,171 @@
+//! The search for a parent in a sparse table, where rows list the origin and a few relays only.
+//!
+//! A seeker also knows the places of its linked peers, which tell it on request ([`Offers`]). A linked peer costs nothing to ask,
+//! so a publication spreads over the links that exist. The listed peers are the same for everybody, and each dial costs them
+//! a handshake. So seekers draw a delay, as receivers do in multicast feedback suppression (RFC 5401, 3.2.2): about as many dial
+//! at once as there are free slots, and twice as many after each [`DOUBLING`]. Most have a parent before their turn comes.
+//!
+//! Two rules keep the tree flat and the connections few. A seeker that waits for its turn takes a deep offer only after a while,
+//! so the wave spreads level by level. And a node whose neighbours want the same tracks dials for one track at a time, so many
+//! publications that begin together do not connect everybody with everybody.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::Tree;
+use crate::{Context, MoveReason};
+
+/// Time in which the number of seekers that may dial doubles: long enough for a row that says "full" to spread.
+pub const DOUBLING: Duration = Duration::from_millis(250);
+/// Least and most seekers that dial at once, whatever the number of free slots. A slow host takes 15 ms for a handshake.
+const FIRST_DIALS: (u16, u16) = (4, 16);
+/// A seeker that may not dial yet takes offers from depth 1 at once, and from one level deeper after each such time.
+const LEVEL_WAIT: Duration = Duration::from_millis(80);
+/// From this share of linked peers that want a track, one of them is likely to have it soon.
+const DENSE: f64 = 0.5;
+/// The dials that a node makes for such tracks in a second double with each such time that a track has waited.
+const DIALS_DOUBLING: Duration = Duration::from_millis(750);
+/// How long the orphan of a slow track waits for offers of linked peers before it dials anybody.
+const OFFERS_WAIT: Duration = Duration::from_millis(100);
+/// A track is fast after this many objects in a row that each came within [`FAST_GAP`], and stays so for [`FAST_FOR`].
+const FAST_STREAK: u8 = 4;
+const FAST_GAP: Duration = Duration::from_millis(300);
+const FAST_FOR: Duration = Duration::from_secs(10);
+
+/// How many linked peers are to tell this node their places in the track.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Offers {
+    /// None: the node has a parent, and the track is slow.
+    #[default]
+    None,
+    /// A few: the node seeks a parent, or keeps backups for a fast track.
+    Few,
+    /// All: the few had no place for it.
+    All,
+}
+
+/// Demand for the track, and its speed.
+#[derive(Debug, Default)]
+pub(super) struct Crowd {
+    /// Share of the linked peers that ask about the track.
+    demand: f64,
+    streak: u8,
+    /// Until when the track counts as fast.
+    pub(super) fast_until: Option<Instant>,
+}
+
+/// The limits of a search that may not dial yet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Restraint {
+    /// Greatest depth of a linked peer that is asked.
+    pub(super) deepest: u8,
+    /// When the limits change.
+    pub(super) until: Instant,
+}
+
+impl Crowd {
+    /// New objects have come, `pause` after the last ones. Returns whether the track has become fast by that.
+    pub(super) fn on_objects(&mut self, now: Instant, pause: Duration) -> bool {
+        self.streak = if pause <= FAST_GAP { self.streak.saturating_add(1) } else { 0 };
+        // Renewed at half time only: each change moves a timer.
+        let is_renewed = self.streak >= FAST_STREAK && self.fast_until.is_none_or(|until| until < now + FAST_FOR / 2);
+        is_renewed && self.fast_until.replace(now + FAST_FOR).is_none()
+    }
+}
+
+impl Tree {
+    /// Which linked peers this node needs offers from.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offers(&self) -> Offers {
+        let needs_parent = self.upstream.attempt.as_ref().is_some_and(|attempt| !attempt.is_optional());
+        if needs_parent && self.source.is_some() && self.upstream.failures > 0 {
+            Offers::All
+        } else if needs_parent || self.may_seek() && self.is_fast() {
+            Offers::Few
+        } else {
+            Offers::None
+        }
+    }
+
+    /// Of `links` linked peers, `askers` ask about the track. Their share estimates the size of the crowd.
+    #[doc(hidden)]
+    pub fn set_demand(&mut self, askers: usize, links: usize) {
+        // Half a peer more: a few links that do not ask prove little about a large mesh.
+        self.crowd.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
+    }
+
+    /// A linked peer has told of a new place: its refusal no longer counts.
+    #[doc(hidden)]
+    pub fn note_offer(&mut self, peer: &PeerId) {
+        self.upstream.forget_refusal(peer);
+    }
+
+    /// The parent that this node has lost, until it has another.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn lost_parent(&self) -> Option<PeerId> {
+        self.upstream.lost
+    }
+
+    /// Moves to a peer that feeds this node on another track, if one accepts: the parent needs the slot for somebody else.
+    #[doc(hidden)]
+    pub fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let mut others: Vec<PeerId> = cx.links.feeders().to_vec();
+        others.retain(|peer| self.parent() != Some(*peer));
+        self.rng.shuffle(&mut others);
+        if self.upstream.attempt.is_none() && !others.is_empty() {
+            self.stepped = now;
+            self.seek_among(now, cx, MoveReason::MovedUp, others);
+            self.settle(now, cx);
+        }
+    }
+
+    /// Whether a pause of a few hundred milliseconds would be noticed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_fast(&self) -> bool {
+        self.crowd.fast_until.is_some() || !self.load.is_light()
+    }
+
+    /// Whether this node's row is sparse, as those of the other members then are as a rule.
+    pub(super) fn is_in_crowd(&self, cx: &Context<'_>) -> bool {
+        cx.peers.is_sparse(&self.me)
+    }
+
+    /// The limits of the search; `None` if it may ask anybody.
+    pub(super) fn restraint(&mut self, now: Instant, cx: &Context<'_>) -> Option<Restraint> {
+        let attempt = self.upstream.attempt.as_ref().filter(|_| self.source.is_some() && self.is_in_crowd(cx))?;
+        let (optional, is_repair) = (attempt.is_optional(), self.is_repair(attempt.reason));
+        if attempt.reason == MoveReason::Shed || is_repair && self.is_fast() {
+            return None;
+        }
+        let (waited, drawn) = (now.saturating_duration_since(attempt.started), attempt.dials_from);
+        // Everybody may want the same better place, and nobody shows it by asking.
+        let demand = if optional { 1.0 } else { self.crowd.demand };
+        let mut from = drawn.unwrap_or_else(|| {
+            let rank = self.rng.f64() * demand * cx.peers.live_len() as f64;
+            let turn = DOUBLING.mul_f64((rank / f64::from(self.listed_room(cx))).max(1.0).log2());
+            // Tracks that begin in the same step do not see each other's dials.
+            let apart = if demand >= DENSE && !optional { LEVEL_WAIT.mul_f64(self.rng.f64()) } else { Duration::ZERO };
+            now + turn + apart + if is_repair { OFFERS_WAIT } else { Duration::ZERO }
+        });
+        let allowed = waited.div_duration_f64(DIALS_DOUBLING).floor().exp2();
+        if from <= now && demand >= DENSE && f64::from(cx.links.recent_dials(now)) >= allowed {
+            from = now + DOUBLING.mul_f64(0.5 + self.rng.f64());
+        }
+        self.upstream.attempt.as_mut()?.dials_from = Some(from);
+        let levels = if optional || is_repair { u8::MAX } else { waited.div_duration_f64(LEVEL_WAIT) as u8 };
+        (now < from).then(|| Restraint { deepest: levels.saturating_add(1), until: from.min(now + LEVEL_WAIT) })
+    }
+
+    /// Free slots of the shallowest peers that have any, within [`FIRST_DIALS`].
+    fn listed_room(&self, cx: &Context<'_>) -> u16 {
+        let (least, most) = FIRST_DIALS;
+        let publication = self.source.and_then(|source| cx.peers.publication(&self.track, source.epoch, source.origin));
+        let rows = publication.into_iter().flat_map(|of| of.open_down_to(u8::MAX));
+        let free = rows.take(usize::from(least)).filter_map(|row| Some(row.tracks.get(&self.track)?.free));
+        free.fold(0, u16::saturating_add).clamp(least, most)
+    }
+}

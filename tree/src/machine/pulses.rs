@@ -1,0 +1,101 @@
+//! Pulses: a parent tells its children whether the origin is alive, and the track's [`Load`].
+//!
+//! Between nodes of this version a pulse is a *lease*: it holds until the next one, or until the root path breaks. The
+//! links watch each hop, so a light track needs a pulse only when its content changes, and a silent one costs nothing. A
+//! heavy track, and any child of version 0.1.0, gets a pulse at each heartbeat.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::Tree;
+use crate::{LinkSettings, Load, Message, source::OriginAge};
+
+/// The content of a pulse: whether the origin is alive, and the load.
+pub(super) type Told = (bool, Option<Load>);
+
+impl LinkSettings {
+    /// Whether the parent's pulses are leases.
+    pub(super) const fn leases(&self) -> bool {
+        self.heartbeat_ms == 0
+    }
+}
+
+impl Tree {
+    // --- The parent --------------------------------------------------------------------------
+
+    /// Sends a pulse to each child that needs one.
+    pub(super) fn pulse(&mut self, now: Instant) {
+        self.send_pulses(now, true);
+        let interval = Duration::from_millis(u64::from(self.config.settings.heartbeat_ms.max(1)));
+        self.next_pulse = self.needs_heartbeat().then_some(now + interval);
+    }
+
+    /// Called after every step: renews the leases that have changed, and starts or stops the heartbeat.
+    pub(super) fn tend_pulses(&mut self, now: Instant) {
+        if self.load.is_light() {
+            self.send_pulses(now, false);
+        }
+        self.next_pulse = self.needs_heartbeat().then(|| self.next_pulse.unwrap_or(now));
+    }
+
+    fn needs_heartbeat(&self) -> bool {
+        self.children.values().any(|child| child.is_open() && !(child.leased && self.load.is_light()))
+    }
+
+    fn send_pulses(&mut self, now: Instant, heartbeat: bool) {
+        let (fresh, light) = (self.is_fresh(now), self.load.is_light());
+        let open = self.children.iter().filter(|(_, child)| child.is_open());
+        let due = open.filter_map(|(peer, child)| {
+            let told = (fresh, self.load_for(now, peer));
+            let is_due = if child.leased && light { child.told != Some(told) } else { heartbeat };
+            is_due.then_some((*peer, told))
+        });
+        for (peer, told) in due.collect::<Vec<_>>() {
+            self.children.entry(peer).and_modify(|child| child.told = Some(told));
+            self.send(peer, self.pulse_message(now, &peer));
+        }
+    }
+
+    pub(super) fn pulse_message(&self, now: Instant, child: &PeerId) -> Message {
+        Message::Pulse { origin_age_ms: self.origin_age_ms(now), load: self.load_for(now, child) }
+    }
+
+    pub(super) fn origin_age_ms(&self, now: Instant) -> u64 {
+        if self.is_origin() || self.vouched {
+            return 0;
+        }
+        let age = self.age.map_or(Duration::MAX, |age| age.at(now));
+        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    // --- The child ---------------------------------------------------------------------------
+
+    pub(super) fn on_pulse(&mut self, now: Instant, from: PeerId, age: OriginAge) {
+        let fresh = age.at(now) < self.config.origin_fresh;
+        if let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
+            parent.fresh = fresh;
+            if self.vouched && !fresh {
+                (self.vouched, self.age) = (false, Some(age));
+            }
+            self.age.get_or_insert(age).merge(now, age);
+        } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
+            opening.fresh = fresh;
+            opening.age.merge(now, age);
+        }
+    }
+
+    /// Called after every step: the age of the origin stands still under a lease, and starts from zero when the lease ends.
+    pub(super) fn watch_lease(&mut self, now: Instant) {
+        let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.settings.leases() && parent.fresh);
+        let vouched = leased && self.is_attached();
+        if std::mem::replace(&mut self.vouched, vouched) {
+            self.age = Some(OriginAge::from_ms(now, 0));
+        }
+    }
+
+    /// Whether the origin was heard of lately, or the parent vouches for it.
+    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+        self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
+    }
+}
