@@ -6,6 +6,8 @@ use std::{path::Path, process::ExitCode};
 use super::{Common, crowd, figures, lines::Mode, many, quiet};
 use crate::network::Done;
 
+/// Hosts of the crowd: a few more than list all their places.
+const CROWD: usize = 52;
 /// Kilobytes that the publication may cost a node of the crowd.
 const PUBLICATION_KB_MAX: f64 = 60.0;
 /// Kilobytes that the start of many publishers may cost a node.
@@ -22,7 +24,7 @@ pub(crate) fn run(banyan: &Path, common: &Common) -> Done<ExitCode> {
         held &= figures::print(&[figures], common.json);
     };
 
-    let args = crowd::Args { hosts: 24, mdns: false, kills: None, seconds: 3, common: common.clone() };
+    let args = crowd::Args { hosts: CROWD, mdns: false, kills: None, seconds: 3, common: common.clone() };
     judge(crowd::measure(banyan, &args)?, &[("publication_kb", PUBLICATION_KB_MAX)]);
 
     let (mode, seconds) = (Mode::Reliable, 4);
