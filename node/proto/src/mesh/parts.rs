@@ -284,8 +284,8 @@ impl Mesh {
                 || row.may_say(*key, Said::Here)
         });
         let named: BTreeSet<&TrackName> = named.take(ASKED_MAX).map(|(track, ..)| track).collect();
-        let less: Vec<TrackName> =
-            link.asked.extract_if(.., |track, _| !named.contains(track)).map(|(of, _)| of).collect();
+        let less: Vec<TrackName> = link.asked.keys().filter(|track| !named.contains(track)).cloned().collect();
+        link.asked.retain(|track, _| named.contains(track));
         let more: Vec<TrackName> =
             named.into_iter().filter(|track| !link.asked.contains_key(*track)).cloned().collect();
         link.asked.extend(more.iter().map(|track| (track.clone(), None)));
