@@ -5,6 +5,7 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::{Child, Stdio},
+    sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
@@ -27,13 +28,17 @@ fn subscribe(node: &Process, folder: &Path, name: &str, index: usize) -> (Child,
     (child.expect("it runs"), path)
 }
 
-fn publish(node: &Process, index: usize) -> Child {
+/// Publishes a third of the lines, and the rest once `resumed` is set: no track ends before all have begun.
+fn publish(node: &Process, index: usize, resumed: Arc<OnceLock<()>>) -> Child {
     let mut command = banyan(&["publish", &track(index), "--framing", "lines", "--mode", "reliable"]);
     command.arg("--socket").arg(&node.socket).stdin(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().expect("it runs");
     let mut input = child.stdin.take().expect("it is piped");
     thread::spawn(move || {
         for line in 0..LINES {
+            if line == LINES / 3 {
+                resumed.wait();
+            }
             writeln!(input, "{line}").expect("it is taken");
             thread::park_timeout(Duration::from_millis(20));
         }
@@ -53,7 +58,8 @@ fn every_line_of_every_track_arrives_once_although_a_relay_is_killed() {
 
     // The relay takes a slot of the origin first.
     let mut relayed: Vec<Child> = (0..TRACKS).map(|index| subscribe(&relay, folder, "relay", index).0).collect();
-    let mut publishers: Vec<Child> = (0..TRACKS).map(|index| publish(&origin, index)).collect();
+    let resumed = Arc::new(OnceLock::new());
+    let mut publishers: Vec<Child> = (0..TRACKS).map(|index| publish(&origin, index, Arc::clone(&resumed))).collect();
     let mut followed = Vec::new();
     for (name, node) in [("first", &first), ("second", &second)] {
         followed.extend((0..TRACKS).map(|index| subscribe(node, folder, name, index)));
@@ -64,6 +70,7 @@ fn every_line_of_every_track_arrives_once_although_a_relay_is_killed() {
         tracks.iter().filter(|track| track["here"]["objects"].as_u64() > Some(0)).count() == TRACKS
     };
     until("all tracks flow", || [&first, &second].into_iter().all(flows));
+    resumed.get_or_init(|| ());
     relay.signal("KILL");
     let late = join("late");
     followed.extend((0..TRACKS).map(|index| subscribe(&late, folder, "late", index)));
