@@ -2,7 +2,7 @@
 
 use banyan_node::mesh::Session;
 
-use super::{Carries, Event, HANDSHAKE_TIMEOUT, World};
+use super::{Carries, Event, HANDSHAKE_TIMEOUT, World, handshakes::ANSWER_TIMEOUT};
 use crate::{
     conn::Use,
     host::{Arrival, DialFor},
@@ -25,9 +25,14 @@ impl World {
         process.dials.insert(dial, purpose);
         let session = Session { instance: process.instance, incarnation: process.mesh.incarnation(), dialer: false };
         let failed = Arrival::DialFailed { dial };
-        let timeout = if self.costs { HANDSHAKE_TIMEOUT } else { DIAL_TIMEOUT };
+        let reaches = to != host && self.net.reaches(host, to) && self.net.reaches(to, host);
+        let timeout = match self.costs {
+            true if reaches && self.hosts[to as usize].process.is_some() => HANDSHAKE_TIMEOUT,
+            true => ANSWER_TIMEOUT,
+            false => DIAL_TIMEOUT,
+        };
         self.queue.push(now + timeout, Event::Arrive { host, life, arrival: failed });
-        if to == host || !(self.net.reaches(host, to) && self.net.reaches(to, host)) {
+        if !reaches {
             if to == host {
                 let failed = Arrival::DialFailed { dial };
                 self.queue.push(now + MS, Event::Arrive { host, life, arrival: failed });

@@ -12,8 +12,9 @@ use crate::{
     queue::{MS, Nanos},
 };
 
-/// How long the program waits for a handshake that it has begun.
-pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 2_500 * MS;
+/// Time that the program allows for the first answer of a host that it dials, and for the whole handshake.
+pub(crate) const ANSWER_TIMEOUT: Nanos = 2_500 * MS;
+pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 10_000 * MS;
 
 /// Flights of a handshake; the dialer sends the even ones.
 const FLIGHTS: u8 = 2 * costs::HANDSHAKE_ROUND_TRIPS;
@@ -37,7 +38,7 @@ pub(crate) struct Handshake {
     carries: Carries,
     /// The flight that is on its way.
     flight: u8,
-    given_up_at: Nanos,
+    began: Nanos,
 }
 
 impl World {
@@ -47,12 +48,16 @@ impl World {
         self.hosts[to as usize].traffic.accepted += 1;
         self.charge(host, costs::FLIGHT);
         let tcp = 2 * self.net.transit(host, to);
-        self.send_flight(Handshake { ends, carries, flight: 0, given_up_at: self.now + HANDSHAKE_TIMEOUT }, tcp);
+        self.send_flight(Handshake { ends, carries, flight: 0, began: self.now }, tcp);
     }
 
     pub(crate) fn on_flight(&mut self, host: u32, handshake: Handshake) {
-        let Handshake { ends: [(dialer, dialer_life), (acceptor, life)], carries, flight, given_up_at } = handshake;
-        if host == dialer && self.now >= given_up_at {
+        let Handshake { ends: [(dialer, dialer_life), (acceptor, life)], carries, flight, began } = handshake;
+        if host == dialer && self.now >= began + if flight == 1 { ANSWER_TIMEOUT } else { HANDSHAKE_TIMEOUT } {
+            if let Carries::Link { dial, .. } = carries {
+                self.queue
+                    .push(self.now, Event::Arrive { host, life: dialer_life, arrival: Arrival::DialFailed { dial } });
+            }
             return;
         }
         self.charge(host, costs::FLIGHT + if TLS_FLIGHTS.contains(&flight) { costs::HANDSHAKE_CRYPTO } else { 0 });

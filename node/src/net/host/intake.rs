@@ -7,10 +7,12 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Sleep, sleep};
 
 /// Bytes asked for at first. Most connections carry control messages only and never need more.
 const BYTES_MIN: usize = 4 * 1024;
@@ -25,11 +27,15 @@ pub(super) struct Intake<S> {
     /// Of `buffer`, what was read and not yet handed on.
     start: usize,
     end: usize,
+    /// The deadline for the first byte, until that has come.
+    silence: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Intake<S> {
-    pub(super) const fn new(inner: S) -> Self {
-        Self { inner, buffer: Vec::new(), start: 0, end: 0 }
+    /// Reading fails with [`io::ErrorKind::TimedOut`] if the first byte has not come after `silence_max`.
+    pub(super) fn new(inner: S, silence_max: Option<Duration>) -> Self {
+        let silence = silence_max.map(|limit| Box::pin(sleep(limit)));
+        Self { inner, buffer: Vec::new(), start: 0, end: 0, silence }
     }
 }
 
@@ -43,8 +49,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Intake<S> {
                 this.buffer = vec![0; length];
                 (this.start, this.end) = (0, 0);
             }
-            this.end = ready!(Pin::new(&mut this.inner).poll_read(cx, &mut this.buffer))?;
-            this.start = 0;
+            let Poll::Ready(read) = Pin::new(&mut this.inner).poll_read(cx, &mut this.buffer) else {
+                let silence = this.silence.as_mut().map_or(Poll::Pending, |silence| silence.as_mut().poll(cx));
+                return silence.map(|()| Err(io::ErrorKind::TimedOut.into()));
+            };
+            (this.start, this.end, this.silence) = (0, read?, None);
         }
         let count = (this.end - this.start).min(target.len());
         target[..count].copy_from_slice(&this.buffer[this.start..this.start + count]);
@@ -77,14 +86,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Intake<S> {
 
 #[cfg(test)]
 mod tests {
-    use futures::io::AsyncReadExt;
+    use futures::{TryStreamExt, io::AsyncReadExt};
 
     use super::*;
 
     #[tokio::test]
     async fn every_byte_is_handed_on_once_and_the_buffer_stays_bounded() {
         let sent: Vec<u8> = (0..1_000_000u32).flat_map(u32::to_le_bytes).collect();
-        let mut intake = Intake::new(&sent[..]);
+        let mut intake = Intake::new(&sent[..], None);
         let (mut got, mut piece) = (Vec::new(), vec![0; 5_000]);
         loop {
             match intake.read(&mut piece).await.expect("a slice never fails") {
@@ -94,5 +103,18 @@ mod tests {
         }
         assert!(got == sent);
         assert_eq!(intake.buffer.len(), BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn only_the_first_byte_has_a_deadline() {
+        let limit = Duration::from_millis(10);
+        let (sender, receiver) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
+        let mut slow = Intake::new(receiver.into_async_read(), Some(limit));
+        sender.unbounded_send(Ok(vec![1])).expect("it is open");
+        assert_eq!(slow.read(&mut [0; 8]).await.expect("it reads"), 1);
+        assert!(tokio::time::timeout(5 * limit, slow.read(&mut [0; 8])).await.is_err(), "it still waits");
+
+        let mut silent = Intake::new(futures::stream::pending::<io::Result<Vec<u8>>>().into_async_read(), Some(limit));
+        assert_eq!(silent.read(&mut [0; 8]).await.expect_err("it gives up").kind(), io::ErrorKind::TimedOut);
     }
 }

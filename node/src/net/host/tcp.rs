@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use super::{
     interfaces,
     resolve::{Name, Shape},
+    transport::DIAL_TIMEOUT,
 };
 
 /// A connection that does not stand by then is begun once more.
@@ -52,6 +53,11 @@ async fn sooner<T>(
         Ok(done) => done,
         Err(_) => select_ok([first, second]).await.map(|(stands, _)| stands),
     }
+}
+
+/// Gives up a connection that does not stand after [`DIAL_TIMEOUT`].
+async fn limited<T>(connect: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Where an address with a zone leads; `None`: it has none.
@@ -84,14 +90,14 @@ impl Transport for Tcp {
             let first = self.0.dial(address.clone(), options)?.boxed();
             // Two connections cannot have the same port at both ends.
             let second = self.0.dial(address, DialOpts { port_use: PortUse::New, ..options })?.boxed();
-            return Ok(sooner(first, second).boxed());
+            return Ok(limited(sooner(first, second)).boxed());
         };
         let connect = async move {
             let socket = tokio::net::TcpStream::connect(to?).await?;
             socket.set_nodelay(true)?;
             Ok(TcpStream(socket))
         };
-        Ok(connect.boxed())
+        Ok(limited(connect).boxed())
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {

@@ -43,9 +43,10 @@ use crate::platform::network::limit_unsent;
 /// Longest time from the first packet to an authenticated, multiplexed connection. Ends slow-loris
 /// clients.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a dial. Short, because TCP itself tries a silent host at 0, 1, 3 and 7 s only, and a
-/// host that comes back is noticed by the next dial.
-const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// Longest silence of a dialled host: until a TCP connection stands, then until its first byte, or for a QUIC handshake. Short,
+/// because TCP itself tries a silent host at 0, 1, 3 and 7 s only, and a host that comes back is noticed by the next dial.
+/// A host that has answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Bytes of a TCP connection that wait in the system before they are sent first: a frame.
 const UNSENT_BYTES: u32 = 128 * 1024;
@@ -100,9 +101,9 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     let tls = Tls::new(identity).map_err(|error| HostError::Transport(error.to_string()))?;
     let tcp = Tcp::new()
         .map_err(Carrier)
-        .map(|socket, _| {
+        .map(|socket, endpoint| {
             hold_back(&socket.0);
-            Intake::new(socket)
+            Intake::new(socket, endpoint.is_dialer().then_some(DIAL_TIMEOUT))
         })
         .upgrade(Version::V1)
         .authenticate(tls)
@@ -164,17 +165,13 @@ enum Way {
 }
 
 impl Checked {
-    fn check<F>(&self, connecting: F, way: Way) -> BoxFuture<'static, io::Result<Output>>
+    fn check<F>(&self, connecting: F, way: Way, limit: Duration) -> BoxFuture<'static, io::Result<Output>>
     where
         F: Future<Output = io::Result<Output>> + Send + 'static,
     {
         let (me, mesh, door) = (self.me, self.mesh.clone(), self.door.clone());
         let mine = ids::from_libp2p(&me).expect("this host has an Ed25519 key");
         let own_door = door.clone();
-        let limit = match way {
-            Way::Dialled(_) => DIAL_TIMEOUT,
-            Way::Accepted(_) => HANDSHAKE_TIMEOUT,
-        };
         let checked = async move {
             let deadline = Instant::now() + limit;
             let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, Refused::TimedOut);
@@ -217,7 +214,7 @@ impl Checked {
             _ => None,
         });
         match self.door.hears(host) {
-            true => self.check(connecting, Way::Accepted(host)),
+            true => self.check(connecting, Way::Accepted(host), HANDSHAKE_TIMEOUT),
             false => std::future::ready(Err(io::Error::other(Refused::Ignored))).boxed(),
         }
     }
@@ -240,7 +237,8 @@ impl libp2p::Transport for Checked {
     fn dial(&mut self, address: Multiaddr, mut options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
         // Over TCP never from the listening port: two nodes that dial each other at once would meet
         // in one connection with two dialers, and neither handshake would ever end.
-        if address.iter().any(|part| matches!(part, Protocol::Tcp(_))) {
+        let is_tcp = address.iter().any(|part| matches!(part, Protocol::Tcp(_)));
+        if is_tcp {
             options.port_use = PortUse::New;
         }
         let expected = match address.iter().last() {
@@ -248,7 +246,7 @@ impl libp2p::Transport for Checked {
             _ => None,
         };
         let connecting = self.inner.dial(address, options)?;
-        Ok(self.check(connecting, Way::Dialled(expected)))
+        Ok(self.check(connecting, Way::Dialled(expected), if is_tcp { HANDSHAKE_TIMEOUT } else { DIAL_TIMEOUT }))
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
