@@ -174,6 +174,17 @@ fn a_viewer_that_is_too_far_behind_goes_on_at_the_newest_start_point() {
 }
 
 #[test]
+fn an_orphan_gets_all_that_it_missed_during_a_long_repair() {
+    let mut camera = Camera::new(Mode::Live);
+    camera.run(64);
+    let [quick, slow] = [(); 2].map(|()| camera.track.open_reader(camera.now, ReaderKind::Child, Start::Id(20)).0);
+    camera.run(65);
+    assert_eq!(take(&mut camera.track, quick), ((20..65).collect(), vec![]));
+    camera.run(86);
+    assert_eq!(take(&mut camera.track, slow), ((82..86).collect(), vec![(20, 82)]), "it has not caught up in time");
+}
+
+#[test]
 fn a_source_that_restarts_has_another_header() {
     let mut camera = Camera::new(Mode::Live);
     camera.run(100);

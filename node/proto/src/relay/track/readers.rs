@@ -76,6 +76,7 @@ pub(super) struct Reader {
     /// Whose claim it is, if somebody may be back with it.
     owner: Option<Owner>,
     pub(super) cursor: Cursor,
+    opened: Instant,
     /// Consumed below this id.
     acked: u64,
     /// As far as the reader says to have consumed. A child that moves here has more from its former
@@ -188,6 +189,7 @@ impl Track {
             kind,
             owner: None,
             cursor,
+            opened: now,
             acked,
             claimed: acked,
             caught_up: false,
@@ -418,13 +420,14 @@ impl Track {
         self.mode == Mode::Live || self.acked() >= id
     }
 
-    /// Readers that are too far behind go on at the newest start point.
+    /// Readers that are too far behind go on at the newest start point. The lag of a reader counts from its opening at the
+    /// earliest: an orphan is behind by the length of its repair, and catches up.
     fn skip_behind(&mut self, now: Instant) {
         let Some(newest) = self.marks.newest(&self.ring) else {
             return;
         };
         for reader in self.readers.values_mut().filter(|reader| reader.cursor.id() < newest) {
-            let since = self.ring.waits_since(&reader.cursor);
+            let since = self.ring.waits_since(&reader.cursor).map(|since| since.max(reader.opened));
             if since.is_some_and(|since| now.saturating_duration_since(since) > self.config.behind_max) {
                 reader.skip_to = Some(newest);
             }
