@@ -63,6 +63,20 @@ impl Evening {
         let builder = Shared::builder(&folder, self.nodes.values().next().map(|other| &other.shared)).await;
         let builder = builder.data_dir(folder.with_extension("state")).library_accept(Accept::All);
         self.nodes.insert(node, Mortal::run(&folder, builder).await);
+        // Each start takes a new port. If the bootstrap node crashed before this one has met the third, no address would be left.
+        until("all nodes know each other's new addresses", async || self.is_one_mesh().await.then_some(())).await;
+    }
+
+    async fn is_one_mesh(&self) -> bool {
+        for (one, other) in self.nodes.values().flat_map(|one| self.nodes.values().map(move |other| (one, other))) {
+            let (id, address) = (other.shared.node.peer_id().to_string(), other.shared.address().await);
+            let peers = one.shared.node.peers().await.expect("it runs").peers;
+            let is_known = peers.iter().any(|peer| peer.peer_id == id && peer.addresses.contains(&address));
+            if !is_known && !std::ptr::eq(one, other) {
+                return false;
+            }
+        }
+        true
     }
 
     async fn release(&mut self) {
