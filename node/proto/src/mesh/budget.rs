@@ -23,7 +23,7 @@ use crate::relay::Mode;
 
 /// A row lists all its entries while the live peers times the tracks that the node follows are at most this many. It does so
 /// again from three quarters of that down.
-pub(super) const ENTRIES_MAX: usize = 48;
+pub(super) const ENTRIES_MAX: usize = 24;
 /// Free slots that the table should show of a track whose origin is full, and the most rows that advertise them.
 const ADVERTISED_SLOTS: usize = 16;
 const ADVERTISERS_MAX: usize = 8;

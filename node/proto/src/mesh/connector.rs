@@ -24,7 +24,7 @@ pub struct ConnectorConfig {
     /// Most dials under way at a time, those for trees not counted.
     pub dials_max: usize,
     /// Between dials of a random unlinked member to see whether it is there: ordinarily, and for
-    /// `alarm` after somebody was declared dead. Links are watched by their two ends; only a probe
+    /// `alarm` after many members were declared dead. Links are watched by their two ends; only a probe
     /// notices the death of a node whose neighbours all died with it.
     pub probe: (Duration, Duration),
     /// See `probe`.
@@ -72,6 +72,11 @@ const VISIT_AFTER: (u32, u32) = (30, 300);
 const LASTING: Duration = Duration::from_secs(10);
 /// A dial that is not answered within this is forgotten.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Deaths raise the alarm when this many members are expected to have died with all their neighbours.
+const UNNOTICED: f64 = 0.01;
+/// The members of a mesh dial a stranger that all of them have discovered at intervals of this length, on average. After the
+/// first link the stranger is in every table.
+const STRANGER_SPACING: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy)]
 struct Backoff {
@@ -87,6 +92,21 @@ struct Lost {
     since: Instant,
     /// It said goodbye.
     left: bool,
+}
+
+/// A peer that discovery has found and that the table does not list.
+#[derive(Debug)]
+struct Stranger {
+    addresses: Vec<String>,
+    since: Instant,
+    /// This node's place among the members that dial the stranger, from 0 to 1.
+    rank: f64,
+}
+
+impl Stranger {
+    fn due(&self, peers: &PeerTable) -> Instant {
+        self.since + STRANGER_SPACING.mul_f64(self.rank * peers.live_len().saturating_sub(1) as f64)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -121,7 +141,7 @@ pub(crate) struct Connector {
     config: ConnectorConfig,
     rng: fastrand::Rng,
     bootstraps: Vec<Bootstrap>,
-    discovered: BTreeMap<PeerId, Vec<String>>,
+    discovered: BTreeMap<PeerId, Stranger>,
     dialling: BTreeMap<PeerId, Instant>,
     backoffs: BTreeMap<PeerId, Backoff>,
     /// Members that are dead or have left, or were when they were put here.
@@ -136,6 +156,8 @@ pub(crate) struct Connector {
     calls: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
+    /// Deaths that came within [`ConnectorConfig::alarm`] of each other, and the time of the last one.
+    deaths: (u32, Instant),
     /// Probes in a row that found their peer since the alarm began. Each doubles the interval: most deaths are single ones.
     answered: u32,
     /// Dials under way that are probes.
@@ -169,6 +191,7 @@ impl Connector {
             calls: BTreeSet::new(),
             probe_at: now,
             alarmed_until: now,
+            deaths: (0, now),
             answered: 0,
             probes: BTreeSet::new(),
             next_pass: Some(now),
@@ -188,7 +211,8 @@ impl Connector {
         if peer == self.me || (self.discovered.len() >= REMEMBERED_MAX && !self.discovered.contains_key(&peer)) {
             return;
         }
-        self.discovered.insert(peer, addresses);
+        let new = || Stranger { addresses: Vec::new(), since: now, rank: self.rng.f64() };
+        self.discovered.entry(peer).or_insert_with(new).addresses = addresses;
         self.wake(now);
     }
 
@@ -242,14 +266,21 @@ impl Connector {
         }
     }
 
-    /// Somebody was declared dead: see who else is gone, and now and then whether it is back.
+    /// A member was declared dead. It is dialled now and then; after many deaths, probes look for more.
     pub(crate) fn died(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.miss(now, peers, peer, false);
+        self.wake(now);
+        let (before, last) = self.deaths;
+        self.deaths = (if now < last + self.config.alarm { before.saturating_add(1) } else { 1 }, now);
+        // Links lead to random members, so the share of the dead is the chance that one neighbour is dead.
+        let (dead, live) = (f64::from(self.deaths.0), peers.live_len() as f64);
+        if live * (dead / (dead + live)).powf(self.config.max_links as f64) < UNNOTICED {
+            return;
+        }
         if self.alarmed_until <= now {
             (self.probe_at, self.answered) = (now, 0);
         }
         self.alarmed_until = now + self.config.alarm;
-        self.wake(now);
     }
 
     /// A link is gone.
@@ -331,7 +362,8 @@ impl Connector {
 
     fn addresses(&self, peers: &PeerTable, peer: &PeerId) -> Option<Vec<String>> {
         let row = peers.row(peer).map(|row| row.addresses.clone()).filter(|addresses| !addresses.is_empty());
-        let known = || self.discovered.get(peer).or_else(|| self.dead.get(peer).map(|lost| &lost.addresses)).cloned();
+        let found = self.discovered.get(peer).map(|stranger| &stranger.addresses);
+        let known = || found.or_else(|| self.dead.get(peer).map(|lost| &lost.addresses)).cloned();
         row.or_else(known).filter(|addresses| !addresses.is_empty())
     }
 
@@ -350,7 +382,9 @@ impl Connector {
         // Backoffs end and dials time out without an event of their own.
         let again = now + Duration::from_secs(1);
         let probes = self.config.max_links > 0;
-        self.next_pass = Some(if probes { self.probe_at.clamp(now, again) } else { again });
+        let next = if probes { self.probe_at.clamp(now, again) } else { again };
+        let strangers = self.discovered.values().map(|stranger| stranger.due(peers)).filter(|due| *due > now);
+        self.next_pass = Some(strangers.fold(next, Instant::min));
         dials
     }
 
@@ -380,7 +414,8 @@ impl Connector {
 
     fn dial_discovered(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
         self.discovered.retain(|peer, _| peers.live(peer).is_none() && links.link(peer).is_none());
-        let mut strangers: Vec<PeerId> = self.discovered.keys().copied().collect();
+        let due = self.discovered.iter().filter(|(_, stranger)| stranger.due(peers) <= now);
+        let mut strangers: Vec<PeerId> = due.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut strangers);
         for peer in strangers {
             self.dial_if_due(now, peers, peer, dials);

@@ -6,7 +6,7 @@ use banyan_gossip::{PeerId, RowBody, TrackEntry};
 use banyan_tree::State;
 
 use super::{
-    World, drawn_seeds,
+    World, address, drawn_seeds,
     many_tracks::{fed, name, publish, subscribe},
     track,
 };
@@ -75,6 +75,23 @@ fn a_waiting_crowd_is_fed_with_few_rows_and_few_dials_of_the_origin() {
         let at_origin = world.dials[dials..].iter().filter(|(_, to)| *to == world.order[origin]).count();
         let rows = world.rows() - rows;
         assert!(at_origin < nodes / 2 && rows < 20, "seed {seed}: {at_origin} dials, {rows} rows, {nodes} nodes");
+    }
+}
+
+#[test]
+fn a_newcomer_that_all_discover_at_once_is_dialled_by_few() {
+    for seed in drawn_seeds(2) {
+        let nodes = 60;
+        let mut world = formed(seed, nodes);
+        world.start(nodes, 1, |config| config.bootstraps = 0);
+        let (peer, dials) = (world.order[nodes], world.dials.len());
+        for member in world.order[..nodes].to_vec() {
+            world.input(member, Input::Discovered { peer, addresses: vec![address(nodes)] });
+        }
+        world.run(8 * SECOND);
+        assert!(world.nodes.values().all(|mesh| mesh.table().live_len() == nodes + 1), "seed {seed}");
+        let dials = world.dials[dials..].iter().filter(|(_, to)| *to == peer).count();
+        assert!(dials < nodes / 4, "seed {seed}: {dials} dials");
     }
 }
 
