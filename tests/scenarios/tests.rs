@@ -75,13 +75,14 @@ fn a_mesh_larger_than_the_tables_is_repaired_without_loss() {
     for seed in 1..=2 {
         let tables = Params { table_rows: Some(40), ..Params::new(120, seed) };
         let (part, whole) = (run("kill-interior", tables), run("kill-interior", Params::new(120, seed)));
-        assert!(part.get("depth_max") <= whole.get("depth_max").map(|depth| depth + 1.0));
+        let [part, whole] = [part, whole].map(|report| report.get("depth_max").expect("it is measured"));
+        assert!(part <= whole + 1.0, "seed {seed}: depths {part} and {whole}");
     }
 }
 
 #[test]
 fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
-    assert!(run("flat-out", Params::new(40, 1)).get("depth_max") < Some(20.0));
+    assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
 }
 
 /// Four kinds of lies.
