@@ -41,7 +41,9 @@ spec:
           type: RuntimeDefault
       containers:
         - name: banyan
-          image: banyan:latest
+          # The image that the Containerfile builds, loaded on every machine; or its name in your registry.
+          image: localhost/banyan
+          imagePullPolicy: IfNotPresent
           env:
             - name: BANYAN_BOOTSTRAP
               value: banyan:4001
