@@ -14,10 +14,10 @@ use crate::{
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
-/// A child that its own child no longer hears loses its place to that one, if it has not been heard here for so long either.
+/// An orphan may take the slot of its lost parent if that parent has been silent towards this node for this long.
 const UNHEARD: Duration = Duration::from_millis(200);
 
-/// What a `Join` says.
+/// The fields of a `Join` message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Join {
     pub(super) request: u64,
@@ -30,11 +30,11 @@ pub(super) struct Join {
 
 impl Tree {
     pub(super) fn on_join(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, join: Join) {
-        // Whoever asks anew has given up its former session here.
+        // A new request ends the peer's former session here.
         self.end_child(cx, from, DetachReason::Superseded, false);
         let verdict = self.judge(now, cx, from, &join);
         let taken = verdict.and_then(|source| if cx.slots.take(from) { Ok(source) } else { Err(RefuseReason::Full) });
-        let goes = || self.silent_child(now, cx, &join).or_else(|| self.who_makes_room(now, cx, &from, &join));
+        let goes = || self.silent_child(now, cx, &join).or_else(|| self.leaf_to_replace(now, cx, &from, &join));
         let leaf = if taken == Err(RefuseReason::Full) { goes() } else { None };
         let taken = match (leaf, self.source) {
             (Some(leaf), Some(source)) if self.make_room(now, cx, leaf, from) => Ok(source),
@@ -57,8 +57,8 @@ impl Tree {
         }
     }
 
-    /// Whether a peer can feed others of this track: it offers slots, its link was not found to be slow, and its uplink,
-    /// if it has measured that, carries one child at least. Nothing is known of a peer without a row.
+    /// Whether a peer can relay this track: it offers slots, its link is not known to be slow, and its uplink, if
+    /// measured, carries a child. `None` for a peer without a row.
     pub(super) fn may_feed(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> Option<bool> {
         cx.peers.live(peer).map(|row| row.capacity > 0 && self.carries_one(now, cx, peer))
     }
@@ -69,28 +69,28 @@ impl Tree {
         uplink.is_none_or(|uplink| self.load.fits_alone(uplink)) && !self.is_slow(now, peer)
     }
 
-    /// The child whose place an orphan takes where only the uplink is full. A chain has no other place for it, and the link
-    /// to a host without power is given up later than the claims of those below it last.
+    /// The silent child whose place its orphan may take when only the uplink is full. A chain has no other place, and
+    /// the orphan's claim ends before the link to a host without power times out.
     fn silent_child(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
         let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + UNHEARD);
         join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && cx.slots.free().min(self.free_root_slots()) > 0)
     }
 
-    /// Whoever feeds others goes before whoever cannot: otherwise leaves that feed nobody could take
-    /// every slot in reach, and those who would feed the rest stay outside with their own. A leaf
-    /// that cannot makes room; it takes nobody's place in turn, so this ends.
-    fn who_makes_room(&self, now: Instant, cx: &Context<'_>, newcomer: &PeerId, join: &Join) -> Option<PeerId> {
+    /// The leaf that must give its slot to `newcomer`. Relays go before leaves that cannot relay, or such leaves could
+    /// take every slot in reach. A displaced leaf displaces nobody, so the process ends.
+    fn leaf_to_replace(&self, now: Instant, cx: &Context<'_>, newcomer: &PeerId, join: &Join) -> Option<PeerId> {
         let feeds = join.height > 0 && self.carries_one(now, cx, newcomer);
         if !feeds && self.may_feed(now, cx, newcomer) != Some(true) || cx.slots.is_shedding(newcomer) {
             return None;
         }
-        // A peer that is fed on other tracks, too, keeps its slot. Nobody else gets one while there are too many.
+        // A peer that is also fed on other tracks keeps its slot. No slot is passed on while the node is over its
+        // capacity.
         let passes_on = cx.slots.used() <= cx.slots.capacity();
         let frees = |peer: &PeerId| {
             cx.slots.free() > 0 || cx.slots.is_held_by(newcomer) || passes_on && cx.slots.hangs_on_one_track(peer)
         };
         let useless = |(peer, child): &(&PeerId, &Child)| {
-            // Those below a link that carries nobody have to go anyway; the newcomer may be one of them.
+            // The children of a peer whose link carries nobody must move anyway; the newcomer may be one of them.
             let left_soon = !self.carries_one(now, cx, peer) && child.height <= join.height.saturating_add(1);
             let leaf = child.is_open() && (child.height == 0 || left_soon) && child.shed.is_none();
             leaf && self.may_feed(now, cx, peer) == Some(false) && frees(peer)
@@ -98,8 +98,8 @@ impl Tree {
         self.children.iter().find(useless).map(|(peer, _)| *peer)
     }
 
-    /// Takes a slot for the newcomer. The leaf is told to try it: if there is a slot left, as when only the uplink is full,
-    /// then once the newcomer is fed ([`Tree::on_child_opened`]); else it has to go at once.
+    /// Takes a slot for `newcomer`, and sends `leaf` to it. If a slot is free (only the uplink is full), the leaf stays
+    /// until the newcomer is fed ([`Tree::on_child_opened`]). Otherwise the leaf is dropped at once.
     fn make_room(&mut self, now: Instant, cx: &mut Context<'_>, leaf: PeerId, newcomer: PeerId) -> bool {
         if self.free_root_slots() > 0 && cx.slots.take(newcomer) {
             let until = now + self.config.reserve + self.config.shed_patience;
@@ -113,7 +113,7 @@ impl Tree {
         cx.slots.take(newcomer)
     }
 
-    /// Decides everything but the slot itself.
+    /// Checks every condition of a join, without taking the slot.
     fn judge(&self, now: Instant, cx: &Context<'_>, from: PeerId, join: &Join) -> Result<Source, RefuseReason> {
         let source = self.source.filter(|_| self.part != Part::Idle).ok_or(RefuseReason::NotHere)?;
         if self.leaving.is_some() {
@@ -136,12 +136,12 @@ impl Tree {
         if depth + 1 + usize::from(join.height) > usize::from(self.config.max_depth).min(PATH_MAX) {
             return Err(RefuseReason::TooDeep);
         }
-        // An empty ring is of use to nobody in a hurry. But a chain that is being built has no other place.
+        // An empty ring cannot serve a repair. A chain under construction has no other place, though.
         let oldest = self.ring.filter(|(_, next)| *next > 0 || self.load.takes_all()).map(|(oldest, _)| oldest);
         // Ids of another publication mean nothing here.
         let behind = match (join.need.filter(|_| join.source == Some(source)), oldest) {
             (None, _) => false,
-            // A relay that has not received anything yet will begin where its own parent lets it.
+            // A relay that has received nothing cannot promise any object: its own parent decides where it begins.
             (Some(_), None) => self.part == Part::Member,
             (Some(need), Some(oldest)) => need < oldest,
         };
@@ -149,7 +149,7 @@ impl Tree {
             return Err(RefuseReason::Behind);
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
-        // Both children of a fork that has gone find a place at its parent, which sends one of them on later.
+        // Both children of a lost fork get a place at the fork's parent, which sheds one of them later.
         let stands_in = join.lost.is_some_and(|lost| !self.stays(&lost))
             && self.is_narrow()
             && self.fitting > 0
@@ -159,8 +159,8 @@ impl Tree {
         if free == 0 { Err(RefuseReason::Full) } else { Ok(source) }
     }
 
-    /// Two nodes must not move below each other at once. While the other's answer is awaited the
-    /// lower id refuses; once it has accepted, it is as good as an ancestor.
+    /// Keeps two nodes from moving below each other at once. While both wait for an answer, the lower id refuses. A
+    /// peer that has accepted counts as an ancestor.
     fn judge_crossing(&self, from: PeerId) -> Result<(), RefuseReason> {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Asked { peer, .. }) if *peer == from && self.me < from => Err(RefuseReason::Crossing),
@@ -169,7 +169,7 @@ impl Tree {
         }
     }
 
-    /// Slots of this track that a join of somebody new could take now.
+    /// Slots of this track that a new child could take now.
     pub(super) fn free_slots(&self, cx: &Context<'_>, repair: bool) -> u16 {
         self.free_of(self.free_in_pool(cx, repair))
     }
@@ -178,12 +178,12 @@ impl Tree {
         if repair { cx.slots.free() } else { cx.slots.free_for_joins(self.config.repair_slots) }
     }
 
-    /// How many of so many slots this track may take.
+    /// The part of `free` slots that this track may take.
     fn free_of(&self, free: u16) -> u16 {
         free.min(self.admitted_max().saturating_sub(self.staying() + self.awaited_calls())).min(self.free_root_slots())
     }
 
-    /// What the limit for children of the origin leaves; it is none for others.
+    /// Slots left under the origin's limit for children. Members have no such limit.
     fn free_root_slots(&self) -> u16 {
         match self.part {
             Part::Idle => 0,
@@ -234,20 +234,20 @@ impl Tree {
         };
         self.send(from, message);
         if self.is_tight() {
-            // Others may ask it the moment that it is fed: it has to know by then how few fit.
+            // The child may be asked as soon as it is fed, and must know by then how many children fit.
             self.send(from, self.pulse_message(now, &from));
         }
     }
 
-    /// Whom else a peer may ask: children that are attached, rather those with free slots by their
-    /// rows; for a node that leaves, whoever else it knows.
+    /// Other peers that `from` may ask: attached children, those with free slots first. A leaving node names its parent
+    /// and its backups.
     pub(super) fn try_instead(&mut self, now: Instant, cx: &Context<'_>, from: PeerId) -> Vec<PeerId> {
         if self.leaving.is_some() {
             let parent = self.upstream.parent.as_ref().map(|parent| parent.peer);
             let known = parent.into_iter().filter(|_| !self.is_origin()).chain(self.backups.list.iter().copied());
             return known.filter(|peer| *peer != from).take(TRY_INSTEAD_MAX).collect();
         }
-        if let Some(mut staying) = self.those_that_stay(now, cx) {
+        if let Some(mut staying) = self.staying_children(now, cx) {
             staying.retain(|peer| *peer != from);
             staying.truncate(TRY_INSTEAD_MAX);
             return staying;
@@ -260,7 +260,7 @@ impl Tree {
             ranked.push((rank, self.rng.u32(..), *peer));
         }
         ranked.sort_unstable();
-        // In a chain whoever asks would be sent from each node to the next.
+        // Name the end of a chain, or the seeker would be sent from each node to the next.
         let last = self.last_below().filter(|last| self.admitted_max() == 1 && !self.is_narrow() && *last != from);
         let mut named: Vec<PeerId> = last.into_iter().collect();
         named.extend(ranked.into_iter().map(|(.., peer)| peer).filter(|peer| Some(*peer) != last));

@@ -1,4 +1,4 @@
-//! What the peer that was asked says, and what becomes of it.
+//! The child's side of a join: handles the candidate's answer and adopts the new parent.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,18 @@ use super::{
 };
 use crate::{Context, DetachReason, Event, MoveReason, Output, RefuseReason, Right, Source, StuckReason};
 
-/// Whether an answer is awaited.
+/// Whether an answer belongs to an open request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expected {
     Now,
-    /// No more, but it is still welcome.
+    /// The request has timed out, but its answer is still used.
     Late,
     Not,
 }
 
-/// How long a peer is left alone whose answer may soon be another one: it moves below this node, or its rules forbid it,
-/// and it may just not know yet what this node says of itself; or all its slots are taken, and it makes room for who
-/// feeds others; or its fragment is being repaired, which its row does not show.
-const MOMENT: Duration = Duration::from_millis(500);
+/// Exclusion after a refusal that may soon change: the peer is moving below this node, does not know this node's tags
+/// yet, may replace a leaf, or is in a fragment under repair.
+const SHORT_EXCLUSION: Duration = Duration::from_millis(500);
 
 impl Tree {
     pub(super) fn on_refuse(
@@ -38,9 +37,9 @@ impl Tree {
     ) {
         let origin = self.source.map(|source| source.origin);
         let period = match reason {
-            RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => MOMENT,
-            // A leaf that feeds nobody may come there meanwhile, whose place it can take.
-            RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => MOMENT,
+            RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => SHORT_EXCLUSION,
+            // The origin may gain a leaf meanwhile, whose place this node can take.
+            RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => SHORT_EXCLUSION,
             _ => self.unless_urgent(self.config.refused_for),
         };
         let expected = self.expects(from, request);
@@ -51,7 +50,7 @@ impl Tree {
             return;
         };
         attempt.last_failure = Some(match reason {
-            // The rows just do not say so yet.
+            // The rows do not show yet that the peer is full.
             RefuseReason::Full => StuckReason::AllFull,
             reason => StuckReason::Refused(reason),
         });
@@ -98,7 +97,7 @@ impl Tree {
         }
     }
 
-    /// Whether this is the answer awaited, or one that is late but still welcome.
+    /// Matches an answer with the open request or a timed-out one.
     fn expects(&mut self, from: PeerId, request: u64) -> Expected {
         let late = self.upstream.late.iter().position(|late| *late == (from, request));
         if let Some(index) = late {
@@ -131,7 +130,7 @@ impl Tree {
         }
         let deadline = now + self.config.open_timeout;
         match self.opening_mut() {
-            // Its silence may be that of a busy machine: it is heard again, or lost, within moments.
+            // The old parent may only be busy. It is heard again, or lost, within moments.
             Some(opening) if silent => {
                 (opening.trial, opening.deadline) = (Some(now), deadline);
             }
@@ -156,7 +155,7 @@ impl Tree {
         }
         let former = self.parent();
         self.part_from_parent();
-        // It came back as somebody who feeds this node, whatever it was before.
+        // The new parent may have been a child before.
         self.end_child(cx, peer, DetachReason::Superseded, false);
         let depth = u8::try_from(opening.path.len()).unwrap_or(u8::MAX);
         self.age.get_or_insert(opening.age).merge(now, opening.age);

@@ -24,21 +24,21 @@ pub(super) struct Attempt {
     pub(super) tries: u32,
     /// Tries since the last wait.
     pub(super) burst: u32,
-    /// Whom to ask first: who was named by others, backups.
+    /// Peers to ask first: backups, and peers that others named.
     pub(super) hints: VecDeque<PeerId>,
-    /// Whom to ask then: drawn from the table.
+    /// Peers to ask next, drawn from the table.
     pub(super) drawn: VecDeque<PeerId>,
     /// Greatest depth that the new parent may have.
     pub(super) deepest: u8,
-    /// How many no longer held what this node needs.
+    /// The number of candidates that no longer held the needed object.
     pub(super) behind: u32,
-    /// Nobody holds it: whatever comes will do, the gap is reported.
+    /// No peer holds the needed object: any start will do, and the gap is reported.
     pub(super) any_object: bool,
-    /// Why the last candidate could not be had.
+    /// The reason why the last candidate failed.
     pub(super) last_failure: Option<StuckReason>,
-    /// Height that the peer being asked was told.
+    /// The subtree height that was sent to the current candidate.
     pub(super) told_height: u8,
-    /// When peers without a link may be asked, once that is drawn.
+    /// The drawn time from which peers without a link may be asked.
     pub(super) dials_from: Option<Instant>,
 }
 
@@ -49,7 +49,7 @@ impl Attempt {
     }
 }
 
-/// How far a search has come.
+/// The phase of a search.
 #[derive(Debug)]
 pub(super) enum Phase {
     /// Nobody can be asked.
@@ -62,7 +62,7 @@ pub(super) enum Phase {
     Opening(Box<Opening>),
 }
 
-/// The session-to-be with a parent that has accepted.
+/// The pending session with a candidate that has accepted.
 #[derive(Debug)]
 pub(super) struct Opening {
     pub(super) peer: PeerId,
@@ -73,30 +73,30 @@ pub(super) struct Opening {
     pub(super) siblings: Vec<PeerId>,
     pub(super) settings: LinkSettings,
     pub(super) deadline: Instant,
-    /// When its stream opened, if the former parent may still speak up: until then this one is on
-    /// trial. Both feed this node, and whatever comes twice is dropped.
+    /// Start of the trial, while the former parent may still recover. Both feed this node, and duplicates are dropped.
     pub(super) trial: Option<Instant>,
-    /// The object that came next when the trial of one beside a parent that brings nothing began, and
-    /// whether this one has brought it.
+    /// The next object at the start of a trial beside an idle parent, and whether the candidate has delivered that
+    /// object.
     pub(super) known: u64,
     pub(super) brings: bool,
-    /// It was told to go elsewhere before its stream worked, and to whom.
+    /// The peers named in a `Shed` that came before the stream opened.
     pub(super) shed: Option<Vec<PeerId>>,
-    /// What a pulse said that came before the stream worked.
+    /// The load from a pulse that came before the stream opened.
     pub(super) load: Option<Load>,
-    /// Whether its last pulse said that the origin is alive.
+    /// Whether the candidate's last pulse said that the origin is alive.
     pub(super) fresh: bool,
 }
 
 /// Most hints kept.
 pub(super) const HINTS_MAX: usize = 16;
-/// Most requests whose late answers are still welcome.
+/// Most timed-out requests whose answers are still used.
 const LATE_MAX: usize = 4;
-/// How long a link may take to come up while the stream waits, or while a crowd may be dialling the same peer; then somebody else is asked.
+/// Timeout for a link during a repair, or while a crowd may be dialling the same peer.
 const CONNECT_IN_REPAIR: Duration = Duration::from_millis(500);
-/// How long a node that is sent on in a chain waits for an answer. If it asks elsewhere, it takes another one's place.
+/// Timeout for the answer to a shed node in a chain. It is longer than in a repair: a node that asks elsewhere takes
+/// another node's place.
 const ANSWER_IN_CHAIN: Duration = Duration::from_millis(300);
-/// What a link without a measured round-trip time is granted.
+/// The round-trip time assumed for a link without a measurement.
 const RTT_GRANT: Duration = Duration::from_millis(100);
 
 impl Phase {
@@ -107,7 +107,7 @@ impl Phase {
         }
     }
 
-    /// Who is being asked.
+    /// The current candidate.
     pub(super) fn peer(&self) -> Option<PeerId> {
         match self {
             Self::Waiting { .. } => None,
@@ -125,7 +125,7 @@ impl Tree {
         self.seek_among(now, cx, reason, Vec::new());
     }
 
-    /// As [`Tree::seek`], and asks these first.
+    /// As [`Tree::seek`], but asks `hints` first.
     pub(super) fn seek_among(&mut self, now: Instant, cx: &mut Context<'_>, reason: MoveReason, hints: Vec<PeerId>) {
         self.begin_attempt(now, cx, reason, u8::MAX, hints);
     }
@@ -163,7 +163,7 @@ impl Tree {
             });
             return self.next_try(now, cx);
         };
-        // A silent parent that is lost then: the search began with the silence.
+        // If a silent parent is then lost, the search counts from the silence.
         if attempt.reason != MoveReason::ParentSilent {
             attempt.started = now;
         }
@@ -178,7 +178,7 @@ impl Tree {
         }
     }
 
-    /// Gives a search up. What was promised to this node meanwhile is given back.
+    /// Cancels the search, and releases a slot that a candidate has reserved.
     pub(super) fn cancel_attempt(&mut self, cx: &Context<'_>) {
         self.upstream.late.clear();
         if let Some(Attempt { phase: Phase::Opening(opening), .. }) = self.upstream.attempt.take() {
@@ -262,14 +262,13 @@ impl Tree {
         attempt.told_height = height;
         attempt.phase = Phase::Asked { peer, request, until: now + patience };
         let need = if attempt.any_object { None } else { need };
-        // Whoever asks anew has given up its former session there.
+        // A new request ends the former session at that peer.
         self.close_given_up(Some(peer));
         let lost = self.upstream.lost.filter(|lost| cx.links.silent(lost) || !cx.links.linked(lost));
         self.send(peer, Message::Join { request, source, height, need, repair, lost });
     }
 
-    /// A new link has taken the place of the one over which the peer was asked, and question or answer may be lost with that.
-    /// The peer gets no more time by it.
+    /// Repeats the request when a new link replaces the one that carried it. The deadline stays.
     pub(super) fn ask_again(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let deadline = match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Asked { peer: asked, until, .. }) if *asked == peer => *until,
@@ -281,7 +280,7 @@ impl Tree {
         }
     }
 
-    /// The peer being asked cannot be the parent now.
+    /// Gives up the current candidate, and tries the next.
     pub(super) fn fail_target(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
@@ -319,9 +318,9 @@ impl Tree {
         let doubts = self.doubts();
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.phase.deadline() <= now => match attempt.phase {
-                Phase::Waiting { .. } => self.look(now, cx),
+                Phase::Waiting { .. } => self.scan_table(now, cx),
                 Phase::Opening(ref opening) if opening.trial.is_some() && doubts => self.judge_parent(now, cx),
-                // The silent parent was neither heard nor lost: the other one feeds this node.
+                // The silent parent was neither heard nor lost: the candidate on trial takes over.
                 Phase::Opening(ref opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
                 _ => self.fail_target(now, cx),
             },
@@ -329,7 +328,7 @@ impl Tree {
         }
     }
 
-    /// Whoever waits looks again.
+    /// Resumes a waiting search.
     pub(super) fn wake_attempt(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some(attempt) = self.upstream.attempt.as_mut().filter(|a| matches!(a.phase, Phase::Waiting { .. })) {
             attempt.burst = 0;

@@ -1,10 +1,10 @@
-//! Parents chosen in advance, with links that are warm.
+//! Backup parents: chosen in advance, with links that are already up.
 
 use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::{PeerId, Row};
 
-use super::{Tree, choose::Wish};
+use super::{Tree, choose::Constraints};
 use crate::{
     Context, Output, Source,
     candidates::{self, Chain},
@@ -15,22 +15,21 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Backups {
     pub(super) list: Vec<PeerId>,
-    /// Peers whose links were asked for, or could not be had; not asked for again before then.
+    /// Peers that were dialled or have failed, and the time before which they are not dialled again.
     asked: BTreeMap<PeerId, Instant>,
-    /// Whether the last look found no backup of a fast track among the linked peers.
+    /// Whether the last scan found no backup of a fast track among the linked peers.
     lacked: bool,
 }
 
-/// Most peers remembered as asked for.
+/// Most entries of [`Backups::asked`].
 const ASKED_MAX: usize = 64;
 
-/// Weight lost per level. Less than in a choice at leisure, and free slots count with their cube: many lose
-/// their parents at the same moment, whoever has few slots refuses some of them, and a few levels can
-/// be made good later.
+/// Factor on a backup's weight for each level. Depth counts less here than in an ordinary choice, and free slots count
+/// cubed: many nodes lose a parent at once, and extra levels can be removed later.
 const LEVEL_FACTOR: f64 = 0.8;
 
 impl Tree {
-    /// A backup whose link is gone is chosen anew.
+    /// Replaces a backup whose link is gone.
     pub(super) fn on_backup_lost(&mut self, now: Instant, peer: PeerId) {
         if let Some(index) = self.backups.list.iter().position(|backup| *backup == peer) {
             self.backups.list.remove(index);
@@ -72,7 +71,8 @@ impl Tree {
         let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.lacked));
         let linked_only = in_crowd && (has_linked || !has_waited);
         let wanted = if in_crowd && !linked_only { wanted.min(1) } else { wanted };
-        let wish = Wish { source, repair: true, deepest, avoid: Some(parent.peer), desperate: true, linked_only };
+        let constraints =
+            Constraints { source, repair: true, deepest, avoid: Some(parent.peer), desperate: true, linked_only };
         let grandparent = parent.path.len().checked_sub(2).map(|index| parent.path[index]);
         let siblings = parent.siblings.clone();
         let mut clean: Vec<PeerId> = Vec::new();
@@ -80,7 +80,7 @@ impl Tree {
         let mut consider = |peers: Vec<PeerId>| {
             for peer in peers {
                 let known = clean.contains(&peer) || doubtful.contains(&peer);
-                match self.backup_standing(now, cx, wish, peer).filter(|_| !known) {
+                match self.backup_standing(now, cx, constraints, peer).filter(|_| !known) {
                     Some(Chain::Clean) => clean.push(peer),
                     Some(Chain::Doubtful) => doubtful.push(peer),
                     Some(Chain::Below) | None => {}
@@ -91,14 +91,16 @@ impl Tree {
         let known = self.backups.list.iter().copied().chain(grandparent).collect();
         if consider(known)
             && (in_crowd
-                || consider(self.with_query(now, cx, wish, |query| candidates::sample(query, 2 * wanted, &mut rng))))
+                || consider(
+                    self.with_query(now, cx, constraints, |query| candidates::sample(query, 2 * wanted, &mut rng)),
+                ))
         {
-            consider(self.with_query(now, cx, wish, |query| candidates::survey(query, wanted, &mut rng)).drawn);
+            consider(self.with_query(now, cx, constraints, |query| candidates::survey(query, wanted, &mut rng)).drawn);
             consider(siblings.clone());
         }
         let unknown = grandparent.into_iter().chain(siblings).filter(|_| clean.len() < wanted && !linked_only);
         let unknown: Vec<PeerId> = unknown.filter(|peer| self.is_unlisted(cx, peer)).take(wanted).collect();
-        // The grandparent hears first that the parent is gone, and has its slot.
+        // The grandparent notices the parent's death first, and then has the parent's slot free.
         if let Some(index) = clean.iter().position(|peer| Some(*peer) == grandparent) {
             clean.swap(0, index);
         }
@@ -115,20 +117,21 @@ impl Tree {
         self.warm_backups(now, cx, unknown);
     }
 
-    /// Whether a peer may have a place in the track that its row does not list. It says so itself once it is linked.
+    /// Whether a peer may have a place in the track that its row does not list. The peer reports such a place once it
+    /// is linked.
     fn is_unlisted(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
         let unlisted =
             |row: &Row| !row.tracks.contains_key(&self.track) && candidates::may_have(cx.peers, row, &self.track);
         *peer != self.me && self.parent() != Some(*peer) && cx.peers.live(peer).is_some_and(unlisted)
     }
 
-    /// How a backup is fed; `None` if it cannot be one.
-    fn backup_standing(&self, now: Instant, cx: &Context<'_>, wish: Wish, peer: PeerId) -> Option<Chain> {
+    /// The state of a backup's path to the origin; `None` if the peer cannot be a backup.
+    fn backup_standing(&self, now: Instant, cx: &Context<'_>, constraints: Constraints, peer: PeerId) -> Option<Chain> {
         let unusable = peer == self.me
             || self.parent() == Some(peer)
             || self.children.contains_key(&peer)
             || cx.links.silent(&peer)
-            || wish.linked_only && !cx.links.linked(&peer);
+            || constraints.linked_only && !cx.links.linked(&peer);
         let failed = !cx.links.linked(&peer)
             && !self.backups.list.contains(&peer)
             && self.backups.asked.get(&peer).is_some_and(|until| *until > now);
@@ -137,8 +140,10 @@ impl Tree {
         }
         let row = cx.peers.live(&peer)?;
         let entry = row.tracks.get(&self.track)?;
-        let fits = entry.depth? <= wish.deepest && row.capacity > 0 && Source::of(peer, entry) == Some(wish.source);
-        let chain = || self.with_query(now, cx, wish, |query| candidates::chain(query, peer));
+        let fits = entry.depth? <= constraints.deepest
+            && row.capacity > 0
+            && Source::of(peer, entry) == Some(constraints.source);
+        let chain = || self.with_query(now, cx, constraints, |query| candidates::chain(query, peer));
         fits.then(chain)
     }
 

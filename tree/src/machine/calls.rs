@@ -1,9 +1,9 @@
-//! How a flat tree becomes a [striped](crate::Stripes) one in one pass.
+//! Calls rebuild a flat tree as a [striped](crate::Stripes) one in one pass.
 //!
-//! Nearly every node needs another parent then, and few places are free at a time. So the origin lists the followers and calls
-//! the first one. Whoever has come to its place calls the next, and hands it the rest of the list; a fork calls two, and
-//! hands each a half. A node keeps its former parent until the new one feeds it. Whoever is not called, or does not come, is
-//! sent on afterwards like any child that does not fit.
+//! Nearly every node needs another parent, and few places are free at a time. So the origin lists the followers and
+//! calls the first one. A node that has reached its place calls the next, and hands it the rest of the list; a fork
+//! calls two, and hands each a half. A node keeps its former parent until the new one feeds it. A node that is not
+//! called, or does not come, is shed afterwards like any child that does not fit.
 
 use std::{
     collections::BTreeSet,
@@ -15,25 +15,25 @@ use banyan_gossip::{PeerId, Role};
 use super::{Tree, children::Shed};
 use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
 
-/// How long the origin says that nodes are being called: for each level of the tree, and at most.
+/// Duration of the call phase: for each level of the tree, and in total.
 const CALLING_OF_LEVEL: Duration = Duration::from_millis(300);
 const CALLING_FOR: Duration = Duration::from_secs(8);
-/// How long a peer may take to come before the next one is called instead.
+/// Timeout for a called peer, after which the next one is called instead.
 const COME_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// The calls that a node has made and heard.
+/// The calls that this node has made and received.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// When this node last began to call.
+    /// Time at which this node last began to call.
     last: Option<Instant>,
-    /// At the origin: when the time of calls is over.
+    /// At the origin: the end of the call phase.
     until: Option<Instant>,
     /// The former publication was striped, and all its followers need a place again.
     was_striped: bool,
-    /// The call that it is following: whose it is, what it is told there, and who is to be below it.
+    /// The call that this node follows: the caller, the load there, and the peers that belong below this node.
     heard: Option<(PeerId, Load, Vec<PeerId>)>,
     made: Vec<Call>,
-    /// Who did not come, and was put at the end of the list. That is done once.
+    /// Peers that did not come and were moved to the end of the list, once each.
     put_back: BTreeSet<PeerId>,
 }
 
@@ -60,7 +60,7 @@ impl Calls {
         self.made.iter().any(|call| call.peer == *peer)
     }
 
-    /// The peer does not come.
+    /// Notes that `peer` declined its call.
     pub(super) fn give_up(&mut self, peer: PeerId) {
         self.made.iter_mut().filter(|call| call.peer == peer).for_each(|call| call.is_declined = true);
     }
@@ -82,7 +82,8 @@ impl Tree {
         self.calls.made.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
     }
 
-    /// The origin has measured the load. It calls everybody if the tree is far from the shape that the stripes need.
+    /// Takes the load that the origin has measured. Starts the calls if the tree is far from the shape that the stripes
+    /// need.
     pub(super) fn on_own_load(&mut self, now: Instant, cx: &mut Context<'_>, mut load: Load) {
         let before = self.load.stripes.map(|stripes| stripes.lenders);
         let Some(stripes) = &mut load.stripes else {
@@ -103,7 +104,8 @@ impl Tree {
         }
     }
 
-    /// All who follow the track, the deepest first, and last those without a place: they hold no objects to feed others with.
+    /// All followers of the track, the deepest first. Unattached ones come last: they hold no objects to feed others
+    /// with.
     fn followers(&self, cx: &Context<'_>) -> Vec<PeerId> {
         let entries = cx.peers.iter_live().filter_map(|row| Some((row.peer, row.tracks.get(&self.track)?)));
         let mut members: Vec<_> = entries.filter(|(_, entry)| entry.role == Role::Member).collect();
@@ -111,7 +113,7 @@ impl Tree {
         members.into_iter().map(|(peer, _)| peer).take(CALLED_MAX).collect()
     }
 
-    /// This node has its place: it shares out those who are to be below it.
+    /// Splits `peers`, which belong below this node, among its places, and calls the first of each part.
     fn call_below(&mut self, now: Instant, cx: &Context<'_>, mut peers: Vec<PeerId>) {
         self.children.keys().copied().collect::<Vec<_>>().iter().for_each(|child| self.let_wait(now, child));
         self.count_slots_to_lend(cx);
@@ -121,7 +123,7 @@ impl Tree {
         // Own children go early, which frees this uplink; and the first of them need not move.
         peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
         let places = if self.is_narrow() { self.narrow_children_max() } else { self.whole_children() };
-        // Even if it has just found its uplink too narrow: nobody else would call them.
+        // At least one place, even on a narrow uplink: nobody else would call these peers.
         let places = usize::from(places.max(1).min(cx.slots.capacity())).min(peers.len());
         self.calls = Calls { last: Some(now), ..Calls::default() };
         for place in 0..places {
@@ -129,7 +131,7 @@ impl Tree {
         }
     }
 
-    /// A child gets a call of its own from somebody, and meanwhile what the called ones leave.
+    /// Defers a child until another node calls it. Meanwhile the child gets the bandwidth that the called peers leave.
     fn let_wait(&mut self, now: Instant, child: &PeerId) {
         if let Some(child) = self.children.get_mut(child) {
             child.shed.get_or_insert(Shed { until: now + CALLING_FOR + self.config.shed_patience, why: ShedFor::Link });
@@ -150,7 +152,7 @@ impl Tree {
         self.calls.made.push(Call { peer, below, is_sent: false, is_declined: false, until: now + COME_WITHIN });
     }
 
-    /// Called after every step: sends the calls whose links are up, and calls others for those who do not come.
+    /// Called after every step: sends the calls whose links are up, and replaces peers that do not come.
     pub(super) fn tend_calls(&mut self, now: Instant, cx: &Context<'_>) {
         let Some(source) = self.source.filter(|_| self.is_calling() && self.leaving.is_none()) else {
             return self.calls.made.clear();
@@ -173,7 +175,7 @@ impl Tree {
         }
     }
 
-    /// The time of calls is over: the children that are still here count again.
+    /// Ends the call phase: children that are still here are no longer deferred.
     pub(super) fn end_calls(&mut self) {
         self.calls.made.clear();
         self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link)).for_each(|child| child.shed = None);
@@ -209,7 +211,7 @@ impl Tree {
         }
     }
 
-    /// The search of a node that was called: it asks the caller and nobody else.
+    /// The search of a called node, which asks only the caller.
     pub(super) fn follow_call(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else { return };
         if let Some(caller) = attempt.hints.pop_front().filter(|_| attempt.burst == 0) {
@@ -226,7 +228,7 @@ impl Tree {
         }
     }
 
-    /// This node has a parent. If it was following a call, it calls those who are to be below it.
+    /// Called when this node has a parent. If a call led here, calls the peers that belong below this node.
     pub(super) fn on_came(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some((_, load, below)) = self.calls.heard.take().filter(|(caller, ..)| self.parent() == Some(*caller)) {
             self.on_load(now, cx, load);

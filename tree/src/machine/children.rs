@@ -10,38 +10,38 @@ use crate::{Context, DetachReason, Event, Message, Output, ShedFor};
 /// One child, or a slot reserved for one.
 #[derive(Debug)]
 pub(super) struct Child {
-    /// Names the session.
+    /// Identifies the session.
     pub(super) ticket: u64,
     /// Levels below the child.
     pub(super) height: u8,
-    /// Who is at their end, as the child said.
+    /// The deepest node below the child, as the child reported it.
     pub(super) last: Option<PeerId>,
     pub(super) stage: Stage,
     pub(super) shed: Option<Shed>,
-    /// The last [`Output::Defer`] said so.
+    /// The value of the last [`Output::Defer`].
     pub(super) deferred: bool,
-    /// Its own link was found to be too slow for the track: until then it feeds nobody.
+    /// The child's link is too slow for the track: until this time the child may not relay.
     pub(super) slow_until: Option<Instant>,
-    /// Who makes room for it, and is told so once it is fed.
+    /// The leaf that this child replaces. The leaf is shed once this child is fed.
     pub(super) instead_of: Option<PeerId>,
     /// Whether the child takes pulses as leases, and the content of its last one.
     pub(super) leased: bool,
     pub(super) told: Option<Told>,
 }
 
-/// How far a child has come.
+/// The stage of a child's session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// A slot is kept for it until then.
+    /// A slot is reserved until this time.
     Reserved { until: Instant },
-    /// Its data stream is open.
+    /// The data stream is open.
     Open,
 }
 
-/// The child was told to go elsewhere.
+/// The child was told to find another parent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shed {
-    /// When it is dropped.
+    /// Time at which the child is dropped.
     pub(super) until: Instant,
     pub(super) why: ShedFor,
 }
@@ -65,7 +65,7 @@ impl Child {
 }
 
 impl Tree {
-    /// Levels below this node. Reservations count: their subtrees are as good as here.
+    /// Levels below this node. Reservations count with their subtrees.
     #[must_use]
     pub fn height(&self) -> u8 {
         self.children.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
@@ -88,7 +88,7 @@ impl Tree {
             return;
         };
         cx.slots.release(&peer);
-        // The one that was to make room for it may stay.
+        // The leaf that this child was to replace may stay.
         if let Some(leaf) = child.instead_of.and_then(|leaf| self.children.get_mut(&leaf)) {
             leaf.shed = leaf.shed.filter(|shed| shed.why != ShedFor::Newcomer);
         }
@@ -96,7 +96,7 @@ impl Tree {
             self.send(peer, Message::Detach { ticket: child.ticket, reason });
         }
         if child.is_open() {
-            // Also when the stream is said to be closed: the child may have said so, and this end lives.
+            // Also after `StreamClosed`: the child may have reported that while this end is still open.
             self.push(Output::Drop { child: peer, ticket: child.ticket });
             self.event(Event::ChildLeft { child: peer, reason });
         }
@@ -121,16 +121,16 @@ impl Tree {
         if let Some(leaf) = leaf.filter(|leaf| self.children.get(leaf).is_some_and(|child| child.shed.is_some())) {
             self.tell_to_go(leaf, vec![peer], ShedFor::Newcomer);
         }
-        // The children of a new fork are to borrow at once.
+        // The children of a new fork must borrow at once.
         self.next_pulse = self.next_pulse.filter(|_| !self.is_narrow()).or(Some(now));
         self.push(Output::Serve { child: peer, ticket });
         self.event(Event::ChildJoined { child: peer });
     }
 
-    /// Called after every step: a child that has to go because the uplink is full gets what the others leave. Those that stay
-    /// have everything then, and can feed it.
+    /// Called after every step: a child that is shed because of a full uplink gets only the bandwidth that the others
+    /// leave. The staying children then hold every object, and can feed it.
     pub(super) fn defer_children(&mut self) {
-        // A fork carries both until the one that it sends on has gone.
+        // A fork carries both children until the shed one has gone.
         let carries_all = self.is_narrow() && !self.is_calling() && self.children.len() <= 2;
         let mut outputs = Vec::new();
         for (peer, child) in &mut self.children {
@@ -148,11 +148,11 @@ impl Tree {
         }
     }
 
-    /// Drops reservations that were not used and children that did not go.
+    /// Drops unused reservations, and shed children that have not left in time.
     pub(super) fn expire_children(&mut self, now: Instant, cx: &mut Context<'_>) {
         let due = self.children.iter().filter(|(_, child)| child.deadline().is_some_and(|at| at <= now));
         for (peer, open) in due.map(|(peer, child)| (*peer, child.is_open())).collect::<Vec<_>>() {
-            // To be fed by a link that is too slow is better than not to be fed.
+            // A slow parent is better than none.
             if self.children.len() <= 1 + usize::from(self.is_narrow())
                 && let Some(child) = self.children.get_mut(&peer)
                 && open
@@ -166,13 +166,13 @@ impl Tree {
         }
     }
 
-    /// Sheds children while capacity is lower than what is used, or takes that back.
+    /// Sheds children while more slots are used than the capacity allows, and cancels that when there is room again.
     pub(super) fn on_capacity_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut kept: Vec<(u8, PeerId)> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(|(peer, c)| (c.height, *peer)).collect();
-        // The smallest subtrees go first: they disturb the fewest.
+        // The smallest subtrees go first: they disturb the fewest nodes.
         kept.sort_unstable();
-        // Whom another tree sends away keeps its slot until it has gone from here as well.
+        // A peer that another track sheds keeps its slot until it has left this track too.
         let (mut going, staying): (Vec<_>, Vec<_>) =
             kept.into_iter().map(|(_, peer)| peer).partition(|peer| cx.slots.is_shedding(peer));
         going.extend(staying.into_iter().take(usize::from(cx.slots.overflow())));

@@ -1,4 +1,4 @@
-//! Whom a search asks next: those who were named, then those drawn from the table.
+//! The order of candidates in a search: first the peers that others named, then peers drawn from the table.
 
 use std::time::Instant;
 
@@ -14,9 +14,9 @@ use crate::{
     candidates::{self, Chain, Query, Standing, Survey},
 };
 
-/// What is sought; see [`Query`].
+/// The constraints of a search; see [`Query`].
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wish {
+pub(super) struct Constraints {
     pub(super) source: Source,
     pub(super) repair: bool,
     pub(super) deepest: u8,
@@ -27,18 +27,18 @@ pub(super) struct Wish {
 
 /// Candidates drawn from the table at a time.
 const DRAWN: usize = 8;
-/// How many of those who were named are asked before others, by who was told to go elsewhere.
+/// Named peers that a shed node asks before it draws candidates from the table.
 const NAMED_TRIES: u32 = 3;
-/// Most candidates asked for a move that merely improves.
+/// Most candidates asked for an optional move.
 const MOVE_TRIES: u32 = 3;
-/// What so many no longer hold nobody does: a search goes on with a gap.
+/// After this many refusals, assume that no peer has the needed object, and accept a gap.
 const BEHIND_MAX: u32 = 16;
-/// Searches for a place for the whole subtree before it is shortened; about a second with the
-/// usual backoff.
+/// Failed searches for a place for the whole subtree, after which its deepest branches are detached. They take about a
+/// second with the default backoff.
 const TOO_TALL_AFTER: u32 = 3;
 
 impl Tree {
-    /// Whether a parent was lost, or is about to be: then slots kept for repairs may be taken.
+    /// Whether the parent is lost or about to be. Such a search may take the slots that are kept for repairs.
     pub(super) fn is_repair(&self, reason: MoveReason) -> bool {
         let lost = self.upstream.parent.is_none() && self.upstream.lost.is_some();
         lost || matches!(reason, MoveReason::ParentSilent | MoveReason::ParentGone | MoveReason::Shed)
@@ -56,9 +56,9 @@ impl Tree {
             let only_better = attempt.is_optional();
             if attempt.burst >= if only_better { MOVE_TRIES } else { self.config.burst } {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);
-                return self.rest(now, cx, reason);
+                return self.back_off(now, cx, reason);
             }
-            // A file with a gap is of no use, and who is sent on is still fed.
+            // A file with a gap is useless, and a shed node is still fed while it searches.
             let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
             let gives_in = attempt.behind >= BEHIND_MAX && !attempt.any_object && !takes_no_gap;
             let restraint = self.restraint(now, cx);
@@ -72,9 +72,9 @@ impl Tree {
                 return;
             };
             if attempt.behind == 0 || attempt.any_object || takes_no_gap {
-                return self.rest(now, cx, reason);
+                return self.back_off(now, cx, reason);
             }
-            // Nobody holds what this node needs: the best that is left is to go on with a gap.
+            // No peer holds the needed object: continue with a gap.
             attempt.any_object = true;
             self.upstream.forgive_behind();
         }
@@ -93,8 +93,8 @@ impl Tree {
         }
     }
 
-    /// Nobody can be asked now.
-    fn rest(&mut self, now: Instant, cx: &mut Context<'_>, reason: StuckReason) {
+    /// No candidate is left for now: backs off, or ends an optional search.
+    fn back_off(&mut self, now: Instant, cx: &mut Context<'_>, reason: StuckReason) {
         let (first, longest) = (self.config.backoff.0, self.unless_urgent(self.config.backoff.1));
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
@@ -107,9 +107,9 @@ impl Tree {
             return self.end_doubt(now, cx);
         }
         let full = first.saturating_mul(1 << self.upstream.failures.min(10)).min(longest);
-        // News in the table ends waits early, so a young search may have failed many times.
+        // Table changes end a wait early, so a young search may have failed many times.
         let full = full.min(first + now.saturating_duration_since(attempt.started));
-        // Half fixed, half drawn: those who wait together do not come back together.
+        // Jitter, so that nodes which failed together do not retry together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
         attempt.phase = Phase::Waiting { until: now + wait };
         attempt.drawn.clear();
@@ -124,7 +124,7 @@ impl Tree {
         }
     }
 
-    /// No place is left for a subtree of this height: its deepest branches go their own way.
+    /// Detaches the deepest branches, because no place is left for a subtree of this height.
     fn shorten(&mut self, cx: &mut Context<'_>) {
         let height = self.height();
         if self.upstream.parent.is_some() || height == 0 {
@@ -138,7 +138,7 @@ impl Tree {
 
     fn pick(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>) -> Result<PeerId, StuckReason> {
         let linked_only = restraint.is_some();
-        // Each of those that refuse names others below it. Whoever is not in a hurry does not follow them to the bottom.
+        // Each refusal names peers further down. A shed node has time, and does not follow these names to the bottom.
         let astray = |attempt: &Attempt| attempt.reason == MoveReason::Shed && attempt.burst >= NAMED_TRIES;
         let astray = self.upstream.attempt.as_ref().is_some_and(astray);
         while let Some(peer) = if astray { None } else { self.next_hint(cx, linked_only) } {
@@ -169,8 +169,8 @@ impl Tree {
         Ok(peer)
     }
 
-    /// In a repair those that are linked come first: a dial takes longer than several questions. Whoever was told to go is
-    /// fed meanwhile, and asks in the order in which peers were named: each has a place of its own.
+    /// Takes the next named peer. A repair prefers linked peers, since a dial takes longer than several requests. A
+    /// shed node keeps the given order, since its parent has planned one place for each child.
     fn next_hint(&mut self, cx: &Context<'_>, linked_only: bool) -> Option<PeerId> {
         let reason = self.upstream.attempt.as_ref()?.reason;
         let hurry = self.is_repair(reason) && reason != MoveReason::Shed;
@@ -179,14 +179,14 @@ impl Tree {
         hints.remove(if linked_only { warm? } else { warm.unwrap_or(0) })
     }
 
-    /// The parent that was given up for its silence and is heard again, whose row counts this node's slot as taken.
+    /// The parent that was given up as silent and has been heard again. Its row counts this node's slot as taken.
     fn own_slot(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
         (survey.origin_live && self.standing(now, cx, peer) == Standing::Open).then_some(peer)
     }
 
-    /// When every slot is taken, one who feeds others may still be let in instead of one who cannot:
-    /// the origin knows, or names those who may.
+    /// The origin, if every slot is taken and this node can feed others. The origin may replace a leaf that cannot, or
+    /// name peers that can do so.
     fn may_displace(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let feeds = cx.slots.capacity() > 0 || !self.children.is_empty();
         let only_better = self.upstream.attempt.as_ref()?.reason == MoveReason::MovedUp;
@@ -201,9 +201,9 @@ impl Tree {
             return Survey::default();
         };
         let only_better = attempt.reason == MoveReason::MovedUp;
-        // Where uplinks carry one child, the free places are mostly below the parent that sends this node on.
+        // Where uplinks carry one child, most free places are below the parent that sheds this node.
         let goes_down = attempt.reason == MoveReason::Shed && self.is_tight();
-        let wish = Wish {
+        let constraints = Constraints {
             source,
             repair: self.is_repair(attempt.reason),
             deepest: attempt.deepest.min(restraint.map_or(u8::MAX, |restraint| restraint.deepest)),
@@ -212,8 +212,8 @@ impl Tree {
             linked_only: restraint.is_some(),
         };
         let mut rng = self.rng.fork();
-        let survey = self.with_query(now, cx, wish, |query| candidates::survey(query, DRAWN, &mut rng));
-        // Nobody feeds anybody once the origin is gone.
+        let survey = self.with_query(now, cx, constraints, |query| candidates::survey(query, DRAWN, &mut rng));
+        // Without a live origin no candidate is of use.
         if survey.origin_live { survey } else { Survey::default() }
     }
 
@@ -221,7 +221,7 @@ impl Tree {
         &self,
         now: Instant,
         cx: &Context<'_>,
-        wish: Wish,
+        constraints: Constraints,
         ask: impl FnOnce(&Query<'_>) -> T,
     ) -> T {
         let standing = |row: &Row| self.standing(now, cx, row.peer);
@@ -232,12 +232,12 @@ impl Tree {
             peers: cx.peers,
             links: cx.links,
             height: self.height(),
-            source: wish.source,
-            deepest: wish.deepest,
-            repair: wish.repair,
-            avoid: wish.avoid,
-            desperate: wish.desperate,
-            linked_only: wish.linked_only,
+            source: constraints.source,
+            deepest: constraints.deepest,
+            repair: constraints.repair,
+            avoid: constraints.avoid,
+            desperate: constraints.desperate,
+            linked_only: constraints.linked_only,
             standing: &standing,
         })
     }
@@ -255,7 +255,7 @@ impl Tree {
         }
     }
 
-    /// Whether somebody named by others is worth a question. They may know more than the table.
+    /// Whether a peer that others named is worth a request. Such advice may be outdated.
     fn may_ask(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> bool {
         let Some((source, attempt)) = self.source.zip(self.upstream.attempt.as_ref()) else {
             return false;
@@ -266,15 +266,16 @@ impl Tree {
         let Some(row) = cx.peers.live(&peer) else {
             return cx.links.linked(&peer);
         };
-        // Whose row says nothing of the track may have come to it after the row.
+        // A peer whose row does not list the track may have joined since.
         let entry = row.tracks.get(&self.track);
         let depth = entry.and_then(|entry| entry.depth).unwrap_or(0);
         let fits = usize::from(depth) + 1 + usize::from(self.height()) <= usize::from(self.config.max_depth);
         let feeds = cx.links.feeders().contains(&peer);
         let takes = |entry: &TrackEntry| entry.role == Role::Member || entry.free > 0 || row.free > 0 || feeds;
         let hosts = row.capacity > 0 && entry.is_none_or(takes);
-        let wish = Wish { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true, linked_only: false };
-        let chain = self.with_query(now, cx, wish, |query| candidates::chain(query, peer));
+        let constraints =
+            Constraints { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true, linked_only: false };
+        let chain = self.with_query(now, cx, constraints, |query| candidates::chain(query, peer));
         fits && hosts && depth <= attempt.deepest && chain != Chain::Below
     }
 

@@ -1,5 +1,5 @@
-//! Why this node is fed by whom it is: everyone who could feed it as a search would see them now, what
-//! the search waits for if there is one, and what happened last. It only looks.
+//! A read-only explanation of this node's place: the candidates as a search would rate them now, the running search,
+//! and the last events.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +12,7 @@ use banyan_gossip::{PeerId, Row, TrackEntry};
 use super::{
     Tree,
     attempt::{Attempt, Phase},
-    choose::Wish,
+    choose::Constraints,
     upstream::NotAsked,
 };
 use crate::{
@@ -26,42 +26,42 @@ pub const CANDIDATES_MAX: usize = 64;
 /// Past events of a tree that are remembered.
 pub(super) const RECENT_MAX: usize = 16;
 
-/// See the module.
+/// The result of [`Tree::explain`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Explanation {
     /// The search for a (better) parent, if there is one.
     pub search: Option<Search>,
     /// Peers that have a part in the track, the best candidates first.
     pub candidates: Vec<Candidate>,
-    /// How many there are, those beyond [`CANDIDATES_MAX`] included.
+    /// The number of candidates, including those beyond [`CANDIDATES_MAX`].
     pub candidates_total: usize,
-    /// What happened last, and how long ago; the oldest first.
+    /// The last events with their ages, the oldest first.
     pub recent: Vec<(Duration, Event)>,
 }
 
 /// A search for a parent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Search {
-    /// Why there is one.
+    /// The reason for the search.
     pub reason: MoveReason,
-    /// How long it has been going on.
+    /// The duration of the search so far.
     pub since: Duration,
     /// Candidates asked so far.
     pub tries: u32,
-    /// What is awaited.
+    /// The event that the search waits for.
     pub step: Step,
-    /// How long it is awaited yet.
+    /// Time left until that wait ends.
     pub left: Duration,
-    /// Why the last candidate could not be had.
+    /// The reason why the last candidate failed.
     pub last_failure: Option<StuckReason>,
-    /// Who is asked to relay the track, for every slot is taken.
+    /// The peer that is asked to volunteer as a relay, because every slot is taken.
     pub volunteer: Option<PeerId>,
 }
 
-/// What a search waits for.
+/// The event that a search waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Somebody who can be asked.
+    /// A new candidate.
     Candidates,
     /// A link to this peer.
     Link(PeerId),
@@ -69,7 +69,7 @@ pub enum Step {
     Answer(PeerId),
     /// The data stream from this peer.
     Stream(PeerId),
-    /// Whether the silent parent speaks up; this peer feeds the node meanwhile.
+    /// The end of a trial: this peer feeds the node while the parent is silent.
     Trial(PeerId),
 }
 
@@ -78,45 +78,45 @@ pub enum Step {
 pub struct Candidate {
     /// The peer.
     pub peer: PeerId,
-    /// Its distance from the origin, if it is attached.
+    /// The peer's distance from the origin, if it is attached.
     pub depth: Option<u8>,
-    /// Slots that a child of this track could get, as its row says.
+    /// Slots that a child of this track could get, by the peer's row.
     pub free: u16,
-    /// The weight with which it is drawn: `free · ¼^depth`, less if its link is slow. 0 if it has no place.
+    /// The peer's weight in the draw: `free · ¼^depth`, less if its link is slow. 0 if it has no place.
     pub weight: f64,
-    /// Whether it is one of the parents chosen in advance.
+    /// Whether the peer is a backup parent.
     pub backup: bool,
-    /// Whether it would be asked, and why not.
+    /// Whether a search would ask the peer, and if not, why.
     pub verdict: Verdict,
 }
 
 /// Whether a peer would be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is the parent.
+    /// The peer is the parent.
     Parent,
-    /// It would be.
+    /// The peer would be asked.
     Open,
-    /// Not before others: it is fed by the parent that was lost, or by somebody who is not attached.
+    /// The peer is asked last: it is fed by the lost parent, or by an unattached node.
     Doubtful,
-    /// Not before its row changes, or for so long.
+    /// The peer is excluded until its row changes, or for this duration.
     NotAsked(NotAsked, Duration),
-    /// Nothing was heard of it for a moment.
+    /// The peer's link is silent.
     Silent,
-    /// It has no free slot.
+    /// The peer has no free slot.
     Full,
     /// This node's subtree would reach below the depth limit.
     TooDeep,
-    /// It is not attached to the origin.
+    /// The peer is not attached to the origin.
     NotAttached,
-    /// It follows another publication of the track.
+    /// The peer follows another publication of the track.
     OtherPublication,
-    /// This node feeds it, directly or not.
+    /// The peer is in this node's subtree.
     Below,
 }
 
 impl Verdict {
-    /// The word for it.
+    /// The name of the verdict in JSON.
     #[must_use]
     pub const fn as_str(&self) -> &'static str {
         match self {
@@ -138,7 +138,7 @@ impl Verdict {
         }
     }
 
-    /// The better come first.
+    /// The sort key: better verdicts are smaller.
     const fn rank(&self) -> u8 {
         match self {
             Self::Parent => 0,
@@ -179,7 +179,7 @@ impl Recent {
         if matches!(event, Event::ChildJoined { .. } | Event::ChildLeft { .. }) {
             return;
         }
-        // A node that sends many away still knows how it came by its parent.
+        // Many `ChildShed` events must not push out the events about the parent.
         let sheds = |(_, event): &(Instant, Event)| matches!(event, Event::ChildShed { .. });
         if sheds(&(now, event.clone())) && self.0.iter().filter(|past| sheds(past)).count() >= RECENT_MAX / 2 {
             let oldest = self.0.iter().position(sheds);
@@ -193,7 +193,7 @@ impl Recent {
 }
 
 impl Tree {
-    /// Why this node is fed by whom it is, or by nobody. It reads every row that has the track.
+    /// Explains this node's parent, or the lack of one. Reads every row that lists the track.
     #[must_use]
     pub fn explain(&self, now: Instant, cx: &Context<'_>) -> Explanation {
         let mut candidates = self.candidates(now, cx);
@@ -236,8 +236,8 @@ impl Tree {
         };
         let repair = self.upstream.attempt.as_ref().is_some_and(|attempt| self.is_repair(attempt.reason));
         let avoid = self.upstream.lost;
-        let wish = Wish { source, repair, deepest: u8::MAX, avoid, desperate: true, linked_only: false };
-        self.with_query(now, cx, wish, |query| {
+        let constraints = Constraints { source, repair, deepest: u8::MAX, avoid, desperate: true, linked_only: false };
+        self.with_query(now, cx, constraints, |query| {
             let others = cx.peers.iter_live().filter(|row| row.peer != self.me);
             let rows = others.filter_map(|row| Some((row, row.tracks.get(&self.track)?)));
             rows.map(|(row, entry)| self.candidate(now, cx, query, row, entry)).collect()
@@ -277,7 +277,7 @@ impl Tree {
         if !query.has_room_below(depth) {
             return Verdict::TooDeep;
         }
-        // What is left to a peer without a free slot may be slots that it keeps for repairs.
+        // A peer without a free slot may still have slots that it keeps for repairs.
         if entry.free.min(row.believed_free()) == 0 && !(query.repair && row.believed_free() > 0) {
             return Verdict::Full;
         }

@@ -7,13 +7,13 @@ use banyan_gossip::PeerId;
 use super::Tree;
 use crate::{Context, Load, ShedFor};
 
-/// How long a child whose link is slow feeds nobody.
+/// Time for which a child with a slow link may not relay.
 const SLOW_FOR: Duration = Duration::from_secs(60);
 /// See [`Tree::unless_urgent`].
 const URGENT_WAIT: Duration = Duration::from_millis(500);
 
 impl Tree {
-    /// What the track puts on links, as the origin says.
+    /// The track's rate and the limits that follow from it, as the origin reports them.
     #[must_use]
     pub const fn load(&self) -> Load {
         self.load
@@ -25,27 +25,27 @@ impl Tree {
         is_heavy || self.load.takes_all() || self.load.stripes.is_some()
     }
 
-    /// A wait of a search, cut short where it does harm: there may be only one place in the tree, and until this
-    /// node has it, it overfills its parent's uplink, or its claim on a reliable track runs out.
+    /// Shortens a search's `wait` on a tight track. The tree may have only one free place, and until this node has it,
+    /// the parent's uplink is overfull or the claim on a reliable track runs out.
     pub(super) fn unless_urgent(&self, wait: Duration) -> Duration {
         let is_urgent = self.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
         if is_urgent { wait.min(URGENT_WAIT) } else { wait }
     }
 
-    /// Whether somebody whom nobody feeds found no slot here since then.
+    /// Whether this node has refused an unattached peer for lack of a slot since `then`.
     #[must_use]
     pub fn turned_away_since(&self, then: Instant) -> bool {
         self.turned_away.is_some_and(|at| at >= then)
     }
 
-    /// Children that are not told to go elsewhere, reservations included.
+    /// The number of children that are not shed, reservations included.
     #[must_use]
     pub fn staying(&self) -> u16 {
         let staying = self.children.values().filter(|child| child.shed.is_none()).count();
         u16::try_from(staying).unwrap_or(u16::MAX)
     }
 
-    /// The load is another one now: the origin has measured it, or the parent passes it on.
+    /// Takes a new load, measured here at the origin or passed on by the parent.
     pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
         let before = std::mem::replace(&mut self.load, load);
         if before.uplink.is_none() {
@@ -59,7 +59,7 @@ impl Tree {
             self.tend_fork(now, cx);
         }
         if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
-            // Those below are to know it before anybody comes to them.
+            // The children must know the limit before anybody asks them.
             self.pulse(now);
             self.fit_children(now, cx);
         } else if before.stripes != load.stripes {
@@ -73,7 +73,7 @@ impl Tree {
         self.children.get(child).is_some_and(|child| child.slow_until.is_some_and(|until| until > now))
     }
 
-    /// What a child is told.
+    /// The load that `child` is told.
     pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
         let (uplink, stripes) = (self.uplink.max(self.load.uplink), self.stripes_below());
         let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
@@ -81,7 +81,7 @@ impl Tree {
         (load != Load::default()).then_some(load)
     }
 
-    /// What this node passes on. That its own link is slow is no matter of those below.
+    /// The limit that this node passes on. A limit of 0 concerns only this node's own slow link.
     pub(super) const fn own_children_max(&self) -> Option<u16> {
         match self.load.children_max {
             Some(0) => None,
@@ -89,7 +89,7 @@ impl Tree {
         }
     }
 
-    /// A child whose own link is too slow for the track feeds nobody for a while.
+    /// Bars a child with a slow link from relaying for [`SLOW_FOR`].
     pub(super) fn on_slow_child(&mut self, now: Instant, peer: PeerId) {
         if let Some(child) = self.children.get_mut(&peer) {
             let known = child.slow_until.replace(now + SLOW_FOR).is_some_and(|until| until > now);
@@ -108,19 +108,19 @@ impl Tree {
         self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
     }
 
-    /// Children that may be here before another one is let in. Who has just heard what the uplinks above carry, and has not
-    /// measured its own, goes by that at once.
+    /// The limit for admitting another child. A node that has not measured its own uplink assumes that of the nodes
+    /// above.
     pub(super) fn admitted_max(&self) -> u16 {
         let believed = self.load.uplink.filter(|_| self.uplink.is_none() && !self.is_narrow());
         self.children_max().min(believed.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
     }
 
-    /// The node's uplink carries so many children of this track.
+    /// The node's uplink carries `children_max` children of this track.
     pub(super) fn on_fit(&mut self, now: Instant, cx: &mut Context<'_>, children_max: u16, uplink: Option<u64>) {
         let before = std::mem::replace(&mut self.uplink, uplink);
         self.fitting = children_max;
         if before != uplink {
-            // Those that stay are to know what fits before the others come to them.
+            // The staying children must know the limit before the shed ones ask them.
             self.pulse(now);
         }
         self.fit_children(now, cx);
@@ -134,7 +134,7 @@ impl Tree {
         if staying > cap {
             self.lay_out(now, cx, usize::from(staying - cap));
             if self.is_narrow() {
-                // This node can lend now, so that the child that stays may fork and take the other one.
+                // This node can lend now, so the staying child may fork and take the shed one.
                 self.pulse(now);
             }
         } else {

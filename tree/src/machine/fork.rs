@@ -7,16 +7,16 @@ use banyan_gossip::PeerId;
 use super::{Tree, children::Child};
 use crate::{Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes};
 
-/// How long a fork may lack a lender before it sends a child on. During a repair above it does so for a moment.
+/// Time for which a fork may lack a lender before it sheds a child. A repair above the fork causes short lacks.
 const SHORT_FOR: Duration = Duration::from_millis(200);
-/// Between two dials of a lender.
+/// Interval between dials of a lender.
 const DIAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// What a node remembers for this.
+/// The state of a node in a striped track.
 #[derive(Debug, Default)]
 pub(super) struct Fork {
     has_slots_to_lend: bool,
-    /// Since when it feeds more children than it has lenders for.
+    /// Time since which the node feeds more children than it has lenders for.
     short_since: Option<Instant>,
     dialled: Option<Instant>,
 }
@@ -43,7 +43,7 @@ impl Tree {
         self.height().saturating_mul(if self.load.stripes.is_some() { 3 } else { 1 })
     }
 
-    /// How many children the uplink carries without lenders.
+    /// The number of children that the uplink carries without lenders.
     pub(super) fn whole_children(&self) -> u16 {
         let carried = || self.uplink.or(self.load.uplink).map_or(1, |uplink| self.load.fitting_into(uplink));
         self.load.children_max.unwrap_or_else(carried).max(self.is_origin().into())
@@ -61,12 +61,12 @@ impl Tree {
         self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
     }
 
-    /// What the children are told.
+    /// The stripe settings for the children.
     pub(super) fn stripes_below(&self) -> Option<Stripes> {
         let stripes = self.load.stripes?;
         let (spare, called) = (stripes.spare.min(LENDERS_MAX), self.awaited_calls());
         let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.carries_more();
-        // A child that is sent on is fed until it has gone, unless it only waits for its call.
+        // A shed child is fed until it has gone, unless it only waits for its call.
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
         Some(Stripes {
             spare: if lends { spare + 1 } else { 0 },

@@ -1,5 +1,6 @@
-//! Where children go when fewer fit than there are. They are sent away at once, and each is told whom to ask: the children
-//! that stay, then those that were told before it. So a star becomes a tree in one step, without a crowd at anybody's door.
+//! Plans new places for the children that no longer fit. All are shed at once, and each is told whom to ask: the
+//! staying children, then the children shed before it. So a star becomes a tree in one step, without a rush on one
+//! peer.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -9,10 +10,10 @@ use super::{Tree, children::Child};
 use crate::{Context, ShedFor, message::TRY_INSTEAD_MAX};
 
 impl Tree {
-    /// Children that are not told to go, those first that stay if not all can: who can feed others, and of those whoever
-    /// feeds the most, so that the fewest move.
+    /// The children that are not shed, those to keep first: children that can relay, and of these the ones with the
+    /// largest subtrees, so that the fewest nodes move.
     fn ranked(&self, now: Instant, cx: &Context<'_>) -> Vec<Ranked> {
-        // A slow uplink here says nothing of theirs.
+        // A slow uplink here says nothing about the children's uplinks.
         let best = self.uplink.max(self.load.uplink).map_or(self.fitting, |carries| self.load.fitting_into(carries));
         let each = self.own_children_max().unwrap_or(best);
         let rank = |(peer, child): (&PeerId, &Child)| {
@@ -38,8 +39,8 @@ impl Tree {
         ranked
     }
 
-    /// Sends so many children away, each to a place of its own as far as that is known: those that stay and those that go
-    /// form a tree in which everyone feeds as many as fit here.
+    /// Sheds `over` children, each to a planned place. The staying and the shed children form a tree in which each node
+    /// feeds as many children as fit here.
     pub(super) fn lay_out(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked(now, cx);
         let going = ranked.split_off(ranked.len().saturating_sub(over));
@@ -47,7 +48,7 @@ impl Tree {
         ranked.iter().for_each(|staying| places.add(0, staying));
         for child in going {
             if !child.open {
-                // It is told no place, so nobody can be sent after it.
+                // A child with only a reservation gets no planned place, so no other child is sent to it.
                 self.shed_child(now, cx, child.peer, Vec::new(), ShedFor::Link);
                 continue;
             }
@@ -58,8 +59,8 @@ impl Tree {
         }
     }
 
-    /// Those that stay if this node feeds more than fit, for others to ask; in any order.
-    pub(super) fn those_that_stay(&mut self, now: Instant, cx: &Context<'_>) -> Option<Vec<PeerId>> {
+    /// The children that stay, in random order, if this node feeds more than fit.
+    pub(super) fn staying_children(&mut self, now: Instant, cx: &Context<'_>) -> Option<Vec<PeerId>> {
         let fit = self.admitted_max();
         if self.staying() <= fit {
             return None;
@@ -70,7 +71,7 @@ impl Tree {
         Some(staying)
     }
 
-    /// Whom a child may ask that has no place here nor below: who feeds this node, and those beside it.
+    /// Peers for a child that has no place here or below: this node's parent and siblings.
     fn elsewhere(&mut self, now: Instant, cx: &Context<'_>, child: PeerId) -> Vec<PeerId> {
         let Some(parent) = self.upstream.parent.as_ref() else {
             return self.try_instead(now, cx, child);
@@ -80,32 +81,32 @@ impl Tree {
     }
 }
 
-/// A child, as it is compared with others.
+/// The sort key of a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Ranked {
-    /// Whether it can feed others.
+    /// Whether the child can relay.
     feeds: bool,
-    /// Whether its stream is open. One that is only expected may never come.
+    /// Whether the child's stream is open. A reservation may never be used.
     open: bool,
-    /// Whether it knows what its uplink carries.
+    /// Whether the child has measured its uplink.
     known: bool,
     height: u8,
-    /// How many it feeds, and how many fit.
+    /// The number of children that the child feeds, and the number that fit.
     fed: u16,
     fits: u16,
     peer: PeerId,
 }
 
-/// Places for children that are sent away, the nearest to this node first.
+/// Places for shed children, the nearest to this node first.
 #[derive(Debug, Default)]
 struct Places {
-    /// By level, then in the order in which they were found: who is to be asked, and how many may come.
+    /// By level, then in order of insertion: the peer to ask, and its number of free places.
     free: BTreeMap<(usize, usize), (PeerId, u16)>,
     found: usize,
 }
 
 impl Places {
-    /// Adds those that a child at this level has itself, and below those of its children that stay there: it names them.
+    /// Adds the free places of `child` at `level`, and those below its staying children, to which `child` redirects.
     fn add(&mut self, level: usize, child: &Ranked) {
         let below = child.fed.min(child.fits).saturating_mul(child.fits);
         for (level, room) in [(level, child.fits.saturating_sub(child.fed)), (level + 1, below)] {
@@ -116,7 +117,7 @@ impl Places {
         }
     }
 
-    /// Takes the nearest place. Returns its level and whom to ask for it, with others in case that it is gone.
+    /// Takes the nearest place. Returns its level, and the peer to ask, followed by fallbacks.
     fn take(&mut self) -> (usize, Vec<PeerId>) {
         let mut named: Vec<PeerId> = Vec::new();
         for (peer, _) in self.free.values() {

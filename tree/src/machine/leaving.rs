@@ -1,4 +1,4 @@
-//! Giving a track up without leaving anybody behind.
+//! Leaving a track without orphaning the children.
 
 use std::time::Instant;
 
@@ -26,7 +26,7 @@ impl Tree {
         for peer in self.children.keys().copied().collect::<Vec<PeerId>>() {
             let try_instead = self.try_instead(now, cx, peer);
             if let Some(child) = self.children.get_mut(&peer) {
-                // The slot pool goes on counting whom it counts.
+                // A child shed for capacity keeps that reason, which the slot pool counts.
                 let counted = child.is_shed_for(ShedFor::Capacity);
                 let why = if counted { ShedFor::Capacity } else { ShedFor::Leaving };
                 child.shed = Some(Shed { until, why });
@@ -36,7 +36,7 @@ impl Tree {
         self.leave_when_alone(now, cx);
     }
 
-    /// Called after every step: leaves once the last child is gone or patience is over.
+    /// Called after every step: leaves once the last child is gone or the deadline has passed.
     pub(super) fn leave_when_alone(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.leaving.is_some_and(|until| self.children.is_empty() || until <= now) {
             self.finish_leaving(cx);

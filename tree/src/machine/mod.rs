@@ -1,4 +1,4 @@
-//! The machine of one track: what it holds, what it is told, what it shows.
+//! The state machine of one track: its state, its inputs and its outputs.
 
 mod admission;
 mod answer;
@@ -58,7 +58,7 @@ pub struct Tree {
     age: Option<OriginAge>,
     /// Whether the parent's lease says that the origin is alive, whatever `age` says.
     vouched: bool,
-    /// What the ring can serve: `oldest..next`.
+    /// The range of objects that the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
     upstream: Upstream,
     children: BTreeMap<PeerId, Child>,
@@ -69,46 +69,46 @@ pub struct Tree {
     calls: Calls,
     fork: Fork,
     crowd: Crowd,
-    /// What the track puts on links.
+    /// The track's rate and the limits that follow from it.
     load: Load,
-    /// Children of this track that the node's uplink carries, and what it carries, if that was measured.
+    /// The number of children that the uplink carries, and the uplink's measured rate.
     fitting: u16,
     uplink: Option<u64>,
-    /// When somebody whom nobody feeds last found no slot here.
+    /// Time at which this node last refused an unattached peer for lack of a slot.
     turned_away: Option<Instant>,
-    /// Whether this node is a member for others' sake alone.
+    /// Whether this node only relays the track, without a subscriber of its own.
     volunteer: bool,
-    /// When a volunteer leaves that nobody needs.
+    /// Time at which an unused volunteer leaves.
     idle_until: Option<Instant>,
-    /// When the children get the next pulse.
+    /// Time of the next pulse (heartbeat) to the children.
     next_pulse: Option<Instant>,
-    /// When this node leaves even if children are left.
+    /// Deadline for leaving, even if children remain.
     leaving: Option<Instant>,
     left: bool,
-    look_at: Option<Instant>,
-    last_look: Option<Instant>,
+    scan_at: Option<Instant>,
+    last_scan: Option<Instant>,
     malformed: u64,
-    /// When the step began that is being taken.
+    /// Start time of the current step.
     stepped: Instant,
     recent: Recent,
     outputs: VecDeque<Output>,
-    // What the outside was told last.
+    // The values that were last reported to the driver and to the children.
     shown: Option<TrackEntry>,
     state: State,
     pushed: Option<(Source, Vec<PeerId>)>,
 }
 
-/// What this node does in the track.
+/// The role of this node in the track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
-    /// Nothing.
+    /// No role.
     Idle,
-    /// It publishes.
+    /// The node publishes the track.
     Origin {
         /// The publication is complete.
         ended: bool,
     },
-    /// It subscribes.
+    /// The node subscribes to the track.
     Member,
 }
 
@@ -145,8 +145,8 @@ impl Tree {
             next_pulse: None,
             leaving: None,
             left: false,
-            look_at: None,
-            last_look: None,
+            scan_at: None,
+            last_scan: None,
             malformed: 0,
             stepped: now,
             recent: Recent::default(),
@@ -159,7 +159,7 @@ impl Tree {
 
     // --- Steps -------------------------------------------------------------------------------
 
-    /// Tells the machine what happened.
+    /// Takes one input.
     pub fn handle_input(&mut self, now: Instant, cx: &mut Context<'_>, input: Input) {
         if self.left {
             return;
@@ -227,7 +227,7 @@ impl Tree {
         self.settle(now, cx);
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.left {
             return;
@@ -240,28 +240,28 @@ impl Tree {
         }
         self.on_attempt_timeout(now, cx);
         self.on_volunteer_timeout(now, cx);
-        if self.look_at.is_some_and(|at| at <= now) {
-            self.look(now, cx);
+        if self.scan_at.is_some_and(|at| at <= now) {
+            self.scan_table(now, cx);
         }
         self.on_moves_timeout(now, cx);
         self.on_pause_timeout(now, cx);
         self.settle(now, cx);
     }
 
-    /// When [`Tree::handle_timeout`] wants to be called.
+    /// The time at which [`Tree::handle_timeout`] must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.left {
             return None;
         }
-        // Only a parent's pulses make an age; without a parent nothing depends on it.
+        // The origin's age comes from the parent's pulses, so it has no deadline without a parent.
         let ages = self.state == State::Attached && !self.vouched;
         let stale_at = self.age.filter(|_| ages).map(|age| age.reaches(self.config.origin_fresh));
         let attempt = self.upstream.attempt.as_ref().map(|attempt| attempt.phase.deadline());
         let own = [
             self.next_pulse,
             self.leaving,
-            self.look_at,
+            self.scan_at,
             stale_at,
             attempt,
             self.moves.deadline(),
@@ -274,7 +274,7 @@ impl Tree {
         own.into_iter().flatten().chain(self.children.values().filter_map(Child::deadline)).min()
     }
 
-    /// The next thing to do.
+    /// Takes the next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -334,12 +334,12 @@ impl Tree {
     fn on_subscribe(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.part == Part::Idle {
             self.part = Part::Member;
-            self.look(now, cx);
+            self.scan_table(now, cx);
             if self.upstream.attempt.is_none() && self.upstream.parent.is_none() {
                 self.seek(now, cx, MoveReason::Joined);
             }
         } else if self.leaving.take().is_some() {
-            // The children that were told to go may go; those that stay are welcome.
+            // Shed children may still leave, but are no longer dropped.
             for child in self.children.values_mut() {
                 child.shed = child.shed.filter(|shed| shed.why != ShedFor::Leaving);
             }
@@ -356,25 +356,25 @@ impl Tree {
         self.wake_upkeep(now);
         let seeking = self.upstream.attempt.is_some();
         let pause = if seeking { self.config.look_pause } else { 4 * self.config.look_pause };
-        let due = self.last_look.map_or(now, |last| last + pause);
+        let due = self.last_scan.map_or(now, |last| last + pause);
         if due <= now {
-            self.look(now, cx);
+            self.scan_table(now, cx);
         } else {
-            self.look_at = Some(self.look_at.map_or(due, |at| at.min(due)));
+            self.scan_at = Some(self.scan_at.map_or(due, |at| at.min(due)));
         }
     }
 
-    /// Reads the table for what cannot wait: a newer publication, somebody to ask.
-    fn look(&mut self, now: Instant, cx: &mut Context<'_>) {
-        self.look_at = None;
-        self.last_look = Some(now);
+    /// Scans the table for urgent news: a newer publication, or a candidate for a waiting search.
+    fn scan_table(&mut self, now: Instant, cx: &mut Context<'_>) {
+        self.scan_at = None;
+        self.last_scan = Some(now);
         if self.part == Part::Member && self.leaving.is_none() {
             self.follow_source(now, cx);
             self.wake_attempt(now, cx);
         }
     }
 
-    /// Ends every step: tells parent, children and the outside what is different now.
+    /// Ends every step: reports changes to the parent, the children and the driver.
     fn settle(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.watch_need(now);
         self.leave_when_alone(now, cx);
@@ -395,7 +395,7 @@ impl Tree {
         if state == State::Stalled && self.state != state {
             self.event(Event::Stuck { reason: StuckReason::OriginSilent });
             // A smaller publication, if there is one, is followed now that this one is silent.
-            self.look_at = Some(now);
+            self.scan_at = Some(now);
         }
         self.state = state;
         self.watch_stall(now, cx);
@@ -415,8 +415,7 @@ impl Tree {
         if self.pushed.as_ref().is_some_and(|(pushed, to)| *pushed == source && *to == path) {
             return;
         }
-        // A path that grew beyond the bound can only be a loop in the making; the children hear of
-        // it when it is gone.
+        // A path beyond the bound means that a loop is forming. The children get the path once the loop is gone.
         if path.len() <= PATH_MAX {
             for peer in self.children.keys().copied().collect::<Vec<_>>() {
                 if cx.links.linked(&peer) {

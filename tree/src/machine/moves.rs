@@ -1,38 +1,38 @@
-//! Upkeep of a node that is attached: backups, better places, a parent that the table calls dead, a
-//! fragment that finds no parent.
+//! Upkeep of an attached node: backups, moves to shallower places, a parent that the table calls dead, and a fragment
+//! that finds no parent.
 //!
-//! All moves are make-before-break. Hysteresis: a gain of two levels at once, of one level only if it
-//! lasts, and a pause after each move; so nobody flaps.
+//! All moves are make-before-break. Hysteresis prevents flapping: a node moves at once for two levels, for one level
+//! only if the gain lasts, and pauses after each move.
 
 use std::time::{Duration, Instant};
 
 use banyan_gossip::table::{Publication, Status};
 
-use super::{Part, Tree, choose::Wish};
+use super::{Part, Tree, choose::Constraints};
 use crate::{Context, LENDERS_MAX, MoveReason, Source, State, Stripes, candidates};
 
-/// When to look for what.
+/// The timers of the upkeep.
 #[derive(Debug)]
 pub(super) struct Moves {
     upkeep_at: Option<Instant>,
     last_upkeep: Option<Instant>,
-    /// No move for a better place before then.
+    /// Earliest time of the next optional move.
     not_before: Instant,
-    /// Since when a move could gain one level, and when it is made.
+    /// Time of a move that gains one level, if the gain lasts until then.
     one_level: Option<Instant>,
-    /// When a table that says that the parent is gone is believed.
+    /// Time at which the table's report of the parent's death is believed.
     parent_gone: Option<Instant>,
-    /// When a stalled node looks for a parent by itself.
+    /// Time at which a stalled node seeks a parent by itself.
     stalled: Option<Instant>,
 }
 
-/// How long the table must say that the parent is gone: rows may lag behind its acceptance.
+/// Time for which the table must say that the parent is gone: rows may lag behind the parent's acceptance.
 const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long nobody looks for a better place in a tree that is fitted to its uplinks.
+/// Pause of optional moves while a tree is fitted to its uplinks.
 const FITTING: Duration = Duration::from_secs(5);
 
-/// Uplinks that carry at most so many children of a track shape its tree.
+/// Uplinks that carry at most this many children of a track determine the shape of its tree.
 const FEW_CHILDREN: u16 = 8;
 
 impl Moves {
@@ -46,17 +46,17 @@ impl Moves {
 }
 
 impl Tree {
-    /// Something changed: look after backups and better places soon.
+    /// Schedules an upkeep soon.
     pub(super) fn wake_upkeep(&mut self, now: Instant) {
         let pause = self.config.upkeep_pause;
         let earliest = self.moves.last_upkeep.map_or(now, |last| last + pause).max(now);
         if self.moves.upkeep_at.is_none_or(|at| at > earliest + pause) {
-            // Those who saw the same change do not all act at the same instant.
+            // Jitter, so that nodes which saw the same change do not act together.
             self.moves.upkeep_at = Some(earliest + pause.mul_f64(self.rng.f64() / 4.0));
         }
     }
 
-    /// This node has a (new) parent.
+    /// Called when this node has a new parent.
     pub(super) fn on_moved(&mut self, now: Instant, reason: MoveReason) {
         if reason == MoveReason::MovedUp {
             self.moves.not_before = now + self.config.move_pause;
@@ -64,7 +64,7 @@ impl Tree {
         self.rest_while_fitting(now);
         self.moves.one_level = None;
         self.moves.parent_gone = None;
-        // Backups at once: the new parent may be the next to go.
+        // Choose backups at once: the new parent may fail next.
         self.moves.upkeep_at = Some(now);
     }
 
@@ -74,8 +74,8 @@ impl Tree {
         self.wake_upkeep(now);
     }
 
-    /// While a tree is fitted to its uplinks many places are free for a moment that others are sent to. Whoever has just been
-    /// moved, by itself or down with a parent, looks for a better one later.
+    /// Delays optional moves of a node that has just moved, alone or with its parent. While a tree is fitted to its
+    /// uplinks, many places look free but are planned for shed children.
     pub(super) fn rest_while_fitting(&mut self, now: Instant) {
         if self.load.uplink.is_some() {
             self.moves.not_before = self.moves.not_before.max(now + FITTING);
@@ -89,7 +89,7 @@ impl Tree {
             self.upkeep(now, cx);
         }
         if self.moves.stalled.is_some_and(|at| at <= now) {
-            self.moves.stalled = Some(now + self.patience(self.config.stalled_patience));
+            self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
             if self.upstream.attempt.is_none() && self.upstream.parent.is_some() {
                 self.seek(now, cx, MoveReason::Stalled);
             }
@@ -107,8 +107,8 @@ impl Tree {
         }
     }
 
-    /// The link is the better witness, but a table that insists is right: this node looks for
-    /// another parent while it keeps the one it has.
+    /// Seeks another parent, while keeping the present one, if the table keeps saying that the parent is gone although
+    /// its link is up.
     fn doubt_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(parent) = self.parent() else {
             return;
@@ -162,7 +162,7 @@ impl Tree {
         };
         let at = match self.moves.one_level {
             Some(at) => at,
-            None => now + self.patience(self.config.one_level_patience),
+            None => now + self.jittered(self.config.one_level_patience),
         };
         self.moves.one_level = Some(at);
         if at <= now {
@@ -173,11 +173,11 @@ impl Tree {
         }
     }
 
-    /// How deep a new parent may be at most for a move to be worth it; `None` if none is.
+    /// The greatest depth of a new parent for which a move is worthwhile; `None` if no move is.
     ///
-    /// Where uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree shifts in waves.
-    /// There a node moves only if it is more than twice as deep as a binary tree of all followers would be, and only to where it
-    /// no longer is. In a striped tree it moves if it is a whole fork deeper than that need be.
+    /// Where uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree shifts
+    /// in waves. There a node moves only if it is more than twice as deep as a binary tree of all followers, and only
+    /// to a place within that depth. In a striped tree a node moves if it is a whole fork deeper than necessary.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
         if let Some(Stripes { lenders, calling, .. }) = self.load.stripes {
@@ -185,7 +185,7 @@ impl Tree {
             let is_far = usize::from(depth) > Stripes::depth(lenders, followers) + usize::from(lenders);
             return (is_far && !calling).then_some(u8::MAX);
         }
-        // Of a track that takes all there is, depth costs a moment and each move a pause for all below.
+        // On an unpaced track depth costs little, while each move pauses the whole subtree.
         if self.load.takes_all() {
             return None;
         }
@@ -193,18 +193,18 @@ impl Tree {
             return Some(u8::MAX);
         }
         let near = u8::try_from(2 * followers.max(1).ilog2()).unwrap_or(u8::MAX);
-        // Who feeds nobody would lose its new place to the next one who does.
+        // A node that cannot relay would lose its new place to the next node that can.
         (depth > near && self.admitted_max() > 0).then_some(near.saturating_sub(1))
     }
 
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8, linked_only: bool) -> bool {
-        let wish = Wish { source, repair: false, deepest, avoid: None, desperate: false, linked_only };
+        let constraints = Constraints { source, repair: false, deepest, avoid: None, desperate: false, linked_only };
         let mut rng = self.rng.clone();
         let ask = |query: &candidates::Query<'_>| candidates::survey(query, 1, &mut rng);
-        !self.with_query(now, cx, wish, ask).drawn.is_empty()
+        !self.with_query(now, cx, constraints, ask).drawn.is_empty()
     }
 
-    /// Called after every step: a fragment whose top finds no parent is given up in the end.
+    /// Called after every step: sets the deadline for leaving a fragment whose top finds no parent.
     pub(super) fn watch_stall(&mut self, now: Instant, cx: &Context<'_>) {
         let waits = self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_some();
         let whole = self.state() == State::Attached && self.is_attached();
@@ -214,7 +214,7 @@ impl Tree {
                 self.cancel_attempt(cx);
             }
         } else if self.moves.stalled.is_none() {
-            self.moves.stalled = Some(now + self.patience(self.config.stalled_patience));
+            self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
         }
     }
 
@@ -222,8 +222,8 @@ impl Tree {
         self.moves.upkeep_at = Some(self.moves.upkeep_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Between one and one and a half times the period.
-    fn patience(&mut self, period: Duration) -> Duration {
+    /// A random duration from 1 to 1.5 times `period`.
+    fn jittered(&mut self, period: Duration) -> Duration {
         period + period.mul_f64(self.rng.f64() / 2.0)
     }
 }

@@ -1,4 +1,4 @@
-//! Which publication of the track is followed.
+//! The choice of the publication to follow.
 
 use std::{sync::Arc, time::Instant};
 
@@ -8,8 +8,8 @@ use super::{Part, Tree, calls::Calls, upstream::Upstream, volunteer::Summons};
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
-    /// Follows the greatest publication that a live peer offers who may. One that is still heard of is not
-    /// given up for a smaller one because the table thinks its origin dead.
+    /// Follows the greatest publication of a live peer that may publish. A publication that still sends pulses is kept
+    /// even if the table calls its origin dead.
     pub(super) fn follow_source(&mut self, now: Instant, cx: &mut Context<'_>) {
         let counts = |origin: &PeerId| *origin != self.me && self.allows(cx, Right::Publish, origin);
         let Some(best) = candidates::greatest_source(cx.peers, &self.track, counts) else {
@@ -54,7 +54,7 @@ impl Tree {
         (self.age, self.vouched) = (None, false);
     }
 
-    /// Whether there are publications, and none that may be followed.
+    /// Whether there are publications, but the rules forbid all of them.
     pub(super) fn is_source_forbidden(&self, cx: &Context<'_>) -> bool {
         let offered = |counts: &dyn Fn(&PeerId) -> bool| {
             candidates::greatest_source(cx.peers, &self.track, |origin| *origin != self.me && counts(origin)).is_some()
@@ -62,7 +62,7 @@ impl Tree {
         offered(&|_| true) && !offered(&|origin| self.allows(cx, Right::Publish, origin))
     }
 
-    /// Other rules hold: what they forbid ends.
+    /// Applies new rules, and ends the sessions that they forbid.
     pub(super) fn on_rules(&mut self, now: Instant, cx: &mut Context<'_>, rules: Arc<Rules>) {
         self.config.rules = rules;
         let forbidden = |child: &&PeerId| !self.allows(cx, Right::Subscribe, child);
@@ -73,14 +73,14 @@ impl Tree {
         if other.is_some_and(|source| !self.allows(cx, Right::Publish, &source.origin)) {
             self.abandon_source(cx, false);
             self.source = None;
-            self.look(now, cx);
+            self.scan_table(now, cx);
             if self.upstream.attempt.is_none() {
                 self.seek(now, cx, MoveReason::OriginChanged);
             }
         }
     }
 
-    /// This node publishes the track: it follows itself.
+    /// Makes this node the origin of the track.
     pub(super) fn on_publish(&mut self, now: Instant, cx: &mut Context<'_>, epoch: u64) {
         let source = Source { epoch, origin: self.me };
         if !(self.is_origin() && self.source == Some(source)) {

@@ -16,7 +16,7 @@ use crate::{
     Context, DetachReason, Event, LinkSettings, Message, MoveReason, Output, RefuseReason, Source, StuckReason,
 };
 
-/// Who feeds this node, and what it knows of those who could.
+/// The parent, the search for one, and the peers that are excluded.
 #[derive(Debug, Default)]
 pub(super) struct Upstream {
     pub(super) parent: Option<Parent>,
@@ -24,8 +24,8 @@ pub(super) struct Upstream {
     pub(super) attempt: Option<Attempt>,
     /// The parent that was lost, until there is another.
     pub(super) lost: Option<PeerId>,
-    /// Its session, if it was merely silent for too long: once another feeds this node it is parted from on the stream, so
-    /// that it keeps nothing if it was only slow.
+    /// The session with a parent that was given up as silent. It is closed in order once another parent feeds this
+    /// node, so that a parent that was only slow releases its claim.
     pub(super) given_up: Option<(PeerId, u64)>,
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
@@ -33,11 +33,11 @@ pub(super) struct Upstream {
     pub(super) exclusions: BTreeMap<PeerId, Exclusion>,
     /// Requests whose answers came too late, but may still come.
     pub(super) late: VecDeque<(PeerId, u64)>,
-    /// Searches through the table without anybody to ask; sets the backoff.
+    /// Searches that found no candidate; sets the backoff.
     pub(super) failures: u32,
-    /// Why there is no parent.
+    /// The reason why there is no parent.
     pub(super) stuck: Option<StuckReason>,
-    /// Height that the parent was told last.
+    /// The subtree height that was last sent to the parent.
     pub(super) told_height: u8,
 }
 
@@ -50,28 +50,28 @@ pub(super) struct Parent {
     pub(super) path: Vec<PeerId>,
     pub(super) siblings: Vec<PeerId>,
     pub(super) settings: LinkSettings,
-    /// Whether its last pulse said that the origin is alive.
+    /// Whether the parent's last pulse said that the origin is alive.
     pub(super) fresh: bool,
-    /// Nothing is heard of it at the moment.
+    /// Whether the parent's link is silent now.
     pub(super) silent: bool,
-    /// It wants this node to go, and named these.
+    /// The peers that the parent named when it shed this node.
     pub(super) shed: Option<Vec<PeerId>>,
 }
 
-/// Why a peer is not asked for a while.
+/// The reason why a peer is excluded for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotAsked {
-    /// It refused.
+    /// The peer refused.
     Refused(RefuseReason),
-    /// It did not answer, or no link or stream to it came up.
+    /// The peer did not answer, or no link or stream to it came up.
     Unreachable,
-    /// It was the parent until a moment ago.
+    /// The peer was the parent until a moment ago.
     Lost(DetachReason),
-    /// It would have fed this node, but in a place that this node cannot take.
+    /// The peer accepted, but its place does not suit this node.
     Unusable(DetachReason),
-    /// It does not want to relay the track.
+    /// The peer does not want to relay the track.
     Unwilling,
-    /// It was found to pass on, or to promise, what the origin has not published.
+    /// The peer has passed on, or promised, objects that the origin has not published.
     Lied,
 }
 
@@ -94,27 +94,28 @@ impl fmt::Display for NotAsked {
     }
 }
 
-/// Why and how long a peer is not asked.
+/// The reason and the end of a peer's exclusion.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Exclusion {
     why: NotAsked,
     until: Instant,
-    /// The row that the refusal is about: a newer one may say something else.
+    /// The version of the peer's row at the refusal. A newer row ends the exclusion.
     row: Option<(u64, u64)>,
 }
 
-/// Most peers remembered as not to be asked, about 100 bytes each.
+/// Most excluded peers, about 100 bytes each.
 pub(crate) const EXCLUSIONS_MAX: usize = 512;
-/// How long a parent whose link or stream broke is left alone, unless it comes back by itself.
-/// Others are preferred anyway; this is for meshes where there is nobody else.
+/// Exclusion of a parent whose link or stream broke, unless the parent reconnects. It is short for meshes that have no
+/// other candidate.
 const BROKEN_FOR: Duration = Duration::from_millis(200);
-/// How long a stream is still waited for whose parent has sent this node on. On a full uplink it may starve for seconds.
+/// Timeout for opening a stream after its parent has shed this node. On a full uplink such a stream may starve for
+/// seconds.
 const SHED_OPENING: Duration = Duration::from_millis(200);
-/// How long a peer that lied is left alone, whatever it does.
+/// Exclusion of a peer that has lied.
 const LIED_FOR: Duration = Duration::from_secs(600);
 
 impl Upstream {
-    /// Not to be asked until its row changes, or for `period` at most.
+    /// Excludes `peer` until its row changes, or for `period` at most.
     pub(super) fn exclude_while_row_stands(
         &mut self,
         now: Instant,
@@ -127,7 +128,7 @@ impl Upstream {
         self.insert_exclusion(now, peer, Exclusion { why, until: now + period, row });
     }
 
-    /// Not to be asked for `period`, whatever its row says.
+    /// Excludes `peer` for `period`, whatever its row says.
     pub(super) fn exclude(&mut self, now: Instant, peer: PeerId, period: Duration, why: NotAsked) {
         self.insert_exclusion(now, peer, Exclusion { why, until: now + period, row: None });
     }
@@ -158,7 +159,7 @@ impl Upstream {
         self.exclusions.get(peer).is_some_and(|exclusion| now < exclusion.until && exclusion.why.is_misbehaviour())
     }
 
-    /// Why a peer is not asked, and for how long yet.
+    /// The reason for a peer's exclusion, and the time left.
     pub(super) fn not_asked(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
         let exclusion = self.exclusions.get(peer)?;
         let same_row = || peers.row(peer).map(|row| (row.incarnation, row.version)) == exclusion.row;
@@ -173,20 +174,20 @@ impl Upstream {
         }
     }
 
-    /// Peers that refused because they no longer hold what was asked for may be asked for less.
+    /// Ends the exclusions of peers that no longer held the needed object.
     pub(super) fn forgive_behind(&mut self) {
         self.exclusions.retain(|_, exclusion| exclusion.why != NotAsked::Refused(RefuseReason::Behind));
     }
 }
 
 impl Tree {
-    /// Ends a session in which nothing is left open. The parent is told on the stream alone, so that it does not hear
-    /// of the end before it hears that it need not keep anything.
+    /// Closes a session in which the parent owes nothing. Only the stream carries that news, so the parent cannot see
+    /// the end of the session before the release of its claim.
     pub(super) fn part_from(&mut self, parent: PeerId, ticket: u64) {
         self.push(Output::Close { parent, ticket, owed: false });
     }
 
-    /// Parts from the parent, or from the one that was given up: there are never both.
+    /// Closes the session with the parent, or with the given-up parent: there are never both.
     pub(super) fn part_from_parent(&mut self) {
         let session = self.upstream.parent.take().map(|parent| (parent.peer, parent.ticket));
         if let Some((parent, ticket)) = session.or_else(|| self.upstream.given_up.take()) {
@@ -194,7 +195,7 @@ impl Tree {
         }
     }
 
-    /// Ends the session with a former parent, which keeps for a while what those here have not consumed.
+    /// Closes the session with a former parent, which keeps this subtree's unconsumed objects for a while.
     pub(super) fn close_parent(&mut self, cx: &Context<'_>, parent: &Parent, reason: DetachReason) {
         self.push(Output::Close { parent: parent.peer, ticket: parent.ticket, owed: true });
         if cx.links.linked(&parent.peer) {
@@ -202,7 +203,7 @@ impl Tree {
         }
     }
 
-    /// Ends the session with a parent that was silent, if it is this peer; by default whoever it is.
+    /// Closes the session with the given-up parent, if that is `peer` or `peer` is `None`.
     pub(super) fn close_given_up(&mut self, peer: Option<PeerId>) {
         let matches = |(given_up, _): &mut (PeerId, u64)| peer.is_none_or(|peer| peer == *given_up);
         if let Some((parent, ticket)) = self.upstream.given_up.take_if(matches) {
@@ -223,12 +224,12 @@ impl Tree {
         match detach {
             DetachReason::Forged => {}
             DetachReason::LinkDown => self.upstream.exclude(now, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
-            // Not asked while it is silent, and an ordinary peer once it is heard.
+            // The peer is skipped while its link is silent, and is an ordinary candidate afterwards.
             DetachReason::Silent => self.upstream.given_up = Some((parent.peer, parent.ticket)),
             _ => self.upstream.exclude_while_row_stands(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
         }
-        // Where uplinks carry one child, the place that the parent leaves may be the only one. It was taken a moment ago.
-        // In a crowd it may be the only one that this node knows of.
+        // Ask the grandparent, even if it was full a moment ago. Where uplinks carry one child, the parent's place may
+        // be the only one, and in a crowd the only one that this node knows of.
         let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| self.is_tight() || self.is_in_crowd(cx));
         let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
         self.upstream.exclusions.retain(|peer, exclusion| Some(*peer) != grandparent || !was_full(exclusion));
@@ -267,7 +268,7 @@ impl Tree {
         if self.doubts() {
             self.cancel_attempt(cx);
         }
-        // Full links are often silent for a moment, and have no room for a second parent: there the node waits until it is sure.
+        // Full links often pause, and cannot carry a second parent: on a tight track, wait until the parent is lost.
         if self.leaving.is_none() && !self.is_tight() {
             self.seek_among(now, cx, MoveReason::ParentSilent, named);
         }
@@ -281,7 +282,7 @@ impl Tree {
         let shed = parent.shed.clone();
         if self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::ParentSilent) {
             match shed {
-                // It has to go all the same: what was begun goes on.
+                // The parent has shed this node, so the search goes on.
                 Some(named) => self.seek_among(now, cx, MoveReason::Shed, named),
                 None => self.cancel_attempt(cx),
             }
@@ -296,7 +297,7 @@ impl Tree {
         }
     }
 
-    /// A peer was found to lie. What it is to this node ends.
+    /// Ends every relation with a peer that has lied.
     pub(super) fn on_lied(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         self.upstream.exclude(now, peer, LIED_FOR, NotAsked::Lied);
         self.on_backup_lost(now, peer);
@@ -326,7 +327,7 @@ impl Tree {
 
     pub(super) fn on_shed(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, try_instead: Vec<PeerId>) {
         let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) else {
-            // On a full link the message may come before the first object.
+            // On a full link the `Shed` may come before the first object.
             if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
                 opening.shed = Some(try_instead);
                 opening.deadline = opening.deadline.min(now + SHED_OPENING);
@@ -364,7 +365,7 @@ impl Tree {
                 if attached {
                     self.upstream.last_depth = u8::try_from(path.len()).ok();
                 }
-                // A move up above this node is no part of fitting.
+                // A move up of an ancestor is no part of fitting.
                 let moved = parent.path != path && path.len() >= parent.path.len();
                 (parent.path, parent.siblings) = (path, siblings);
                 if moved {
@@ -379,7 +380,7 @@ impl Tree {
         }
     }
 
-    /// Tells the parent how many levels there are below, and who is at their end.
+    /// Tells the parent the height of this subtree, and its deepest node.
     pub(super) fn tell_parent(&mut self) {
         let height = self.height();
         if let Some(peer) = self.parent().filter(|_| self.upstream.told_height != height) {

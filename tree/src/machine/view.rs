@@ -1,4 +1,4 @@
-//! What a tree shows of itself, and what must hold of it.
+//! The getters and the invariants of a tree.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -27,8 +27,8 @@ impl Tree {
         };
         let depth = match self.part {
             Part::Origin { .. } => Some(0),
-            // A fragment that is repaired at once does not stir the whole mesh: until the origin's
-            // silence shows, its inner nodes keep their depths (and refuse all who ask).
+            // A quick repair causes no gossip: the inner nodes of a fragment keep their depths, and refuse joins, until
+            // the origin's silence shows.
             _ if self.upstream.parent.is_some() && self.is_fresh(now) => self.upstream.last_depth,
             _ => None,
         };
@@ -58,7 +58,7 @@ impl Tree {
         &self.track
     }
 
-    /// Who feeds this node.
+    /// The peer that feeds this node.
     #[must_use]
     pub fn parent(&self) -> Option<PeerId> {
         self.upstream.parent.as_ref().map(|parent| parent.peer)
@@ -100,13 +100,13 @@ impl Tree {
         self.source
     }
 
-    /// Where this node stands.
+    /// The state of this node in the track.
     #[must_use]
     pub const fn state(&self) -> State {
         self.state
     }
 
-    /// Whether this node relays the track for others' sake alone.
+    /// Whether this node only relays the track, without a subscriber of its own.
     #[must_use]
     pub const fn is_volunteer(&self) -> bool {
         self.volunteer
@@ -118,13 +118,13 @@ impl Tree {
         self.leaving.is_some()
     }
 
-    /// Messages dropped because no honest peer sends them.
+    /// The number of messages dropped because no honest peer sends them.
     #[must_use]
     pub const fn malformed(&self) -> u64 {
         self.malformed
     }
 
-    /// Everyone whose link this tree uses: parent, lenders, children, backups, and whoever is being asked.
+    /// The peers whose links this tree uses: parent, lenders, children, backups, and the current candidate.
     #[must_use]
     pub fn link_peers(&self) -> BTreeSet<PeerId> {
         let asked = self.upstream.attempt.as_ref().and_then(|attempt| attempt.phase.peer());

@@ -1,13 +1,11 @@
 //! Volunteers: nodes that relay a track which they do not follow, as long as somebody needs them.
 //!
-//! The seeker: when every slot among those who follow the track is taken, it asks one member that has
-//! slots to spare, and after a while another. Of two drawn at random the one with more slots is asked
-//! (the power of two choices). Nobody announces that it asks; that many seekers do not summon as many
-//! volunteers is left to chance in time: each waits a random while first, and the row of a volunteer
-//! says within moments that there is room.
+//! The seeker: when all followers' slots are taken, it *summons* (recruits) one peer with spare slots, and after a
+//! while another. Of two random peers it asks the one with more slots (the power of two choices). Each seeker first
+//! waits for a random time, and a volunteer's row soon shows its free slots, so many seekers recruit few volunteers.
 //!
-//! The volunteer: it takes part like any other member. As it feeds others, a leaf without capacity
-//! makes room for it. It leaves when it had nothing to do for [`Config::volunteer_patience`](crate::Config).
+//! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
+//! unused for [`Config::volunteer_patience`](crate::Config).
 
 use std::time::{Duration, Instant};
 
@@ -25,20 +23,20 @@ pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
 /// The search for a volunteer. Forgotten when this node is fed.
 #[derive(Debug, Default)]
 pub(super) struct Summons {
-    /// When the next one is asked.
+    /// Time at which the next peer is summoned.
     pub(super) at: Option<Instant>,
-    /// Who is being asked, or linked with to be asked.
+    /// The peer that is being summoned, or dialled for that.
     pub(super) asked: Option<PeerId>,
-    /// Whether the link to it is awaited.
+    /// Whether the link to that peer is awaited.
     connecting: bool,
-    /// How many were asked; sets the backoff.
+    /// The number of peers summoned so far; sets the backoff.
     count: u32,
 }
 
 impl Tree {
     // --- The seeker --------------------------------------------------------------------------
 
-    /// A search found nobody to ask, for this reason.
+    /// Schedules a summons if the search failed because every slot is taken.
     pub(super) fn want_volunteer(&mut self, now: Instant, reason: StuckReason) {
         if reason != StuckReason::AllFull || self.volunteer {
             self.summons.at = None;
@@ -47,14 +45,14 @@ impl Tree {
         }
     }
 
-    /// Mostly drawn, so that those who wait together do not ask together.
+    /// The backoff with jitter, so that seekers do not summon together.
     fn summon_wait(&mut self, count: u32) -> Duration {
         let (first, longest) = self.config.summon_backoff;
         let full = first.saturating_mul(1 << count.min(10)).min(longest);
         full / 4 + full.mul_f64(self.rng.f64()) * 3 / 4
     }
 
-    /// Whether a search goes on because this node is fed by nobody, or will not be for long.
+    /// Whether this node seeks a parent because it has none, or is shed.
     fn is_starving(&self) -> bool {
         let seeks = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason != MoveReason::MovedUp);
         seeks && self.upstream.parent.as_ref().is_none_or(|parent| parent.shed.is_some())
@@ -93,7 +91,7 @@ impl Tree {
         }
     }
 
-    /// Those that are always willing come first.
+    /// Draws a peer to summon. Peers with the policy `always` come first.
     fn draw_volunteer(&mut self, now: Instant, cx: &Context<'_>) -> Option<PeerId> {
         let mut rng = self.rng.fork();
         let fits = |row: &&Row| {
@@ -121,7 +119,7 @@ impl Tree {
         }
     }
 
-    /// Somebody else is asked soon.
+    /// Excludes `peer`, and summons another peer soon.
     pub(super) fn on_summons_failed(&mut self, now: Instant, peer: PeerId) {
         if self.summons.asked == Some(peer) {
             (self.summons.asked, self.summons.connecting) = (None, false);
@@ -133,14 +131,14 @@ impl Tree {
 
     // --- The volunteer -----------------------------------------------------------------------
 
-    /// This node has a part in the track; whether there is room its row says.
+    /// Answers a summons at a node that is in the track already. Its row says whether it has room.
     pub(super) fn on_summon(&mut self, from: PeerId) {
         let coming = self.volunteer && self.leaving.is_none();
         let refused = if coming { None } else { Some(Unwilling::Inside) };
         self.send(from, Message::Summoned { refused });
     }
 
-    /// A volunteer without children goes after a while, and so does one that has nothing to give.
+    /// Sets the time at which a volunteer without children, or without a parent, leaves.
     pub(super) fn watch_need(&mut self, now: Instant) {
         let idle = self.children.is_empty() || !self.is_attached();
         let watched = self.volunteer && self.part == Part::Member && self.leaving.is_none() && idle;

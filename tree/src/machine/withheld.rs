@@ -1,61 +1,59 @@
-//! A parent that is there, and brings nothing.
+//! Detects a parent that answers but withholds objects.
 //!
-//! A parent that pulses and answers, but keeps what it should pass on, cannot be told from one that has nothing to pass
-//! on by looking at it alone. So when nothing has come for longer than usual, somebody else is opened beside it, on trial.
-//! If that one brings something new and the parent does not bring it within [`GRACE`], the parent has withheld it: it is
-//! given up, named, and not asked again for long. If nothing new comes, there was nothing to bring, and the next
-//! trial waits twice as long.
+//! Such a parent looks like the parent of an idle track. So after an unusually long pause the node opens a second
+//! parent on trial. If that one delivers a new object which the parent does not deliver within [`GRACE`], the parent is
+//! dropped, reported and excluded. If nothing new comes, the track was idle, and the next trial waits twice as long.
 //!
-//! Nodes further down wait longer, so that whoever is fed by the one at fault finds it out first, and nobody accuses
-//! the innocent in between. A trial takes a slot for a moment, and that is news for the whole mesh: after
-//! [`TRIALS`] in a row that were in vain there are few, and the fewer the larger the mesh is.
+//! Deeper nodes wait longer, so the culprit's own children notice first, and no relay below is accused. A trial takes a
+//! slot, which changes a row for the whole mesh. So after [`TRIALS`] fruitless trials in a row they become rare, and
+//! rarer in a larger mesh.
 
 use std::time::{Duration, Instant};
 
 use super::{Tree, upstream::NotAsked};
 use crate::{Context, DetachReason, Event, MoveReason, State};
 
-/// How long a parent may take to bring what another brought.
+/// Time that the parent has to deliver an object which the peer on trial has delivered.
 const GRACE: Duration = Duration::from_millis(300);
-/// How long a trial waits for something new.
+/// Longest wait of a trial for a new object.
 const TRIAL: Duration = Duration::from_secs(1);
-/// What nobody is blamed for: pauses of this length, and so much more for each level.
+/// The shortest pause that starts a trial, and the addition for each level of depth.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_OF_LEVEL: Duration = Duration::from_millis(250);
-/// Pauses are usual if they are no longer than so many of those before.
+/// A pause is unusual if it is this many times as long as the recent ones.
 const USUAL: u32 = 4;
 /// Longest pause that counts as usual.
 const USUAL_MAX: Duration = Duration::from_secs(60);
-/// Trials in vain after which there are few.
+/// Fruitless trials after which trials become rare.
 const TRIALS: u32 = 4;
-/// Between those: for each live peer, and at least.
+/// Interval between rare trials: for each peer, and at least.
 const RARE_OF_PEER: Duration = Duration::from_secs(4);
 const RARE: Duration = Duration::from_secs(60);
-/// How long a parent that withheld something is not asked.
-const SHUNNED: Duration = Duration::from_secs(600);
+/// Exclusion of a parent that has withheld objects.
+const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
 
-/// What is known of the pauses.
+/// The history of the pauses between objects.
 #[derive(Debug)]
 pub(super) struct Pauses {
-    /// When something came last, or the parent was taken.
+    /// Time of the last object, or of the last change of parent.
     since: Instant,
-    /// The longest pause lately.
+    /// The longest recent pause.
     usual: Duration,
-    /// Trials since then, all in vain, and when the last one ended.
-    vain: u32,
+    /// Fruitless trials in this pause, and the end of the last one.
+    fruitless: u32,
     tried: Instant,
-    /// When the parent is doubted.
+    /// Time at which the next trial begins.
     pub(super) at: Option<Instant>,
 }
 
 impl Pauses {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { since: now, usual: Duration::ZERO, vain: 0, tried: now, at: None }
+        Self { since: now, usual: Duration::ZERO, fruitless: 0, tried: now, at: None }
     }
 }
 
 impl Tree {
-    /// What the ring holds has changed.
+    /// Takes the ring's new range of objects.
     pub(super) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);
@@ -69,12 +67,12 @@ impl Tree {
         self.ring = Some((oldest, next));
     }
 
-    /// Something came, or there is another parent.
+    /// Restarts the pause after an object or a change of parent.
     pub(super) const fn begin_pause(&mut self, now: Instant) {
-        (self.pauses.since, self.pauses.vain, self.pauses.at) = (now, 0, None);
+        (self.pauses.since, self.pauses.fruitless, self.pauses.at) = (now, 0, None);
     }
 
-    /// Called after every step: settles when the parent is doubted.
+    /// Called after every step: sets the deadline for suspecting an idle parent.
     pub(super) fn watch_pause(&mut self, cx: &Context<'_>) {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
@@ -88,13 +86,13 @@ impl Tree {
         } else if self.pauses.at.is_none() {
             let depth = u32::from(self.upstream.last_depth.unwrap_or(0));
             let usual = (PAUSE + PAUSE_OF_LEVEL * depth).max((USUAL * self.pauses.usual).min(USUAL_MAX));
-            let patience = match self.pauses.vain {
-                vain if vain < TRIALS => usual * (1 << vain),
+            let patience = match self.pauses.fruitless {
+                fruitless if fruitless < TRIALS => usual * (1 << fruitless),
                 _ => RARE.max(RARE_OF_PEER * u32::try_from(cx.peers.len()).unwrap_or(u32::MAX)),
             };
-            self.pauses.at = Some(match self.pauses.vain {
+            self.pauses.at = Some(match self.pauses.fruitless {
                 0 => self.pauses.since + patience,
-                // Those that wait together do not ask together.
+                // Jitter, so that siblings do not begin their trials together.
                 _ => self.pauses.tried + patience + patience.mul_f64(self.rng.f64() / 2.0),
             });
         }
@@ -107,18 +105,18 @@ impl Tree {
         }
     }
 
-    /// Whether somebody is tried beside a parent that brings nothing: then it matters what each brings.
+    /// Whether a peer is on trial beside an idle parent. The driver must then report the objects of each stream.
     #[must_use]
     pub fn on_trial(&self) -> bool {
         self.doubts() && self.opening().is_some_and(|opening| opening.trial.is_some())
     }
 
-    /// Whether the search is one for somebody who may bring what the parent does not.
+    /// Whether the running search is for a trial beside an idle parent.
     pub(super) fn doubts(&self) -> bool {
         self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Withheld)
     }
 
-    /// Whoever was asked feeds this node beside its parent.
+    /// Starts the trial: the candidate feeds this node beside the parent.
     pub(super) fn begin_trial(&mut self, now: Instant) {
         let known = self.ring.map_or(0, |(_, next)| next);
         if let Some(opening) = self.opening_mut() {
@@ -139,22 +137,22 @@ impl Tree {
         }
     }
 
-    /// The time of the trial is up.
+    /// Ends the trial: replaces the parent if only the candidate has delivered.
     pub(super) fn judge_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
         if !self.opening().is_some_and(|opening| opening.brings) {
             return self.end_doubt(now, cx);
         }
         if let Some(parent) = self.parent() {
             self.event(Event::Detached { parent, reason: DetachReason::Withheld });
-            self.upstream.exclude(now, parent, SHUNNED, NotAsked::Lost(DetachReason::Withheld));
+            self.upstream.exclude(now, parent, WITHHOLDER_EXCLUDED_FOR, NotAsked::Lost(DetachReason::Withheld));
         }
         self.adopt_parent(now, cx);
     }
 
-    /// There was nothing to bring, or nobody to ask.
+    /// Ends a trial that found no new object, or no candidate.
     pub(super) fn end_doubt(&mut self, now: Instant, cx: &Context<'_>) {
         self.cancel_attempt(cx);
-        self.pauses.vain = self.pauses.vain.saturating_add(1);
+        self.pauses.fruitless = self.pauses.fruitless.saturating_add(1);
         self.pauses.tried = now;
     }
 }
