@@ -1,4 +1,4 @@
-//! Who may publish under an epoch: the origin's signature.
+//! The deed: the origin's signed announcement that it publishes a track under an epoch.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
-//! What a row says of tracks for which it has no room: a Bloom filter (Bloom, 1970) over their names.
+//! A Bloom filter (Bloom, 1970) of the tracks that do not fit into a row.
 //!
-//! A row lists few tracks. Of the others it tells only that the peer may have a part in them; whoever wants one asks
-//! the peer itself. About one question in a hundred is in vain.
+//! A row lists few tracks. For the others the filter says only that the peer may have a part in them, and a seeker asks
+//! the peer itself. About one match in a hundred is false.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -33,7 +33,7 @@ impl TrackKey {
     }
 }
 
-/// What is said of a track.
+/// The kind of statement about a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Said {
     /// The peer has a place in its tree.

@@ -1,4 +1,4 @@
-//! What goes into gossip and what comes out, and its numbers.
+//! The inputs, outputs and settings of gossip.
 
 use std::{fmt, time::Duration};
 
@@ -7,10 +7,10 @@ use crate::{
     op::{Reason, UserEvent},
 };
 
-/// Who this node is.
+/// The identity of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalPeer {
-    /// Its id.
+    /// The node's id.
     pub peer: PeerId,
     /// Greater than at any start before.
     pub incarnation: u64,
@@ -26,15 +26,15 @@ pub struct Config {
     /// Links that are to bring the news of others: about as often each op comes in. One less once half of
     /// `table_rows_max` rows are held.
     pub feeds: usize,
-    /// Between two publications of the own row, unless urgent.
+    /// Least interval between publications of the own row, unless a change is urgent.
     pub row_interval: Duration,
-    /// Between two rounds of anti-entropy, drawn between these.
+    /// Range of the random interval between rounds of anti-entropy.
     pub sync_interval: (Duration, Duration),
     /// A table up to this size is described entry by entry.
     pub full_digest_max: usize,
-    /// How long suspects have.
+    /// The suspicion timeouts.
     pub suspicion: SuspicionConfig,
-    /// How long the dead and the departed are remembered; half of it they are shared.
+    /// Time for which dead and departed peers are remembered. For the first half of it, others are told.
     pub tombstone_life: Duration,
     /// Most rows of others held.
     pub table_rows_max: usize,
@@ -64,114 +64,114 @@ impl Config {
     }
 }
 
-/// What happened.
+/// An input to the gossip machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// A link is up.
     LinkUp {
-        /// To whom.
+        /// The linked peer.
         peer: PeerId,
     },
     /// A link is gone.
     LinkDown {
-        /// To whom.
+        /// The formerly linked peer.
         peer: PeerId,
         /// Whether it was closed on purpose: then nobody is suspected.
         graceful: bool,
     },
-    /// A dial of a peer failed although its row says where it is. Liveness is watched by the two
-    /// ends of a link; whoever loses all its neighbours at once has nobody else to notice it.
+    /// A dial to the addresses in a peer's row has failed. Only such a dial detects a peer that has died together with
+    /// all its neighbours.
     Unreachable {
-        /// Who.
+        /// The dialled peer.
         peer: PeerId,
     },
     /// A message came over a link.
     Message {
         /// From whom.
         from: PeerId,
-        /// What it said.
+        /// The message.
         message: Message,
     },
-    /// What the own row is to say.
+    /// The new content of the own row.
     Update(RowBody),
     /// Say goodbye.
     Leave,
 }
 
-/// What is to be done.
+/// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send a message over a link.
     Send {
-        /// To whom.
+        /// The recipient.
         to: PeerId,
         /// The message.
         message: Message,
     },
-    /// Something that others want to know.
+    /// A change of a peer's state.
     Event(Event),
-    /// Somebody told the whole mesh something; never twice the same.
+    /// A user event for the whole mesh. Each is delivered once.
     UserEvent(UserEvent),
     /// Store this incarnation before anything that follows goes out.
     PersistIncarnation(u64),
 }
 
-/// What became of a peer.
+/// A change of a peer's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// It is new, or back.
+    /// The peer is new, or back.
     Joined {
-        /// Who.
+        /// The peer.
         peer: PeerId,
-        /// Its incarnation.
+        /// The peer's incarnation.
         incarnation: u64,
     },
-    /// Its row changed.
+    /// The peer's row has changed.
     Updated {
-        /// Who.
+        /// The peer.
         peer: PeerId,
     },
-    /// Somebody lost touch with it.
+    /// A node has lost touch with the peer.
     Suspected {
-        /// Who.
+        /// The suspect.
         peer: PeerId,
-        /// Who says so first.
+        /// The first accuser.
         by: PeerId,
     },
-    /// It is there after all.
+    /// A suspected peer has proved to be alive.
     Refuted {
-        /// Who.
+        /// The peer.
         peer: PeerId,
     },
-    /// It was declared dead.
+    /// The peer was declared dead.
     Died {
-        /// Who.
+        /// The peer.
         peer: PeerId,
         /// The incarnation that is dead.
         incarnation: u64,
     },
-    /// It said goodbye.
+    /// The peer has left in order.
     Left {
-        /// Who.
+        /// The peer.
         peer: PeerId,
     },
-    /// It breaks the rules of gossip; told now and then while it lasts.
+    /// The peer breaks the rules of gossip. Repeated at intervals while that lasts.
     Misbehaved {
-        /// Who.
+        /// The peer.
         peer: PeerId,
-        /// Which rule.
+        /// The broken rule.
         offence: Offence,
     },
     /// Another node has this node's key, and so its id; told now and then while it lasts.
     Doubled,
 }
 
-/// What no honest node does.
+/// A violation that no honest node commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Offence {
-    /// It sent an op that its author did not sign. Nobody passes on what could not be verified.
+    /// The peer sent an op with a bad signature. Honest nodes pass on verified ops only.
     ForgedOp,
-    /// It publishes far more than its share; what is beyond it is dropped.
+    /// The peer publishes far beyond its rate; the excess is dropped.
     OpFlood,
 }
 
@@ -184,15 +184,15 @@ impl fmt::Display for Offence {
     }
 }
 
-/// What became of an op.
+/// The result of applying an op.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// It was news.
+    /// The op was new.
     Applied,
-    /// It is known.
+    /// The op was known.
     AlreadySeen,
-    /// Something newer is known.
+    /// A newer op is known.
     Stale,
-    /// It breaks a rule. Nothing has changed.
+    /// The op breaks a rule, and has changed nothing.
     Rejected(Reason),
 }

@@ -1,10 +1,10 @@
-//! Who signs and verifies.
+//! Signing and verifying.
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
 use crate::{MeshName, PeerId};
 
-/// What is signed: something of a kind, for a mesh.
+/// The input of a signature: a kind, a mesh and a body.
 #[derive(Debug, Clone, Copy)]
 pub struct Signed<'a> {
     kind: &'static str,
@@ -19,7 +19,7 @@ impl<'a> Signed<'a> {
         Self { kind: "op", mesh, body: op }
     }
 
-    /// That this peer publishes a track, encoded.
+    /// The input for an encoded deed, by which a peer announces that it publishes a track.
     #[must_use]
     pub const fn track(mesh: &'a MeshName, deed: &'a [u8]) -> Self {
         Self { kind: "track", mesh, body: deed }
@@ -58,7 +58,7 @@ impl Ed25519Keys {
         Self(SigningKey::from_bytes(seed))
     }
 
-    /// Whose key it is.
+    /// The peer id of this key.
     #[must_use]
     pub fn peer_id(&self) -> PeerId {
         PeerId::from_key_bytes(self.0.verifying_key().to_bytes())

@@ -1,4 +1,4 @@
-//! What the gossip of two linked nodes says to each other.
+//! The gossip messages between two linked nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,10 +24,10 @@ pub enum Message {
     /// The sum over the table: answer with the buckets, or the digest of a small table, if yours differs.
     #[serde(rename = "r")]
     Root(u64),
-    /// The sum of each bucket: answer with the digests of those that differ.
+    /// The checksum of each bucket. The answer has digests of the buckets that differ.
     #[serde(rename = "b")]
     Buckets(Vec<u64>),
-    /// What the sender has.
+    /// The versions that the sender holds.
     #[serde(rename = "d")]
     Digest(Digest),
     /// Do not push to the sender what others wrote: enough links bring it.
@@ -41,7 +41,7 @@ pub enum Message {
     Want(Vec<TrackName>),
 }
 
-/// What the sender has in some buckets.
+/// The versions that the sender holds in some buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     /// The buckets; `None` stands for all.
@@ -58,7 +58,7 @@ pub struct Digest {
     pub full: bool,
 }
 
-/// What the sender has of one peer.
+/// The versions that the sender holds of one peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestEntry(
     /// The peer.

@@ -1,5 +1,5 @@
-//! A hash that is cheap, well mixed and the same everywhere. It is no defence: whoever wants
-//! two inputs of the same hash finds them.
+//! A hash that is cheap, well mixed and the same on every machine. It is not cryptographic: an attacker can find
+//! collisions.
 
 use crate::PeerId;
 

@@ -13,7 +13,7 @@ pub const TRACK_MAX: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} {name:?} is not valid: {rule}")]
 pub struct InvalidName {
-    /// What was named: "track name", "label" or "mesh name".
+    /// The kind of name: "track name", "label" or "mesh name".
     pub kind: &'static str,
     /// The name as given, cut to 160 characters.
     pub name: String,
@@ -93,7 +93,7 @@ name_type!(
     "1 to 128 characters of A-Z a-z 0-9 . _ / -, without \"..\" or \"//\" and no slash at either end"
 );
 name_type!(
-    /// What a person calls a peer.
+    /// A peer's name for people.
     Label, "label", is_label,
     "1 to 64 characters of A-Z a-z 0-9 _ -"
 );

@@ -1,4 +1,4 @@
-//! Who breaks the rules of gossip: told when it begins and now and then while it lasts, not once an op.
+//! Peers that break the rules of gossip. An offence is reported when it begins and then at intervals, not for each op.
 
 use std::{
     collections::BTreeMap,
@@ -7,12 +7,12 @@ use std::{
 
 use crate::{PeerId, io::Offence};
 
-/// How long an offence is remembered after it was last committed.
+/// Time for which an offence is remembered after its last occurrence.
 const MEMORY: Duration = Duration::from_secs(10);
 /// Offenders that are remembered, about 100 bytes each; others pass unnoticed until there is room.
 const OFFENDERS_MAX: usize = 256;
 
-/// See the module.
+/// The recent offences of each peer.
 #[derive(Debug, Default)]
 pub(crate) struct Offences(BTreeMap<(PeerId, Offence), Count>);
 

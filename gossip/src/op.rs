@@ -12,18 +12,18 @@ use crate::{
 
 /// Largest incarnation that a peer may give itself.
 pub const INCARNATION_MAX: u64 = u64::MAX >> 1;
-/// Largest incarnation that may be accused: far below [`INCARNATION_MAX`], so that whoever is
-/// accused can rise above it, now and after every restart to come.
+/// Largest incarnation that may be accused. It is far below [`INCARNATION_MAX`], so that the accused node can still
+/// raise its incarnation, now and at every later restart.
 pub const ACCUSED_MAX: u64 = u64::MAX >> 2;
 /// Longest name of a user event, in bytes.
 pub const EVENT_NAME_BYTES_MAX: usize = 64;
 /// Longest payload of a user event, in bytes.
 pub const EVENT_PAYLOAD_BYTES_MAX: usize = 512;
 
-/// Which rule an op breaks; its sender or its author is at fault.
+/// The rule that an op breaks; its sender or its author is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    /// It cannot be read.
+    /// The op cannot be decoded.
     #[error("malformed")]
     Malformed,
     /// A bound is exceeded.
@@ -32,10 +32,10 @@ pub enum Reason {
     /// The signature is not its author's for this mesh.
     #[error("bad signature")]
     BadSignature,
-    /// Its author publishes too much.
+    /// The op's author exceeds its rate.
     #[error("too many ops of this author")]
     RateLimited,
-    /// It is of a dead peer that is not known, and there are enough of them.
+    /// The op is about an unknown dead peer, and the table has no room for more tombstones.
     #[error("no room for more tombstones")]
     Full,
 }
@@ -43,7 +43,7 @@ pub enum Reason {
 /// Names an op: all ops of an author draw from one version counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpId {
-    /// Who published it.
+    /// The peer that published the op.
     pub author: PeerId,
     /// The author's incarnation.
     pub incarnation: u64,
@@ -68,13 +68,13 @@ pub enum Op {
     UserEvent(UserEvent),
 }
 
-/// What a peer says of another.
+/// One peer's statement about another: a suspicion or a death.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The op's id; its author accuses.
     #[serde(rename = "i")]
     pub id: OpId,
-    /// Whom it is about.
+    /// The peer that the claim is about.
     #[serde(rename = "p")]
     pub suspect: PeerId,
     /// The claim holds for this incarnation and those before it.
@@ -82,13 +82,13 @@ pub struct Claim {
     pub suspect_incarnation: u64,
 }
 
-/// What a person tells the whole mesh.
+/// A user's message to the whole mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserEvent {
     /// The op's id, by which it is told once only.
     #[serde(rename = "i")]
     pub id: OpId,
-    /// What kind of event it is: 1 to [`EVENT_NAME_BYTES_MAX`] bytes.
+    /// The name of the event: 1 to [`EVENT_NAME_BYTES_MAX`] bytes.
     #[serde(rename = "n")]
     pub name: String,
     /// Anything more: at most [`EVENT_PAYLOAD_BYTES_MAX`] bytes.

@@ -12,24 +12,24 @@ use crate::{
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LibraryDigest, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, tag_fits},
 };
 
-/// Between two publications in the long run, however urgent: half of what others take of an author.
+/// Least mean interval between publications, however urgent: half the rate that peers accept from one author.
 const URGENT_INTERVAL: Duration = Duration::from_millis(100);
 /// Publications that may go out faster than that after a pause.
 const URGENT_BURST: u32 = 20;
 
-/// How long it may wait that a place is lost: most repairs are done by then.
+/// Delay before a lost place is published: most repairs are done by then.
 const SETBACK_HOLD: Duration = Duration::from_millis(50);
 
-/// How long a sparse row holds back depths and counts: a peer that goes by old ones is only refused once.
+/// Delay before a sparse row publishes depths and counts. An outdated value costs a seeker one refusal.
 const SPARSE_HOLD: Duration = Duration::from_secs(5);
 
 /// Room that each row leaves for its extension.
 pub(crate) const EXTENSION_BYTES_MAX: usize = 160;
 
-/// What a node says of itself; the rest of its row is gossip's own business.
+/// The part of the own row that the node sets; gossip adds id, version and presence.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RowBody {
-    /// What a person calls it.
+    /// The node's name for people.
     pub label: Option<Label>,
     /// Listener addresses, best first.
     pub addresses: Vec<String>,
@@ -41,20 +41,20 @@ pub struct RowBody {
     pub free: u16,
     /// Whether it relays tracks that it does not follow.
     pub relay: RelayPolicy,
-    /// Its part in tracks; in those that the row is to list.
+    /// The node's places in the tracks that the row lists.
     pub tracks: BTreeMap<TrackName, TrackEntry>,
     /// All tracks in which it has a place, if those are not all.
     pub more: TrackDigest,
     /// Grows when others are to hear at once of something that only `more` says.
     pub news: u64,
-    /// Its library.
+    /// The digest of the node's library.
     pub library: Option<LibraryDigest>,
     /// Bytes a second that its uplink carries, if that was measured.
     pub uplink: Option<u64>,
 }
 
 impl RowBody {
-    /// How soon others need to know the difference.
+    /// The urgency of the difference from `before`.
     fn change_since(&self, before: &Self) -> Change {
         let Self { label, addresses, tags, capacity, relay, library, .. } = self;
         let rest = (label, addresses, tags, capacity, relay, library);
@@ -125,17 +125,16 @@ fn shorten(row: &mut Row) -> bool {
         || row.addresses.pop().is_some()
 }
 
-/// What is different about a row.
+/// The urgency of a change of the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// It can be reached elsewhere, has a place in a tree, its first slot is free or its last one gone: others wait for
-    /// that, or run into it.
+    /// New addresses, a new place in a tree, the first free slot or the last one taken. Other nodes wait for such news.
     Urgent,
     /// A place is lost: often another is found a moment later.
     Setback,
     /// Only where it stands in trees, or a wish: others can do without for a while, and more is likely to follow.
     Placement,
-    /// What its own user has changed.
+    /// A change by the node's user.
     Other,
 }
 
@@ -147,10 +146,10 @@ pub(crate) struct OwnRow {
     /// Whether changes of placement wait for [`SPARSE_HOLD`].
     pub(crate) relaxed: bool,
     published: Option<(RowBody, Option<RowExtension>, Instant)>,
-    /// Since when the row differs from what was published.
+    /// Time since which the row differs from the published one.
     changed: Option<Instant>,
     due: Option<Instant>,
-    /// When everything published so far would have gone out at [`URGENT_INTERVAL`].
+    /// Time at which all publications so far would have ended at the pace of [`URGENT_INTERVAL`].
     paid_at: Option<Instant>,
 }
 

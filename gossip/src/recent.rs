@@ -1,4 +1,4 @@
-//! What was seen lately, in bounded memory.
+//! A bounded set of recently seen numbers.
 
 /// Most numbers of a generation; there are two.
 const GENERATION: usize = 4_096;
@@ -51,7 +51,7 @@ impl Generation {
         self.len += usize::from(before == 0);
     }
 
-    /// Where a number is, or would be.
+    /// The index at which `number` is stored, or would be.
     fn place(&self, number: u64) -> usize {
         let mut place = number as usize % PLACES;
         while self.places[place] != 0 && self.places[place] != tag(number) {
@@ -66,7 +66,7 @@ impl Generation {
     }
 }
 
-/// What is remembered of a number: never 0.
+/// The stored part of `number`: never 0.
 const fn tag(number: u64) -> u32 {
     (number >> 32) as u32 | 1
 }

@@ -1,4 +1,4 @@
-//! What a peer says of itself.
+//! A peer's row: its own description of itself.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,10 @@ pub const TAGS_MAX: usize = 16;
 pub const TAG_KEY_BYTES_MAX: usize = 32;
 /// Longest value of a tag, in bytes.
 pub const TAG_VALUE_BYTES_MAX: usize = 64;
-/// What the tracks of a row may take together; see [`TrackEntry::budget`].
+/// Most bytes for all tracks of a row; see [`TrackEntry::budget`].
 pub const TRACKS_BUDGET_BYTES: usize = 2048;
 
-/// What a peer says of itself. Written by its owner alone, replaced as a whole.
+/// A peer's description of itself. Only its owner writes it, and always as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The owner.
@@ -32,7 +32,7 @@ pub struct Row {
     pub version: u64,
     /// Whether the owner is there or has said goodbye.
     pub presence: Presence,
-    /// What a person calls the peer.
+    /// The peer's name for people.
     pub label: Option<Label>,
     /// Listener addresses as multiaddrs, without the `/p2p/…` part; best first.
     pub addresses: Vec<String>,
@@ -70,9 +70,9 @@ pub enum Presence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayPolicy {
-    /// It does not.
+    /// The peer never relays a track that it does not follow.
     Never,
-    /// It does if somebody asks it to who finds every slot of the track taken.
+    /// The peer relays when a seeker asks that has found every slot of the track taken.
     #[default]
     WhenAsked,
     /// As [`RelayPolicy::WhenAsked`], and it is asked before those.
@@ -90,7 +90,7 @@ pub struct TrackEntry {
     pub epoch: u64,
     /// Distance from the origin (0 at the origin itself); `None` while not attached to a live origin.
     pub depth: Option<u8>,
-    /// Who feeds the peer.
+    /// The peer's parent in the track.
     pub parent: Option<PeerId>,
     /// Children fed on this track.
     pub children: u16,
@@ -112,7 +112,7 @@ pub enum Role {
     Ended,
 }
 
-/// What gossip carries of a peer's library.
+/// The revision and hash of a peer's library catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LibraryDigest {
     /// Grows with each change of the library.
@@ -143,12 +143,12 @@ impl Row {
 }
 
 impl RelayPolicy {
-    /// What a row that does not say it means.
+    /// Whether this is the policy of a row that names none.
     fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Its name in settings and views.
+    /// The policy's name in settings and views.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -166,8 +166,7 @@ impl TrackEntry {
         if matches!(self.role, Role::Member) { self.origin } else { Some(peer) }
     }
 
-    /// What a track of this name takes of [`TRACKS_BUDGET_BYTES`], in bytes: its name and the
-    /// largest encoding of its entry.
+    /// The bytes that track `name` takes of [`TRACKS_BUDGET_BYTES`]: its name and the largest encoding of its entry.
     #[must_use]
     pub fn budget(name: &TrackName) -> usize {
         name.as_str().len() + 160

@@ -17,7 +17,7 @@ use crate::{
 /// Most suspects at a time.
 const SUSPECTS_MAX: usize = 4096;
 
-/// How long suspects have.
+/// The time that a suspect has to refute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SuspicionConfig {
     /// With enough confirmations.
@@ -26,8 +26,8 @@ pub struct SuspicionConfig {
     pub max: Duration,
     /// Confirmations that bring the time down to `min`; more are not passed on.
     pub confirmations: u32,
-    /// What those wait longer who only heard of it, drawn between this and twice as long: were it
-    /// the same for all, the whole mesh would certify the death at once.
+    /// Extra wait of nodes that only heard of the suspicion, drawn from once to twice this value. Without it the whole
+    /// mesh would certify the death at once.
     pub hearsay: Duration,
 }
 
@@ -53,7 +53,7 @@ impl Default for SuspicionConfig {
 struct Suspicion {
     incarnation: u64,
     accusers: BTreeSet<PeerId>,
-    /// What the first of them said, for the suspect to hear.
+    /// The first accusation, which is shown to the suspect.
     accusation: SignedOp,
     /// Whether this node lost touch itself.
     own: bool,
@@ -61,7 +61,7 @@ struct Suspicion {
     /// not raise it again.
     cleared: bool,
     since: Instant,
-    /// What this node waits longer if it only heard of it.
+    /// This node's extra wait if it only heard of the suspicion.
     hearsay: Duration,
     deadline: Instant,
 }
@@ -69,20 +69,20 @@ struct Suspicion {
 /// A peer under suspicion, to look at.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suspected {
-    /// Who lost touch with it; a few of them.
+    /// The first few peers that lost touch with the suspect.
     pub accusers: Vec<PeerId>,
-    /// When this node heard of it first.
+    /// Time at which this node first heard of the suspicion.
     pub since: Instant,
-    /// When it is declared dead.
+    /// Time at which the suspect is declared dead.
     pub deadline: Instant,
 }
 
-/// What an accusation changed.
+/// The effect of an accusation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Accused {
     /// The peer is under suspicion and was not before.
     pub(crate) raised: bool,
-    /// Others should know: those who said so before were too few.
+    /// The accusation is to be passed on: there were too few before it.
     pub(crate) news: bool,
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct Suspicions {
 }
 
 impl Suspicions {
-    /// Somebody has lost touch with an incarnation of a peer; `own`: this node itself.
+    /// Takes an accusation against an incarnation of a peer. `own`: this node is the accuser.
     pub(crate) fn accuse(
         &mut self,
         now: Instant,
@@ -150,7 +150,7 @@ impl Suspicions {
         Some(Suspected { accusers, since: suspicion.since, deadline: suspicion.deadline })
     }
 
-    /// What is said of a peer, cleared or not.
+    /// The accusation against `peer`, even if it is cleared.
     pub(crate) fn accusation(&self, peer: &PeerId) -> Option<&SignedOp> {
         self.suspects.get(peer).map(|suspicion| &suspicion.accusation)
     }

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Rules;
 
-/// What a parent hands a child with the acceptance; authoritative for that link.
+/// The settings that a parent sends with its acceptance; they are binding for that edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSettings {
     /// Objects that the child's ring keeps at least.
     pub ring_objects: u32,
-    /// How long the child's ring keeps objects at least, in milliseconds.
+    /// Least time for which the child's ring keeps objects, in milliseconds.
     pub ring_ms: u32,
     /// Payload bytes that the child's ring keeps at most.
     pub ring_bytes: u32,
@@ -38,20 +38,20 @@ pub struct Config {
     pub repair_slots: u16,
     /// No peer is believed to have more slots than this.
     pub capacity_ceiling: u16,
-    /// What this node hands its children.
+    /// The settings that this node sends to its children.
     pub settings: LinkSettings,
-    /// How long a reserved slot waits for the child's data stream.
+    /// Time for which a reserved slot waits for the child's data stream.
     pub reserve: Duration,
-    /// How long a data stream may take to open.
+    /// Timeout for opening a data stream.
     pub open_timeout: Duration,
-    /// How long a link may take to come up.
+    /// Timeout for a link to come up.
     pub connect_timeout: Duration,
-    /// How long a first join waits for its answer.
+    /// Timeout for the answer to a first join.
     pub join_timeout: Duration,
-    /// How long a repair waits for its answer, beside the round-trip time, before it asks somebody else
-    /// too; a late answer is welcome as long as there is no other.
+    /// Timeout for the answer in a repair, in addition to the round-trip time. A late answer is still used if there is
+    /// no other.
     pub repair_timeout: Duration,
-    /// How long a refused offer counts as used up if the refuser's row does not change.
+    /// Time for which a peer that refused is not asked again, unless its row changes.
     pub refused_for: Duration,
     /// First and longest wait before looking again when nobody can be asked.
     pub backoff: (Duration, Duration),
@@ -59,30 +59,30 @@ pub struct Config {
     pub burst: u32,
     /// An origin that was heard of within this is alive.
     pub origin_fresh: Duration,
-    /// How long a child that is shed may look for another parent.
+    /// Time that a shed child has to find another parent.
     pub shed_patience: Duration,
-    /// How long the children of a leaving node may look for another parent.
+    /// Time that the children of a leaving node have to find other parents.
     pub leave_patience: Duration,
     /// A move that gains this many levels is made at once.
     pub move_gain: u8,
-    /// How long a move that gains one level must have been possible.
+    /// Time for which a move that gains one level must have been possible.
     pub one_level_patience: Duration,
-    /// Between two moves.
+    /// Least interval between optional moves.
     pub move_pause: Duration,
-    /// Between two looks through the table while a parent is sought.
+    /// Least interval between scans of the table during a search.
     pub look_pause: Duration,
-    /// Between two looks through the table for backups and better places.
+    /// Least interval between scans of the table for backups and better places.
     pub upkeep_pause: Duration,
     /// A node whose fragment is not attached again after this looks for a parent by itself.
     pub stalled_patience: Duration,
     /// First and longest wait before another volunteer is asked while every slot is taken.
     pub summon_backoff: (Duration, Duration),
-    /// How long a volunteer stays that nobody needs.
+    /// Time after which an unused volunteer leaves.
     pub volunteer_patience: Duration,
     /// Whether a parent that brings nothing is doubted, and somebody else tried beside it. Off by default: trees without
     /// objects have nothing to doubt.
     pub doubts: bool,
-    /// Who may publish and who may follow the track.
+    /// The rules on who may publish and follow the track.
     pub rules: Arc<Rules>,
 }
 

@@ -1,4 +1,4 @@
-//! What people may want to know of a tree.
+//! The events and states of a tree, for logs and views.
 
 use std::{fmt, time::Duration};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::RefuseReason;
 
-/// Something that happened in a tree.
+/// An event in a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// This node has a parent, or another one.
@@ -48,12 +48,12 @@ pub enum Event {
     ChildShed {
         /// The child.
         child: PeerId,
-        /// Whom it was told to ask, the first one first.
+        /// The peers that the child was told to ask, in order.
         to: Vec<PeerId>,
         /// Why.
         reason: ShedFor,
     },
-    /// Nobody feeds this node, and why. Said once per change of the reason.
+    /// This node has no working parent. Reported once for each change of the reason.
     Stuck {
         /// Why.
         reason: StuckReason,
@@ -62,7 +62,7 @@ pub enum Event {
     OriginChanged {
         /// The origin.
         origin: PeerId,
-        /// Its epoch.
+        /// The epoch of the publication.
         epoch: u64,
     },
 }
@@ -70,7 +70,7 @@ pub enum Event {
 /// Why a node looks for a parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveReason {
-    /// It has had none yet.
+    /// The node has had no parent yet.
     Joined,
     /// The link or the data stream of the parent broke, or the parent ended the session.
     ParentLost,
@@ -78,7 +78,7 @@ pub enum MoveReason {
     ParentSilent,
     /// The table says that the parent is gone.
     ParentGone,
-    /// There is a place nearer to the origin.
+    /// A place nearer to the origin is free.
     MovedUp,
     /// The parent asked it to go.
     Shed,
@@ -86,11 +86,11 @@ pub enum MoveReason {
     OriginChanged,
     /// The parent brought nothing, and is given up if another brings something meanwhile.
     Withheld,
-    /// Its fragment found no parent for long.
+    /// The node's fragment has found no parent for a long time.
     Stalled,
-    /// It saw itself in its own root path.
+    /// The node found itself in its own root path.
     Loop,
-    /// Its depth exceeded the limit.
+    /// The node's depth exceeded the limit.
     TooDeep,
     /// The track became striped, and a node called this one to its place.
     Called,
@@ -122,7 +122,7 @@ pub enum ShedFor {
     Capacity,
     /// The node's uplink does not carry it.
     Link,
-    /// Somebody takes its place who feeds others, as it cannot.
+    /// A peer that can relay takes the place of a child that cannot.
     Newcomer,
     /// The node leaves the track.
     Leaving,
@@ -202,21 +202,21 @@ impl fmt::Display for DetachReason {
 pub enum StuckReason {
     /// No live peer publishes the track.
     NoOrigin,
-    /// Nobody else is known to be attached to the origin.
+    /// No other node is known to be attached to the origin.
     NobodyAttached,
     /// Every slot is taken.
     AllFull,
     /// Only peers at the depth limit have free slots.
     DepthLimit,
-    /// Everyone with a free slot is fed by this very node.
+    /// Only this node's descendants have free slots.
     OnlyDescendants,
-    /// Everyone who had a free slot refused; the last one for this reason.
+    /// All peers with free slots refused, the last one for this reason.
     Refused(RefuseReason),
-    /// Nobody who has a free slot can be reached.
+    /// No peer with a free slot can be reached.
     Unreachable,
-    /// There is a parent, but the origin has not been heard of for a while.
+    /// The node has a parent, but the origin has not been heard of for a while.
     OriginSilent,
-    /// Whoever publishes the track may not, by this node's rules.
+    /// This node's rules forbid the track's publisher.
     OriginForbidden,
 }
 
@@ -236,21 +236,21 @@ impl fmt::Display for StuckReason {
     }
 }
 
-/// Where a node stands in a tree.
+/// The state of a node in a tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// It has no part in the track.
+    /// The node has no part in the track.
     Idle,
-    /// It publishes the track.
+    /// The node publishes the track.
     Origin,
-    /// It is fed, and the origin is alive.
+    /// The node is fed, and the origin is alive.
     Attached,
-    /// It has no parent.
+    /// The node has no parent.
     Seeking {
         /// Why; `None` before the first search has ended.
         reason: Option<StuckReason>,
     },
-    /// It has a parent, but the origin has not been heard of for a while.
+    /// The node has a parent, but the origin has not been heard of for a while.
     Stalled,
 }
 

@@ -1,4 +1,4 @@
-//! What goes into a tree and what comes out.
+//! The inputs and outputs of a tree.
 
 use std::{
     fmt,
@@ -10,9 +10,9 @@ use banyan_gossip::{PeerId, table::PeerTable};
 
 use crate::{Event, LinkSettings, Load, Message, Rules, SlotPool};
 
-/// What a tree sees of its node.
+/// The parts of its node that a tree reads or changes.
 pub struct Context<'a> {
-    /// Everyone in the mesh.
+    /// The peer table.
     pub peers: &'a PeerTable,
     /// The slots that all trees of the node share.
     pub slots: &'a mut SlotPool,
@@ -30,29 +30,28 @@ impl fmt::Debug for Context<'_> {
 pub trait Links {
     /// Whether there is a link to this peer.
     fn linked(&self, peer: &PeerId) -> bool;
-    /// Whether nothing has come over the link for so long that its peer is not to be asked: it was
-    /// [`Input::Lost`], and not heard since.
+    /// Whether the link has been silent since an [`Input::Lost`]. Such a peer is not asked.
     fn silent(&self, _peer: &PeerId) -> bool {
         false
     }
-    /// When something last came from a linked peer, if that is known.
+    /// The time at which a linked peer was last heard, if known.
     fn last_heard(&self, _peer: &PeerId) -> Option<Instant> {
         None
     }
-    /// Who feeds this node, on any track: they have a slot for it, also if their rows count none as free.
+    /// The peers that feed this node on any track. They have a slot for it even if their rows show none free.
     fn feeders(&self) -> &[PeerId] {
         &[]
     }
-    /// How many peers the node's trees have dialled in the second before `now`.
+    /// The number of peers that the node's trees have dialled in the second before `now`.
     #[doc(hidden)]
     fn recent_dials(&self, _now: Instant) -> u32 {
         0
     }
-    /// Its round-trip time, if known.
+    /// The round-trip time of the link to `peer`, if known.
     fn rtt(&self, peer: &PeerId) -> Option<Duration>;
 }
 
-/// What happened.
+/// An input to a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// This node publishes the track.
@@ -69,7 +68,7 @@ pub enum Input {
     Volunteer,
     /// This node no longer wants the track: hand the children over, then [`Output::Left`].
     Unsubscribe,
-    /// What the node's ring can serve: the objects `oldest..next`. At most 20 a second.
+    /// The objects `oldest..next` that the node's ring can serve. At most 20 such inputs a second.
     Ring {
         /// Oldest object id held.
         oldest: u64,
@@ -88,22 +87,22 @@ pub enum Input {
     Message {
         /// The peer at the other end of the link.
         from: PeerId,
-        /// What it said.
+        /// The message.
         message: Message,
     },
     /// A control link is up, or has taken the place of another one to the same process.
     LinkUp {
-        /// To whom.
+        /// The linked peer.
         peer: PeerId,
     },
     /// A control link is gone.
     LinkDown {
-        /// To whom.
+        /// The formerly linked peer.
         peer: PeerId,
     },
     /// An [`Output::Connect`] could not be carried out.
     ConnectFailed {
-        /// To whom.
+        /// The dialled peer.
         peer: PeerId,
     },
     /// Nothing was heard of the parent for a moment. `Heard`, `Lost` or `LinkDown` follows.
@@ -111,8 +110,7 @@ pub enum Input {
         /// The parent.
         peer: PeerId,
     },
-    /// Nothing was heard of a peer for so long that it is of no use, though its link is still there.
-    /// `Heard` or `LinkDown` follows.
+    /// A peer has been silent for too long to be a parent, though its link is still up. `Heard` or `LinkDown` follows.
     Lost {
         /// The peer.
         peer: PeerId,
@@ -133,7 +131,7 @@ pub enum Input {
     ChildClosed {
         /// The child.
         peer: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
     },
     /// The data stream from a parent works.
@@ -161,9 +159,9 @@ pub enum Input {
     TableChanged,
     /// The capacity of the node's slots changed.
     CapacityChanged,
-    /// This node publishes the track, and it puts so much on links.
+    /// The measured load of the track that this node publishes.
     Load(Load),
-    /// The node's uplink carries at most so many children of this track. Those beyond it are sent to others at once.
+    /// The node's uplink carries at most `children_max` children of this track. Further ones are shed at once.
     Fit {
         /// Most children.
         children_max: u16,
@@ -182,19 +180,19 @@ pub enum Input {
     Leave,
 }
 
-/// What is to be done.
+/// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send a message over the link to a peer.
     Send {
-        /// To whom.
+        /// The recipient.
         to: PeerId,
         /// The message.
         message: Message,
     },
     /// Get a link to a peer; answer with `LinkUp` or `ConnectFailed`.
     Connect {
-        /// To whom.
+        /// The peer to dial.
         peer: PeerId,
     },
     /// Open the data stream from a parent; answer with `ParentOpened` or `ParentClosed`. A stream
@@ -206,18 +204,18 @@ pub enum Output {
         ticket: u64,
         /// The epoch of the publication.
         epoch: u64,
-        /// Who publishes it.
+        /// The publisher.
         origin: PeerId,
         /// Distance from it, with this parent.
         depth: u8,
-        /// What the parent says of this link.
+        /// The parent's settings for this edge.
         settings: LinkSettings,
     },
     /// Close the data stream from a parent, without an answer.
     Close {
         /// The parent.
         parent: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
         /// Whether it may still owe this node something. If not, tell it so on the stream, once those here have consumed
         /// what any other parent had when its stream opened: it need not keep anything then.
@@ -227,14 +225,14 @@ pub enum Output {
     Serve {
         /// The child.
         child: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
     },
     /// Feed a child only what the others leave, or like them again.
     Defer {
         /// The child.
         child: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
         /// Whether it comes last.
         deferred: bool,
@@ -250,12 +248,12 @@ pub enum Output {
     Drop {
         /// The child.
         child: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
     },
     /// [`Tree::entry`](crate::Tree::entry) says something else now.
     RowChanged,
-    /// Something that people may want to know.
+    /// An event for logs and views.
     Event(Event),
     /// This node has no part in the track any more; nothing more will come.
     Left,

@@ -14,29 +14,29 @@
 //! 3. On [`Output::RowChanged`], put [`Tree::entry`] into the node's own row.
 //! 4. After [`Output::Left`], drop the tree.
 //!
-//! # What keeps the tree a tree
+//! # Loops
 //! A node's *root path* lists its ancestors, topmost first. A parent refuses whoever stands in its
 //! current root path, path changes are pushed down at once, and whoever sees itself in its own path
 //! detaches. A path that does not begin at the origin belongs to a *fragment*: its nodes stay
 //! together and wait for their top to find a parent, and accept nobody meanwhile.
 //!
-//! # What serves those for whom no slot is left
+//! # Volunteers
 //! A node that finds every slot of the track taken asks members that do not follow it, one at a time,
 //! to relay it ([`Message::Summon`]). Such a *volunteer* takes part like any other ([`Input::Volunteer`]),
 //! and leaves when nobody has needed it for a while.
 //!
-//! # What keeps a crowd from running at the origin
+//! # Crowds
 //! In a large mesh the table lists few members of a track. A seeker also knows the places of its linked peers, asks those
 //! at once, and dials a listed peer only after a random delay that grows with the crowd.
 //!
-//! # What keeps a parent from keeping things to itself
+//! # Parents that withhold objects
 //! When nothing has come for longer than usual, somebody else is opened beside the parent. What that one brings and the
 //! parent does not ([`Input::Brought`]), the parent has withheld: it is given up and named.
 //!
-//! # What carries a track that takes most of an uplink
+//! # Tracks that take most of an uplink
 //! Several nodes in a row feed one more child together: see [`Stripes`].
 //!
-//! # What keeps the load within bounds
+//! # Slots
 //! Children and reservations of all tracks draw from one [`SlotPool`] a node; a slot is reserved
 //! when a child is accepted and committed when its data stream opens.
 

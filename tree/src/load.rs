@@ -1,13 +1,13 @@
-//! What a track puts on links, and how many children a node's own link carries.
+//! The load of a track on links, and the number of children that a node's uplink carries.
 //!
-//! The origin says how much the track sends to each child, and everybody passes that down with the pulses. How many
-//! children fit each node decides for itself, by what it sees on its own connections ([`Input::Fit`](crate::Input::Fit)).
+//! The origin measures the track's rate, and pulses pass it down the tree. Each node decides for itself how many
+//! children fit, by the state of its own connections ([`Input::Fit`](crate::Input::Fit)).
 
 use serde::{Deserialize, Serialize};
 
 use crate::Stripes;
 
-/// What a track puts on the links that carry it; passed down the tree.
+/// A track's rate and the limits that follow from it; passed down the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Load {
     /// Bytes a second that each child is sent; 0 while unknown.
@@ -17,8 +17,8 @@ pub struct Load {
     /// if the link of the node that is told so is too slow.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub children_max: Option<u16>,
-    /// Bytes a second that the best uplink carries of those that were measured, from the sender up to the origin: what a
-    /// node that has not measured believes of itself. One slow relay says nothing of those below it.
+    /// The best measured uplink from the sender up to the origin, in bytes a second. A node without a measurement
+    /// assumes it for itself; one slow relay says nothing about the nodes below.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
     /// Whether the publisher's uplink seems to be full: its children may soon be sent on to others.
@@ -43,7 +43,8 @@ impl Load {
         self.rate < LIGHT_BYTES_PER_S && !self.takes_all() && self.stripes.is_none()
     }
 
-    /// How many children fit, if `room` of an uplink's bytes a second is left for several, or `alone` for a single one.
+    /// The number of children that fit at `rate`, if `room` bytes a second are left for several, or `alone` for a
+    /// single one.
     #[must_use]
     pub fn fitting(rate: u64, room: f64, alone: f64) -> u16 {
         if rate == 0 {
@@ -53,13 +54,13 @@ impl Load {
         many.max(u16::from(alone >= rate as f64))
     }
 
-    /// How many children of this track fit into an uplink that carries so many bytes a second, and nothing else.
+    /// The number of children of this track that fit into an otherwise idle uplink of `uplink` bytes a second.
     #[must_use]
     pub fn fitting_into(&self, uplink: u64) -> u16 {
         Self::fitting(self.rate, SHARE * uplink as f64, SHARE_ALONE * uplink as f64)
     }
 
-    /// Whether an uplink of so many bytes a second carries a single child.
+    /// Whether an uplink of `uplink` bytes a second carries a single child.
     #[must_use]
     pub fn fits_alone(&self, uplink: u64) -> bool {
         uplink as f64 * SHARE_ALONE >= self.rate as f64
@@ -70,7 +71,7 @@ impl Load {
 /// track or more.
 pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
-/// Of what an uplink carries, children that follow at their pace may take this; the rest is to catch up with.
+/// Share of an uplink that the children of a paced track may take; the rest lets them catch up.
 pub const SHARE: f64 = 0.7;
 /// A single child may take more.
 pub const SHARE_ALONE: f64 = 0.95;

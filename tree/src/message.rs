@@ -1,7 +1,6 @@
-//! What the trees of two linked nodes say to each other.
+//! The messages between the trees of two linked nodes.
 //!
-//! Messages between two nodes arrive in order; nothing is assumed of the order between different
-//! pairs.
+//! Messages between two nodes arrive in order; nothing is assumed of the order between different pairs.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -22,7 +21,7 @@ pub const CALLED_MAX: usize = 4096;
 /// One message about one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// To a hoped-for parent: feed me.
+    /// A request to a candidate to feed the sender.
     Join {
         /// Chosen by the asker; comes back in the answer.
         request: u64,
@@ -38,9 +37,9 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lost: Option<PeerId>,
     },
-    /// To the asker: a slot is reserved, open the data stream.
+    /// The answer to a `Join`: a slot is reserved, and the data stream may be opened.
     Accept {
-        /// Of the `Join`.
+        /// The number of the `Join`.
         request: u64,
         /// Names the reservation, later the session.
         ticket: u64,
@@ -48,23 +47,23 @@ pub enum Message {
         path: Vec<PeerId>,
         /// The publication that the sender follows.
         source: Source,
-        /// How long ago the sender heard of the origin, in milliseconds.
+        /// Time since the sender last heard of the origin, in milliseconds.
         origin_age_ms: u64,
         /// Other children of the sender.
         backups: Vec<PeerId>,
         /// Authoritative for this link.
         settings: LinkSettings,
     },
-    /// To the asker: not here.
+    /// The negative answer to a `Join`.
     Refuse {
-        /// Of the `Join`.
+        /// The number of the `Join`.
         request: u64,
         /// Why.
         reason: RefuseReason,
-        /// Who may have room.
+        /// Peers that may have room.
         try_instead: Vec<PeerId>,
     },
-    /// To a child: its root path is now this.
+    /// A child's new root path.
     Path {
         /// Topmost ancestor first, the sender last. It begins at the origin unless the sender's
         /// fragment is detached.
@@ -74,15 +73,15 @@ pub enum Message {
         /// Other children of the sender.
         backups: Vec<PeerId>,
     },
-    /// To a child: at regular intervals, or when its content changes ([`LinkSettings::heartbeat_ms`]).
+    /// A heartbeat to a child, sent at intervals or when its content changes ([`LinkSettings::heartbeat_ms`]).
     Pulse {
-        /// How long ago the sender heard of the origin, in milliseconds.
+        /// Time since the sender last heard of the origin, in milliseconds.
         origin_age_ms: u64,
-        /// What the track puts on links, once that is known.
+        /// The track's load, once it is measured.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         load: Option<Load>,
     },
-    /// To the parent: the levels below the sender are now this many.
+    /// The new height of the sender's subtree, sent to its parent.
     Height {
         /// 0 if it has no children.
         height: u8,
@@ -90,69 +89,70 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last: Option<PeerId>,
     },
-    /// To the parent or the child of a session: it is over.
+    /// The end of a session, sent by either side.
     Detach {
         /// Names the session.
         ticket: u64,
         /// Why.
         reason: DetachReason,
     },
-    /// To a child: move elsewhere, you will be dropped soon.
+    /// A notice to a child that it will be dropped soon, and must find another parent.
     Shed {
-        /// Who may have room.
+        /// Peers that may have room.
         try_instead: Vec<PeerId>,
     },
-    /// To a member that has no part in the track: relay it, for every slot in it is taken.
+    /// A request to a peer outside of the track to relay it, because every slot is taken.
     Summon {
         /// The publication that the sender follows.
         source: Source,
     },
-    /// To the sender of a `Summon`.
+    /// The answer to a `Summon`.
     Summoned {
         /// Why the track is not relayed; `None`: it is, and the row will tell when there is room.
         refused: Option<Unwilling>,
     },
-    /// To a follower of a striped track: a place is kept for you, ask for it. Only to a peer whose row has a digest of tracks.
+    /// A notice to a follower of a striped track that the sender keeps a place for it. Sent only to peers whose rows
+    /// have a digest of tracks.
     Call {
         /// The publication that the sender follows.
         source: Source,
-        /// What its pulses will say.
+        /// The load that the sender's pulses will carry.
         load: Load,
-        /// Whom the receiver is to call in turn.
+        /// The peers that the receiver must call in turn.
         below: Vec<PeerId>,
     },
-    /// To the sender of a `Call`: call somebody else.
+    /// The negative answer to a `Call`.
     NotComing,
 }
 
 /// Why a node does not become a volunteer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Unwilling {
-    /// It relays nothing that it does not follow.
+    /// The peer relays only tracks that it follows.
     #[error("relays only what it follows")]
     Never,
-    /// It has a part in the track already: ask it as anybody else.
+    /// The peer is in the track already, and may be asked like any member.
     #[error("is in the track already")]
     Inside,
-    /// It has too few free slots to be of use.
+    /// The peer has too few free slots to be of use.
     #[error("too few free slots")]
     Full,
-    /// It relays as many tracks for others as it may, or its row has no room for another.
+    /// The peer relays as many tracks for others as it may, or its row has no room for another.
     #[error("relays too many tracks")]
     TooManyTracks,
     /// The sender has asked too often.
     #[error("asked too often")]
     TooOften,
-    /// It knows no such publication.
+    /// The peer knows no such publication.
     #[error("knows no such publication")]
     NoOrigin,
-    /// It does not know the sender as a live member.
+    /// The peer does not know the sender as a live member.
     #[error("does not know the asker")]
     Stranger,
-    /// It is leaving the mesh.
+    /// The peer is leaving the mesh.
     #[error("leaving")]
     Leaving,
-    /// Its rules do not let the origin publish the track, or the sender or it follow it.
+    /// The peer's rules forbid the origin to publish the track, or the sender or the peer to follow it.
     #[error("its rules forbid it")]
     Forbidden,
 }
@@ -160,25 +160,25 @@ pub enum Unwilling {
 /// Why a parent does not take a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefuseReason {
-    /// It has no part in the track.
+    /// The peer has no part in the track.
     NotHere,
-    /// It follows an older publication.
+    /// The peer follows an older publication.
     OldSource,
-    /// It is not attached to a live origin itself.
+    /// The peer is not attached to a live origin itself.
     Detached,
-    /// It has no free slot for this kind of request.
+    /// The peer has no free slot for this kind of request.
     Full,
     /// The asker's subtree would reach below the depth limit.
     TooDeep,
     /// The asker is its ancestor.
     Ancestor,
-    /// Its ring no longer holds what the asker needs.
+    /// The peer's ring no longer holds the object that the asker needs.
     Behind,
-    /// It is just moving below the asker.
+    /// The peer is moving below the asker at this moment.
     Crossing,
-    /// It is leaving the track.
+    /// The peer is leaving the track.
     Leaving,
-    /// Its rules do not let the asker follow the track.
+    /// The peer's rules forbid the asker to follow the track.
     Forbidden,
 }
 
@@ -232,7 +232,7 @@ impl Message {
         }
     }
 
-    /// What a node answers that has no part in the track, if anything.
+    /// The answer of a node that has no part in the track, if this message needs one.
     #[must_use]
     pub fn refusal_of_stranger(&self) -> Option<Self> {
         match self {

@@ -25,12 +25,12 @@ pub const RULE_BYTES_MAX: usize = 4 * 1024;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules(Vec<Rule>);
 
-/// What the rules speak of.
+/// A right that rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
-    /// To be the origin of a track.
+    /// The right to be the origin of a track.
     Publish,
-    /// To be fed on it.
+    /// The right to receive a track.
     Subscribe,
 }
 
@@ -50,7 +50,7 @@ impl Rules {
         if rules.len() > RULES_MAX { Err(RuleError::TooMany) } else { Ok(Self(rules)) }
     }
 
-    /// Whether a peer has a right to a track. `tags`: those that it says of itself; `None` if they are not known.
+    /// Whether a peer has a right to a track. `tags` are those of the peer's row; `None` if it is not known.
     #[must_use]
     pub fn allow(
         &self,
@@ -122,7 +122,7 @@ impl Who {
 /// Why rules are refused. The user who wrote them is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    /// There is no colon after the pattern.
+    /// The colon after the pattern is missing.
     #[error("a rule is \"PATTERN: publish=WHO subscribe=WHO\"")]
     NoPattern,
     /// The pattern is neither a track's name nor a beginning of one and a star.
@@ -137,7 +137,7 @@ pub enum RuleError {
     /// The rule is longer than [`RULE_BYTES_MAX`].
     #[error("a rule has at most {RULE_BYTES_MAX} bytes")]
     TooLong,
-    /// There are more rules than [`RULES_MAX`].
+    /// The number of rules exceeds [`RULES_MAX`].
     #[error("a node has at most {RULES_MAX} rules")]
     TooMany,
 }

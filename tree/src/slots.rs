@@ -12,7 +12,7 @@ pub struct SlotPool {
     capacity: u16,
     /// The peers that have a slot, and of how many tracks each is a child.
     peers: BTreeMap<PeerId, u32>,
-    /// Those of them that were told to go elsewhere because capacity was lowered.
+    /// The peers that are shed because the capacity was lowered.
     shedding: BTreeSet<PeerId>,
 }
 

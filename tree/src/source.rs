@@ -1,4 +1,4 @@
-//! Which publication of a track a tree follows.
+//! The identity and the age of the publication that a tree follows.
 
 use std::{
     fmt,
@@ -31,7 +31,7 @@ impl Source {
     }
 }
 
-/// When the origin was last heard of, as an age: an `Instant` so far back might not exist.
+/// The time since the origin was last heard of. It is kept as an age, since an `Instant` so far back might not exist.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OriginAge {
     age: Duration,
@@ -50,7 +50,7 @@ impl OriginAge {
         (self.age + now.saturating_duration_since(self.at)).min(AGE_MAX)
     }
 
-    /// When the age reaches `limit`.
+    /// The time at which the age reaches `limit`.
     pub(crate) fn reaches(&self, limit: Duration) -> Instant {
         self.at + limit.saturating_sub(self.age)
     }

@@ -23,22 +23,22 @@ pub struct Stripes {
     /// Whether nodes are being called to new places. Meanwhile nobody is sent away.
     #[serde(rename = "c")]
     pub calling: bool,
-    /// How many nodes in a row, from the sender upwards, could lend.
+    /// The number of consecutive nodes, from the sender upwards, that could lend.
     #[serde(rename = "s")]
     pub spare: u8,
-    /// The sender is a fork: borrow from so many nodes right above it.
+    /// If the sender is a fork: the number of nodes right above it that its children borrow from.
     #[serde(rename = "b")]
     pub borrow: u8,
 }
 
 impl Stripes {
-    /// Bytes a second that a fork and each of so many lenders send of a track that has this rate.
+    /// Bytes a second that a fork and each of its `lenders` send of a track of `rate`.
     #[must_use]
     pub const fn sent(lenders: u8, rate: u64) -> u64 {
         rate.saturating_add(rate / (lenders as u64 + 1))
     }
 
-    /// The depth of a tree of so many followers that forks wherever it has so many lenders.
+    /// The depth of a tree of `followers` nodes that forks wherever it has `lenders` lenders.
     #[must_use]
     pub const fn depth(lenders: u8, followers: usize) -> usize {
         let (mut depth, mut placed) = (0, 0_usize);

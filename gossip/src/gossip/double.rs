@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 /// Rows that a node may meet which it does not remember: its data directory may be an old copy of its own.
 const OWN_MAX: u32 = 2;
-/// Between two answers to another node with the same key. Each is written to disk.
+/// Interval between answers to another node with the same key. Each answer costs a write to disk.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// What is known of it.
+/// The evidence of another node with this node's key.
 #[derive(Debug, Default)]
 pub(super) struct Double {
     rows: u32,
     answered: Option<Instant>,
 }
 
-/// What to do about a row of the own id that this node has not written.
+/// The reaction to a row with this node's id that this node has not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Verdict {
     /// Rise above it.

@@ -94,7 +94,7 @@ impl Gossip {
         }
     }
 
-    /// How long suspects have.
+    /// The suspicion timeouts, scaled by this node's own lateness.
     fn patience(&self) -> SuspicionConfig {
         self.config.suspicion.slowed(1 + self.health.behind)
     }

@@ -61,7 +61,7 @@ pub struct Gossip {
     rates: Rates,
     /// Comparisons of a large table that this node may still take part in.
     comparisons: Tokens,
-    /// What was heard of peers that have no place in the table.
+    /// The newest known versions of the peers that have no place in the table.
     outside: Versions,
     /// Suspicions of such peers that were passed on.
     passed_on: Recent,
@@ -72,14 +72,14 @@ pub struct Gossip {
     outputs: VecDeque<Output>,
 }
 
-/// How long a comparison over a new link may wait if this node is fed.
+/// Range of the delay before tables are compared over a new link, if other links feed this node.
 const LATE_SYNC: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
 /// Comparisons of a table that is not described whole, a second, and how many at once. Each takes some 40 KB while much changes,
 /// and in a crowd hundreds want one of the node that all are linked to.
 const COMPARISONS: (u32, u32) = (10, 50);
 /// Most comparisons that wait; beyond it they are made at once.
 const LATE_SYNCS_MAX: usize = 1024;
-/// Between two looks for tombstones whose life is over.
+/// Interval between sweeps for expired tombstones.
 const BURY_INTERVAL: Duration = Duration::from_secs(10);
 
 impl std::fmt::Debug for Gossip {
@@ -123,7 +123,7 @@ impl Gossip {
         }
     }
 
-    /// Everyone known, oneself included.
+    /// The peer table, including this node's row.
     #[must_use]
     pub const fn table(&self) -> &PeerTable {
         &self.table
@@ -188,7 +188,7 @@ impl Gossip {
         self.handle_input(now, Input::Update(body));
     }
 
-    /// When [`Gossip::handle_timeout`] wants to be called.
+    /// The time at which [`Gossip::handle_timeout`] must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let late_sync = self.late_syncs.first().map(|(at, _)| *at);

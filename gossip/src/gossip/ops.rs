@@ -55,8 +55,8 @@ impl Gossip {
         applied
     }
 
-    /// Whoever sent what is not signed is at fault, and the author who sent too much. What others send in its
-    /// name beyond its rate was not verified, and says nothing of anybody.
+    /// Blames the sender for a bad signature, and the author for a flood. Ops beyond the rate that others relay are not
+    /// verified, so they blame nobody.
     fn note_offence(&mut self, now: Instant, from: PeerId, author: PeerId, reason: Reason) {
         let (peer, offence) = match reason {
             Reason::BadSignature => (from, Offence::ForgedOp),
@@ -148,7 +148,7 @@ impl Gossip {
         dead && tombstones >= most && *subject != self.me && self.table.entry(subject).is_none()
     }
 
-    /// Whoever sends the row of a peer that is dead does not know it yet.
+    /// Sends the death certificate to a peer that has sent the dead node's row.
     fn contradict(&mut self, from: Option<PeerId>, contradiction: Option<SignedOp>) {
         if let (Some(to), Some(signed)) = (from, contradiction)
             && self.push.is_linked(&to)
@@ -204,7 +204,7 @@ impl Gossip {
         }
     }
 
-    /// Somebody speaks of this node under an incarnation that is not below its own: rise above it.
+    /// Raises this node's incarnation above `incarnation`, under which another node has spoken of it.
     fn outbid(&mut self, now: Instant, incarnation: u64) {
         self.incarnation = incarnation.saturating_add(1).min(INCARNATION_MAX);
         self.version = 0;
@@ -213,7 +213,7 @@ impl Gossip {
     }
 }
 
-/// Whom an op is about.
+/// The peer that an op is about.
 const fn subject(op: &Op) -> &PeerId {
     match op {
         Op::Row(row) => &row.peer,
@@ -222,7 +222,7 @@ const fn subject(op: &Op) -> &PeerId {
     }
 }
 
-/// What is held against an op that is the row of a peer: the certificate of its death.
+/// The death certificate that overrides `op`, if `op` is a row.
 fn contradiction<'a>(op: &Op, entry: &'a Entry) -> Option<&'a SignedOp> {
     let (Op::Row(row), (claim, signed)) = (op, entry.death()?) else {
         return None;

@@ -1,10 +1,9 @@
-//! Who is pushed to: news waiting to go out, and the links that feed one another.
+//! Eager push: the queue of outgoing ops, and the links that feed one another.
 //!
-//! Flooding brings each op to a node once a link. So each node lets a few links *feed* it and asks
-//! the rest to be silent, as in Plumtree (Leitão et al. 2007, "Epidemic Broadcast Trees"), but with
-//! a redundancy of a few instead of announcements of what was not sent. Whoever brings an op when
-//! enough others have brought it already is pruned; what it writes itself it sends in any case. The
-//! measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
+//! Flooding brings each op to a node once for each link. So each node lets a few links *feed* it and prunes the rest,
+//! as in Plumtree (Leitão et al. 2007, "Epidemic Broadcast Trees"), but with a few redundant feeds instead of lazy
+//! announcements. A link is pruned when it brings an op that enough others have brought. A pruned peer still sends its
+//! own ops. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -27,7 +26,7 @@ const HEARD_MAX: usize = 4096;
 const PROMPT_MAX: usize = 16;
 /// See [`PROMPT_MAX`].
 const LATER: Duration = Duration::from_millis(500);
-/// What a pruned link pushed before it knew has come in after this long.
+/// Time after a prune in which ops may still be in flight on the link.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// A link, as far as pushing goes. The two directions know nothing of each other.
@@ -35,11 +34,11 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 struct Link {
     /// The bit that stands for it in [`Heard`]; 0 beyond 64 links, and what it brings is not remembered.
     seat: u64,
-    /// It asked not to be pushed what others wrote.
+    /// The peer has pruned this node, and gets only this node's own ops.
     silenced: bool,
-    /// When this node asked that of it.
+    /// Time at which this node pruned the peer.
     pruned: Option<Instant>,
-    /// It is one of the first to be pushed to.
+    /// The peer gets news without the delay of the other links.
     prompt: bool,
 }
 
@@ -59,7 +58,7 @@ pub(super) struct Push {
     /// The seats of the links that are not pruned.
     feeding: u64,
     pending: VecDeque<News>,
-    /// What those that are not prompt still have to get, and when.
+    /// News that the delayed links have not got yet.
     held: VecDeque<News>,
     held_until: Option<Instant>,
     heard: Heard,
@@ -135,8 +134,8 @@ impl Push {
         self.heard.places.fill((0, 0));
     }
 
-    /// A link brought an op that was news. Returns whether it was pruned long ago: then those who
-    /// feed this node should have brought it before.
+    /// Notes that a link brought a new op. Returns whether that link was pruned long ago, which means that the feeding
+    /// links have missed the op.
     pub(super) fn on_first(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
         self.heard.insert(mark);
         let Some(link) = self.links.get(from).filter(|_| author != from) else {
@@ -191,7 +190,7 @@ impl Push {
 
     // --- News --------------------------------------------------------------------------------
 
-    /// Something is to go out: at once after a pause, else together with what else comes.
+    /// Queues an op: sent at once after a pause, otherwise coalesced with later ones.
     pub(super) fn queue(&mut self, now: Instant, coalesce: Duration, news: News) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
@@ -235,7 +234,7 @@ impl Push {
         batches
     }
 
-    /// What of this news goes to those links that are prompt, or to those that are not.
+    /// The part of `news` for each prompt link, or for each delayed link.
     fn batches(&self, news: &VecDeque<News>, me: &PeerId, prompt: bool) -> Vec<(PeerId, Vec<SignedOp>)> {
         let brought: Vec<u64> = news.iter().map(|news| self.heard.by(news.mark).unwrap_or(0)).collect();
         let own = news.iter().any(|news| news.author == *me);
@@ -272,8 +271,8 @@ fn newest(news: VecDeque<News>) -> VecDeque<News> {
     kept
 }
 
-/// Which links brought the ops that were news lately: a mark an op, and a bit a link. An op loses its
-/// place to a later one; then it may come in, or go out, once more than it need.
+/// The links that brought each recent op: a hash for the op, and a bit for each link. A later op may evict an entry,
+/// which costs at most a redundant copy.
 #[derive(Debug)]
 struct Heard {
     /// By mark; taken when the first op comes.
@@ -294,7 +293,7 @@ impl Heard {
         }
     }
 
-    /// Who brought it; `None` if it is not remembered.
+    /// The links that brought the op, as bits; `None` if it is not remembered.
     fn by(&self, mark: u64) -> Option<u64> {
         self.places.get(place(mark)).filter(|(known, _)| *known == mark).map(|(_, by)| *by)
     }

@@ -1,14 +1,14 @@
-//! How much news of one author is taken, and how often tables are compared.
+//! Rate limits: for the ops of one author, and for comparisons of tables.
 
 use std::time::Instant;
 
 use crate::{PeerId, mix::mix_peer};
 
-/// Authors remembered, of 32 bytes each. Two that fall on one place forget each other, and get a fresh
-/// burst: whoever floods the mesh under many names is not slowed by a limit a name.
+/// Size of the hash table of authors, 32 bytes each. Two authors that collide reset each other's bucket. That is
+/// acceptable: a limit for each name cannot slow a flood under many names anyway.
 const PLACES: usize = 1024;
 
-/// What each author may still publish: a token an op.
+/// A token bucket for each author; an op takes a token.
 #[derive(Debug)]
 pub(super) struct Rates {
     salt: u64,
@@ -31,7 +31,7 @@ pub(super) struct Tokens {
 }
 
 impl Rates {
-    /// Nobody has published anything. The salt is secret.
+    /// All buckets are full. `salt` must be secret.
     pub(super) const fn new(salt: u64) -> Self {
         Self { salt, places: Vec::new() }
     }
@@ -60,7 +60,7 @@ impl Rates {
         taken
     }
 
-    /// Where an author's bucket is, and how it is told from others there.
+    /// The index of an author's bucket, and a tag that detects collisions.
     fn place_of(&self, author: &PeerId) -> (usize, u32) {
         let hash = mix_peer(self.salt, author);
         (hash as usize % PLACES, (hash >> 32) as u32)

@@ -18,7 +18,7 @@ use crate::{
     recent::Recent,
 };
 
-/// How long an event is kept for those who may have missed it.
+/// Time for which an event is kept for peers that may have missed it.
 const LIFE: Duration = Duration::from_secs(30);
 /// Most events kept, of at most about 1 KiB each; beyond it the oldest is let go.
 const KEPT_MAX: usize = 64;

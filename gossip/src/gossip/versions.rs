@@ -11,7 +11,7 @@ const WAYS: usize = 8;
 /// some rows may be passed on twice.
 const PLACES: usize = 16 * 1024;
 
-/// What was heard of peers; see the module.
+/// The newest known version of each peer that has no place in the table.
 #[derive(Debug)]
 pub(super) struct Versions {
     salt: u64,
@@ -54,7 +54,7 @@ impl Versions {
         true
     }
 
-    /// Where a peer is noted, and as what: never as 0, which is nobody.
+    /// The index and the tag of a peer. The tag is never 0, which marks an empty place.
     fn locate(&self, peer: &PeerId) -> (usize, u32) {
         let hash = mix_peer(self.salt, peer);
         (hash as usize % (PLACES / WAYS), (hash >> 32) as u32 | 1)

@@ -1,7 +1,7 @@
-//! The partial view: who has a place in a table that is full.
+//! The partial view: the choice of the peers that a full table holds.
 //!
-//! The peers to whom this node is linked have one, then those that are of use to its tracks, then a
-//! sample of the rest that time makes random. What is said of the others is passed on once.
+//! Linked peers come first, then peers of use to this node's tracks, then a random sample of the rest. Ops about other
+//! peers are passed on once.
 
 use std::time::Instant;
 
@@ -14,13 +14,13 @@ use crate::{
     table::Publication,
 };
 
-/// One in so many newcomers that are neither linked nor useful gets a place.
+/// A newcomer that is neither linked nor useful gets a place with the chance of one in this number.
 const LUCKY: u8 = 16;
-/// What is noted of a dead incarnation: no row of it is news.
+/// The version noted for a dead incarnation, so that none of its rows is news.
 const DEAD: u32 = u32::MAX;
 /// Rows looked at to find one that may go.
 const PROBES_MAX: usize = 32;
-/// Peers that could feed this node may take one place in so many, a track, before others.
+/// For each track, possible parents have priority for one in this many places.
 const FEEDERS: usize = 4;
 
 impl Gossip {
@@ -64,7 +64,7 @@ impl Gossip {
         }
     }
 
-    /// Of several accusers a few are enough.
+    /// Whether this claim is among the first few against its suspect. Later ones are not passed on.
     fn is_among_the_first(&mut self, claim: &Claim) -> bool {
         let suspect = mix_peer(self.salt, &claim.suspect);
         let mut accusers = 0..=u64::from(self.config.suspicion.confirmations);

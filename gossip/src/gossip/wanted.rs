@@ -1,9 +1,8 @@
-//! Tracks that this node wants and of which a full table shows no origin.
+//! Tracks that this node wants and for which a full table shows no origin.
 //!
-//! A push that went past a node does not come again, and full tables compare only what both hold: whoever
-//! missed the one row that says who publishes a track would not hear of it for as long as that row stays as
-//! it is. So a node asks a few of its links, and those that hold the row send it, with rows of some who could
-//! feed the asker.
+//! A push is not repeated, and full tables compare only the rows that both hold. So a node that missed the origin's row
+//! would not get it until that row changes. Instead the node asks a few links, which answer with the origin's row and
+//! the rows of some possible parents.
 
 use std::time::{Duration, Instant};
 
@@ -16,14 +15,14 @@ use crate::{
     table::Entry,
 };
 
-/// How long the push of the origin's row may take, and the longest wait between two questions.
+/// The wait for the push of the origin's row, and the longest interval between requests.
 const PATIENCE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
 /// Links asked at a time.
 const ASKED: usize = 3;
 /// Rows of possible parents sent with the origin's.
 const FEEDERS: usize = 8;
 
-/// When to ask next.
+/// The timer of the next request.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
     pub(super) at: Option<Instant>,
@@ -31,7 +30,7 @@ pub(super) struct Wanted {
 }
 
 impl Gossip {
-    /// Something changed that may make this node want, or no longer want, to ask.
+    /// Starts or stops the requests after a change of the table or of the own row.
     pub(super) fn consider_asking(&mut self, now: Instant) {
         if !self.is_full() || self.lacking().next().is_none() {
             self.wanted = Wanted::default();
@@ -76,7 +75,7 @@ impl Gossip {
         self.wanted.at.is_some() && self.lacking().any(publishes)
     }
 
-    /// What this node holds of tracks that another wants.
+    /// The rows that this node holds of origins and possible parents of `tracks`.
     pub(super) fn answer_want(&self, tracks: &[TrackName]) -> Vec<Message> {
         let row = |peer: &PeerId| self.table.entry(peer).and_then(Entry::signed_row).cloned();
         let of = |track: &TrackName| -> Vec<SignedOp> {

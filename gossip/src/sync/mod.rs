@@ -35,7 +35,7 @@ impl<'a> Shared<'a> {
         Self { table, full_max, slice: None }
     }
 
-    /// Of a table that is full only a slice is described, from this bucket on.
+    /// Limits the description of a full table to a slice that begins at the given bucket.
     pub(crate) const fn sliced(self, slice: Option<u8>) -> Self {
         Self { slice, ..self }
     }

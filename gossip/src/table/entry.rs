@@ -1,4 +1,4 @@
-//! What is held of one peer, in two words: its row is shared, and what few peers have is apart.
+//! The table's entry for one peer, in two machine words: a shared row, and a box for rare fields.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -15,7 +15,7 @@ pub(crate) struct Entry {
     rare: Option<Box<Rare>>,
 }
 
-/// What most live peers do not have.
+/// The fields that most live peers do not need.
 #[derive(Debug, Clone, Default)]
 struct Rare {
     death: Option<SignedOp>,
@@ -23,9 +23,9 @@ struct Rare {
     /// Certified dead while a link to it works: it is about to refute, or the link to break. The
     /// trees above that link must not break for a certificate from beyond a healed partition.
     spared: bool,
-    /// When it was found dead or left; tombstones age from here.
+    /// Time at which the peer died or left; its tombstone ages from then.
     buried: Option<Instant>,
-    /// Buried so long ago that others are no longer told.
+    /// The tombstone is so old that it is no longer shared.
     silent: bool,
     /// The row with the peer's part in tracks that it does not list, as far as that was asked for.
     shown: Option<SignedOp>,
@@ -82,7 +82,7 @@ impl Entry {
         self.death().map(|(claim, _)| claim.suspect_incarnation)
     }
 
-    /// When it was found dead or left.
+    /// The time at which the peer died or left.
     pub(crate) fn buried(&self) -> Option<Instant> {
         self.rare.as_ref()?.buried
     }
@@ -181,7 +181,7 @@ impl Entry {
         true
     }
 
-    /// Shows the row with these beside those that it lists.
+    /// Shows the row with `parts` in addition to the tracks that it lists.
     fn show(&mut self, parts: BTreeMap<TrackName, TrackEntry>) {
         let row = self.row.as_ref().and_then(SignedOp::row).filter(|_| !parts.is_empty());
         let shown = row.map(|row| {

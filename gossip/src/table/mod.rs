@@ -30,16 +30,16 @@ use crate::{
     op::{Op, SignedOp},
 };
 
-/// What a peer is thought to be.
+/// A peer's liveness, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// It is there.
+    /// The peer is alive.
     Alive,
-    /// Somebody lost touch with it; it may refute.
+    /// A node has lost touch with the peer, which may refute that.
     Suspect,
-    /// It was declared dead.
+    /// The peer was declared dead.
     Dead,
-    /// It said goodbye.
+    /// The peer has left in order.
     Left,
 }
 
@@ -51,7 +51,7 @@ impl Status {
     }
 }
 
-/// Everyone whom a node knows.
+/// The rows and tombstones of all peers that a node knows.
 #[derive(Debug, Clone, Default)]
 pub struct PeerTable {
     entries: BTreeMap<PeerId, Entry>,
@@ -59,7 +59,7 @@ pub struct PeerTable {
     revision: u64,
 }
 
-/// What became of a peer when its row was merged.
+/// A peer's status before and after a merge of its row.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Merged {
     pub(crate) before: Option<Status>,
@@ -89,7 +89,7 @@ impl PeerTable {
         self.iter().filter(|(status, _)| status.is_live()).map(|(_, row)| row)
     }
 
-    /// What a peer is thought to be; `None` if its row is not known.
+    /// A peer's liveness; `None` if its row is not known.
     #[must_use]
     pub fn status(&self, peer: &PeerId) -> Option<Status> {
         self.entries.get(peer)?.status()
@@ -289,8 +289,7 @@ impl PeerTable {
         }
     }
 
-    /// Forgets tombstones of this age, and the oldest of those that are too many. Returns whether
-    /// there were any.
+    /// Forgets tombstones older than `age`, and the oldest ones beyond the limit. Returns whether there were any.
     pub(crate) fn forget(&mut self, now: Instant, age: Duration) -> bool {
         let before = self.len();
         while let Some((at, peer)) = self.derived.tombstones.oldest() {
@@ -323,7 +322,7 @@ impl PeerTable {
     }
 }
 
-/// What follows from the entries: each is subtracted before it changes and added afterwards.
+/// Indexes and sums over the entries. An entry is subtracted before it changes, and added afterwards.
 #[derive(Debug, Clone, Default)]
 struct Derived {
     tracks: TrackIndex,
@@ -377,7 +376,7 @@ impl Derived {
     }
 }
 
-/// What an entry adds to the sums; nothing if others are not told of it.
+/// An entry's term in the checksums; `None` if the entry is not shared.
 fn term(peer: &PeerId, entry: &Entry) -> Option<Term> {
     let known = entry.row().is_some() || entry.death().is_some();
     (known && entry.is_shared()).then(|| Term::new(peer, entry.row_version(), entry.death_incarnation()))

@@ -15,7 +15,7 @@ pub(super) struct Sums {
     root: u64,
 }
 
-/// What an entry adds.
+/// An entry's term in the checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Term {
     bucket: u8,

@@ -6,9 +6,9 @@ use crate::PeerId;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Tombstones {
-    /// Those who are spoken of.
+    /// Tombstones that are shared with other nodes.
     shared: BTreeSet<(Instant, PeerId)>,
-    /// Those who are only remembered; all of them are older.
+    /// Tombstones that are only remembered; all are older than the shared ones.
     silent: BTreeSet<(Instant, PeerId)>,
 }
 

@@ -1,10 +1,9 @@
-//! Who publishes a track and who could feed it, kept beside the rows: a choice among ten thousand
-//! peers reads a few of them.
+//! An index of each track's origins and possible parents, so that a choice among ten thousand peers reads only a few
+//! rows.
 //!
-//! For each publication (a track, an epoch, an origin) that a live row publishes or is attached to,
-//! the index holds the rows that have a slot free, in the order in which they are to be asked: least
-//! depth first, slots for anybody before slots kept for repairs, then the fewest children. Among
-//! equals the order hangs on a salt of this node, so that nodes that see the same table do not herd.
+//! For each publication (track, epoch, origin) that a live row publishes or is attached to, the index holds the rows
+//! with a free slot, in the order in which to ask them: least depth first, ordinary slots before slots kept for
+//! repairs, then the fewest children. This node's salt breaks ties, so that nodes with the same table do not herd.
 
 use std::{
     cmp::Ordering,

@@ -1,11 +1,10 @@
-//! Whom to ask: the live rows that could feed this node, weighed and drawn.
+//! Candidates: the live rows that could feed this node, weighted and drawn.
 //!
-//! The table's index of the publication is walked from its front, the least depth first and then
-//! the fewest children, until a few are found that fit. A candidate of depth `d` with `free`
-//! slots weighs `free · ¼^d`, less if its link is slow. The draw is weighted sampling without
-//! replacement (Efraimidis and Spirakis, 2006: the largest keys `u^(1/w)`), so that many nodes that
-//! choose at once do not herd to one parent, and yet prefer the shallowest. One call reads a few
-//! rows, however large the table, and follows the parents of those.
+//! The table's index of the publication is walked from its front, the least depth first and then the fewest children,
+//! until a few suitable rows are found. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its
+//! link is slow. The draw is weighted sampling without replacement (Efraimidis and Spirakis, 2006: the largest keys
+//! `u^(1/w)`), so that nodes which choose at once prefer the shallowest parents without herding to one. One call reads
+//! a few rows and their ancestors, however large the table is.
 
 use std::time::Duration;
 
@@ -20,10 +19,10 @@ use crate::{Config, Links, Source, message::PATH_MAX};
 const LEVEL_FACTOR: f64 = 0.25;
 /// A link of this round-trip time weighs half.
 const RTT_HALF: Duration = Duration::from_millis(10);
-/// What a peer without a link is taken for.
+/// The round-trip time assumed for a peer without a link.
 const RTT_UNKNOWN: Duration = Duration::from_millis(1);
-/// How much more a linked peer weighs in a repair or a crowd: a dial takes longer than a refusal. And how much more one that feeds
-/// this node on another track: it takes no slot of anybody else.
+/// Factor on the weight of a linked peer in a repair or a crowd, since a dial takes longer than a refusal. Also the
+/// factor for a peer that feeds this node on another track, which needs no further slot.
 const LINKED_FACTOR: f64 = 4.0;
 
 /// Candidates that are weighed for each one drawn.
@@ -34,18 +33,18 @@ const READ_MAX: usize = 1_024;
 /// Rows that a sample looks at.
 pub(crate) const SAMPLES: usize = 32;
 
-/// What the node itself knows of a candidate.
+/// A candidate's eligibility, by this node's own knowledge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// It may be asked.
+pub(crate) enum Eligibility {
+    /// The peer may be asked.
     Open,
-    /// It refused lately, or cannot be reached, or is the parent already.
+    /// The peer has refused lately, cannot be reached, or is the parent already.
     UsedUp,
-    /// It is a child of this node.
+    /// The peer is a child of this node.
     Below,
 }
 
-/// What is sought.
+/// The constraints and the context of a search.
 pub(crate) struct Query<'a> {
     pub(crate) me: PeerId,
     pub(crate) track: &'a TrackName,
@@ -65,7 +64,7 @@ pub(crate) struct Query<'a> {
     pub(crate) desperate: bool,
     /// Peers without a link are passed over.
     pub(crate) linked_only: bool,
-    pub(crate) standing: &'a dyn Fn(&Row) -> Standing,
+    pub(crate) eligibility: &'a dyn Fn(&Row) -> Eligibility,
 }
 
 impl Query<'_> {
@@ -75,10 +74,10 @@ impl Query<'_> {
     }
 }
 
-/// What was found.
+/// The result of a survey of the table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Survey {
-    /// Whom to ask, in this order.
+    /// The peers to ask, in this order.
     pub(crate) drawn: Vec<PeerId>,
     /// Whether a live peer publishes the source.
     pub(crate) origin_live: bool,
@@ -131,8 +130,8 @@ fn origin_has_room_for_all(query: &Query<'_>) -> bool {
     !query.repair && query.peers.live_len() <= slots + 1
 }
 
-/// Draws up to `count` candidates evenly from all that have a slot and a clean chain: where whoever
-/// is there would do, it should not be the same few for everybody. Finds few of a track that few follow.
+/// Draws up to `count` candidates uniformly from all that have a slot and a clean chain, so that nodes do not all
+/// choose the same few. Finds few if the track has few followers.
 pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> Vec<PeerId> {
     let mut drawn = Vec::new();
     for _ in 0..SAMPLES {
@@ -143,7 +142,7 @@ pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
         let depth = entry.and_then(|entry| entry.depth).filter(|depth| *depth <= query.deepest);
         let fits = depth.is_some_and(|depth| query.has_room_below(depth)) && row.believed_free() > 0;
         let new = row.peer != query.me && !drawn.contains(&row.peer);
-        if fits && new && (query.standing)(row) == Standing::Open && chain(query, row.peer) == Chain::Clean {
+        if fits && new && (query.eligibility)(row) == Eligibility::Open && chain(query, row.peer) == Chain::Clean {
             drawn.push(row.peer);
         }
     }
@@ -184,7 +183,7 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, survey: &mut 
                 return (clean, doubtful);
             }
             read += 1;
-            if query.links.feeders().contains(&row.peer) && (query.standing)(row) == Standing::Open {
+            if query.links.feeders().contains(&row.peer) && (query.eligibility)(row) == Eligibility::Open {
                 continue;
             }
             match consider(query, row, survey) {
@@ -207,13 +206,14 @@ fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
     row.free > query.config.repair_slots && row.tracks.get(query.track).is_some_and(is_full)
 }
 
-/// Those who feed this node on other tracks and could do so on this one. Rows that count no slot as free are not in the index.
+/// The peers that feed this node on other tracks and could do so on this one. The index lacks them if their rows show
+/// no free slot.
 fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
     let rows = query.links.feeders().iter().filter_map(|peer| query.peers.live(peer));
     rows.filter(|row| {
         let entry = row.tracks.get(query.track).filter(|entry| Source::of(row.peer, entry) == Some(query.source));
         let depth = entry.and_then(|entry| entry.depth).filter(|depth| *depth <= query.deepest);
-        depth.is_some_and(|depth| query.has_room_below(depth)) && (query.standing)(row) == Standing::Open
+        depth.is_some_and(|depth| query.has_room_below(depth)) && (query.eligibility)(row) == Eligibility::Open
     })
 }
 
@@ -222,13 +222,13 @@ fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain,
     if row.peer == query.me || query.linked_only && !query.links.linked(&row.peer) {
         return None;
     }
-    match (query.standing)(row) {
-        Standing::Open => {}
-        Standing::UsedUp => {
+    match (query.eligibility)(row) {
+        Eligibility::Open => {}
+        Eligibility::UsedUp => {
             survey.used_up = true;
             return None;
         }
-        Standing::Below => {
+        Eligibility::Below => {
             survey.below = true;
             return None;
         }

@@ -96,7 +96,7 @@ impl Mesh {
     }
 
     fn ask<T>(&self, change: impl FnOnce(&mut Query<'_>), ask: impl FnOnce(&Query<'_>) -> T) -> T {
-        let standing = |_: &Row| Standing::Open;
+        let eligibility = |_: &Row| Eligibility::Open;
         let mut query = Query {
             me: peer(50),
             track: &self.track,
@@ -110,7 +110,7 @@ impl Mesh {
             avoid: None,
             desperate: true,
             linked_only: false,
-            standing: &standing,
+            eligibility: &eligibility,
         };
         change(&mut query);
         ask(&query)
@@ -276,9 +276,12 @@ fn slots_kept_for_repairs_do_not_hide_open_ones_below_them() {
 #[test]
 fn a_walk_reads_a_bounded_number_of_rows_and_no_more_can_be_used_up() {
     let mut mesh = Mesh::new(0);
-    let used_up = |row: &Row| if row.peer < peer(2_000) { Standing::UsedUp } else { Standing::Open };
+    let used_up = |row: &Row| if row.peer < peer(2_000) { Eligibility::UsedUp } else { Eligibility::Open };
     let survey = |mesh: &Mesh| {
-        mesh.ask(|_| {}, |query| survey(&Query { standing: &used_up, ..*query }, 8, &mut fastrand::Rng::with_seed(1)))
+        mesh.ask(
+            |_| {},
+            |query| survey(&Query { eligibility: &used_up, ..*query }, 8, &mut fastrand::Rng::with_seed(1)),
+        )
     };
     (100..100 + READ_MAX as u16 - 1).for_each(|number| mesh.member(number, 1, 1, 2));
     mesh.member(2_000, 2, 100, 2);

@@ -80,7 +80,7 @@ impl Tree {
         let mut consider = |peers: Vec<PeerId>| {
             for peer in peers {
                 let known = clean.contains(&peer) || doubtful.contains(&peer);
-                match self.backup_standing(now, cx, constraints, peer).filter(|_| !known) {
+                match self.backup_chain(now, cx, constraints, peer).filter(|_| !known) {
                     Some(Chain::Clean) => clean.push(peer),
                     Some(Chain::Doubtful) => doubtful.push(peer),
                     Some(Chain::Below) | None => {}
@@ -126,7 +126,7 @@ impl Tree {
     }
 
     /// The state of a backup's path to the origin; `None` if the peer cannot be a backup.
-    fn backup_standing(&self, now: Instant, cx: &Context<'_>, constraints: Constraints, peer: PeerId) -> Option<Chain> {
+    fn backup_chain(&self, now: Instant, cx: &Context<'_>, constraints: Constraints, peer: PeerId) -> Option<Chain> {
         let unusable = peer == self.me
             || self.parent() == Some(peer)
             || self.children.contains_key(&peer)

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason,
-    candidates::{self, Chain, Query, Standing, Survey},
+    candidates::{self, Chain, Eligibility, Query, Survey},
 };
 
 /// The constraints of a search; see [`Query`].
@@ -182,7 +182,7 @@ impl Tree {
     /// The parent that was given up as silent and has been heard again. Its row counts this node's slot as taken.
     fn own_slot(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
-        (survey.origin_live && self.standing(now, cx, peer) == Standing::Open).then_some(peer)
+        (survey.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
     }
 
     /// The origin, if every slot is taken and this node can feed others. The origin may replace a leaf that cannot, or
@@ -191,7 +191,7 @@ impl Tree {
         let feeds = cx.slots.capacity() > 0 || !self.children.is_empty();
         let only_better = self.upstream.attempt.as_ref()?.reason == MoveReason::MovedUp;
         let origin = self.source?.origin;
-        let open = origin != self.me && self.standing(now, cx, origin) == Standing::Open;
+        let open = origin != self.me && self.eligibility(now, cx, origin) == Eligibility::Open;
         let all_full = survey.attached && !(survey.used_up || survey.too_deep || survey.below);
         (feeds && open && !only_better && survey.origin_live && all_full).then_some(origin)
     }
@@ -224,7 +224,7 @@ impl Tree {
         constraints: Constraints,
         ask: impl FnOnce(&Query<'_>) -> T,
     ) -> T {
-        let standing = |row: &Row| self.standing(now, cx, row.peer);
+        let eligibility = |row: &Row| self.eligibility(now, cx, row.peer);
         ask(&Query {
             me: self.me,
             track: &self.track,
@@ -238,20 +238,20 @@ impl Tree {
             avoid: constraints.avoid,
             desperate: constraints.desperate,
             linked_only: constraints.linked_only,
-            standing: &standing,
+            eligibility: &eligibility,
         })
     }
 
-    pub(super) fn standing(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> Standing {
+    pub(super) fn eligibility(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> Eligibility {
         if self.children.contains_key(&peer) {
-            Standing::Below
+            Eligibility::Below
         } else if self.parent() == Some(peer)
             || self.upstream.is_excluded(now, cx.peers, &peer)
             || cx.links.silent(&peer)
         {
-            Standing::UsedUp
+            Eligibility::UsedUp
         } else {
-            Standing::Open
+            Eligibility::Open
         }
     }
 
@@ -260,7 +260,7 @@ impl Tree {
         let Some((source, attempt)) = self.source.zip(self.upstream.attempt.as_ref()) else {
             return false;
         };
-        if peer == self.me || self.standing(now, cx, peer) != Standing::Open || self.upstream.lost == Some(peer) {
+        if peer == self.me || self.eligibility(now, cx, peer) != Eligibility::Open || self.upstream.lost == Some(peer) {
             return false;
         }
         let Some(row) = cx.peers.live(&peer) else {

@@ -14,7 +14,7 @@ use banyan_gossip::{PeerId, RelayPolicy, Row};
 use super::{Part, Tree, upstream::NotAsked};
 use crate::{
     Context, Message, MoveReason, Output, StuckReason, Unwilling,
-    candidates::{SAMPLES, Standing},
+    candidates::{Eligibility, SAMPLES},
 };
 
 /// Free slots that a volunteer must have: it takes one itself.
@@ -99,7 +99,7 @@ impl Tree {
                 && row.relay != RelayPolicy::Never
                 && row.believed_free() >= VOLUNTEER_SLOTS_MIN
                 && !row.may_have(&self.track)
-                && self.standing(now, cx, row.peer) == Standing::Open
+                && self.eligibility(now, cx, row.peer) == Eligibility::Open
         };
         let drawn: Vec<&Row> = (0..SAMPLES).filter_map(|_| cx.peers.sample_live(&mut rng)).filter(fits).collect();
         let most = drawn.iter().map(|row| row.relay).max()?;
