@@ -1,7 +1,7 @@
-//! The address book: peers whom a node calls when it starts, and when it is alone. It is kept on disk, so that a mesh
-//! comes together again after all its bootstrap nodes have gone.
+//! The address book: peers that a node dials at its start and whenever it is alone. It is kept on disk, so that a mesh
+//! forms again after all its bootstrap nodes have gone.
 //!
-//! It prefers those who are there. Who is gone stays in it while there is room, because after a power cut everybody is.
+//! Live peers are preferred. Gone peers stay while there is room, because after a power cut all peers are gone.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use banyan_gossip::{MeshName, PeerId, row::ADDRESSES_MAX, table::PeerTable};
 
 /// Most peers in a book.
 pub const CONTACTS_MAX: usize = 32;
-/// Addresses of a peer beside those that it names itself: one by which it was reached from here (behind a forwarded port,
-/// for example), and one that it had before.
+/// Addresses kept of a peer in addition to those in its row: one at which this node reached it (a forwarded port, for
+/// example), and a former one.
 const EXTRA_MAX: usize = 2;
 /// Longest address that is kept, in bytes.
 const ADDRESS_BYTES_MAX: usize = 128;
 /// First word of the text; the name of the mesh follows.
 const KIND: &str = "banyan-peers-v1";
 
-/// See the module.
+/// The peers and addresses that a node remembers over restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AddressBook {
     contacts: BTreeMap<PeerId, Vec<String>>,

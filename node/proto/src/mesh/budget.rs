@@ -170,7 +170,8 @@ impl Mesh {
         free.len() < ADVERTISERS_MAX && free.iter().sum::<usize>() < wanted
     }
 
-    /// Of the candidates at one depth, one is due after the first [`DOUBLING`], and twice as many after each further one.
+    /// The random delay before an entry is listed. One advertiser of each depth is due after the first [`DOUBLING`],
+    /// and twice as many after each further one.
     fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
         let Some(depth) = tree.depth().filter(|_| reason == Reason::Advertised) else {
             return ORPHAN_AFTER.mul_f64(1.0 + rng.f64());
@@ -218,7 +219,8 @@ impl Mesh {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
     }
 
-    /// How long after the start of a publication a follower may still be unknown to the origin and to every linked peer.
+    /// The time after a publication's start for which a follower may still be unknown to the origin and to every linked
+    /// peer.
     #[doc(hidden)]
     #[must_use]
     pub fn crowd_delay(&self) -> Duration {
@@ -232,7 +234,7 @@ impl Mesh {
 #[derive(Debug, Default)]
 struct Legacy<'a> {
     listed: BTreeSet<&'a TrackName>,
-    /// Whether such a node has more tracks than its row lists. No digest names those that it waits for.
+    /// Whether such a node has more tracks than its row lists. No digest names the tracks that it waits for.
     has_digest: bool,
 }
 

@@ -1,9 +1,8 @@
-//! Whom to dial: the bootstrap addresses, what discovery found, a few random members, members that are gone and may be
-//! back, those of the address book, and whoever a tree asks for.
+//! The choice of peers to dial: bootstrap addresses, discovered peers, a few random members, gone members that may be
+//! back, the address book, and peers that a tree needs.
 //!
-//! A node that has just started calls everybody in its address book once, and a node without any link calls all whom it ever
-//! knew, again and again. Else one member that is gone is dialled now and then, which brings the halves of a split mesh
-//! together.
+//! A node that has just started dials its whole address book once. A node without any link keeps dialling all peers
+//! that it ever knew. Otherwise one gone member is dialled at intervals, which joins the halves of a split mesh.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,20 +16,19 @@ use super::{AddressBook, Link, Links};
 /// How links are sought.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectorConfig {
-    /// Links kept to random members beside those that trees use; 0 switches them off.
+    /// Links kept to random members, in addition to the links of trees; 0 switches them off.
     pub max_links: usize,
     /// First and longest wait after a failed dial.
     pub backoff: (Duration, Duration),
     /// Most dials under way at a time, those for trees not counted.
     pub dials_max: usize,
-    /// Between dials of a random unlinked member to see whether it is there: ordinarily, and for
-    /// `alarm` after many members were declared dead. Links are watched by their two ends; only a probe
-    /// notices the death of a node whose neighbours all died with it.
+    /// Interval between liveness probes of a random unlinked member: the usual one, and the one for `alarm` after many
+    /// deaths. Only a probe detects a node that has died together with all its neighbours.
     pub probe: (Duration, Duration),
     /// See `probe`.
     pub alarm: Duration,
-    /// Between dials of a member that is thought dead, and of an unlinked bootstrap address while
-    /// there are other links. In a large mesh the nodes share this work, and each waits longer.
+    /// Interval between dials of a dead member, and the unit for visits to a bootstrap address. In a large mesh the
+    /// nodes share this work, and each waits longer.
     pub revisit: Duration,
 }
 
@@ -50,22 +48,21 @@ impl Default for ConnectorConfig {
 /// Most peers remembered from discovery that are not in the table, most backoffs, and most peers
 /// remembered as dead.
 const REMEMBERED_MAX: usize = 1024;
-/// Draws from the table for each link that is wanted: those that are linked already do not count.
+/// Draws from the table for each missing link; a draw may hit a linked peer.
 const DRAWS: usize = 4;
-/// How long a member that is gone is looked for by a node that has others.
+/// Time for which a node with other links keeps dialling a gone member.
 const LOST_LIFE: Duration = Duration::from_secs(24 * 3600);
 /// Members that are gone and are dialled at the same time by a node that has just started or is alone. A machine without
 /// power holds each dial up for seconds.
 const CALLS_MAX: usize = 16;
-/// How long a node has just started.
+/// Duration of the start phase, in which the whole address book is dialled.
 const START: Duration = Duration::from_secs(10);
-/// So many live members visit one who is gone as often as [`ConnectorConfig::revisit`] says, all together.
+/// Up to this many live members each dial gone ones at [`ConnectorConfig::revisit`]; more members share that rate.
 const VISITORS: usize = 16;
 /// A node that is alone for longer than this calls at a quarter of the pace.
 const ALONE_LONG: Duration = Duration::from_secs(60);
-/// Between a node's visits to a bootstrap address by which it has joined, in units of
-/// [`ConnectorConfig::revisit`]: as many as it has peers, so that the bootstrap node of a large mesh is
-/// visited no more often than that of a small one, but within these.
+/// Range of the interval between a node's visits to its bootstrap address, in units of [`ConnectorConfig::revisit`].
+/// Within it the interval grows with the mesh, so that the bootstrap node's load does not.
 const VISIT_AFTER: (u32, u32) = (30, 300);
 /// A link that breaks sooner than this counts as a dial that failed. Two nodes with one identity, for example, take each
 /// other's links away.
@@ -90,7 +87,7 @@ struct Backoff {
 struct Lost {
     addresses: Vec<String>,
     since: Instant,
-    /// It said goodbye.
+    /// The member left in order.
     left: bool,
 }
 
@@ -146,11 +143,11 @@ pub(crate) struct Connector {
     backoffs: BTreeMap<PeerId, Backoff>,
     /// Members that are dead or have left, or were when they were put here.
     dead: BTreeMap<PeerId, Lost>,
-    /// When a member that is thought dead may be dialled next.
+    /// Earliest time of the next dial of a dead member.
     revisit_at: Instant,
-    /// Until then everybody in the address book is called.
+    /// End of the start phase.
     started_until: Instant,
-    /// Since when there is no link.
+    /// Time since which the node has no link.
     alone: Option<Instant>,
     /// Dials under way to members that are gone; they take nobody else's place.
     calls: BTreeSet<PeerId>,
@@ -202,7 +199,7 @@ impl Connector {
         self.next_pass
     }
 
-    /// Something changed: look again soon.
+    /// Schedules a pass at `now`, unless one is due sooner.
     pub(crate) fn wake(&mut self, now: Instant) {
         self.next_pass = Some(self.next_pass.map_or(now, |at| at.min(now)));
     }
@@ -254,7 +251,7 @@ impl Connector {
         probe || visit
     }
 
-    /// Somebody said goodbye.
+    /// Notes that a member has left in order.
     pub(crate) fn departed(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.miss(now, peers, peer, true);
     }
@@ -328,7 +325,7 @@ impl Connector {
         self.wake(now);
     }
 
-    /// There are so many other bootstrap addresses now; of dials of the former ones nothing will be heard.
+    /// Replaces the bootstrap addresses by `bootstraps` new ones. Dials of the former ones are forgotten.
     pub(crate) fn set_bootstraps(&mut self, now: Instant, bootstraps: usize) {
         self.bootstraps = vec![Bootstrap::new(now); bootstraps];
         self.wake(now);

@@ -16,10 +16,10 @@ const PLEA: (Duration, Duration) = (Duration::from_millis(200), Duration::from_s
 /// Least interval between two children that are asked to vacate, and between two parents that are left for it.
 const VACATE_PAUSE: Duration = Duration::from_millis(100);
 
-/// When this node pleads, and when it last acted on the plea of another.
+/// The timers of this node's pleas for a slot, and of its reactions to others' pleas.
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
-    /// Since when a track starves here, and the time of the next plea.
+    /// Time since which a track finds no slot, and the time of the next plea.
     starving: Option<(Instant, Instant)>,
     asked_child: Option<Instant>,
     vacated: Option<Instant>,

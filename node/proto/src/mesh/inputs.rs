@@ -1,4 +1,4 @@
-//! What happened outside, taken in: links, messages, what was relayed.
+//! The handling of the mesh's inputs: links, messages, and reports of the data plane.
 
 use std::time::Instant;
 

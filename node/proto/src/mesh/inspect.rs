@@ -1,4 +1,4 @@
-//! What a node shows of its mesh.
+//! Read-only views of a node's mesh.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub(super) fn children_max(tree: &Tree) -> Option<u16> {
     Some(tree.children_max()).filter(|most| *most < u16::MAX)
 }
 
-/// What a peer is called.
+/// A peer's id and label.
 #[must_use]
 pub fn name(mesh: &Mesh, peer: &PeerId) -> PeerName {
     let own = (*peer == mesh.me()).then(|| mesh.config().label.as_ref()).flatten();
@@ -136,7 +136,7 @@ pub fn has_origin(mesh: &Mesh, track: &TrackName) -> bool {
         || mesh.table().publications(track).any(publishes)
 }
 
-/// The origin that trees follow: the greatest (epoch, id) of those that may publish.
+/// The origin that trees follow: the greatest (epoch, id) among the peers that may publish.
 fn origin<'a>(mesh: &Mesh, table: &'a PeerTable, track: &TrackName) -> Option<(PeerId, &'a TrackEntry)> {
     origin_of(mesh, track, table.iter_live().filter_map(|row| Some((row.peer, row.tracks.get(track)?))))
 }
@@ -216,7 +216,7 @@ fn node(row: &Row, entry: &TrackEntry) -> TreeNode {
     }
 }
 
-/// Who forwards how much of a track: as the tree is meant to, and as it was reported to this node.
+/// The forwarding shares of a track's relays: by the shape of the tree, and as reported to this node.
 #[must_use]
 pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
     let tree = tree(mesh, track)?;

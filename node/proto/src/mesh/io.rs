@@ -1,4 +1,4 @@
-//! What goes into a mesh node and what comes out, and its numbers.
+//! The inputs, outputs and settings of a mesh node.
 
 use std::{
     collections::BTreeMap,
@@ -18,20 +18,20 @@ pub const CAPACITY_CEILING: u16 = 32;
 /// Most tracks in which a node has a part; each costs about 10 KiB beside what its ring holds.
 pub const TRACKS_MAX: usize = 2048;
 
-/// What a mesh node is to be.
+/// The settings of a mesh node.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The mesh.
     pub mesh: MeshName,
-    /// What a person calls this node.
+    /// The node's name for people.
     pub label: Option<Label>,
-    /// What this node says of itself in its row, beyond the label.
+    /// The tags in the node's row.
     pub tags: BTreeMap<String, String>,
     /// Slots offered over all tracks; `None` stands for [`CAPACITY_CEILING`].
     pub capacity: Option<u16>,
     /// Whether this node relays tracks that it does not follow.
     pub relay: RelayPolicy,
-    /// How many bootstrap addresses there are.
+    /// The number of bootstrap addresses.
     pub bootstraps: usize,
     /// Peers that this node knew in its last life.
     pub address_book: AddressBook,
@@ -41,13 +41,13 @@ pub struct Config {
     pub tree: banyan_tree::Config,
     /// The links.
     pub links: LinkConfig,
-    /// Whom to dial.
+    /// The settings for dialling.
     pub connector: ConnectorConfig,
-    /// Most links, whoever dialled them.
+    /// Most links, dialled and accepted together.
     pub links_total_max: usize,
-    /// How long an unused link is kept before it is offered for closing.
+    /// Time after which an unused link is offered for closing.
     pub link_idle: Duration,
-    /// How long leaving may take.
+    /// Timeout for leaving the mesh.
     pub leave_timeout: Duration,
 }
 
@@ -74,7 +74,7 @@ impl Config {
     }
 }
 
-/// What happened outside.
+/// An input to a mesh node.
 #[derive(Debug)]
 pub enum Input {
     /// A link is up; there is at most one to each peer.
@@ -100,16 +100,16 @@ pub enum Input {
     Heard {
         /// The peer.
         peer: PeerId,
-        /// When they came last.
+        /// Time of the last read.
         at: Instant,
-        /// How many times since this was told before.
+        /// The number of reads since the last such input.
         times: u32,
     },
     /// A message came over a link.
     Message {
         /// The peer at the other end.
         from: PeerId,
-        /// What it said.
+        /// The message.
         message: Control,
     },
     /// A dial of a peer failed.
@@ -121,7 +121,7 @@ pub enum Input {
     },
     /// A dial of a bootstrap address failed.
     BootstrapFailed {
-        /// Which.
+        /// The index of the bootstrap address.
         index: usize,
         /// Whether it leads to this node itself.
         to_self: bool,
@@ -130,12 +130,12 @@ pub enum Input {
     Discovered {
         /// The peer.
         peer: PeerId,
-        /// Its addresses.
+        /// The peer's addresses.
         addresses: Vec<String>,
     },
     /// The addresses at which others reach this node.
     Addresses(Vec<String>),
-    /// What the ring of a track holds: `oldest..next`.
+    /// The objects `oldest..next` that a track's ring holds.
     Ring {
         /// The track.
         track: TrackName,
@@ -153,16 +153,16 @@ pub enum Input {
         /// The id after the newest object that came in it.
         next: u64,
     },
-    /// What this node has forwarded of a track since it started; at most once a second.
+    /// This node's forwarding totals for a track since its start; at most once a second.
     Forwarded {
         /// The track.
         track: TrackName,
-        /// To all children there ever were.
+        /// The total over all present and former children.
         total: Volume,
-        /// To each that is fed now.
+        /// The total of each present child.
         children: Vec<(PeerId, Volume)>,
     },
-    /// What went out to other machines since this was told before; every [`SAMPLE_EVERY`](super::uplink::SAMPLE_EVERY).
+    /// The traffic to other machines since the last such input, every [`SAMPLE_EVERY`](super::uplink::SAMPLE_EVERY).
     Traffic(Traffic),
     /// A child opened its data stream.
     ChildOpened {
@@ -179,7 +179,7 @@ pub enum Input {
         track: TrackName,
         /// The child.
         peer: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
     },
     /// The data stream from a parent works.
@@ -211,7 +211,7 @@ pub enum Input {
     },
 }
 
-/// What is to be done outside.
+/// An action for the driver.
 #[derive(Debug)]
 pub enum Output {
     /// Send a message over the link to a peer.
@@ -225,7 +225,7 @@ pub enum Output {
     Dial {
         /// The peer.
         peer: PeerId,
-        /// Where it may be.
+        /// The peer's addresses.
         addresses: Vec<String>,
     },
     /// Dial a bootstrap address; answer with `LinkUp` or `BootstrapFailed`.
@@ -254,11 +254,11 @@ pub enum Output {
         ticket: u64,
         /// The epoch that the parent follows.
         epoch: u64,
-        /// Who publishes it.
+        /// The publisher.
         origin: PeerId,
         /// How, by the origin's own word.
         terms: Terms,
-        /// How long ago the publication began; `None`: no parent has said so.
+        /// The publication's age; `None` if no parent has reported it.
         age: Option<Duration>,
         /// Distance from the origin, with this parent.
         depth: u8,
@@ -269,7 +269,7 @@ pub enum Output {
         track: TrackName,
         /// The parent.
         parent: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
         /// Whether it may still owe this node something; if not, tell it so first.
         owed: bool,
@@ -280,7 +280,7 @@ pub enum Output {
         track: TrackName,
         /// The child.
         child: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
     },
     /// Feed a child only what the others leave, or like them again.
@@ -289,7 +289,7 @@ pub enum Output {
         track: TrackName,
         /// The child.
         child: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
         /// Whether it comes last.
         deferred: bool,
@@ -300,32 +300,32 @@ pub enum Output {
         track: TrackName,
         /// The child.
         child: PeerId,
-        /// Its ticket.
+        /// The ticket of the session.
         ticket: u64,
     },
-    /// Something that people may want to know.
+    /// An event for logs and views.
     Event(Event),
     /// The node has left the mesh; nothing more will come.
     Left,
 }
 
-/// What people may want to know.
+/// An event of a mesh node, for logs and views.
 #[derive(Debug)]
 pub enum Event {
     /// From the peer table.
     Gossip(banyan_gossip::Event),
-    /// Somebody told the whole mesh something.
+    /// A user's message to the whole mesh.
     User(UserEvent),
     /// From the tree of a track.
     Tree(TrackName, banyan_tree::Event),
     /// A peer passed on, or promised, what the origin of the track has not signed.
     Liar(TrackName, PeerId),
-    /// The uplink is full: it carries so many bytes a second, and so many children were sent to others.
+    /// The uplink is full: its rate in bytes a second, and the number of children that were shed.
     UplinkFull(u64, usize),
     /// The link of a child is too slow for the track.
     SlowChild(TrackName, PeerId),
-    /// Somebody finds no place in a track that this node publishes: it sends so many bytes a second, and the uplinks of the
-    /// mesh carry so many to everybody.
+    /// A follower finds no place in a track that this node publishes: the track, its rate, and the rate that the mesh's
+    /// uplinks carry to everybody, in bytes a second.
     TooMuch(TrackName, u64, u64),
     /// A link is up.
     LinkUp(PeerId),

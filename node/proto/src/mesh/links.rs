@@ -24,9 +24,9 @@ pub struct LinkConfig {
     /// A parent of a fast track that is silent for this long is pinged: a little more than passes between the pulses of a
     /// heavy track. That of a slow one has twice the interval of its objects.
     pub parent_ping: Duration,
-    /// It is pinged after four times what passes between its objects, but not sooner than this.
+    /// Least silence before a parent is pinged. Above it, the ping comes after four intervals between objects.
     pub parent_ping_soonest: Duration,
-    /// Between pings to a parent that stays silent.
+    /// Interval between pings to a parent that stays silent.
     pub parent_ping_again: Duration,
     /// Anybody else who is silent for this long is pinged by the end that dialled, and then again and
     /// again; the other end leaves it a quarter more. A node with more than 12 links pings idle ones less often.
@@ -64,9 +64,9 @@ impl Default for LinkConfig {
 const PACES: u32 = 4;
 /// A slower pace makes no difference.
 const PACE_MAX: Duration = Duration::from_millis(625);
-/// How long anybody but a parent may take to answer, beside the round trip.
+/// Time that a peer other than a parent has to answer, in addition to the round trip.
 const ANSWER: Duration = Duration::from_millis(200);
-/// How long a false alarm makes patient.
+/// Time after a false alarm for which a parent gets longer to answer.
 const ALARM_EASE: Duration = Duration::from_secs(30);
 
 /// A node pings at most this many idle links in each [`LinkConfig::ping`], but each of them within [`STRETCH_MAX`] times that.
@@ -82,9 +82,9 @@ const RECENT: Duration = Duration::from_secs(1);
 pub struct Link {
     /// Whether this node dialled it.
     pub dialer: bool,
-    /// When it came up.
+    /// Time at which the link came up.
     pub since: Instant,
-    /// When it was last used by a tree.
+    /// Time at which a tree last used the link.
     pub used: Instant,
     /// Whether the peer said that it closes the link on purpose.
     pub graceful: bool,
@@ -101,30 +101,30 @@ pub struct Link {
     awaited: Option<(u32, Instant)>,
     rtt: Option<Duration>,
     silence: Silence,
-    /// How much longer than the parent of a fast track the peer may be silent; follows from `pace`.
+    /// Extra silence allowed, compared with the parent of a fast track; follows from `pace`.
     slack: Duration,
     /// Silence after which the end that dialled pings, while nothing fast flows.
     idle_ping: Duration,
 }
 
-/// What was made of a parent's silence so far.
+/// The stage of the reaction to a parent's silence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Silence {
     None,
-    /// It has a backup beside it.
+    /// A backup is tried beside the parent.
     Noticed,
-    /// It is no parent any more.
+    /// The peer is no longer a parent.
     GivenUp,
 }
 
 impl Link {
-    /// When it was last heard of, or came up.
+    /// The time at which the peer was last heard, or the link came up.
     #[must_use]
     pub const fn heard(&self) -> Instant {
         self.heard
     }
 
-    /// Its round-trip time, once it was measured.
+    /// The link's round-trip time, once it is measured.
     #[must_use]
     pub const fn rtt(&self) -> Option<Duration> {
         self.rtt
@@ -158,7 +158,7 @@ impl Link {
         self.slack = self.quiet(config, true).saturating_sub(config.parent_ping) * 3 / 2;
     }
 
-    /// How long it may be silent before it is pinged.
+    /// The silence after which the peer is pinged.
     fn quiet(&self, config: &LinkConfig, parent: bool) -> Duration {
         let ping = if self.slack.is_zero() { config.ping } else { self.idle_ping };
         match (parent, self.dialer) {
@@ -178,21 +178,21 @@ impl Link {
         due.min(pinged + config.measure)
     }
 
-    /// Until when its silence means nothing. A slow track gets no backup on trial: a busy machine would cause work for a
-    /// pause that nobody notices.
+    /// The deadline for the parent's answer, after which a backup is tried. A slow track has none: a busy machine would
+    /// cause work for a pause that nobody notices.
     fn patience(&self, config: &LinkConfig) -> Option<Instant> {
         let asked =
             self.unanswered.filter(|_| self.slack < config.parent_lost)?.max(self.heard + self.quiet(config, true));
         Some(asked + self.answer(config, asked) + self.rtt.unwrap_or_default())
     }
 
-    /// How long an answer may take.
+    /// The time that the parent has to answer.
     fn answer(&self, config: &LinkConfig, now: Instant) -> Duration {
         let lately = self.alarmed.filter(|(at, _)| now.saturating_duration_since(*at) < ALARM_EASE);
         lately.map_or(config.parent_answer, |(_, answer)| answer)
     }
 
-    /// It was only late. Busy machines are, again and again.
+    /// Doubles the time for an answer, because the parent was only late. A busy machine will be late again.
     fn note_false_alarm(&mut self, config: &LinkConfig) {
         let answer = 2 * self.answer(config, self.heard);
         self.alarmed = Some((self.heard, answer.min(3 * config.parent_answer)));
@@ -213,14 +213,14 @@ impl Link {
     }
 }
 
-/// What the watch over the links found.
+/// A result of [`Links::watch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Finding {
     /// Send this ping.
     Ping(PeerId, u32),
     /// A parent is silent.
     Silent(PeerId),
-    /// A parent was silent for so long that it is of no use.
+    /// A parent has been silent for too long to be of use.
     GivenUp(PeerId),
     /// The link is lost.
     Lost(PeerId),
@@ -234,12 +234,12 @@ pub struct Links {
     parents: BTreeSet<PeerId>,
     /// The same, for the trees.
     feeders: Vec<PeerId>,
-    /// When a link has to be looked after, or earlier.
+    /// Time of the next [`Links::watch`]; may be too early.
     next: Option<Instant>,
     /// `next` has to be sought anew.
     stale: bool,
     nonce: u32,
-    /// When trees dialled last, the newest at the back.
+    /// Times of the trees' last dials, the newest at the back.
     dialled: VecDeque<Instant>,
 }
 
@@ -268,7 +268,7 @@ impl Links {
         self.links.iter()
     }
 
-    /// How many there are.
+    /// The number of links.
     #[must_use]
     pub fn len(&self) -> usize {
         self.links.len()
@@ -320,7 +320,7 @@ impl Links {
         self.links.get_mut(peer)
     }
 
-    /// Whose silence matters at once.
+    /// Sets the peers that are watched as parents.
     pub(crate) fn set_parents(&mut self, now: Instant, parents: BTreeSet<PeerId>) {
         for peer in parents.difference(&self.parents) {
             if let Some(link) = self.links.get_mut(peer) {

@@ -1,6 +1,6 @@
-//! Which tracks the own row lists when not all of them fit.
+//! The choice of the tracks that the own row lists when not all fit.
 //!
-//! The others are *unlisted*: the row says no more of them than a digest, and peers ask this node itself ([`super::parts`]).
+//! The others are *unlisted*: the row has only their digest, and peers ask this node itself ([`super::parts`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,13 +9,13 @@ use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRA
 /// Publications that are listed ahead of the others because they began or ended last: half of what a row holds.
 const RECENT_MAX: usize = 6;
 
-/// What the own row says of tracks.
+/// The state of the own row's list of tracks.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     listed: BTreeSet<TrackName>,
     /// Unlisted tracks that this node publishes.
     published: BTreeSet<TrackName>,
-    /// How often such a track has come. Others may wait for it.
+    /// A counter of such tracks, for which other nodes may be waiting.
     pub(super) news: u64,
     /// Tracks that are not listed.
     unlisted: usize,
@@ -41,8 +41,8 @@ impl Listing {
         self.recent.push_back(track.clone());
     }
 
-    /// Chooses what is listed. Those come first that peers `need` who know no other way; then recent ones, what this node publishes, what
-    /// it is fed, and the rest; of these each time those that were listed before, so that rows stay as they are.
+    /// Chooses the listed tracks. The order of priority: tracks that older peers `need`, recent ones, published ones,
+    /// fed ones, the rest. Within each class the tracks listed before come first, so that the row changes little.
     pub(super) fn choose(
         &mut self,
         parts: Vec<Part>,

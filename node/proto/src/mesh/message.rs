@@ -1,4 +1,4 @@
-//! What two linked nodes say to each other on the control stream.
+//! The messages between two linked nodes on the control stream.
 
 use banyan_gossip::{Deed, TrackEntry, TrackName};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -30,13 +30,13 @@ pub enum Control {
         #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
         age_ms: Option<u64>,
     },
-    /// To a parent: who forwards how much of a track.
+    /// A child's report of the forwarding totals of a track.
     #[serde(rename = "f")]
     Report {
         /// The track.
         #[serde(rename = "n")]
         track: TrackName,
-        /// Of the sender and those below it.
+        /// The totals of the sender and its subtree.
         #[serde(rename = "m")]
         report: Report,
     },
@@ -66,7 +66,7 @@ pub enum Control {
     /// The answer to a probe.
     #[serde(rename = "q")]
     Probed(Probed),
-    /// The sender no longer needs this link; whoever needs it keeps it, otherwise closes it.
+    /// The sender no longer needs this link. The receiver closes it unless it needs the link itself.
     #[serde(rename = "r")]
     Release,
     /// The sender, whose id is the greater, asks the other end to open the stream that carries typed streams.
@@ -77,7 +77,7 @@ pub enum Control {
     Bye(ByeReason),
 }
 
-/// What a person wants to know of a peer.
+/// A user's diagnostic request to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     /// Comes back with the answer.
@@ -91,13 +91,13 @@ pub struct Probe {
     pub padding: Vec<u8>,
 }
 
-/// What a peer says of itself when it is probed.
+/// A peer's answer to a [`Probe`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probed {
-    /// That of the probe.
+    /// The nonce of the probe.
     #[serde(rename = "n")]
     pub nonce: u64,
-    /// What its clock showed when the probe came: milliseconds since 1970. Nothing is ordered by it.
+    /// The peer's clock when the probe came, in milliseconds since 1970. Nothing is ordered by it.
     #[serde(rename = "t")]
     pub unix_ms: u64,
     /// Version of its program.

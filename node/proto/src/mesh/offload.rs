@@ -1,12 +1,10 @@
-//! Who forwards how much of a track: reports that travel up the tree.
+//! The forwarding totals of a track's relays, as reports that travel up the tree.
 //!
-//! Each relay counts what it has sent to each child since it started. It tells its parent the totals, once
-//! a second if they changed, together with what its children told it. So the origin knows of everyone, any
-//! other node of all below it. Values replace what was known, they are never added to it; totals that begin
-//! anew in another life of the relay go on from what was known of the former ones.
+//! Each relay counts the bytes sent to each child since its start. Once a second it reports changed totals to its
+//! parent, together with its children's reports. So the origin knows all relays, and any other node its subtree. A
+//! report replaces the known values; after a relay's restart, its new totals are added to those of its former lives.
 //!
-//! Whose totals they are is taken from the connection for the sender's own; only of peers further down a
-//! parent has no better witness than its child, and nothing but what is shown depends on it.
+//! The connection authenticates the sender's own totals. Those of relays further down are hearsay, and are only shown.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +19,7 @@ pub const REPORT_SHARES_MAX: usize = 512;
 /// Most shares that a node remembers of a track, about 600 KiB. What relays beyond it forward is not known.
 const SHARES_MAX: usize = 8192;
 
-/// What was forwarded.
+/// An amount of forwarded data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Volume {
     /// Whole objects.
@@ -40,16 +38,16 @@ impl Volume {
     }
 }
 
-/// What one relay has forwarded since it started.
+/// One relay's totals since its start.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Forwarded {
     /// Grows with each start of the relay.
     #[serde(rename = "l")]
     pub life: u64,
-    /// To all, also to those that are its children no more.
+    /// The total over all present and former children.
     #[serde(rename = "t")]
     pub total: Volume,
-    /// To each of its children.
+    /// The total of each present child.
     #[serde(rename = "c")]
     pub children: Vec<(PeerId, Volume)>,
 }
@@ -60,13 +58,13 @@ impl Forwarded {
     }
 }
 
-/// What a child tells its parent.
+/// A child's report to its parent.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// Of the sender, if it changed.
+    /// The sender's totals, if they changed.
     #[serde(rename = "s")]
     pub own: Option<Forwarded>,
-    /// Of relays below it, those that changed.
+    /// The changed totals of relays in the sender's subtree.
     #[serde(rename = "b")]
     pub below: Vec<(PeerId, Forwarded)>,
 }
@@ -76,22 +74,22 @@ pub struct Report {
 #[error("a report of more shares than are allowed")]
 pub struct TooLong;
 
-/// What is known of one relay.
+/// The known totals of one relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Known {
     now: Forwarded,
-    /// Of its former lives.
+    /// The sum over the relay's former lives.
     before: Volume,
     /// The parent was told.
     told: bool,
 }
 
-/// What a node knows of who forwards how much of a track.
+/// The known forwarding totals of a track's relays.
 #[derive(Debug, Default)]
 pub(crate) struct Offload {
     relays: BTreeMap<PeerId, Known>,
     shares: usize,
-    /// Whom the totals were told to.
+    /// The parent that has got the totals.
     parent: Option<PeerId>,
 }
 
@@ -135,7 +133,7 @@ impl Offload {
         (known.now, known.told) = (new, false);
     }
 
-    /// What the parent is to be told now, if anything: as much as fits, the rest the next time.
+    /// The next report for `parent`, if anything changed. Totals that do not fit go into a later report.
     pub(crate) fn report(&mut self, me: PeerId, parent: PeerId) -> Option<Report> {
         if self.parent.replace(parent) != Some(parent) {
             self.relays.values_mut().for_each(|known| known.told = false);
@@ -186,7 +184,7 @@ impl Mesh {
         }
     }
 
-    /// Who forwards how much of a track, as far as this node knows.
+    /// The forwarding totals of a track's relays, as far as this node knows them.
     pub(crate) fn offload(&self, track: &TrackName) -> Option<&Offload> {
         self.offload.get(track)
     }

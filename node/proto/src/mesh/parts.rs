@@ -19,7 +19,7 @@ use super::{Control, Mesh, search::has_digest};
 
 /// Interval between two rounds of questions and answers: what changes meanwhile goes together.
 const ROUND: Duration = Duration::from_millis(50);
-/// How long the first change waits for others.
+/// Delay of an answer, so that further changes go with it.
 const GATHER: Duration = Duration::from_millis(5);
 /// Tracks that a linked peer may ask about: about 400 KiB.
 const ASKED_MAX: usize = 2048;
@@ -125,7 +125,7 @@ impl Mesh {
         is_interested && self.table().digests() + self.table().sparse_len() > 0
     }
 
-    /// To be called at the end of each step.
+    /// Schedules an exchange if trees or table have changed. Called at the end of each step.
     pub(super) fn watch_parts(&mut self, now: Instant) {
         let (table, trees) = self.parts.compared;
         if trees != self.trees.revision() || table != self.table().revision() && self.has_unlisted() {

@@ -21,7 +21,7 @@ use crate::views::{
 /// Repairs that are remembered: less than 300 KiB with the longest track names.
 pub const REPAIRS_MAX: usize = 1_000;
 
-/// How long after the new parent's stream opened what is missing is missing because of the repair.
+/// Time after a new parent's stream opened in which missing objects count as caused by the repair.
 const MISSING_FOR: Duration = Duration::from_secs(5);
 
 /// A parent found.
@@ -123,8 +123,8 @@ impl RepairLog {
         }
     }
 
-    /// The first object came from another parent, so long after the last one from the former: from the one
-    /// that was found, or from a better one to which this node moved meanwhile.
+    /// Notes the first object from a new `parent`, `gap` after the last one from the former parent. The node may have
+    /// moved again since the repair.
     pub fn flows(&mut self, track: &TrackName, parent: PeerId, gap: Duration) {
         let is_new = |entry: &&mut Entry| {
             entry.found.is_some_and(|(found, _)| found.parent == parent || entry.from != Some(parent))
@@ -188,7 +188,7 @@ impl RepairLog {
         self.entries.get_mut(usize::try_from(id.checked_sub(first)?).ok()?)
     }
 
-    /// What is remembered; `unix_ms` is what the clock showed when the node started.
+    /// The remembered repairs; `unix_ms` is the wall clock at the node's start.
     pub fn view(&self, unix_ms: u64, name: impl Fn(&PeerId) -> PeerName) -> Repairs {
         let repairs = self.entries.iter().map(|entry| {
             let at_ms = u64::try_from(entry.at.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX);

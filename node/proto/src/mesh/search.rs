@@ -21,7 +21,7 @@ const DIALLED: usize = 2;
 const VAIN_MAX: usize = 32;
 /// Interval between two searches for another publisher of this node's tracks.
 const RIVALS: Duration = Duration::from_secs(1);
-/// How long a user's question about a track without a tree here is followed up.
+/// Time for which peers are asked about a track that a user has looked up and that has no tree here.
 const CURIOUS: Duration = Duration::from_secs(10);
 
 /// The searches of a node.
@@ -58,7 +58,7 @@ impl Searches {
 }
 
 impl Mesh {
-    /// Somebody wants to know of a track: for some seconds peers are asked about it that may have a part in it.
+    /// Asks the peers that may have a part in `track` about it, for some seconds, because a user has looked it up.
     pub fn look_for(&mut self, now: Instant, track: TrackName) {
         let known = self.searches.curious.contains_key(&track);
         let unlisted = self.table().digests() > 0 && !self.trees.contains_key(&track);

@@ -1,4 +1,4 @@
-//! Which links are sought, and which are let go.
+//! Dialling the links that are needed, and releasing idle ones.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -7,7 +7,7 @@ use banyan_tree::Tree;
 
 use super::{Control, Link, Mesh, Output, connector::Dial};
 
-/// How often idle links are looked for while one becomes idle.
+/// Scans for idle links in each [`link_idle`](super::Config::link_idle).
 pub(super) const IDLE_CHECKS: u32 = 12;
 /// By this factor sooner a link is idle when there are more than twice as many as may stay.
 const CROWDED: u32 = 6;

@@ -1,4 +1,4 @@
-//! Which peer a person means: by id, by label, or by a part of the id that no other peer has.
+//! Finds the peer that a user names: by id, by label, or by a unique part of the id.
 
 use banyan_gossip::{PeerId, table::Status};
 

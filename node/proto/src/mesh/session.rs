@@ -2,7 +2,7 @@
 
 use banyan_gossip::PeerId;
 
-/// What tells one connection to a peer from another.
+/// The identity of one connection to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
     /// Drawn by the peer at each start: tells a second connection from a second life.

@@ -45,7 +45,7 @@ impl Mesh {
         self.finish_leaving(now);
     }
 
-    /// When the row is to say something else; `None`: it says what is.
+    /// The time at which the own row must be rebuilt; `None` if it is current.
     pub(super) fn row_due(&self) -> Option<Instant> {
         let pause = if self.trees.len() > FEW_TRACKS { ROW_PAUSE } else { Duration::ZERO };
         (self.row_changed || self.slots.free() != self.free_told).then(|| self.row_made + pause)
@@ -117,7 +117,7 @@ impl Mesh {
         }
     }
 
-    /// The own part in a track is different: for the row, and for those who asked because the row does not list it.
+    /// Notes a change of this node's place in a track, for the row and for peers that have asked about it.
     fn on_part_changed(&mut self, now: Instant, track: &TrackName) {
         self.row_changed = true;
         self.parts.note_change(now, track);

@@ -18,7 +18,7 @@ pub(super) struct Trees {
     /// Trees that were given an input, and whose outputs were not all taken since.
     touched: BTreeSet<TrackName>,
     wakes: BTreeSet<(Instant, TrackName)>,
-    /// Who feeds this node, and on how many tracks.
+    /// This node's parents, each with its number of tracks.
     feeders: BTreeMap<PeerId, usize>,
     feeders_changed: bool,
     revision: u64,
@@ -155,12 +155,12 @@ impl Trees {
         }
     }
 
-    /// Who feeds this node, if that is somebody else than when this was asked before.
+    /// This node's parents, if they have changed since the last call.
     pub(super) fn take_feeders(&mut self) -> Option<BTreeSet<PeerId>> {
         std::mem::take(&mut self.feeders_changed).then(|| self.feeders.keys().copied().collect())
     }
 
-    /// When the first tree wants to be woken. All outputs were taken.
+    /// The earliest timeout of all trees. Call it after all outputs were taken.
     pub(super) fn next_wake(&self) -> Option<Instant> {
         self.wakes.first().map(|(at, _)| *at)
     }

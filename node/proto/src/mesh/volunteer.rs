@@ -12,14 +12,14 @@ use super::{Mesh, TRACKS_MAX};
 
 /// Most tracks relayed for others at a time; their rings share the memory that those of all tracks have.
 const VOLUNTEERED_MAX: usize = 256;
-/// How often a peer may ask, about any track, in each [`WINDOW`].
+/// Most summonses by one peer, over all tracks, in each [`WINDOW`].
 const ASKS_MAX: u16 = 512;
 /// See [`ASKS_MAX`].
 const WINDOW: Duration = Duration::from_secs(60);
 /// Most peers that may ask in a window; about 40 bytes each.
 const ASKERS_MAX: usize = 1024;
 
-/// Who has asked how often of late.
+/// The recent summonses of each peer.
 #[derive(Debug)]
 pub(super) struct Askers {
     since: Instant,

@@ -1,7 +1,8 @@
-//! Whom a reliable track waits for, by what the table says of its followers.
+//! The orphan tracker: the followers that a reliable track waits for, by the table.
 //!
-//! A parent keeps the claim of a lost child for a fixed time, since it cannot tell what has become of it. But a child that lives says in
-//! its row whether it has a place. The origin waits for one that has none, and nobody need wait for one that has.
+//! A parent keeps a lost child's claim for a fixed time, since it cannot see the child's fate. But a live child says in
+//! its row whether it has a parent. The origin waits for a child without one, and the claim of a child with a new
+//! parent ends early.
 
 use std::{
     collections::BTreeMap,
@@ -14,29 +15,29 @@ use banyan_tree::{Right, State, Tree};
 use super::Mesh;
 use crate::relay::{Mode, Track, epochs::YOUNG};
 
-/// How long the origin waits for an orphan.
+/// Longest wait of the origin for one orphan.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Followers that come and go must not stop a track. So all waits add up to no more than this, and each is forgotten in so many
-/// times as long as it took.
+/// Budget for all waits together, so that followers that come and go cannot stop a track. A wait is forgotten after a
+/// multiple of its length, given below.
 const WAITED_MAX: Duration = Duration::from_secs(20);
 const FORGOTTEN_IN: u32 = 3;
-/// How long a new tree counts as being built at most.
+/// Longest time for which a new tree counts as being built.
 const FORMING_MAX: Duration = Duration::from_secs(2);
 
-/// What a node remembers of the followers of one track.
+/// The state of the followers of one track.
 #[derive(Debug, Default)]
 pub struct Whereabouts {
     /// The epoch and the table's revision at the last look.
     seen: (u64, u64),
-    /// Those that have had a place, and since when each has had none.
+    /// Followers that have had a parent, each with the time since which it has none.
     placed: BTreeMap<PeerId, Option<Instant>>,
-    /// When the last wait for an orphan ends.
+    /// End of the last wait for an orphan.
     until: Option<Instant>,
-    /// How long the origin has waited, less what is forgotten.
+    /// The used part of the budget.
     waited: Duration,
-    /// That was too long: it waits for nobody until a whole wait fits again.
+    /// The budget is used up: the origin waits for nobody until a whole wait fits again.
     rests: bool,
-    /// When it was last decided whether to wait, and how.
+    /// The time and the result of the last decision whether to wait.
     decided: Option<(Instant, bool)>,
 }
 

@@ -207,7 +207,7 @@ fn tracks(mesh: &Mesh, row: &Row) -> Vec<PeerTrack> {
     row.tracks.iter().map(part).collect()
 }
 
-/// What a peer is to this node in a track.
+/// A peer's relation to this node in a track.
 fn to_me(mesh: &Mesh, track: &TrackName, peer: &PeerId) -> Option<&'static str> {
     let tree = mesh.tree(track)?;
     if tree.parent() == Some(*peer) {

@@ -15,13 +15,13 @@ use super::{Mode, Start, Track, track::ReaderId};
 /// Most epochs that a slow subscriber may have before it. Their rings are the worst case in memory.
 const LINES_MAX: usize = 4;
 
-/// A publication younger than this is pulled from its beginning by everyone, and kept for the members that wait for it:
-/// whoever finds a parent late finds the first object there.
+/// A publication younger than this is pulled from its beginning, and kept for the members that wait for it. So a node
+/// that finds its parent late still gets the first object.
 pub const YOUNG: Duration = Duration::from_secs(5);
 
-/// One epoch of a track, shared by those who use it.
+/// The shared state of one epoch of a track.
 pub trait Line: Clone {
-    /// Which.
+    /// The epoch.
     fn epoch(&self) -> u64;
     /// Uses its track.
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;
@@ -31,23 +31,23 @@ pub trait Line: Clone {
     fn close(&self, now: Instant, reader: ReaderId);
 }
 
-/// What is known of a publication before anything of it is here.
+/// The facts about a publication that are known before its first object arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Publication {
-    /// Which.
+    /// The epoch.
     pub epoch: u64,
-    /// How long ago it began; `None`: the parent does not say.
+    /// The publication's age; `None` if the parent does not report it.
     pub age: Option<Duration>,
     /// Whether it has ended already.
     pub ended: bool,
 }
 
-/// Where readers begin in a publication that was under way when it was found.
+/// The first objects for readers that join a running publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Late {
     /// By default; see [`Start::Latest`].
     pub latest: u64,
-    /// Those that want the newest object at once; see [`Start::Newest`].
+    /// The first object for readers that want the newest one at once; see [`Start::Newest`].
     pub newest: u64,
 }
 
@@ -91,7 +91,7 @@ impl<L: Line> Epochs<L> {
         self.line.as_ref()
     }
 
-    /// How many local subscribers there are.
+    /// The number of local subscribers.
     #[must_use]
     pub fn subscribers(&self) -> usize {
         self.places.len()
@@ -104,7 +104,7 @@ impl<L: Line> Epochs<L> {
         self.following = Some((publication, now));
     }
 
-    /// How long ago the publication began that is followed, if that is known.
+    /// The age of the followed publication, if known.
     #[must_use]
     pub fn age(&self, now: Instant) -> Option<Duration> {
         let (publication, at) = self.following?;
@@ -125,7 +125,7 @@ impl<L: Line> Epochs<L> {
         })
     }
 
-    /// Where a subscriber starts in the publication that is followed; `None`: it waits for the next one.
+    /// A subscriber's start in the followed publication; `None` if it waits for the next one.
     fn start_in(&self, place: &Place<L>, begin: Late, mode: Mode) -> Option<Start> {
         let ended = self.following.is_some_and(|(publication, _)| publication.ended);
         let seen_another = !place.lines.is_empty();
@@ -141,9 +141,9 @@ impl<L: Line> Epochs<L> {
         Some(whole_if_finite(start, mode, ended))
     }
 
-    /// Where to start a pull of this epoch: after what is here of it, or else as early as the
-    /// earliest of the local subscribers wants, and early enough to be of use to others. A node that
-    /// relays for others alone takes whatever is held: they may have lost a parent.
+    /// The start of a pull of this epoch: after the objects that are here, or else at the earliest start that a local
+    /// subscriber wants, and early enough to serve children. A volunteer takes all that the parent holds, since its
+    /// children may be orphans.
     #[must_use]
     pub fn start_of(&self, now: Instant, epoch: u64) -> Start {
         if let Some(line) = self.line.as_ref().filter(|line| line.epoch() == epoch) {
@@ -229,7 +229,7 @@ impl<L: Line> Epochs<L> {
         }
     }
 
-    /// What a local subscriber reads now.
+    /// The epoch and the reader that a local subscriber uses now.
     #[must_use]
     pub fn current(&self, id: PlaceId) -> Option<&(L, ReaderId)> {
         self.places.get(&id)?.lines.front()
@@ -259,8 +259,8 @@ impl<L: Line> Epochs<L> {
     }
 }
 
-/// Whoever asks for the oldest object of a reliable track, or of one that has ended, wants all of it: what is no longer held is
-/// reported as a gap. Of a live track that goes on, it wants some of the past.
+/// Turns `Oldest` into object 0 for a reliable or ended track, so that evicted objects are reported as a gap. On a
+/// running live track `Oldest` only asks for some of the past.
 const fn whole_if_finite(start: Start, mode: Mode, ended: bool) -> Start {
     match (start, mode, ended) {
         (Start::Oldest, Mode::Reliable, _) | (Start::Oldest, _, true) => Start::Id(0),

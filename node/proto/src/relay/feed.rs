@@ -19,7 +19,7 @@ pub struct Feed {
     reader: ReaderId,
     /// Until it is sent.
     start: Option<Frame>,
-    /// What is to be sent of the header, the last piece first.
+    /// The unsent chunks of the header, the last one first.
     header: Vec<Chunk>,
     told_stable: u64,
     /// Whether the child knows start points, and the last one that it was told.
@@ -30,13 +30,12 @@ pub struct Feed {
     splitter: Splitter,
 }
 
-/// What came of [`Feed::fill`].
+/// The result of [`Feed::fill`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filled {
     /// The child was cut off and told so: once no frame comes any more, close the stream.
     pub cut_off: bool,
-    /// What the child had acknowledged before it was sent counts now: the publisher or the parent
-    /// may want to know.
+    /// An acknowledgement that came ahead of the data has taken effect: wake the publisher, or tell the parent.
     pub acked: bool,
 }
 
@@ -95,7 +94,7 @@ impl Feed {
         self.reader
     }
 
-    /// The child says that it has so many lenders: it gets stubs for their share.
+    /// Sets the number of the child's lenders. The child gets stubs for their share.
     pub fn set_lenders(&mut self, lenders: u8) {
         self.splitter.set_lenders(lenders);
     }

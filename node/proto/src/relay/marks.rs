@@ -1,9 +1,9 @@
-//! Where a reader may begin: start points, and the header that it needs before them.
+//! Start points: the objects at which a reader may begin, and the header that must precede them.
 //!
-//! Most tracks are good from any object on. A video is not: whoever comes late needs the header of its container and a
-//! key frame. Its publisher marks the objects ([`Mark`]); every node keeps the header, which the ring lets go, and tells
-//! its children of start points with [`Frame::Start`](super::Frame::Start), [`Frame::Header`](super::Frame::Header) and
-//! [`Frame::Mark`](super::Frame::Mark).
+//! Most tracks can be read from any object on. A late viewer of a video needs the header of its container and a key
+//! frame. The publisher marks these objects ([`Mark`]). Every node keeps the header after the ring has evicted it, and
+//! tells its children of start points with [`Frame::Start`](super::Frame::Start),
+//! [`Frame::Header`](super::Frame::Header) and [`Frame::Mark`](super::Frame::Mark).
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,7 +16,7 @@ pub const HEADER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Start points that are remembered: more than a ring holds of any video; the oldest go first.
 const STARTS_MAX: usize = 256;
 
-/// What an object is to a reader who comes late.
+/// The role of an object for a late reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mark {
     /// Nothing of its own.
@@ -24,7 +24,7 @@ pub enum Mark {
     Plain,
     /// A reader can begin with it, once it has the header.
     Start,
-    /// A part of the header. Those that follow one another are one header, which is that of the start points after it.
+    /// A part of the header. Consecutive parts form one header, which applies to the start points after it.
     Header,
 }
 
@@ -36,7 +36,7 @@ pub type HeaderIds = (u64, u64);
 pub struct StartPoint {
     /// The object.
     pub id: u64,
-    /// Its header.
+    /// The start point's header.
     pub header: HeaderIds,
 }
 
@@ -53,7 +53,7 @@ impl Header {
         Self { ids: (id, id), chunks: Vec::new(), bytes: 0 }
     }
 
-    /// Which objects it is made of.
+    /// The ids of the header's objects.
     #[must_use]
     pub const fn ids(&self) -> HeaderIds {
         self.ids
@@ -87,7 +87,7 @@ pub struct Marks {
     starts: VecDeque<(u64, Option<Arc<Header>>)>,
     /// The header that comes, or came last.
     coming: Option<Header>,
-    /// That of the next start point.
+    /// The header of the next start point.
     header: Option<Arc<Header>>,
     /// The start point that the first parent named before it sent anything.
     announced: Option<u64>,

@@ -10,10 +10,10 @@
 /// not publish them itself.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// What every ring may keep: enough for a burst of small objects.
+/// The least share of a ring: enough for a burst of small objects.
 const LEAST: usize = 64 * 1024;
 
-/// What a ring holds.
+/// The size and the mode of a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holding {
     /// Bytes.
@@ -22,12 +22,12 @@ pub struct Holding {
     pub live: bool,
 }
 
-/// How much the rings of a node may keep each.
+/// The bytes that each ring of a node may keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shares {
-    /// Of live tracks.
+    /// The share of a live track's ring.
     pub live: usize,
-    /// Of reliable tracks, beside what they owe.
+    /// The share of a reliable track's ring, in addition to unacknowledged objects.
     pub reliable: usize,
 }
 
@@ -38,13 +38,14 @@ impl Default for Shares {
 }
 
 impl Shares {
-    /// That of a track.
+    /// The share of a live or a reliable track.
     #[must_use]
     pub const fn of(&self, live: bool) -> usize {
         if live { self.live } else { self.reliable }
     }
 
-    /// The shares for rings that hold so much with the present ones. `bytes_max`: what a ring keeps that has room.
+    /// The next shares, given the rings' `holdings` under the present ones. `bytes_max` is a ring's limit when memory
+    /// is plentiful.
     #[must_use]
     pub fn next(&self, holdings: &[Holding], bytes_max: usize, total_max: usize) -> Self {
         // Who has used up its share would keep more if it could.

@@ -50,7 +50,7 @@ pub enum Integrity {
 /// How a track is published: what its origin signs of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Terms {
-    /// What happens to subscribers that cannot keep up.
+    /// The treatment of subscribers that cannot keep up.
     pub mode: Mode,
     /// Whether the objects are signed.
     pub integrity: Integrity,
@@ -64,7 +64,7 @@ impl Terms {
         matches!(self.mode, Mode::Reliable) as u8 | signed << 1
     }
 
-    /// What the bits of a deed mean; `None`: this program does not know.
+    /// Decodes the terms in a deed; `None` if this version does not know them.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Option<Self> {
         let mode = if bits & 1 == 0 { Mode::Live } else { Mode::Reliable };

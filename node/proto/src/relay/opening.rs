@@ -1,4 +1,4 @@
-//! What a child says first on a data stream: which track, by which ticket, and from where.
+//! A child's first message on a data stream: the track, the ticket and the start.
 
 use banyan_gossip::TrackName;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use super::Start;
 /// Longest encoded opening, in bytes. Checked before anything is allocated for it.
 pub const OPENING_BYTES_MAX: usize = 512;
 
-/// What a child says first. On the wire: a 2-byte big-endian length, then CBOR.
+/// A child's first message. On the wire: a 2-byte big-endian length, then CBOR.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opening {
     /// The track.
@@ -20,16 +20,15 @@ pub struct Opening {
     /// The epoch that the child follows.
     #[serde(rename = "e")]
     pub epoch: u64,
-    /// Where to start.
+    /// The first object wanted.
     #[serde(rename = "f")]
     pub from: OpeningFrom,
-    /// That the child knows start points, and the id after the header that it has, or 0. A child of an earlier build does not
-    /// say it.
+    /// The id after the header that the child has, or 0. Absent if the child's version does not know start points.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     pub header: Option<u64>,
 }
 
-/// Where a child wants to start: what can be said of [`Start`] on the wire.
+/// The wire form of [`Start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpeningFrom {
     /// See [`Start::Oldest`].
@@ -52,7 +51,7 @@ pub struct OpeningError;
 const LOAN_TICKET: u64 = 0;
 
 impl Opening {
-    /// What a node says that wants to borrow [stripes](super::stripes) of an epoch.
+    /// The opening of a stream that borrows [stripes](super::stripes) of an epoch.
     #[must_use]
     pub const fn of_loan(track: TrackName, epoch: u64) -> Self {
         Self { track, ticket: LOAN_TICKET, epoch, from: OpeningFrom::Stable, header: None }

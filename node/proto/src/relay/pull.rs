@@ -14,7 +14,7 @@ use super::{
 
 /// Acknowledgements wait this long for more, unless much has piled up.
 const COALESCE: Duration = Duration::from_millis(10);
-/// What counts as much.
+/// Consumed bytes that are acknowledged at once.
 const COALESCE_BYTES: usize = 1024 * 1024;
 /// On a slow track they wait this long: one for each object would cost as much as the objects (at 200 objects/s
 /// 30 % of the processor time).
@@ -70,9 +70,9 @@ pub struct Begin {
     pub from: u64,
     /// The object after the newest that the parent has begun: where the new begins.
     pub newest: u64,
-    /// Where a reader begins who comes late: with the newest start point, or what is new.
+    /// The first object for a late reader: the newest start point, or the next new object.
     pub late: u64,
-    /// What happens to subscribers that cannot keep up.
+    /// The treatment of subscribers that cannot keep up.
     pub mode: Mode,
 }
 
@@ -93,7 +93,7 @@ impl Begin {
         }
     }
 
-    /// Where readers begin who come late.
+    /// The first objects for late readers.
     #[must_use]
     pub fn late(&self) -> Late {
         let newest = if self.late < self.newest { self.late } else { self.newest.saturating_sub(1).max(self.from) };
@@ -119,9 +119,9 @@ impl Begin {
 #[derive(Debug)]
 pub struct Pull {
     ticket: u64,
-    /// Where the last chunk, or run, stood that the stream brought.
+    /// The position of the stream's last chunk or run.
     position: Option<Position>,
-    /// What waits for a seal, on a signed track.
+    /// The chunks that wait for a seal, on a signed track.
     unsealed: Option<Unsealed>,
     /// The seal that was verified last, and not taken yet.
     verified: Option<Seal>,
@@ -134,7 +134,7 @@ impl Pull {
         Self { ticket, position: None, unsealed: None, verified: None }
     }
 
-    /// The same of a signed track.
+    /// As [`Pull::new`], for a signed track.
     #[must_use]
     pub fn new_signed(ticket: u64) -> Self {
         Self { unsealed: Some(Unsealed::default()), ..Self::new(ticket) }
@@ -224,19 +224,19 @@ impl Pull {
     }
 }
 
-/// When to tell the parent what everyone here and below has consumed. Poll when anybody has
-/// consumed something, and when it asks for it.
+/// The timing of acknowledgements to the parent. Poll after any reader has consumed something, and at the time that
+/// [`AckStep::At`] names.
 #[derive(Debug, Default)]
 pub struct Acks {
     told: Option<u64>,
-    /// When that was.
+    /// Time of the last acknowledgement.
     told_at: Option<Instant>,
-    /// When what is to be told is sent, whatever else comes.
+    /// Deadline of the pending acknowledgement.
     due: Option<Instant>,
     slow: bool,
 }
 
-/// What to do about acknowledgements.
+/// The next action for acknowledgements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AckStep {
     /// Send this frame, and poll again.
@@ -248,7 +248,7 @@ pub enum AckStep {
 }
 
 impl Acks {
-    /// What to do now.
+    /// The action that is due now.
     pub fn poll(&mut self, now: Instant, track: &Track) -> AckStep {
         let acked = track.acked();
         if track.mode() == Mode::Live || self.told.is_some_and(|told| acked <= told) {

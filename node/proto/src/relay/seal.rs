@@ -1,13 +1,12 @@
-//! Seals: what the origin of a signed track vouches for.
+//! Seals: the origin's signatures on a signed track.
 //!
-//! The origin signs its objects in *groups*: a [`Seal`] is a signature over the mesh, the track, the epoch, the
-//! places where the group begins and ends, and the BLAKE3 hash of all frames between. A group is verified by
-//! itself, so a reader may begin with any of them and leave any out; that groups follow one another without a gap
-//! is seen by their places.
+//! The origin signs its objects in *groups*. A [`Seal`] is a signature over the mesh, the track, the epoch, the group's
+//! first and end positions, and the BLAKE3 hash of all frames between. Each group is verified alone, so a reader may
+//! begin with any group and skip any; the positions show gaps.
 //!
-//! Relays pass frames on at once and a seal only after they have verified it. So whoever gets a seal that does not
-//! fit the frames before it knows that it was its own parent who lied; and whoever passed on frames for which no seal
-//! came, or a wrong one, takes them back ([`super::Frame::Retract`]). See `docs/decisions/0011-seals.md`.
+//! Relays pass frames on at once, but a seal only after verifying it. So a seal that does not fit its frames proves
+//! that the direct parent has lied. A relay that has passed on frames without a valid seal retracts them
+//! ([`super::Frame::Retract`]). See `docs/decisions/0011-seals.md`.
 
 use std::time::{Duration, Instant};
 
@@ -40,9 +39,9 @@ const GATHER_BYTES: usize = 32 * 1024;
 /// The origin's word for the frames from one place to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
-    /// Where the group begins.
+    /// The first position of the group.
     pub from: Position,
-    /// Where it ends. The same place, if it is the last of all, which holds nothing.
+    /// The position after the group. Equal to `from` in the track's last seal, which covers nothing.
     pub upto: Position,
     /// Whether the track ends here.
     pub last: bool,
@@ -50,20 +49,20 @@ pub struct Seal {
     pub signature: [u8; 64],
 }
 
-/// What is to be sealed together.
+/// The chunks that one seal covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// Where it begins.
+    /// The first position of the group.
     pub from: Position,
-    /// Where it ends.
+    /// The position after the group.
     pub upto: Position,
-    /// What is between.
+    /// The chunks between the two positions.
     pub chunks: Vec<Chunk>,
 }
 
 impl Group {
-    /// As much of these chunks as makes a group. It holds whole objects, or a part of one: so every object is in
-    /// one group or begins one, and whoever starts with an object can verify it.
+    /// The first group of `chunks`. A group holds whole objects or a part of one object, so a reader that starts with
+    /// any object can verify it.
     pub(super) fn first_of<'a>(from: Position, chunks: impl Iterator<Item = (u32, &'a Chunk)>) -> Option<Self> {
         let (mut taken, mut bytes, mut whole) = (Vec::new(), 0, 0);
         for (index, chunk) in chunks {
@@ -95,7 +94,7 @@ pub struct Scope {
     pub track: TrackName,
     /// The epoch.
     pub epoch: u64,
-    /// Who publishes it.
+    /// The publisher.
     pub origin: PeerId,
 }
 
@@ -123,10 +122,10 @@ impl Scope {
         Seal { from, upto, last, signature }
     }
 
-    /// Whether the origin has sealed just these frames.
+    /// Checks that the origin has sealed exactly these chunks.
     ///
     /// # Errors
-    /// [`Forged`]: whoever passed on frames and seal is at fault.
+    /// [`Forged`]: the peer that passed on frames and seal is at fault.
     pub fn verify(&self, keys: &dyn Keys, seal: &Seal, chunks: &[Chunk]) -> Result<(), Forged> {
         let mut position = seal.from;
         for chunk in chunks {
@@ -184,15 +183,15 @@ fn hash_payloads(chunks: &[Chunk]) -> blake3::Hash {
     hasher.update(&gathered).finalize()
 }
 
-/// When the origin seals.
+/// The timing of the origin's seals.
 #[derive(Debug, Default)]
 pub struct Pace {
     last: Option<Instant>,
 }
 
 impl Pace {
-    /// When a tail of so many bytes is to be sealed. A slow track's objects are sealed one by one and at once;
-    /// what comes fast, in large groups.
+    /// The time at which a tail of `tail_bytes` must be sealed. A slow track's objects are sealed singly and at once, a
+    /// fast track's in large groups.
     #[must_use]
     pub fn due(&self, now: Instant, tail_bytes: usize) -> Instant {
         let pause = if tail_bytes < SMALL_BYTES { SMALL_PAUSE } else { PAUSE };
@@ -202,16 +201,16 @@ impl Pace {
         }
     }
 
-    /// Something was sealed.
+    /// Notes that a group was sealed.
     pub fn sealed(&mut self, now: Instant) {
         self.last = Some(now);
     }
 }
 
-/// What came on one stream since its last seal.
+/// The chunks of one stream since its last seal.
 #[derive(Debug, Default)]
 pub struct Unsealed {
-    /// Where it begins, once that is known.
+    /// The position of the first chunk, once it is known.
     begin: Option<Position>,
     chunks: Vec<Chunk>,
     bytes: usize,

@@ -1,20 +1,20 @@
-//! How much of a reliable track may be under way: as much as its links need to be busy, and no standing queue.
+//! The window of a reliable track: enough bytes in flight to keep its links busy, without a standing queue.
 //!
-//! What has been published and not consumed by everybody waits somewhere, and whatever is published next waits behind it.
-//! So the window follows the delay, from publishing an object to its being stable. It is measured once a round, the time
-//! that one window needs. The window grows while the delay stays near the least that was seen of late, and shrinks when it
-//! is longer. Now and then a part of the window shows what the least delay is with less of a queue.
+//! The window is delay-based, as in TCP Vegas. The delay runs from publishing an object to its being stable, and is
+//! measured once a *round*, the time that one window takes. The window grows while the delay stays near its recent
+//! minimum, and shrinks when the delay is longer. At intervals a smaller window measures that minimum anew, as BBR's
+//! ProbeRTT does.
 //!
-//! When nothing at all is consumed any more, there is no queue in the way: somebody has gone, and its claim stands for a
-//! while. Then the window grows with the time, so that the publisher goes on at its pace and the others notice nothing.
+//! If nothing at all is consumed, the cause is no queue but the claim of a lost reader. Then the window grows with
+//! time, so that the publisher keeps its pace and the other readers notice nothing.
 
 use std::time::{Duration, Instant};
 
 /// The first window goes to all children of a tree that does not fit its uplinks yet, and news of their moves waits behind it.
 pub(super) const FIRST_BYTES: usize = 64 * 1024;
-/// The smallest of those that follow.
+/// Least size of every window after the first.
 const LEAST_BYTES: usize = 128 * 1024;
-/// The delay may be this many times the least, and so much more.
+/// The delay may reach this factor times its minimum, plus the margin below.
 const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
 /// On busy links, objects and acknowledgements wait a little at each level.
@@ -22,15 +22,15 @@ const DELAY_OF_LEVEL: Duration = Duration::from_millis(6);
 /// By how much the window grows at least, and shrinks, in a round, once the delay was too long for the first time.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
-/// The least delay is that of this part of the time between two probes, or of twice as much.
+/// The minimum delay is taken over one to two times this share of the probe interval.
 const LEAST_OF: f64 = 0.8;
 /// From time to time this part of the window is tried.
 const PROBE_PART: f64 = 0.25;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
-/// A probe takes two rounds: on a long way it is made only after so many.
+/// Least rounds between probes. A probe costs two rounds, which matters on a long path.
 const PROBE_ROUNDS: u32 = 50;
 
-/// Nothing has been consumed for this time, and so many times the least delay: somebody has gone.
+/// A reader counts as lost when nothing was consumed for this time plus a multiple of the minimum delay.
 const STILL: Duration = Duration::from_millis(100);
 const STILL_DELAYS: u32 = 3;
 
@@ -46,9 +46,9 @@ pub struct Window {
     levels: u8,
     /// The object that this round began with, and when.
     round: Option<(u64, Instant)>,
-    /// When something was consumed last, or published while nothing was under way.
+    /// Time of the last consumption, or of a publication while nothing was in flight.
     moved: Option<Instant>,
-    /// What is consumed by everybody.
+    /// The id below which all readers have consumed everything.
     stable: u64,
     /// The publisher had to wait in this round, or nearly.
     limited: bool,
@@ -59,13 +59,13 @@ pub struct Window {
     since: Option<Instant>,
     /// About the last of them that was known, whatever way the track took then.
     usual: Option<Duration>,
-    /// When a part of the window is to be tried, and while it is: the window that follows, and how many rounds are left.
+    /// Time of the next probe. During a probe, `probing` has the window that follows and the rounds left.
     probe_at: Option<Instant>,
     probing: Option<(usize, u8)>,
 }
 
 impl Window {
-    /// A window of at most so many bytes.
+    /// A window of at most `most` bytes.
     #[must_use]
     pub fn new(most: usize) -> Self {
         Self {
@@ -115,7 +115,7 @@ impl Window {
         }
     }
 
-    /// An object of this length was published; so many bytes are under way with it.
+    /// Notes that object `id` of `length` bytes was published; `under_way` bytes are now in flight.
     pub fn on_published(&mut self, now: Instant, id: u64, length: usize, under_way: usize) {
         self.two_objects = self.two_objects.max(2 * length);
         self.round.get_or_insert((id, now));
@@ -125,7 +125,7 @@ impl Window {
         self.limited |= 2 * under_way > self.bytes();
     }
 
-    /// Everybody has consumed what is below this object.
+    /// Notes that all readers have consumed the objects below `stable`.
     pub fn on_stable(&mut self, now: Instant, stable: u64) {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.moved = Some(now);

@@ -130,8 +130,8 @@ impl Decoder {
     }
 }
 
-/// How many objects the run has that begins with object `id`, whose frame ends at `end`, and where it ends. What does not
-/// belong to it is left to be looked at for itself, so nothing is in a run that would not be taken alone.
+/// The number of objects and the end offset of the run that begins with object `id`, whose frame ends at `end`. A run
+/// holds only frames that would be accepted alone.
 fn run(buffer: &[u8], id: u64, mut end: usize) -> (u32, usize) {
     let mut count = 1;
     while let Some((next, flags, length)) = read_header(&buffer[end..]) {

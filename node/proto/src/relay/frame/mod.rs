@@ -53,7 +53,7 @@ pub enum Frame {
         reliable: bool,
         /// The publishing epoch.
         epoch: u64,
-        /// Where a reader begins who comes late. Only to a child that knows start points; by default it is `newest`.
+        /// The first object for a late reader. Sent only to a child that knows start points; the default is `newest`.
         late: Option<u64>,
     },
     /// Parent to child: the objects `from..to` will not come.
@@ -84,7 +84,7 @@ pub enum Frame {
     Mark(StartPoint),
     /// Parent to child: the end before this id is a pause. The source may come back.
     Pause(u64),
-    /// Child to parent: the child has so many lenders. Only to a parent that has told it to borrow.
+    /// Child to parent: the number of the child's lenders. Sent only to a parent that has told the child to borrow.
     Lenders(u8),
     /// Parent to child: the next chunk is to be borrowed. Only to a child that has told of lenders.
     Stub(Stub),
@@ -99,7 +99,7 @@ pub enum Frame {
 pub struct Chunk {
     /// The object; the first one of a run.
     pub id: u64,
-    /// How many objects it is of, whose ids follow one another. More than one only if each is whole.
+    /// The number of consecutive objects in the chunk. More than one only if each is whole.
     pub count: u32,
     /// Whether it is the object's first chunk.
     pub first: bool,
@@ -122,13 +122,13 @@ impl Chunk {
         self.wire.len() - self.count as usize * HEADER_BYTES
     }
 
-    /// How many objects begin with it.
+    /// The number of objects that begin in this chunk.
     #[must_use]
     pub const fn begun(&self) -> u32 {
         if self.first { self.count } else { 0 }
     }
 
-    /// How many objects are complete with it.
+    /// The number of objects that end in this chunk.
     #[must_use]
     pub const fn completed(&self) -> u32 {
         if self.last { self.count } else { 0 }
@@ -145,7 +145,7 @@ impl Chunk {
         })
     }
 
-    /// Its objects one by one.
+    /// The chunk's objects, each as a chunk of its own.
     pub fn singles(&self) -> impl Iterator<Item = Self> + '_ {
         let mut offset = 0;
         (0..self.count).map(move |_| {
@@ -174,7 +174,7 @@ impl Chunk {
         Self { id: self.id_at(offset), count: 1, first: self.first, last: self.last, wire }
     }
 
-    /// Where object `id` of a run begins, searched for from the frame at `offset` on.
+    /// The offset of object `id` in a run, searched from the frame at `offset` on.
     pub(super) fn offset_of(&self, id: u64, offset: usize) -> usize {
         if self.count == 1 {
             return if self.id < id { self.wire.len() } else { offset };
@@ -182,7 +182,7 @@ impl Chunk {
         offset_of(&self.wire, id, offset)
     }
 
-    /// What is left of a run from object `id` on, which is one of it. What is not a run, or begins there, is left whole.
+    /// The rest of a run from object `id` on. A chunk that is no run, or begins with `id`, is returned whole.
     pub(super) fn starting_with(&self, id: u64) -> Self {
         if id <= self.id || id >= self.end() {
             return self.clone();
@@ -192,7 +192,7 @@ impl Chunk {
         Self { id, count: self.count - before, wire, ..*self }
     }
 
-    /// Takes off the first objects that have no more than so many bytes together, but one at least and all but one at most.
+    /// Splits off the first objects of at most `bytes_max` together: at least one, and at most all but one.
     pub(super) fn split_front(&mut self, bytes_max: usize) -> Self {
         let (mut count, mut offset) = (1, self.frame_end(0));
         while count + 1 < self.count {
@@ -207,12 +207,12 @@ impl Chunk {
         front
     }
 
-    /// Whose frame begins at this offset.
+    /// The id of the object whose frame begins at `offset`.
     fn id_at(&self, offset: usize) -> u64 {
         read_header(&self.wire[offset..]).expect("whole frames").0
     }
 
-    /// Where the frame ends that begins at this offset.
+    /// The end of the frame that begins at `offset`.
     fn frame_end(&self, offset: usize) -> usize {
         if self.count == 1 {
             return self.wire.len();
@@ -277,7 +277,7 @@ impl Frame {
         }
     }
 
-    /// How many bytes [`Frame::encode`] appends.
+    /// The number of bytes that [`Frame::encode`] appends.
     #[must_use]
     pub fn wire_bytes(&self) -> usize {
         match self {
@@ -313,7 +313,7 @@ fn read_header(bytes: &[u8]) -> Option<(u64, u8, usize)> {
     Some((header.get_u64(), header.get_u8(), header.get_u32() as usize))
 }
 
-/// Where object `id` begins in whole frames that lie one after another, searched for from the frame at `offset` on.
+/// The offset of object `id` in consecutive whole `frames`, searched from the frame at `offset` on.
 pub(super) fn offset_of(frames: &[u8], id: u64, mut offset: usize) -> usize {
     while let Some((_, _, length)) = read_header(&frames[offset..]).filter(|(at, ..)| *at < id) {
         offset += HEADER_BYTES + length;

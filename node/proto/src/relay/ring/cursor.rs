@@ -78,7 +78,7 @@ impl Ring {
         self.entries.partition_point(|entry| !matches!(entry.what, Held::Open(_)) && entry.what.end() <= id)
     }
 
-    /// Since when the next thing for a reader has been here, if there is anything.
+    /// The arrival time of the reader's next entry, if there is one.
     #[must_use]
     pub fn waits_since(&self, cursor: &Cursor) -> Option<Instant> {
         let index = usize::try_from(cursor.entry.saturating_sub(self.evicted)).ok()?;
@@ -86,7 +86,7 @@ impl Ring {
         Some(entry.at)
     }
 
-    /// How much later the newest thing came than the next one for a reader.
+    /// The time between the arrivals of the reader's next entry and of the newest one.
     #[must_use]
     pub fn lags(&self, cursor: &Cursor) -> Duration {
         let newest = self.entries.back().map(|entry| entry.at);
@@ -94,7 +94,7 @@ impl Ring {
         lag.unwrap_or_default()
     }
 
-    /// Since when the oldest object is held.
+    /// The arrival time of the oldest object.
     #[must_use]
     pub fn holds_since(&self) -> Option<Instant> {
         self.entries.front().map(|entry| entry.at)

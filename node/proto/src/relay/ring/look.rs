@@ -6,7 +6,7 @@ use super::{Cursor, Held, Position, Ring};
 use crate::relay::frame::{self, Chunk};
 
 impl Cursor {
-    /// Whether it is that of a reader who verifies, and so gets whole groups.
+    /// Whether the reader verifies seals, and so gets whole groups.
     #[must_use]
     pub const fn is_verifying(&self) -> bool {
         self.seals.is_some()
@@ -40,8 +40,8 @@ impl Ring {
         Some(found)
     }
 
-    /// The frames of the chunk at a place, or of so many whole objects from there on; `None` unless they are held and have
-    /// this length. Runs need not be cut here as they are at the node that asks.
+    /// The frames of the chunk at `position`, or of `count` whole objects from there on; `None` unless they are held
+    /// and have `bytes` bytes. The asking node may have cut its runs differently.
     #[must_use]
     pub fn wire_at(&self, position: Position, count: u32, bytes: usize) -> Option<Bytes> {
         let entry = self.entries.get(self.index_of(position.id) + position.chunk as usize)?;

@@ -28,15 +28,14 @@ mod seals;
 #[cfg(test)]
 mod tests;
 
-/// What a gap counts as: it is an object and a frame like others, so that gaps alone fill no ring
-/// beyond its bounds.
+/// The size that a gap counts as, so that gaps alone cannot grow a ring beyond its bounds.
 const GAP_BYTES: usize = HEADER_BYTES + 8;
 
 /// A run is kept in pieces of at most this part of the ring, so that little more than what is over goes with the oldest.
 const RUN_PART: usize = 16;
 
-/// How much a ring keeps. The objects of a run go together: so it may be up to a run less than `bytes_max`, and up to a run
-/// more than `objects_min`.
+/// The limits of a ring. A run is evicted as a whole, so a ring may hold up to a run less than `bytes_max`, and up to a
+/// run more than `objects_min`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingConfig {
     /// Objects younger than this are kept, within `bytes_max`.
@@ -83,14 +82,14 @@ impl Position {
     }
 }
 
-/// What became of a chunk or gap.
+/// The result of pushing a chunk or a gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Push {
-    /// It was next, and is kept; of a run, what was not here already.
+    /// The chunk was the next one, and is stored; of a run, only the new part.
     Stored,
-    /// It is here already.
+    /// The ring has the chunk already.
     Duplicate,
-    /// Something before it is missing: the sender skipped without saying so.
+    /// An earlier chunk is missing: the sender skipped it without a gap.
     Skipped,
 }
 
@@ -138,7 +137,7 @@ impl Held {
         }
     }
 
-    /// What it counts as: bytes and objects.
+    /// The entry's size in bytes and objects.
     fn size(&self) -> (usize, usize) {
         match self {
             Self::Chunk(chunk) => (chunk.wire.len(), chunk.begun() as usize),
@@ -171,11 +170,11 @@ pub struct Ring {
     objects: usize,
     /// Objects below this are owed to nobody.
     keep_from: u64,
-    /// Whoever comes late begins with this object: it is kept while the node's rings have room.
+    /// The newest start point, which is kept while the node's rings have room.
     start: u64,
     /// Most bytes kept beside that, as the node's other rings leave it (see [`super::memory`]).
     share: usize,
-    /// Of a signed track.
+    /// The seals, on a signed track.
     seals: Option<Seals>,
 }
 
@@ -186,7 +185,7 @@ impl Ring {
         Self::with_seals(config, from, None)
     }
 
-    /// The same of a signed track.
+    /// As [`Ring::new`], for a signed track.
     #[must_use]
     pub const fn new_signed(config: RingConfig, from: u64) -> Self {
         Self::with_seals(config, from, Some(Seals::new(Position { id: from, chunk: 0 })))
@@ -208,7 +207,7 @@ impl Ring {
         }
     }
 
-    /// What comes next.
+    /// The position of the next chunk.
     #[must_use]
     pub const fn next(&self) -> Position {
         self.next
@@ -254,12 +253,12 @@ impl Ring {
         self.keep_from = id;
     }
 
-    /// Whoever comes late begins with this object.
+    /// Sets the newest start point, which is kept for late readers.
     pub const fn set_start(&mut self, id: u64) {
         self.start = id;
     }
 
-    /// Keeps no more than so many bytes from the next push or [`Ring::evict`] on, what is owed aside.
+    /// Limits the ring to `bytes` from the next push or [`Ring::evict`] on, apart from objects that are owed.
     pub fn set_share(&mut self, bytes: usize) {
         self.share = bytes.min(self.config.bytes_max);
     }
@@ -388,7 +387,7 @@ impl Ring {
         }
     }
 
-    /// What was taken out counts no longer.
+    /// Subtracts an evicted entry from the totals.
     fn forget(&mut self, what: &Held) {
         let (bytes, objects) = what.size();
         self.bytes -= bytes;

@@ -1,4 +1,4 @@
-//! What the origin publishes: small objects lie together in a run until somebody reads them.
+//! The origin's open run: small objects are gathered in one entry until a reader takes them.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! How far the seals of a signed track's ring reach, and what readers of whole groups get.
+//! The sealed part of a signed track's ring, and the reading of whole groups.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -8,7 +8,7 @@ use crate::relay::{
     seal::{Group, Seal, TAIL_BYTES_MAX},
 };
 
-/// Which entries a seal is for, counted over the ring's life.
+/// A seal and its range of entries, counted over the ring's life.
 #[derive(Debug, Clone)]
 struct Sealed {
     seal: Seal,
@@ -16,7 +16,7 @@ struct Sealed {
     end: u64,
 }
 
-/// How far the seals of a signed track reach.
+/// The seals of a signed track's ring.
 #[derive(Debug, Clone)]
 pub(super) struct Seals {
     held: VecDeque<Sealed>,
@@ -27,7 +27,7 @@ pub(super) struct Seals {
     next: Position,
     /// Bytes appended in the ring's life before that.
     appended: u64,
-    /// What was dropped since anybody asked.
+    /// The earliest place from which entries were dropped since [`Ring::take_cut`].
     cut: Option<Cut>,
 }
 
@@ -58,7 +58,7 @@ impl Seals {
         (self.entries, self.next, self.appended) = (entries, next, appended);
     }
 
-    /// So many entries were evicted in the ring's life.
+    /// Notes that `entries` entries have been evicted in the ring's life.
     pub(super) fn on_evicted(&mut self, entries: u64) {
         while self.held.front().is_some_and(|sealed| sealed.begin < entries) {
             self.held.pop_front();
@@ -175,7 +175,7 @@ impl Ring {
         self.seals.as_ref().is_none_or(Seals::ended)
     }
 
-    /// What the origin has to seal next.
+    /// The next group that the origin must seal.
     #[must_use]
     pub fn next_group(&self) -> Option<Group> {
         let seals = self.seals.as_ref()?;
@@ -248,7 +248,7 @@ impl Ring {
         }
     }
 
-    /// What was dropped since this was asked last: from which place on.
+    /// Takes the earliest place from which entries were dropped since the last call.
     pub fn take_cut(&mut self) -> Option<Cut> {
         self.seals.as_mut()?.cut.take()
     }

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use super::Stub;
 use crate::relay::{Frame, Integrity, Mode, Terms};
 
-/// While so many bytes or frames wait for a chunk before them, the parent's stream is not read.
+/// Most bytes and frames that wait for an earlier chunk. Beyond that, the parent's stream is not read.
 const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
 const HELD_FRAMES_MAX: usize = 8192;
-/// A lender that has owed a chunk for so long is passed over until it owes nothing, and others are asked.
+/// Timeout for a lender's chunk. A late lender is not asked again until it has caught up.
 const PATIENCE: Duration = Duration::from_millis(750);
 /// A chunk that nobody has is asked for again after this pause, so often. During a repair above, the rings of a signed track drop
 /// what is not sealed yet, and get it anew.
@@ -41,7 +41,7 @@ pub struct Merger {
     taken: u64,
     /// Numbers of the stubs for which somebody is to be asked.
     unasked: VecDeque<u64>,
-    /// Nobody is asked before then.
+    /// Earliest time of the next request.
     retry_at: Option<Instant>,
     /// The parent is among them, and is asked last.
     lenders: BTreeMap<PeerId, Lender>,
@@ -51,7 +51,7 @@ pub struct Merger {
 struct Held {
     frame: Frame,
     bytes: usize,
-    /// Who was asked for it, if it is a stub.
+    /// The peers that were asked for the chunk, if this is a stub.
     asked: Vec<PeerId>,
     retries: u8,
 }
@@ -81,7 +81,7 @@ impl Merger {
         }
     }
 
-    /// How many lenders the parent may count on; none unless it can be asked itself.
+    /// The number of lenders that the parent may count on; 0 unless the parent itself can be asked.
     #[must_use]
     pub fn lenders(&self) -> u8 {
         let others = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
@@ -130,7 +130,7 @@ impl Merger {
         }
     }
 
-    /// When [`Merger::poll_ask`] wants to be called although nothing has come.
+    /// The time at which [`Merger::poll_ask`] must be called, even if nothing arrives.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.next_late().map(|(at, _)| at).into_iter().chain(self.retry_at).min()
@@ -184,7 +184,7 @@ impl Merger {
         Some(held.frame)
     }
 
-    /// Gives a stub to whoever was asked for the fewest bytes, and not for this one.
+    /// Assigns a stub to the lender that was asked for the fewest bytes, among those not in `asked`.
     fn choose(&mut self, now: Instant, number: u64, stub: &Stub, asked: &[PeerId]) -> Option<PeerId> {
         let parent = self.parent;
         let is_open = |lender: &Lender| !lender.is_late && lender.owes.len() < 2 * HELD_FRAMES_MAX;
@@ -217,7 +217,7 @@ impl Merger {
         }
     }
 
-    /// Who is late next, and when. The parent never is: the tree watches it.
+    /// The next lender to time out, and its deadline. The parent has none: the tree watches it.
     fn next_late(&self) -> Option<(Instant, PeerId)> {
         let watched = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
         watched.filter_map(|(peer, lender)| Some((lender.owes.front()?.1 + PATIENCE, *peer))).min()

@@ -18,7 +18,7 @@ pub use stub::Stub;
 
 use super::{Frame, Track};
 
-/// What a lender answers to a stub: the chunk, or no bytes if it is not held.
+/// A lender's answer to a stub: the chunk, or no bytes if the ring lacks it.
 #[must_use]
 pub fn lend(track: &Track, stub: &Stub) -> Frame {
     Frame::Lent(track.ring().wire_at(stub.position, stub.count, stub.bytes as usize).unwrap_or_default())

@@ -16,12 +16,12 @@ pub(in crate::relay) struct Splitter {
     lenders: u8,
     /// Bytes that are still to be left out, times 2*n* + 2.
     owed: i64,
-    /// How many chunks of its object are before the next one.
+    /// The index of the next chunk within its object.
     index: u32,
 }
 
 impl Splitter {
-    /// The child has so many lenders now.
+    /// Sets the number of the child's lenders.
     pub(in crate::relay) fn set_lenders(&mut self, lenders: u8) {
         (self.lenders, self.owed) = (lenders.min(LENDERS_MAX), 0);
     }

@@ -1,4 +1,4 @@
-//! What stands in a stream for a chunk that is to be borrowed.
+//! The stub: a placeholder in a stream for a chunk that the child must borrow.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -23,7 +23,7 @@ impl Stub {
     /// Payload bytes of its frame.
     pub(in crate::relay) const BYTES: usize = 45;
 
-    /// The stub of a chunk that has so many of its object before it.
+    /// The stub of `chunk`, which has the given `index` within its object.
     pub(in crate::relay) fn of(index: u32, chunk: &Chunk) -> Self {
         let (position, hash) = (Position { id: chunk.id, chunk: index }, blake3::hash(&chunk.wire).into());
         Self { position, count: chunk.count, last: chunk.last, bytes: chunk.wire.len() as u32, hash }

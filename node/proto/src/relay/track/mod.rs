@@ -39,7 +39,7 @@ pub struct TrackConfig {
     /// Most bytes of a reliable track that may be published and not yet stable; how many it are follows the delay (see
     /// [`Window`]). An object larger than that is published when everything before it is stable.
     pub window_bytes: usize,
-    /// How long a lost reader keeps its claim on a reliable track.
+    /// Time for which a lost reader keeps its claim on a reliable track.
     pub hold: Duration,
     /// A reader of a reliable track that consumes nothing of what is there for this long is cut off.
     pub laggard: Duration,
@@ -59,7 +59,7 @@ impl Default for TrackConfig {
     }
 }
 
-/// Where the stored chunks came from, for measuring the gap of a repair.
+/// A change of the delivering parent, for measuring the gap of a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Switch {
     /// The ticket of the parent that delivered first after another.
@@ -97,13 +97,13 @@ pub struct Track {
     gap_end: Option<u64>,
     /// The end is a pause.
     paused: bool,
-    /// Somebody who followed the track before it began has no place in its tree yet.
+    /// A node that followed the track before it began has no parent yet.
     awaited: bool,
-    /// Somebody who had a place looks for another: nothing more becomes stable.
+    /// A node has lost its parent and seeks another, so nothing more becomes stable.
     orphans: bool,
     /// The tree is being built.
     forming: bool,
-    /// Until when the origin waits for its first child.
+    /// End of the origin's wait for its first child.
     expects_child: Option<Instant>,
     readers: BTreeMap<ReaderId, Reader>,
     next_reader: u64,
@@ -116,7 +116,7 @@ pub struct Track {
     hurried: bool,
     counters: Counters,
     last_stored: Option<(Instant, u64)>,
-    /// What the streams of the last parents have brought: ticket, and the id after the newest object.
+    /// For each recent parent's stream: its ticket, and the id after its newest object.
     brought: VecDeque<(u64, u64)>,
     switch: Option<Switch>,
 }
@@ -131,7 +131,7 @@ impl Track {
         Self::with_role(config, mode, Integrity::None, from, false)
     }
 
-    /// The same of a track that its origin signs.
+    /// As [`Track::new`], for a track that its origin signs.
     #[must_use]
     pub fn new_signed(config: TrackConfig, mode: Mode, from: u64) -> Self {
         Self::with_role(config, mode, Integrity::Signed, from, false)
@@ -143,7 +143,8 @@ impl Track {
         Self::with_role(config, mode, Integrity::None, 0, true)
     }
 
-    /// The same of a track that this node signs: whoever calls [`Track::publish`] sees to [`Track::next_group`].
+    /// As [`Track::new_origin`], for a signed track. The caller of [`Track::publish`] must seal each
+    /// [`Track::next_group`].
     #[must_use]
     pub fn new_signing_origin(config: TrackConfig, mode: Mode) -> Self {
         Self::with_role(config, mode, Integrity::Signed, 0, true)
@@ -184,7 +185,7 @@ impl Track {
         track
     }
 
-    /// What happens to readers that cannot keep up.
+    /// The treatment of readers that cannot keep up.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
@@ -222,7 +223,7 @@ impl Track {
         self.paused && self.end.is_some()
     }
 
-    /// Where readers may begin.
+    /// The start points for late readers.
     #[must_use]
     pub const fn marks(&self) -> &Marks {
         &self.marks
@@ -304,7 +305,7 @@ impl Track {
         }
     }
 
-    /// What the streams of the last parents have brought, new or not: ticket, and the id after the newest object.
+    /// For each recent parent's stream: its ticket, and the id after its newest object, duplicates included.
     pub fn brought(&self) -> impl Iterator<Item = (u64, u64)> {
         self.brought.iter().copied()
     }
@@ -371,13 +372,13 @@ impl Track {
         self.after_cut();
     }
 
-    /// Drops what is not sealed: whoever sent it was found to lie.
+    /// Drops the unsealed tail, because its sender has lied.
     pub fn drop_tail(&mut self) {
         self.ring.drop_tail();
         self.after_cut();
     }
 
-    /// Whoever has read what was dropped is to be told so.
+    /// Schedules a retraction for each reader that has read dropped chunks.
     fn after_cut(&mut self) {
         let Some(cut) = self.ring.take_cut() else {
             return;

@@ -62,12 +62,12 @@ impl Track {
         self.window.set_way(links, levels);
     }
 
-    /// Whether its publisher waits for those who read, so that they are to say soon what they have consumed.
+    /// Sets whether the publisher waits for acknowledgements, which are then sent sooner.
     pub const fn set_hurried(&mut self, hurried: bool) {
         self.hurried = hurried;
     }
 
-    /// Keeps no more than so many bytes, what is owed aside; a reliable track is published no further ahead either.
+    /// Limits the ring to `bytes`, apart from objects that are owed. The window of a reliable track has the same limit.
     pub fn set_share(&mut self, bytes: usize) {
         self.ring.set_share(bytes);
     }
@@ -83,7 +83,7 @@ impl Track {
         self.end = Some(self.ring.next().id);
     }
 
-    /// The origin's end if the source may come back: whoever reads waits for the next publication.
+    /// Ends the publication with a pause: the source may come back, and readers wait for the next publication.
     pub fn pause(&mut self) {
         self.paused = true;
         self.finish();
@@ -139,7 +139,7 @@ impl Track {
         self.awaited
     }
 
-    /// What the origin of a signed track has to seal next.
+    /// The next group that the origin of a signed track must seal.
     #[must_use]
     pub fn next_group(&self) -> Option<Group> {
         self.ring.next_group()

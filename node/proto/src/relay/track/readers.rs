@@ -1,4 +1,4 @@
-//! The readers of a track: children and subscribers, what they are owed, and what becomes of those that do not take it.
+//! The readers of a track, children and subscribers: their positions, their claims, and the treatment of slow ones.
 
 use std::{
     collections::VecDeque,
@@ -17,16 +17,16 @@ use crate::relay::{
 /// Most claims of lost readers kept at a time; the oldest gives way.
 const HOLDS_MAX: usize = 64;
 
-/// For so long after a child was lost, what is known of its place may be older than that.
+/// Time after the loss of a child in which its row may still show the old place.
 const NEWS: Duration = Duration::from_millis(300);
 
 /// A child that is so far behind the newest object lets those wait that are deferred.
 const LAG: Duration = Duration::from_millis(100);
 
-/// Where a reader starts.
+/// The first object of a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// Of a track with start points with the newest of them, of others with the next object.
+    /// With the newest start point, or with the next object if the track has none.
     Latest,
     /// With the newest start point, or the newest object.
     Newest,
@@ -44,11 +44,11 @@ pub enum Start {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReaderId(u64);
 
-/// Who claims what a child has not consumed: a peer, and which of its processes. One that was started again knows nothing of
-/// those who were below it.
+/// The owner of a child's claim: a peer, and the instance of its process. A restarted peer knows nothing of its former
+/// subtree.
 pub type Owner = (PeerId, u64);
 
-/// Who reads.
+/// The kind of a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReaderKind {
     /// A child, with all below it.
@@ -57,7 +57,7 @@ pub enum ReaderKind {
     Local,
 }
 
-/// What a reader gets.
+/// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Read {
     /// The next frame: a chunk or a gap.
@@ -73,7 +73,7 @@ pub enum Read {
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) kind: ReaderKind,
-    /// Whose claim it is, if somebody may be back with it.
+    /// The owner of the claim, if that peer may reconnect.
     owner: Option<Owner>,
     pub(super) cursor: Cursor,
     opened: Instant,
@@ -84,23 +84,23 @@ pub(super) struct Reader {
     claimed: u64,
     /// `acked` grew while reading.
     caught_up: bool,
-    /// When `acked` last grew, or the reader had nothing left to consume.
+    /// Time at which `acked` last grew, or the reader had nothing left to consume.
     moved: Instant,
     cut_off: bool,
-    /// Its claim does not count for now.
+    /// The reader's claim is suspended.
     lapsed: bool,
-    /// It gets what the other children leave.
+    /// The reader gets only the bandwidth that the other children leave.
     deferred: bool,
     /// From here on it has to be told that what it read is void.
     pub(super) retract: Option<Position>,
-    /// It gets the header before the next object.
+    /// The reader gets the header before its next object.
     wants_header: bool,
     /// The first object that it got, and the id after the header that it got for itself.
     began: u64,
     headed: u64,
     /// Goes before what comes next.
     before: VecDeque<Chunk>,
-    /// It is to go on with this start point.
+    /// The start point to which the reader must skip.
     skip_to: Option<u64>,
 }
 
@@ -108,7 +108,7 @@ pub(super) struct Reader {
 #[derive(Debug)]
 pub(super) struct Hold {
     owner: Option<Owner>,
-    /// It has consumed what is below this id.
+    /// The id below which the lost reader had consumed everything.
     acked: u64,
     since: Instant,
 }
@@ -210,8 +210,8 @@ impl Track {
         (name, id)
     }
 
-    /// Where a reader begins who wants the oldest object of a live track: with a start point, if it has any. Of one whose
-    /// beginning is still here, with that.
+    /// The start for [`Start::Oldest`]: the oldest start point of a live track whose beginning is evicted, otherwise
+    /// the oldest object.
     fn oldest_start(&self) -> u64 {
         let oldest = self.ring.oldest();
         let start = || self.marks.oldest(&self.ring).filter(|_| self.mode == Mode::Live && oldest > 0);
@@ -224,8 +224,8 @@ impl Track {
         next.saturating_sub(1).max(self.ring.oldest()).min(next)
     }
 
-    /// Where a child begins that knows start points, and where those that come late begin there: with what they want to see at
-    /// once, the newest start point or the newest object.
+    /// The start of a child that knows start points, and the first object for late readers at that child: the newest
+    /// start point or the newest object.
     #[must_use]
     pub fn late_start(&self, start: Start) -> (Start, u64) {
         let newest = self.newest();
@@ -315,8 +315,8 @@ impl Track {
         deferred && self.readers.values().filter(first).any(|reader| self.ring.lags(&reader.cursor) > LAG)
     }
 
-    /// The next thing for a reader, in whole runs; to a live subscriber one object after the other, since it may still
-    /// miss those that it has not taken. A name that is not open reads [`Read::CutOff`].
+    /// A reader's next frame, in whole runs. A live subscriber gets single objects, since it may still have to skip the
+    /// rest of a run. An unknown `name` reads [`Read::CutOff`].
     pub fn read(&mut self, name: ReaderId) -> Read {
         if self.waits_for_others(name) {
             return Read::Wait;
@@ -367,7 +367,7 @@ impl Track {
         }
     }
 
-    /// What is stable tells the window how long that took.
+    /// Reports the stable mark to the window, which measures the delay.
     fn follow_delay(&mut self, now: Instant) {
         if self.origin && self.mode == Mode::Reliable {
             self.window.on_stable(now, self.stable);
@@ -399,15 +399,15 @@ impl Track {
         readers.chain(held).min().unwrap_or(u64::MAX).min(self.ring.verified().id)
     }
 
-    /// How long the next thing for a reader has been here that it has not read.
+    /// The time for which a reader's next entry has been waiting.
     #[must_use]
     pub fn behind(&self, now: Instant, name: ReaderId) -> Duration {
         let since = self.readers.get(&name).and_then(|reader| self.ring.waits_since(&reader.cursor));
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// How far a reader can be behind at most, because older objects of a live track are let go; `None` if they are kept for
-    /// those who need them.
+    /// The age of a live ring's oldest object, which bounds a reader's lag; `None` on a reliable track, which keeps
+    /// owed objects.
     #[must_use]
     pub fn reach(&self, now: Instant) -> Option<Duration> {
         let since = self.ring.holds_since().filter(|_| self.mode == Mode::Live)?;
