@@ -1,7 +1,7 @@
-//! What a copy keeps of files beside their content: dates, and modes that keep other users out.
+//! The attributes that a copy keeps of files: dates, and modes that keep other users out.
 //!
-//! Attributes are no part of a manifest, so they do not change a package's id. They travel beside it, and are not checked
-//! against anything: the worst that wrong ones do is to misdate files or to make them private.
+//! Attributes are no part of a manifest, so they do not change a package's id. They travel beside it and are not
+//! verified: wrong ones can only misdate files or make them private.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
-//! Who made a package, and which package an update may therefore take.
+//! The authors of a package, which decide the package that an update may take.
 //!
-//! The author of a package is a node in whose library somebody made its folder by hand. Nodes that fetch the package
-//! remember its authors and tell them to others. Nothing is signed: this guards against accidents, not against peers
-//! that lie.
+//! An author is a node in whose library a user made the package's folder by hand. Nodes that fetch the package remember
+//! its authors and pass them on. Nothing is signed: this guards against accidents, not against peers that lie.
 
 use std::cmp::Ordering;
 
@@ -59,10 +58,10 @@ pub fn merge(known: &mut Vec<Author>, more: impl IntoIterator<Item = Author>) {
     }
 }
 
-/// What is known of where a package comes from.
+/// The known origin of a package.
 #[derive(Debug, Clone, Default)]
 pub struct Provenance {
-    /// Who made it; empty if only nodes of version 0.1.0 have it, which do not say.
+    /// The authors; empty if only nodes of version 0.1.0 have the package, since they name none.
     pub authors: Vec<Author>,
     /// Peers that offer all of it now.
     pub holders: Vec<PeerId>,
@@ -71,7 +70,7 @@ pub struct Provenance {
 /// The package that is to be updated.
 #[derive(Debug, Clone, Default)]
 pub struct Current {
-    /// Its authors and holders.
+    /// The package's authors and holders.
     pub provenance: Provenance,
     /// Peers that had it when it was fetched, and are in the mesh now.
     pub sources: Vec<PeerId>,

@@ -8,13 +8,13 @@ use super::piece::Piece;
 #[derive(Clone, PartialEq, Eq)]
 pub struct PieceSet {
     words: Box<[u64]>,
-    /// How many pieces the package has.
+    /// The number of pieces in the package.
     len: u32,
-    /// How many are in the set.
+    /// The number of pieces in the set.
     count: u32,
 }
 
-/// Bytes that are no set of pieces of this package; whoever sent them is at fault.
+/// Bytes that are no valid set of this package's pieces; the sender is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a set of {0} pieces")]
 pub struct InvalidPieceSet(pub u32);
@@ -36,13 +36,13 @@ impl PieceSet {
         set
     }
 
-    /// How many pieces the package has.
+    /// The number of pieces in the package.
     #[must_use]
     pub const fn len(&self) -> u32 {
         self.len
     }
 
-    /// How many pieces are in the set.
+    /// The number of pieces in the set.
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count

@@ -27,7 +27,7 @@ pub fn header(package: PackageId) -> Vec<u8> {
     [&MAGIC[..], &package.0].concat()
 }
 
-/// Largest journal of a package with so many pieces, in bytes.
+/// Largest journal of a package of `pieces` pieces, in bytes.
 #[must_use]
 pub fn bytes_max(pieces: u32) -> u64 {
     HEADER_BYTES as u64 + u64::from(pieces) * (4 + RANGE_BYTES + HASH_BYTES) as u64
@@ -88,7 +88,7 @@ fn hash(package: PackageId, offset: u64, payload: &[u8]) -> [u8; HASH_BYTES] {
 #[derive(Debug, Default)]
 pub struct Checkpoint {
     bytes: u64,
-    /// When the first of them was written.
+    /// Time at which the first of these pieces was written.
     since: Option<Instant>,
 }
 
@@ -116,7 +116,7 @@ impl Checkpoint {
         self.bytes >= CHECKPOINT_BYTES || self.poll_timeout().is_some_and(|due| due <= now)
     }
 
-    /// When it is time at the latest; `None`: there is nothing.
+    /// The deadline of the next checkpoint; `None` if no piece waits.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.since.map(|since| since + CHECKPOINT_AFTER)

@@ -7,29 +7,28 @@
 
 use std::time::{Duration, Instant};
 
-/// So long an object may wait.
+/// Longest acceptable wait of a live object.
 const LONG: Duration = Duration::from_millis(10);
-/// What is sent after an object waited long, and after a track began, whose needs are not known yet, of what was sent
-/// before.
+/// Factor on the rate of packages after a long wait, and at the start of a track whose needs are unknown.
 const CUT: f64 = 0.5;
 const CUT_FIRST: f64 = 0.25;
-/// What was cut shows after this long.
+/// Least interval between cuts: the time that a cut needs to take effect.
 const CUT_EVERY: Duration = Duration::from_millis(100);
-/// What is sent more each second while nothing waits, of what is sent; near the rate at which objects waited, which
-/// it must not try again and again.
+/// Relative growth of the rate each second while no object waits. It is slower near the rate of the last wait, so that
+/// this rate is not hit again and again.
 const GROWTH: f64 = 0.4;
 const GROWTH_NEAR: f64 = 0.02;
-/// That near, of the rate at which objects waited.
+/// The share of that rate from which the growth is slower.
 const NEAR: f64 = 0.75;
 /// Least rate, in bytes a second.
 const RATE_MIN: f64 = 256.0 * 1024.0;
-/// Objects that wait so long at the least rate do not wait because of packages.
+/// If objects wait for this long at the least rate, packages are not the cause.
 const VAIN: Duration = Duration::from_secs(3);
-/// How long that is remembered.
+/// Time for which that finding holds.
 const VAIN_FOR: Duration = Duration::from_secs(10);
-/// No live track is fed any more when none was for so long.
+/// Time without a live object after which packages are no longer paced.
 const FORGET: Duration = Duration::from_secs(2);
-/// The rate so far is that of this time.
+/// The period over which the present rate is measured.
 const WINDOW: Duration = Duration::from_millis(200);
 /// Longest wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -44,14 +43,14 @@ pub struct Pace {
     /// Bytes a second that went in the last window, and the window that is under way.
     measured: f64,
     window: (Instant, u64),
-    /// When what was sent so far would have gone at the rate.
+    /// Time at which all bytes so far would have been sent at the rate.
     due: Instant,
     /// A live track was fed.
     fed: Option<Instant>,
     /// The rate was changed.
     cut: Instant,
     grown: Instant,
-    /// Since when objects wait although the rate is the least.
+    /// Time since which objects wait although the rate is the least.
     vain_since: Option<Instant>,
     vain_until: Instant,
 }
@@ -76,7 +75,7 @@ impl Pace {
         }
     }
 
-    /// Objects of a live track went on their way to a child after they waited for so long.
+    /// Notes that objects of a live track were sent to a child after a wait of `waited`.
     pub fn handle_live(&mut self, now: Instant, waited: Duration) {
         let begins = self.fed.replace(now).is_none_or(|fed| now.saturating_duration_since(fed) >= FORGET);
         let long = waited >= LONG;
@@ -101,7 +100,7 @@ impl Pace {
         }
     }
 
-    /// How long to wait before these bytes of a package are sent.
+    /// The delay before `bytes` of a package may be sent.
     pub fn handle_bulk(&mut self, now: Instant, bytes: u64) -> Duration {
         self.measure(now, bytes);
         if self.fed.is_none_or(|fed| now.saturating_duration_since(fed) >= FORGET) {

@@ -12,49 +12,49 @@ pub const PART_BYTES_MAX: usize = 255;
 /// First parts that no path of a package has: what a node keeps beside a package's files goes there. They are
 /// compared without case, and whatever begins with [`OWN_PREFIX`] is the node's, too.
 pub const RESERVED_ROOTS: [&str; 1] = ["local"];
-/// What the names of a node's own files and folders begin with.
+/// The prefix of the names of a node's own files and folders.
 pub const OWN_PREFIX: &str = ".banyan";
-/// What stands for an empty folder in a manifest: an empty file of this name in it, and nothing else.
+/// The name of the empty file that stands for an empty folder in a manifest.
 pub const EMPTY_FOLDER: &str = ".banyan-folder";
 
 /// Device names of Windows, which means them whatever the extension.
 const DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 
-/// A valid path of a file in a package: parts with `/` between them, below the package's folder whoever reads
-/// it. Ordered by its bytes.
+/// A valid path of a file in a package: parts separated by `/`, below the package's folder on every system. Ordered by
+/// its bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PackagePath(Box<str>);
 
-/// A path that no package may have; whoever wrote it is at fault.
+/// A path that no package may have; its writer is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("path {path:?} {rule}")]
 pub struct InvalidPath {
     /// The path as given, cut to 160 characters.
     pub path: String,
-    /// What is wrong with it.
+    /// The broken rule.
     pub rule: PathRule,
 }
 
 /// Rules of [`PackagePath`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PathRule {
-    /// It has more than [`PATH_BYTES_MAX`] bytes.
+    /// The path has more than [`PATH_BYTES_MAX`] bytes.
     #[error("is longer than 4096 bytes")]
     Long,
     /// One part has more than [`PART_BYTES_MAX`] bytes.
     #[error("has a part longer than 255 bytes")]
     PartLong,
-    /// It is empty, absolute, ends with a slash or has two in a row.
+    /// The path is empty or absolute, ends with a slash, or has two in a row.
     #[error("is absolute or has an empty part")]
     Empty,
     /// A part is `.` or `..`.
     #[error("has a part that is . or ..")]
     Dots,
-    /// It holds a control character.
+    /// The path holds a control character.
     #[error("has a control character")]
     Control,
-    /// It holds a backslash, or a part begins like a drive, `C:`.
+    /// The path holds a backslash, or a part begins like a drive, `C:`.
     #[error("has a backslash or a drive")]
     Windows,
     /// A part is a device's name on Windows.
@@ -83,7 +83,7 @@ impl PackagePath {
         &self.0
     }
 
-    /// Its parts, one or more: folders, and the file's name at the end.
+    /// The path's parts: folders, then the file's name.
     pub fn parts(&self) -> impl Iterator<Item = &str> {
         self.0.split('/')
     }

@@ -23,18 +23,18 @@ pub type Hash = [u8; 32];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Piece(pub u32);
 
-/// Where a piece lies.
+/// The location of a piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
     /// Index of the file in the manifest.
     pub file: usize,
-    /// Where it begins in the file, in bytes.
+    /// The piece's offset in the file, in bytes.
     pub offset: u64,
-    /// Its bytes, 1 to [`PIECE_BYTES`].
+    /// The piece's size, 1 to [`PIECE_BYTES`].
     pub bytes: u32,
 }
 
-/// Bytes that are not the piece; whoever sent them is at fault, or the disk that they were read from.
+/// Bytes that do not match the piece; the sender or the disk is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PieceError {
     /// The package has no such piece.
@@ -43,11 +43,11 @@ pub enum PieceError {
     /// The piece has another size.
     #[error("piece {piece} has {expected} bytes, not {found}")]
     Length {
-        /// Its number.
+        /// The piece's number.
         piece: u32,
-        /// Its bytes.
+        /// The piece's size.
         expected: u32,
-        /// What came.
+        /// The number of bytes received.
         found: usize,
     },
     /// The piece has other bytes.
@@ -55,7 +55,7 @@ pub enum PieceError {
     Hash(u32),
 }
 
-/// How many pieces a file of this size has.
+/// The number of pieces in a file of `file_bytes`.
 #[must_use]
 pub const fn count(file_bytes: u64) -> u64 {
     file_bytes.div_ceil(PIECE)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::path::PackagePath;
 
-/// What the sentinel is called unless the library says otherwise.
+/// The default name of the sentinel.
 pub const SENTINEL: &str = "version.ini";
 /// Largest sentinel that is read, in bytes.
 pub const SENTINEL_BYTES_MAX: usize = 64 * 1024;
@@ -13,16 +13,16 @@ pub const TITLE_BYTES_MAX: usize = 256;
 /// Longest version, in bytes.
 pub const VERSION_BYTES_MAX: usize = 128;
 
-/// What a package is called.
+/// A package's name and version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Title {
-    /// Its name, for people.
+    /// The name, for people.
     pub name: String,
-    /// Its version.
+    /// The version.
     pub version: String,
 }
 
-/// A title that is none; whoever wrote the sentinel is at fault.
+/// An invalid title; the sentinel's writer is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TitleError {
     /// The sentinel is too large.
@@ -34,7 +34,7 @@ pub enum TitleError {
     /// The name or version is missing, too long or has control characters.
     #[error("{0} is empty, too long, or has control characters")]
     Field(&'static str),
-    /// What should name a sentinel is no name of a file.
+    /// The given name of the sentinel is no file name.
     #[error("the sentinel {0:?} is not the name of a file in the package's folder")]
     Name(String),
 }
@@ -139,7 +139,7 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TitleError> {
     Ok(text.into())
 }
 
-/// What Windows calls ANSI in western Europe and America. Bytes that it lacks become control characters.
+/// Decodes Windows-1252, the "ANSI" of western Europe and America. Undefined bytes become control characters.
 fn decode_windows_1252(bytes: &[u8]) -> String {
     const FROM_80: [char; 32] = [
         '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}', '‘',

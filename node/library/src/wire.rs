@@ -33,7 +33,7 @@ pub const ZEROS_BYTES: usize = BLOCK_HEAD_BYTES + 4;
 /// Bytes of a chunk before those of what it is a part of.
 pub const CHUNK_HEAD_BYTES: usize = 8;
 
-/// What the peer sent is not of this protocol.
+/// The peer has violated the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// No kind of frame has this number.
@@ -45,12 +45,12 @@ pub enum WireError {
     /// A control frame cannot be read.
     #[error("a control frame that cannot be read: {0}")]
     Malformed(String),
-    /// It answers what was not asked, or otherwise than what was asked.
+    /// The peer answers a question that was not asked, or in the wrong form.
     #[error("{0}")]
     Unasked(&'static str),
 }
 
-/// What follows in a frame.
+/// The kind of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A message.
@@ -59,20 +59,20 @@ pub enum Kind {
     Chunk,
     /// Bytes of a piece.
     Block,
-    /// How many bytes of a piece are zero.
+    /// A number of zero bytes of a piece.
     Zeros,
 }
 
 /// How a frame begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// What it is.
+    /// The frame's kind.
     pub kind: Kind,
     /// Bytes that follow.
     pub bytes: u32,
 }
 
-/// What is asked.
+/// A request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     /// The catalog with this digest. Answered by a blob.
@@ -91,7 +91,7 @@ pub enum Ask {
     /// Take this package. Answered by [`Answer::Push`] whenever the state changes, and by [`Answer::Has`] as pieces
     /// come, until [`Ask::Unfollow`].
     Push(u64, Offer),
-    /// Everybody is ready: install what was pushed.
+    /// All targets are ready: install the pushed package.
     Install(u64),
     /// Do not take it any more, and remove what has come, unless it is in place.
     Withdraw(u64),
@@ -100,11 +100,11 @@ pub enum Ask {
 /// A package that is pushed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// Which.
+    /// The package's id.
     pub package: PackageId,
-    /// What it is called.
+    /// The package's name.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
     /// Whether to install it, but not before [`Ask::Install`].
     pub install: bool,
@@ -112,35 +112,35 @@ pub struct Offer {
     pub peers: Vec<PeerId>,
 }
 
-/// How far a peer is with what was pushed to it.
+/// A peer's progress with a pushed package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PushState {
-    /// It fetches.
+    /// The peer is fetching.
     Fetching,
     /// All is there, and waits for [`Ask::Install`].
     Ready,
-    /// It is in place; installed, if it was to be.
+    /// The package is in place, and installed if that was asked.
     Done,
-    /// It does not take it, and why.
+    /// The peer refuses, for this reason.
     Refused(String),
-    /// It could not be fetched or put in place, and why.
+    /// Fetching or placing the package failed, for this reason.
     Failed(String),
 }
 
-/// What is answered.
+/// An answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// So many bytes come in chunks.
+    /// The request's id, and the number of bytes that follow in chunks.
     Blob(u64, u64),
     /// More pieces are there: ranges, by the first and the one after the last.
     Has(u64, Vec<(u32, u32)>),
     /// Nothing more comes by a request; what is missing is not there.
     End(u64),
-    /// A request will not be served; ask again after so many milliseconds.
+    /// The request is not served; the peer may ask again after the given milliseconds.
     Busy(u64, u32),
-    /// What was asked for is not there, or no more.
+    /// The requested item is not there, or no longer.
     Gone(u64),
-    /// How far it is with what was pushed.
+    /// The peer's progress with a pushed package.
     Push(u64, PushState),
 }
 
@@ -151,7 +151,7 @@ pub struct Block {
     pub id: u64,
     /// The piece.
     pub piece: u32,
-    /// Where the bytes begin in the piece.
+    /// The block's offset in the piece.
     pub offset: u32,
 }
 
@@ -239,13 +239,13 @@ pub fn put_chunk(out: &mut Vec<u8>, id: u64, bytes: &[u8]) {
 }
 
 impl Block {
-    /// Appends the beginning of a frame with so many bytes of a piece, at most [`BLOCK_BYTES`], which follow.
+    /// Appends the head of a frame with `bytes` of a piece, at most [`BLOCK_BYTES`]. The caller appends the bytes.
     pub fn put(&self, out: &mut Vec<u8>, bytes: u32) {
         put_head(out, Kind::Block, BLOCK_HEAD_BYTES + bytes as usize);
         self.put_fields(out);
     }
 
-    /// Appends a frame that stands for so many bytes of a piece that are zero, at most [`BLOCK_BYTES`].
+    /// Appends a frame that stands for `bytes` zeros of a piece, at most [`BLOCK_BYTES`].
     pub fn put_zeros(&self, out: &mut Vec<u8>, bytes: u32) {
         put_head(out, Kind::Zeros, ZEROS_BYTES);
         self.put_fields(out);
@@ -277,7 +277,7 @@ impl Block {
     }
 }
 
-/// Something that comes in chunks.
+/// An answer that arrives in chunks.
 #[derive(Debug, Default)]
 pub struct Blob {
     expected: Option<usize>,
@@ -285,10 +285,10 @@ pub struct Blob {
 }
 
 impl Blob {
-    /// So many bytes will come; `most` is what the thing may have.
+    /// Announces that `bytes` will come, of at most `most` allowed.
     ///
     /// # Errors
-    /// [`WireError::Unasked`]: it is too large, or was announced before.
+    /// [`WireError::Unasked`]: the blob is too large, or was announced before.
     pub fn expect(&mut self, bytes: u64, most: usize) -> Result<(), WireError> {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= most && self.expected.is_none());
         self.expected = Some(bytes.ok_or(WireError::Unasked("more than may come"))?);

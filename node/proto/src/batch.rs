@@ -1,4 +1,4 @@
-//! What is written in one go.
+//! A batch of buffers for one vectored write.
 
 use bytes::{Bytes, BytesMut};
 
@@ -9,7 +9,7 @@ pub const COPY_BELOW_BYTES: usize = 16 * 1024;
 #[derive(Debug, Default)]
 pub struct Batch {
     parts: Vec<Bytes>,
-    /// What is copied together, after `parts`.
+    /// Small frames, copied together; they follow `parts`.
     small: BytesMut,
     bytes: usize,
 }
@@ -27,7 +27,7 @@ impl Batch {
         self.bytes == 0
     }
 
-    /// Makes room for so many bytes of small frames at once. If all that was taken out before is gone, that is the same memory.
+    /// Reserves `bytes` for small frames. The memory is reused if all earlier batches were dropped.
     pub fn reserve(&mut self, bytes: usize) {
         self.small.reserve(bytes);
     }

@@ -1,4 +1,4 @@
-//! How long something would be if it were written.
+//! The encoded length of a value, measured without writing it.
 
 use std::io::{Result, Write};
 

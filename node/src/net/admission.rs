@@ -17,7 +17,7 @@ use crate::{
 /// Longest life of an invitation.
 pub const INVITE_MAX: Duration = Duration::from_secs(365 * 86400);
 
-/// Who is admitted to the mesh by this node: its keys and invitations. Clones share them.
+/// The keys and invitations by which this node admits peers. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Admission {
     mesh: MeshName,
@@ -74,7 +74,7 @@ impl Admission {
         self.door.reload()
     }
 
-    /// Invites: the token admits so many nodes until it expires, and leads them to this node.
+    /// Makes an invitation. Its token leads to this node, and admits `uses` nodes until it expires.
     ///
     /// # Errors
     /// See [`KeyError`].

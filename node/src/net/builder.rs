@@ -39,7 +39,7 @@ use crate::{
 
 /// Requests of users that wait to be handled.
 const REQUESTS: usize = 64;
-/// Where a node listens when it is not told: on [`host::DEFAULT_PORT`], or on one of so many after it when it is taken.
+/// Ports after [`host::DEFAULT_PORT`] that a node without listen addresses tries when that port is taken.
 const NEXT_PORTS: u16 = 31;
 
 impl Node {
@@ -84,28 +84,28 @@ impl Builder {
         self
     }
 
-    /// What a person calls this node.
+    /// The node's name for people.
     #[must_use]
     pub fn label(mut self, label: Label) -> Self {
         self.label = Some(label);
         self
     }
 
-    /// What this node says of itself to everybody, beyond its label: at most 16 tags.
+    /// Tags that all nodes see in this node's row: at most 16.
     #[must_use]
     pub fn tags(mut self, tags: BTreeMap<String, String>) -> Self {
         self.tags = tags;
         self
     }
 
-    /// What the node's main loop does as often as this as long as it turns, to show that it does; it must not block.
+    /// A callback that the node's main loop calls at each `interval`, for a watchdog. It must not block.
     #[must_use]
     pub fn heartbeat(mut self, interval: Duration, beat: impl Fn() + Send + Sync + 'static) -> Self {
         self.heartbeat = Some(Heartbeat::new(interval, Arc::new(beat)));
         self
     }
 
-    /// Where identity and incarnation are kept. Without one, the identity lasts as long as the node.
+    /// The folder for the identity and the incarnation. Without one, the identity lasts as long as the node.
     #[must_use]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
@@ -143,14 +143,14 @@ impl Builder {
         self
     }
 
-    /// How many children this node feeds at most, over all tracks. Default: the mesh-wide ceiling.
+    /// Most children that this node feeds, over all tracks. Default: the mesh-wide ceiling.
     #[must_use]
     pub const fn capacity(mut self, slots: u16) -> Self {
         self.capacity = Some(slots);
         self
     }
 
-    /// Whether this node relays tracks that it does not subscribe to, for those who find no free slot. Default:
+    /// Whether this node relays tracks that it does not subscribe to, for peers that find no free slot. Default:
     /// [`RelayPolicy::WhenAsked`].
     #[must_use]
     pub const fn relay(mut self, policy: RelayPolicy) -> Self {
@@ -158,14 +158,14 @@ impl Builder {
         self
     }
 
-    /// How many peers this node feeds directly on a track that it publishes. Default: 30.
+    /// Most peers that this node feeds directly on a track that it publishes. Default: 30.
     #[must_use]
     pub const fn root_slots(mut self, slots: u16) -> Self {
         self.root_slots = slots;
         self
     }
 
-    /// How far a reader of a live track with start points may fall behind before it goes on at the newest one. Default: 2 s.
+    /// The lag after which a reader of a live track with start points skips to the newest one. Default: 2 s.
     #[must_use]
     pub const fn max_delay(mut self, delay: Duration) -> Self {
         self.max_delay = delay;
@@ -179,7 +179,7 @@ impl Builder {
         self
     }
 
-    /// Links kept to random peers beside those that trees need. Default: 6; 0 switches them off.
+    /// Links kept to random peers, in addition to the links of trees. Default: 6; 0 switches them off.
     #[must_use]
     pub const fn max_links(mut self, links: u16) -> Self {
         self.max_links = links;
@@ -217,7 +217,7 @@ impl Builder {
         self
     }
 
-    /// Which packages others may know of and fetch. Default: all.
+    /// The packages that other nodes may see and fetch. Default: all.
     #[must_use]
     pub fn library_allow(mut self, allow: AllowList) -> Self {
         self.library_allow = allow;
@@ -231,8 +231,8 @@ impl Builder {
         self
     }
 
-    /// Who may publish and who may follow which track, for all that this node has to say in it; meant to be the same on
-    /// all nodes of a mesh. Default: everybody may.
+    /// The rules on who may publish and follow which track. Each node enforces its own, so give all nodes of a mesh the
+    /// same. Default: everybody may.
     #[must_use]
     pub fn rules(mut self, rules: Rules) -> Self {
         self.rules = rules;

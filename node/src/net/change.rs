@@ -1,4 +1,4 @@
-//! What users of a node may change while it runs.
+//! The settings that can be changed while a node runs.
 
 use std::{collections::BTreeMap, time::Duration};
 

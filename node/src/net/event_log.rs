@@ -1,4 +1,4 @@
-//! What happened on the node: a bounded ring of past events, and everyone who follows the present.
+//! The node's events: a bounded ring of past ones, and the followers of new ones.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 1024 * 1024;
 /// Events that a reader may be behind before it misses some.
 const LAG_MAX: usize = 1_024;
 
-/// Where a stream of events starts.
+/// The start of a stream of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Since {
     /// With what happens next.
@@ -29,13 +29,13 @@ pub enum Since {
     /// With the event after the one of this number. A number that the node has not reached yet comes
     /// from an earlier life of it: then with all that is kept.
     After(u64),
-    /// With what happened so long ago.
+    /// With the events of the given recent period.
     Ago(Duration),
     /// With the oldest event that is kept.
     Oldest,
 }
 
-/// See the module.
+/// The recent events of a node, and their followers.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     started: Instant,
@@ -49,7 +49,7 @@ struct Past {
     bytes: usize,
     /// The number of the next event.
     next: u64,
-    /// When the youngest event happened that is not kept any more.
+    /// Time of the newest event that was evicted.
     forgotten_ms: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ impl EventLog {
         Self { started, live: broadcast::Sender::new(LAG_MAX), past: Mutex::default() }
     }
 
-    /// Something happened.
+    /// Records an event, and sends it to the followers.
     pub(crate) fn push(&self, now: Instant, event: Event) {
         let mut past = self.lock();
         let view = EventView { seq: past.next, at_ms: self.ms(now), event };
@@ -119,7 +119,7 @@ impl Past {
         self.events.front().map_or(self.next, |(view, _)| view.seq)
     }
 
-    /// Those of the events kept that are wanted. `whole_from`: none from this number on may lack silently.
+    /// The kept events that are `wanted`. Evicted events from number `whole_from` on are reported as missing.
     fn from(&self, wanted: impl Fn(&EventView) -> bool, whole_from: Option<u64>) -> VecDeque<EventView> {
         let mut events: VecDeque<EventView> =
             self.events.iter().map(|(view, _)| view).filter(|view| wanted(view)).cloned().collect();

@@ -1,4 +1,4 @@
-//! What users of a node give and get: options, items, errors.
+//! The options, items and errors of a node's API.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::relay::{Integrity, Mode, Terms};
 
-/// Where a subscription starts. Of a publication that begins after it, every subscription gets all.
+/// The first object of a subscription. A publication that begins after the subscription is always delivered whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Start {
     /// With the next object; of a track that one cannot begin anywhere, as a video, with its header and the newest start point.
@@ -30,7 +30,7 @@ pub use Start as From;
 /// How to publish a track.
 #[derive(Debug, Clone, Default)]
 pub struct PublishOptions {
-    /// What happens to subscribers that cannot keep up.
+    /// The treatment of subscribers that cannot keep up.
     pub mode: Mode,
     /// Whether the objects are signed, so that no relay can change them.
     pub integrity: Integrity,
@@ -45,19 +45,19 @@ impl PublishOptions {
 /// How to subscribe to a track.
 #[derive(Debug, Clone, Default)]
 pub struct SubscribeOptions {
-    /// Where to start.
+    /// The first object wanted.
     pub from: Start,
 }
 
-/// What a subscriber receives.
+/// An item that a subscriber receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Item {
     /// The next object.
     Object {
-        /// Its id, +1 each.
+        /// The object's id; ids are consecutive.
         id: u64,
-        /// What was published: a part of what was read with it, up to 1 MiB. Copy what is kept for long.
+        /// The object's bytes. They share a read buffer of up to 1 MiB, so copy them to keep them for long.
         payload: Bytes,
     },
     /// The objects `from..to` are missing and will not come.
@@ -102,7 +102,7 @@ pub enum BuildError {
     DataDir {
         /// The path at fault.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The identity file does not hold an identity.
@@ -110,7 +110,7 @@ pub enum BuildError {
     Identity {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The fault, in words.
         reason: String,
     },
     /// An address cannot be understood.
@@ -118,7 +118,7 @@ pub enum BuildError {
     Address {
         /// The address as given.
         address: String,
-        /// What is wrong with it.
+        /// The fault, in words.
         reason: String,
     },
     /// The mesh keys, the invitations or the known addresses cannot be read.
@@ -132,7 +132,7 @@ pub enum BuildError {
     Library {
         /// The folder.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The fault, in words.
         reason: String,
     },
     /// No listener could be opened.
@@ -140,7 +140,7 @@ pub enum BuildError {
     Listen {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The operating system's error.
         reason: String,
     },
 }
@@ -151,7 +151,7 @@ pub enum BuildError {
 pub struct KeyFileError {
     /// The file.
     pub path: PathBuf,
-    /// What is wrong.
+    /// The fault, in words.
     pub reason: String,
 }
 
@@ -168,15 +168,15 @@ pub enum JoinError {
     /// The node that invited does not answer at any address.
     #[error("{inviter}, who invited, cannot be reached: {reason}")]
     Unreachable {
-        /// Who invited.
+        /// The inviting node.
         inviter: PeerId,
-        /// Of the last address that was tried.
+        /// The failure of the last address that was tried.
         reason: String,
     },
-    /// It answers, and the invitation is used up, has expired, or was made before its node lost its memory.
+    /// The inviting node answers, but the invitation is used up, has expired, or is unknown there.
     #[error("the invitation is used up, or has expired")]
     Refused,
-    /// What it brought cannot be kept.
+    /// The received key cannot be stored.
     #[error(transparent)]
     File(#[from] KeyFileError),
 }
@@ -188,7 +188,7 @@ pub enum KeyError {
     /// The change makes no sense.
     #[error(transparent)]
     Keyring(#[from] crate::admission::KeyringError),
-    /// It cannot be kept, and was not made.
+    /// The change cannot be stored, and was not made.
     #[error(transparent)]
     File(#[from] KeyFileError),
 }
@@ -205,7 +205,7 @@ pub enum NodeError {
     Conflict {
         /// The track.
         track: TrackName,
-        /// Who publishes it.
+        /// The present publisher.
         origin: PeerId,
     },
     /// A newer epoch of the track appeared elsewhere.
@@ -232,9 +232,9 @@ pub enum NodeError {
     /// Several peers may be meant.
     #[error("{text:?} may mean {}", .peers.join(", or "))]
     AmbiguousPeer {
-        /// What was asked for.
+        /// The name that was asked for.
         text: String,
-        /// Some of those who may be meant.
+        /// Some of the peers that match.
         peers: Vec<String>,
     },
     /// A tag breaks the bounds, or there are too many.
@@ -248,10 +248,10 @@ pub enum NodeError {
     Address {
         /// The address as given.
         address: String,
-        /// What is wrong with it.
+        /// The fault, in words.
         reason: String,
     },
-    /// Nobody of this mesh answers at an address.
+    /// No node of this mesh answers at an address.
     #[error("cannot join by {address}: {reason}")]
     NotJoined {
         /// The address.
@@ -264,7 +264,7 @@ pub enum NodeError {
     Forbidden {
         /// The track.
         track: TrackName,
-        /// What was asked for.
+        /// The right that is missing.
         right: Right,
     },
     /// The node is shutting down.

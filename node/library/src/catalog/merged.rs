@@ -1,4 +1,4 @@
-//! What all nodes offer together.
+//! The catalogs of all nodes, merged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,24 +50,24 @@ pub struct MergedCatalog {
 
 #[derive(Debug)]
 struct Held {
-    /// What the peer's newest row says.
+    /// The digest in the peer's newest row.
     announced: LibraryDigest,
     /// The catalog, maybe one from before, and what was announced of it.
     catalog: Option<(LibraryDigest, Arc<Catalog>)>,
     /// The announced one is refused: it is not asked for again.
     refused: bool,
-    /// There was no room for the announced one: it is asked for again when another is gone or smaller.
+    /// The announced catalog found no room. It is fetched again when another one shrinks or goes.
     full: bool,
 }
 
 /// A title that somebody offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedTitle {
-    /// Its name.
+    /// The title's name.
     pub name: String,
     /// Peers that have all of some version of it, without this node.
     pub peers: usize,
-    /// Its versions, by version and package.
+    /// The title's versions, sorted by version and package.
     pub versions: Vec<ListedVersion>,
 }
 
@@ -86,7 +86,7 @@ pub struct ListedVersion {
     pub peers: Vec<PeerId>,
     /// Peers that have a part of it, without this node.
     pub partial: Vec<PeerId>,
-    /// How much of it this node has.
+    /// This node's holding of the package.
     pub here: Option<Holding>,
 }
 
@@ -169,7 +169,7 @@ impl MergedCatalog {
         error.map_or(Ok(()), Err)
     }
 
-    /// Where there is more room than before, what found none is asked for again.
+    /// Sets the total of entries. If it shrank, catalogs that found no room are fetched again.
     fn set_entries(&mut self, entries: usize) {
         if entries < std::mem::replace(&mut self.entries, entries) {
             self.peers.values_mut().for_each(|held| held.full = false);
@@ -192,8 +192,8 @@ impl MergedCatalog {
         catalogs.filter_map(move |(peer, catalog)| Some((*peer, catalog.entry(package)?.holding)))
     }
 
-    /// Who of those that had a package whole offers something else under its name instead. `None`: nobody, or one of them
-    /// has it still or may come back with it.
+    /// A former holder of the package that now offers another one under `name`. `None` if there is none, or if one of
+    /// `had` still has the package or may come back with it.
     #[must_use]
     pub fn replaced(&self, package: PackageId, name: &str, had: &BTreeSet<PeerId>) -> Option<PeerId> {
         let mut replaced = None;

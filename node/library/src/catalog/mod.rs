@@ -1,8 +1,8 @@
-//! What one node offers: its catalog.
+//! A node's catalog: the packages that it offers.
 //!
-//! A node's row carries the revision and the digest of its catalog; the catalog itself is fetched by digest, from
-//! whoever has it. On the wire it is CBOR: `[1, revision, [[package, name, version, bytes, files, holding], …]]`,
-//! sorted by package. [`merged`] puts the catalogs of all nodes together.
+//! A node's row carries the revision and the digest of its catalog; the catalog itself is fetched by digest from any
+//! peer that announces it. On the wire it is CBOR: `[1, revision, [[package, name, version, bytes, files, holding],
+//! …]]`, sorted by package. [`merged`] joins the catalogs of all nodes.
 
 pub mod merged;
 
@@ -23,7 +23,7 @@ pub const CATALOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 const FORMAT: u8 = 1;
 
-/// How much of a package a node has.
+/// The extent to which a node has a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Holding {
@@ -38,35 +38,35 @@ pub enum Holding {
 /// A package that a node offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its id.
+    /// The package's id.
     pub package: PackageId,
-    /// What it is called.
+    /// The package's name and version.
     pub title: Title,
     /// Bytes of all its files.
     pub bytes: u64,
     /// Number of its files.
     pub files: u32,
-    /// How much of it the node has.
+    /// The extent to which the node has the package.
     pub holding: Holding,
 }
 
-/// What a node offers, by package.
+/// The packages that a node offers, sorted by id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Catalog {
     revision: u64,
     entries: Vec<Entry>,
 }
 
-/// A catalog that is none; whoever wrote it is at fault.
+/// An invalid catalog; its writer is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    /// It is too large.
+    /// The catalog is too large.
     #[error("the catalog has more than 16384 packages or 4194304 bytes")]
     Large,
-    /// It is no CBOR of a catalog.
+    /// The bytes are not the CBOR of a catalog.
     #[error("the catalog cannot be read: {0}")]
     Malformed(String),
-    /// Its packages are not in order, or one is there twice.
+    /// The packages are out of order, or one appears twice.
     #[error("the catalog is not sorted at {0}")]
     Unsorted(PackageId),
     /// A package has a title that is none, or more files than there can be.
@@ -176,7 +176,7 @@ impl Catalog {
         bytes
     }
 
-    /// What the row of its node says of it.
+    /// The revision and the hash for the node's row.
     #[must_use]
     pub fn digest(&self) -> LibraryDigest {
         LibraryDigest { revision: self.revision, digest: digest(&self.encode()) }
@@ -207,7 +207,7 @@ fn digest(bytes: &[u8]) -> [u8; 32] {
     *blake3::hash(bytes).as_bytes()
 }
 
-/// What a node announces and serves; everything, unless something is named.
+/// The packages that a node announces and serves: all, unless some are named.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AllowList {
     /// Names of titles, in any version.

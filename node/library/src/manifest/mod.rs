@@ -40,9 +40,9 @@ pub struct InvalidPackageId;
 /// A file of a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileEntry {
-    /// Where it lies, from the package's folder.
+    /// The file's path below the package's folder.
     pub path: PackagePath,
-    /// Its bytes.
+    /// The file's size in bytes.
     pub size: u64,
     /// [`MODE_FILE`] or [`MODE_PROGRAM`].
     pub mode: u32,
@@ -62,16 +62,16 @@ pub struct Manifest {
     id: PackageId,
 }
 
-/// A manifest that is none; whoever wrote it is at fault.
+/// An invalid manifest; its writer is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// It is too large.
+    /// The manifest is too large.
     #[error("the manifest has more than 1000000 files or 67108864 bytes")]
     Large,
-    /// It is no CBOR of a manifest.
+    /// The bytes are not the CBOR of a manifest.
     #[error("the manifest cannot be read: {0}")]
     Malformed(String),
-    /// It is not written the one way that there is.
+    /// The encoding is not the canonical one.
     #[error("the manifest is not in canonical form")]
     NotCanonical,
     /// The paths are not in order, or one is there twice.
@@ -99,7 +99,7 @@ impl FileEntry {
         Self { path, size, mode, root, pieces }
     }
 
-    /// What stands for an empty folder. `None`: its path is too long for a package.
+    /// The entry that stands for an empty folder; `None` if its path is too long for a package.
     #[must_use]
     pub fn empty_folder(folder: &str) -> Option<Self> {
         let path = PackagePath::new(&format!("{folder}/{EMPTY_FOLDER}")).ok()?;
@@ -223,13 +223,13 @@ impl Manifest {
         self.bytes
     }
 
-    /// How many pieces the package has; they are numbered from 0.
+    /// The number of pieces in the package; they are numbered from 0.
     #[must_use]
     pub fn piece_count(&self) -> u32 {
         *self.first_pieces.last().expect("it ends with the number of pieces")
     }
 
-    /// Where a piece lies.
+    /// The location of a piece.
     #[must_use]
     pub fn locate(&self, piece: Piece) -> Option<Location> {
         if piece.0 >= self.piece_count() {

@@ -29,32 +29,32 @@ const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
 /// Least that a peer is ahead, unless the package is that small.
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
-/// A peer is late when it needed this many times as long as peers need for a piece, and at least so long.
+/// A peer is late after this multiple of the usual time for a piece, and at least after this duration.
 const LATE: (u32, Duration) = (3, Duration::from_secs(1));
-/// So long a piece takes before any was fetched.
+/// The time assumed for a piece before any was fetched.
 const FIRST_TIME: Duration = Duration::from_secs(3);
 
-/// How many bytes each of so many peers is offered more than it has fetched: what a fast link carries in half a
-/// second, but of a small package not much more than everybody's part of it, so that each piece leaves once.
+/// The bytes that each of `peers` is offered ahead of its progress: half a second of a fast link, but little more than
+/// its share of a small package, so that each piece leaves the source once.
 #[must_use]
 pub fn ahead_bytes(package_bytes: u64, peers: usize) -> u64 {
     let peers = peers.max(1) as u64;
     (AHEAD_BYTES / peers).max(PEER_AHEAD_BYTES_MIN).min((package_bytes / peers).max(1024 * 1024))
 }
 
-/// What the source of a package offers to whom. Takes about 8 bytes a piece.
+/// The pieces that a package's source offers to each peer. Takes about 8 bytes a piece.
 #[derive(Debug)]
 pub struct Offers {
     sizes: Box<[u32]>,
-    /// How many peers have each piece or were offered it.
+    /// For each piece, the number of peers that have it or were offered it.
     copies: Box<[u16]>,
-    /// How many peers have each piece.
+    /// For each piece, the number of peers that have it.
     had: Box<[u16]>,
     ahead_bytes: u64,
-    /// How long a peer waits for a piece of the source: an exponentially weighted moving average.
+    /// The time that a peer waits for a piece from the source, as an exponentially weighted moving average.
     time: Duration,
     peers: BTreeMap<PeerId, Peer>,
-    /// Who will take part, or does, and may know of nothing but what it is offered.
+    /// The targets of the push, which may see only the pieces that they are offered.
     meant: BTreeSet<PeerId>,
     none: PieceSet,
 }
@@ -63,13 +63,13 @@ pub struct Offers {
 struct Peer {
     have: PieceSet,
     have_bytes: u64,
-    /// What it has or was offered.
+    /// The pieces that the peer has or was offered.
     known: PieceSet,
     /// Bytes that it was offered and does not have.
     open_bytes: u64,
-    /// When it had the last piece that it was offered, or was offered one after it had all of these.
+    /// Time at which the peer got its last offered piece, or was offered one while it had none open.
     served: Instant,
-    /// When it had the last piece of somebody else.
+    /// Time at which the peer last got a piece from another peer.
     fed: Instant,
 }
 
@@ -86,16 +86,15 @@ impl Peer {
         new
     }
 
-    /// What it was offered and does not have.
+    /// The offered pieces that the peer still lacks.
     fn open(&self) -> impl Iterator<Item = Piece> {
         self.known.iter().filter(|piece| !self.have.contains(*piece))
     }
 }
 
 impl Offers {
-    /// Nobody was offered anything of a package with pieces of these sizes, which these peers are meant to have. A peer
-    /// is offered about this many bytes more than it has fetched: enough for a second, so that it never waits for an
-    /// offer.
+    /// No offers yet, for a package with pieces of `sizes` and the given targets. Each peer is offered about
+    /// `ahead_bytes` more than it has fetched, so that it never waits for an offer.
     #[must_use]
     pub fn new(
         sizes: impl IntoIterator<Item = u32>,
@@ -168,7 +167,7 @@ impl Offers {
         }
     }
 
-    /// What a peer may know of: what it has or was offered. Nothing if that is no matter of this push.
+    /// The pieces that `peer` may see: those that it has or was offered. `None` if the peer is no target.
     #[must_use]
     pub fn known(&self, peer: &PeerId) -> Option<&PieceSet> {
         let meant = || self.meant.contains(peer).then_some(&self.none);
@@ -187,14 +186,14 @@ impl Offers {
         self.peers.get(peer).map_or(0, |peer| peer.have_bytes)
     }
 
-    /// How many peers have all of it, of how many: what a barrier waits for.
+    /// The number of peers that have the whole package, and the number of all peers.
     #[must_use]
     pub fn complete(&self) -> (usize, usize) {
         (self.peers.values().filter(|peer| peer.have.is_full()).count(), self.peers.len())
     }
 
-    /// Whom to tell of which pieces next: the peer with the fewest open bytes of a run that nobody was offered, or
-    /// somebody of a piece that does not come otherwise.
+    /// The next offer: a run of fresh pieces for the peer with the fewest open bytes, or a second offer of an overdue
+    /// piece.
     pub fn poll_offer(&mut self, now: Instant) -> Option<(PeerId, Range<u32>)> {
         let fresh = self.copies.iter().position(|copies| *copies == 0);
         let (id, first, most) = match fresh {
@@ -223,7 +222,7 @@ impl Offers {
         Some((id, first..end))
     }
 
-    /// Whom to offer which piece although others were offered it, since it does not come.
+    /// A peer and an overdue piece for a second offer.
     fn second(&self, now: Instant) -> Option<(PeerId, Piece)> {
         let late = self.late();
         let is_late = |since: Instant| now.saturating_duration_since(since) >= late;

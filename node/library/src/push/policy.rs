@@ -1,4 +1,4 @@
-//! Whom a package is pushed to, and from whom one is taken.
+//! The targets of a push, and the peers from which a node accepts one.
 
 use std::{collections::BTreeSet, str::FromStr};
 
@@ -60,12 +60,12 @@ impl FromStr for Accept {
     }
 }
 
-/// Whom a package is pushed to.
+/// The targets of a push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Targets {
-    /// Everybody who shares a folder.
+    /// Every node that shares a folder.
     All,
-    /// Those whose label is like this; `*` stands for any text, `?` for any character.
+    /// The nodes whose labels match; `*` stands for any text, `?` for any character.
     Label(String),
     /// One peer.
     Peer(PeerId),

@@ -1,7 +1,7 @@
-//! Which files have which hashes, so that unchanged ones are not hashed again.
+//! A cache of the files' hashes, so that unchanged files are not hashed again.
 //!
-//! A plain file, replaced as a whole after a scan: it is small beside the files, read once, and only
-//! spares work: one that is lost or damaged costs a scan.
+//! The index is a plain file, read once and replaced as a whole after a scan. A lost or damaged index only costs a
+//! scan.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,7 @@ struct Known {
 type Row = (String, u64, i128, u64, ByteBuf, ByteBuf);
 
 impl Index {
-    /// How many files it knows.
+    /// The number of files in the index.
     #[must_use]
     pub fn len(&self) -> usize {
         self.files.len()

@@ -1,5 +1,5 @@
-//! Symbolic links in packages: those that stay in the package are followed, name by name, so that no operation of the
-//! store ever has to.
+//! Symbolic links in packages. Links that stay inside the package are resolved here, name by name, so that the store
+//! never follows one.
 
 use super::ScanError;
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 /// Most links that are followed one after the other.
 const LINKS_MAX: usize = 40;
 
-/// What a link leads to, and where that is.
+/// The path and the metadata of a link's target.
 pub(super) fn follow_link<S: Store>(store: &S, top: &str, link: &str) -> Result<(String, Metadata), ScanError> {
     let to = match store.read_link(link) {
         Err(StoreError::WrongKind(..)) => return Err(ScanError::Kind(link.to_owned())),
@@ -22,7 +22,7 @@ pub(super) fn follow_link<S: Store>(store: &S, top: &str, link: &str) -> Result<
     })
 }
 
-/// What a path leads to from the folder `from`, and where that is.
+/// The path and the metadata of the target of `path`, resolved from the folder `from`.
 pub(super) fn follow<S: Store>(store: &S, top: &str, from: &str, path: &str) -> Result<(String, Metadata), ScanError> {
     let refused = |why| ScanError::Link(path_of(from, path), why);
     let begin = |from: &str, path: &str| if path.starts_with('/') { String::new() } else { from.to_owned() };

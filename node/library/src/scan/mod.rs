@@ -37,7 +37,7 @@ pub enum ScanError {
     /// More than a bound allows.
     #[error("{0}: more than {1} {2}")]
     TooMuch(String, usize, &'static str),
-    /// It was written to while it was read.
+    /// The file was written to while it was read.
     #[error("{0}: changed while it was read")]
     Changed(String),
     /// The files do not make up a package.
@@ -48,10 +48,10 @@ pub enum ScanError {
     Store(#[from] StoreError),
 }
 
-/// What lies in a package's folder, without what is the node's there.
+/// The contents of a package's folder, without the node's own files.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// Its files, sorted by path.
+    /// The files, sorted by path.
     pub files: Vec<Found>,
     /// Folders in which nothing is.
     pub empty_folders: Vec<String>,
@@ -60,15 +60,15 @@ pub struct Contents {
 /// A file of a package.
 #[derive(Debug)]
 pub struct Found {
-    /// Its path in the package.
+    /// The file's path in the package.
     pub path: PackagePath,
-    /// Where it is in the store: elsewhere if a link leads to it, or if the sentinel is spelt otherwise.
+    /// The file's path in the store. It differs behind a link, and for a sentinel in another spelling.
     pub place: String,
-    /// What is known of it.
+    /// The file's metadata.
     pub metadata: Metadata,
 }
 
-/// What the package in `dir` consists of. Links that stay in it are taken for what they lead to.
+/// The contents of the package in `dir`. Links that stay inside are replaced by their targets.
 ///
 /// # Errors
 /// [`ScanError`].
@@ -89,10 +89,10 @@ pub fn files<S: Store>(store: &S, dir: &str) -> Result<Vec<(PackagePath, Metadat
     Ok(contents(store, dir)?.files.into_iter().map(|found| (found.path, found.metadata)).collect())
 }
 
-/// Where a file of the package in `dir` is in the store.
+/// The path in the store of a file of the package in `dir`.
 ///
 /// # Errors
-/// [`ScanError::Link`]: it is not there.
+/// [`ScanError::Link`]: the file is not there.
 pub fn place<S: Store>(store: &S, dir: &str, path: &PackagePath) -> Result<String, ScanError> {
     if path.as_str() == SENTINEL
         && let Some(name) = find_sentinel(store, dir, SENTINEL)?

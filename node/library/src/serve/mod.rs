@@ -32,7 +32,7 @@ pub struct Config {
     pub peer_bytes: u64,
     /// Bytes that wait in all.
     pub bytes: u64,
-    /// When a peer that was refused may ask again.
+    /// Time after which a refused peer may ask again.
     pub retry_after: Duration,
 }
 
@@ -60,29 +60,29 @@ pub enum Refused {
     Invalid,
 }
 
-/// What to send next.
+/// The next message to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Bytes of a piece.
     Block {
-        /// To whom.
+        /// The recipient.
         peer: PeerId,
         /// By which request.
         request: RequestId,
-        /// Of which package.
+        /// The package's manifest.
         manifest: Arc<Manifest>,
-        /// Of which piece.
+        /// The piece.
         piece: Piece,
-        /// Where they begin in the piece.
+        /// The block's offset in the piece.
         offset: u32,
-        /// How many, at most [`BLOCK_BYTES`].
+        /// The block's size, at most [`BLOCK_BYTES`].
         bytes: u32,
     },
     /// The request is answered.
     End {
-        /// To whom.
+        /// The recipient.
         peer: PeerId,
-        /// Which.
+        /// The request.
         request: RequestId,
     },
 }
@@ -110,7 +110,7 @@ struct Request {
     id: RequestId,
     manifest: Arc<Manifest>,
     pieces: Range<u32>,
-    /// What of the first piece was sent.
+    /// The bytes of the first piece that were sent.
     offset: u32,
     cancelled: BTreeSet<u32>,
 }
@@ -226,7 +226,7 @@ impl Serve {
         }
     }
 
-    /// What to send next.
+    /// Takes the next message to send.
     pub fn poll_output(&mut self) -> Option<Output> {
         let Self { peers, ring, .. } = self;
         let peer = ring.next(|peer| {

@@ -1,4 +1,4 @@
-//! What every [`Store`] does alike.
+//! Tests that every [`Store`] must pass.
 
 use super::{
     Access, Kind, Store, StoreError, create_dirs, keeps_modes, read_all, remove_tree, replace_file, sync_dirs,

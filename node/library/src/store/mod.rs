@@ -27,10 +27,10 @@ pub(crate) use ops::{SYNC_BATCH, is_zero, parent, walk};
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;
-/// Most entries of one folder; a listing of so many takes about 100 MiB.
+/// Most entries of one folder; such a listing takes about 100 MiB.
 pub const DIR_ENTRIES_MAX: usize = 1_100_000;
 
-/// What a path names.
+/// The kind of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A regular file.
@@ -41,10 +41,10 @@ pub enum Kind {
     Other,
 }
 
-/// What is known of a path without opening it.
+/// The metadata of a path, available without opening it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metadata {
-    /// What it is.
+    /// The entry's kind.
     pub kind: Kind,
     /// Bytes of a file.
     pub size: u64,
@@ -52,8 +52,7 @@ pub struct Metadata {
     pub executable: bool,
     /// Last change of the content, in nanoseconds since 1970.
     pub modified_ns: i128,
-    /// What the file system calls the file: another file in its place has another number. 0: it gives numbers that do
-    /// not last.
+    /// The file system's number of the file, which changes when the file is replaced. 0 if the numbers do not last.
     pub inode: u64,
 }
 
@@ -69,9 +68,9 @@ pub struct DirEntry {
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// To read.
+    /// Reading only.
     Read,
-    /// To read and write; the content stays.
+    /// Reading and writing; the content stays.
     Write,
     /// Made anew, to read and write; fails if the name is taken.
     Create,
@@ -110,9 +109,9 @@ pub enum StoreError {
     /// The disk or the file system failed. A write may have been done in part.
     #[error("{path}: {source}")]
     Io {
-        /// What it was about.
+        /// The path of the failed operation.
         path: String,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -242,17 +241,17 @@ pub trait Store {
     /// The disk fails. All since the sync before may be lost, whatever later syncs say.
     fn sync(&self, file: &Self::File) -> Result<(), StoreError>;
 
-    /// What a path names; `None`: nothing.
+    /// The metadata of a path; `None` if nothing is there.
     ///
     /// # Errors
     /// The path leads through something that is no folder, or the disk fails.
     fn metadata(&self, path: &str) -> Result<Option<Metadata>, StoreError>;
 
-    /// Where a symbolic link leads: from the folder that it is in, or with a `/` before it from the root of the store.
-    /// `None`: out of the store.
+    /// The target of a symbolic link: relative to the link's folder, or to the store's root if it begins with `/`.
+    /// `None` if it lies outside of the store.
     ///
     /// # Errors
-    /// It is no link, or the disk fails.
+    /// The path is no link, or the disk fails.
     fn read_link(&self, path: &str) -> Result<Option<String>, StoreError> {
         Err(StoreError::WrongKind(path.to_owned(), "link"))
     }

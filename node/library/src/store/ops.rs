@@ -1,4 +1,4 @@
-//! What is composed of the operations of a [`Store`].
+//! Operations composed of those of a [`Store`].
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! How often one host may fail to be admitted before it is not listened to for a while.
+//! A rate limit on failed admissions: a host that fails too often is ignored for a while.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ const HOSTS_MAX: usize = 4096;
 /// A bucket of failures for each host (an IPv4 address, or an IPv6 network of 64 bits).
 #[derive(Debug, Default)]
 pub struct Gate {
-    /// When the last failure of a host will be forgotten.
+    /// The time at which each host's last failure is forgotten.
     until: BTreeMap<[u8; 8], Instant>,
 }
 

@@ -18,12 +18,12 @@ pub const GRANT_BYTES: usize = 33;
 const SALT_BYTES: usize = 16;
 const HINT_BYTES: usize = (32 - SALT_BYTES) / KEYS_MAX;
 
-/// What a proof is bound to beside the nonces: the connection and the mesh.
+/// The connection and the mesh to which a proof is bound, in addition to the nonces.
 #[derive(Debug, Clone)]
 pub struct Binding {
-    /// Who dialled, authenticated by the transport.
+    /// The dialler, authenticated by the transport.
     pub dialer: PeerId,
-    /// Who was dialled, authenticated by the transport.
+    /// The listener, authenticated by the transport.
     pub listener: PeerId,
     /// The mesh that this end means.
     pub mesh: MeshName,
@@ -37,9 +37,9 @@ pub struct NotAdmitted;
 /// As what a dialer is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admitted {
-    /// It has a key.
+    /// The dialler has a key of the mesh.
     Member,
-    /// It was invited, and gets the key if the invitation is [redeemed](Keyring::redeem).
+    /// The dialler was invited, and gets the key if the invitation is [redeemed](Keyring::redeem).
     Invited(InviteId),
 }
 
@@ -84,7 +84,7 @@ impl Binding {
     }
 }
 
-/// What the members of a mesh prove with, one for each accepted key; an open mesh has one that all know.
+/// The secrets for proofs, one for each accepted key. An open mesh has one that all nodes know.
 fn secrets(keyring: &Keyring) -> Vec<[u8; 32]> {
     let keys = keyring.keys();
     let secret = |key: &[u8]| blake3::derive_key("banyan mesh admission v1", key);
@@ -186,7 +186,7 @@ impl Listening {
     }
 }
 
-/// What an invited node is given: the key in use, if there is one.
+/// The message to an invited node: the key in use, if there is one.
 #[must_use]
 pub fn grant(keyring: &Keyring) -> [u8; GRANT_BYTES] {
     let mut grant = [0; GRANT_BYTES];

@@ -14,33 +14,33 @@ const TOKEN_BYTES_MAX: usize = 1024;
 /// Most addresses in a token.
 const ADDRESSES_MAX: usize = 8;
 
-/// Which invitation a token belongs to. Never zero.
+/// The id of an invitation. Never zero.
 pub type InviteId = [u8; 8];
 
-/// What the node that invites remembers.
+/// The inviting node's record of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invite {
-    /// What the token proves.
+    /// The secret that the guest proves to know.
     #[serde(with = "serde_bytes")]
     pub secret: [u8; 32],
-    /// Until when it is good, in milliseconds since 1970.
+    /// The expiry, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// How many nodes it still admits.
+    /// The number of nodes that the invitation still admits.
     pub uses: u32,
 }
 
-/// What the node that is invited gets, as a text of letters and digits.
+/// The guest's part of an invitation, written as letters and digits.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The mesh to join.
     pub mesh: MeshName,
     /// The node that invites.
     pub inviter: PeerId,
-    /// Its addresses.
+    /// The inviting node's addresses.
     pub addresses: Vec<String>,
-    /// Which invitation.
+    /// The id of the invitation.
     pub id: InviteId,
-    /// What is proved to the node that invites.
+    /// The secret that the guest proves to know.
     #[serde(with = "serde_bytes")]
     pub secret: [u8; 32],
 }
@@ -48,10 +48,10 @@ pub struct Token {
 /// A text that is no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It does not begin with `bnyi`.
+    /// The text does not begin with `bnyi`.
     #[error("an invitation begins with {PREFIX}")]
     Prefix,
-    /// It is cut off, or of another version.
+    /// The text is cut off, or of another version.
     #[error("the invitation is not complete")]
     Form,
     /// The checksum differs.
@@ -60,7 +60,7 @@ pub enum InvalidToken {
 }
 
 impl Token {
-    /// A token; of the addresses those that fit.
+    /// A token with as many of `addresses` as fit.
     #[must_use]
     pub fn new(mesh: MeshName, inviter: PeerId, addresses: Vec<String>, id: InviteId, secret: [u8; 32]) -> Self {
         let mut token = Self { mesh, inviter, addresses, id, secret };

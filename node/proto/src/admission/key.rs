@@ -14,17 +14,17 @@ const CHECK_BYTES: usize = 4;
 #[derive(Clone, PartialEq, Eq)]
 pub struct MeshKey([u8; 32]);
 
-/// What a key is called where it must not be shown: eight hexadecimal digits.
+/// The public name of a key: eight hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint([u8; 4]);
 
 /// A text that is no mesh key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
-    /// It does not begin with `bnyk`.
+    /// The text does not begin with `bnyk`.
     #[error("a mesh key begins with {PREFIX}")]
     Prefix,
-    /// It has characters that are not of base58, or too few or too many of them.
+    /// The text is not base58, or has the wrong length.
     #[error("a mesh key has {PREFIX} and about 49 letters and digits")]
     Form,
     /// The checksum differs.
@@ -51,7 +51,7 @@ impl MeshKey {
         format!("{PREFIX}{}", checked_text(&self.0))
     }
 
-    /// What the key is called in lists and logs.
+    /// The key's name in lists and logs.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         let hash = blake3::derive_key("banyan mesh key fingerprint v1", &self.0);

@@ -47,9 +47,9 @@ pub enum InvalidKeys {
     Key {
         /// The line, from 1.
         line: usize,
-        /// What is wrong with the word.
+        /// The fault of the word.
         reason: InvalidKey,
-        /// Its characters.
+        /// The word's length in characters.
         length: usize,
     },
     /// A key is there twice, or there are too many.
@@ -57,10 +57,10 @@ pub enum InvalidKeys {
     Keyring {
         /// The line, from 1.
         line: usize,
-        /// What is wrong.
+        /// The keyring's objection.
         reason: KeyringError,
     },
-    /// There are only comments, or nothing.
+    /// The text is empty, or has only comments.
     #[error("it holds no key")]
     Empty,
 }

@@ -52,9 +52,9 @@ pub(super) struct Browser {
     pub(super) has_enough_peers: bool,
     service: Name,
     cache: BTreeMap<Name, Cached>,
-    /// When the search asks next, and the pause after that.
+    /// Time of the next query, and the interval after it.
     search: (Instant, Duration),
-    /// When the service was last asked for, by any host.
+    /// Time at which any host last queried the service.
     last_question: Option<Instant>,
     /// This host's share, from 0 to 1, of the 2 % by which refreshes vary. One draw for all records, or in a crowd every
     /// host would draw about zero for one of them.

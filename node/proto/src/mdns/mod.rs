@@ -56,11 +56,11 @@ pub enum Output {
     Unicast(SocketAddr, Vec<u8>),
     /// An instance was heard. It may be this node's own.
     Found {
-        /// Its name.
+        /// The instance's name.
         instance: Name,
         /// The strings of its TXT records.
         texts: Vec<String>,
-        /// How long the strings are valid; zero if the instance says goodbye.
+        /// The lifetime of the strings; zero if the instance says goodbye.
         ttl: Duration,
         /// The sender of the packet: the instance's host, or a reflector.
         from: IpAddr,

@@ -47,7 +47,7 @@ pub(super) struct Responder {
     records: Vec<Record>,
     /// By index into `records`.
     pending: BTreeMap<usize, Pending>,
-    /// When the next announcement is due, and how many are left.
+    /// Time of the next announcement, and the number that are left.
     announce: Option<(Instant, u8)>,
     last_multicast: Option<Instant>,
     /// Start of the current second, and the unicast responses in it.

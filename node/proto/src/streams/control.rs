@@ -1,4 +1,4 @@
-//! What goes out beside data.
+//! Outgoing control frames.
 
 use super::{
     CloseBehavior, Reliability, StreamId,
@@ -51,7 +51,7 @@ impl Link {
         }
     }
 
-    /// Something was read, or the other end is stopped: grants what there is to grant.
+    /// Grants credit after a read, or because the sender is blocked.
     pub(super) fn tend_window(&mut self, key: Key) {
         let pool = self.pool;
         let Some(rx) = self.get_mut(key).and_then(|stream| stream.rx.as_mut()) else { return };

@@ -1,7 +1,7 @@
 //! Byte credit. A grant names the absolute number of on-wire bytes that a sender may have sent in the
 //! stream's life, so that a repeated, late or lost one does no harm.
 
-/// What a sender may send.
+/// A sender's credit.
 #[derive(Debug)]
 pub(super) struct SendCredit {
     /// Bytes of all messages taken, ever.
@@ -21,7 +21,7 @@ impl SendCredit {
         self.limit - self.taken
     }
 
-    /// How far a message of this size would reach.
+    /// The stream offset after a further message of `bytes`.
     pub(super) const fn reach(&self, bytes: u64) -> u64 {
         self.taken.saturating_add(bytes)
     }
@@ -46,7 +46,7 @@ impl SendCredit {
     }
 }
 
-/// What a reader has granted, got and read.
+/// A receiver's window: the bytes granted, received and read.
 #[derive(Debug)]
 pub(super) struct ReceiveWindow {
     base: u64,
@@ -70,7 +70,7 @@ impl ReceiveWindow {
         self.window
     }
 
-    /// What it has grown by.
+    /// The growth of the window beyond its first size.
     pub(super) const fn grown(&self) -> u64 {
         self.window - self.base
     }

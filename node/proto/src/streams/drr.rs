@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// Bytes that a turn is worth for each unit of weight.
 pub const QUANTUM_BYTES: usize = 1024;
 
-/// Whose turn it is. Holds one entry a busy queue.
+/// The round-robin order of the busy queues.
 #[derive(Debug)]
 pub struct Drr<K> {
     ring: VecDeque<Turn<K>>,
@@ -42,8 +42,8 @@ impl<K: Copy> Drr<K> {
         self.ring.is_empty()
     }
 
-    /// Which queue sends its next frame now. `next_bytes` says how large that is; a queue for which it
-    /// says `None` leaves the ring and its deficit is forgotten.
+    /// The queue that sends next. `next_bytes` gives the size of a queue's next frame; on `None` the queue leaves the
+    /// ring and loses its deficit.
     pub fn next(&mut self, mut next_bytes: impl FnMut(K) -> Option<usize>) -> Option<K> {
         loop {
             let turn = self.ring.front_mut()?;

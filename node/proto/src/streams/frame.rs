@@ -63,10 +63,10 @@ pub enum Frame {
         reliable: bool,
         /// The window that its sender asks for.
         window: u32,
-        /// How far it may be raised.
+        /// The limit up to which the window may grow.
         window_max: u32,
     },
-    /// So many on-wire bytes may be sent in the direction's life.
+    /// Credit: the total on-wire bytes that may be sent in this direction.
     Grant {
         /// The direction that may send.
         channel: Channel,
@@ -84,7 +84,7 @@ pub enum Frame {
     Close {
         /// The stream.
         id: StreamId,
-        /// What came and is unread is to be dropped.
+        /// Whether unread messages are dropped.
         drop: bool,
     },
     /// The answer to a close: the id is free again.

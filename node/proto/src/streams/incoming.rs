@@ -1,4 +1,4 @@
-//! What comes from the other end.
+//! The handling of incoming frames.
 
 use std::time::Instant;
 
@@ -163,7 +163,7 @@ impl Link {
         (known == channel).then_some(key)
     }
 
-    /// This end's channel is that of this life.
+    /// The key of the stream with this local channel, if the channel is still current.
     fn outbound_key(&self, channel: Channel) -> Option<Key> {
         self.key_at(channel.index()).filter(|key| key.channel() == channel)
     }
@@ -187,7 +187,7 @@ impl Link {
         }
     }
 
-    /// What a window had grown by is there for others.
+    /// Returns a window's growth to the shared pool.
     pub(super) fn return_to_pool(&mut self, bytes: u64) {
         let was_short = self.pool < u64::from(WINDOW_BYTES);
         self.pool += bytes;

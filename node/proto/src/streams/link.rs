@@ -36,19 +36,19 @@ impl Key {
     }
 }
 
-/// What came of an open.
+/// The result of opening a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
     /// The stream.
     pub key: Key,
-    /// It was open already, with another configuration, which stays.
+    /// The stream was open already with another configuration, which stays.
     pub config_ignored: bool,
 }
 
-/// Somebody who waits may go on.
+/// A reason to wake a waiting task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// There is something to read, or the stream has ended.
+    /// A message can be read, or the stream has ended.
     Readable(Key),
     /// Credit came, or the stream has ended.
     Writable(Key),
@@ -109,7 +109,7 @@ pub struct Link {
     pub(super) inbound: Vec<Option<(Channel, Key)>>,
     pub(super) control: VecDeque<Control>,
     pub(super) ready: Drr<Key>,
-    /// What windows may still grow by.
+    /// Bytes by which all windows together may still grow.
     pub(super) pool: u64,
     /// Streams to accept, the longest waiting first; some may be opened or gone meanwhile.
     pub(super) incoming: VecDeque<Key>,
@@ -374,7 +374,7 @@ impl Link {
 
     // --- Time --------------------------------------------------------------------------------
 
-    /// When [`handle_timeout`](Self::handle_timeout) wants to be called.
+    /// The time at which [`handle_timeout`](Self::handle_timeout) must be called next.
     #[must_use]
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.next_sweep

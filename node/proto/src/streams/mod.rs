@@ -49,7 +49,7 @@ pub fn stream_id_from_key(key: &str) -> StreamId {
     StreamId(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
 }
 
-/// What a stream promises.
+/// The delivery guarantee of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Reliability {
     /// Messages are numbered and never reordered. One that `try_send` refuses for want of credit is
@@ -63,14 +63,14 @@ pub enum Reliability {
 /// How this end sends on a stream. The other end has its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamConfig {
-    /// What the stream promises.
+    /// The stream's delivery guarantee.
     pub reliability: Reliability,
     /// On-wire bytes that the other end's application may have left unread at first; 0 asks for the most
     /// that there is, [`WINDOW_BYTES_MAX`]. The other end grants at least the smaller of this and
     /// [`WINDOW_BYTES`], and more while its store for this peer lasts.
     pub window: u32,
-    /// How far the other end may raise the window while its reader keeps up and the window is what holds
-    /// the stream up. At least `window`, at most [`WINDOW_BYTES_MAX`]. Also bounds a message.
+    /// The limit up to which the receiver may grow the window, while its reader keeps up and the window is the
+    /// bottleneck. At least `window`, at most [`WINDOW_BYTES_MAX`]. Also bounds a message.
     pub window_max: u32,
     /// The stream's share of a busy link, 1–255 against those of the peer's other streams; 0 counts as 1.
     pub weight: u8,
@@ -104,7 +104,7 @@ impl StreamConfig {
     }
 }
 
-/// What becomes of messages that were sent but not yet delivered when a stream is closed.
+/// The fate of sent but undelivered messages when a stream is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseBehavior {
     /// They are delivered first.
@@ -116,10 +116,10 @@ pub enum CloseBehavior {
 /// A message as its reader gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// Its number, from 0, +1 each. On a [`FireAndForget`](Reliability::FireAndForget) stream a number
-    /// that is left out is a message that was lost.
+    /// The sequence number, counted from 0. On a [`FireAndForget`](Reliability::FireAndForget) stream a skipped number
+    /// is a lost message.
     pub seq: u64,
-    /// What was sent.
+    /// The message's bytes.
     pub payload: Bytes,
 }
 
@@ -158,7 +158,7 @@ pub enum OpenError {
     NotConnected,
 }
 
-/// What a reader finds.
+/// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Read {
     /// The next message.
@@ -171,16 +171,16 @@ pub enum Read {
     NotConnected,
 }
 
-/// Most streams open to one peer, whoever opened them.
+/// Most open streams to one peer, opened by either end.
 pub const STREAMS_MAX: usize = 4096;
 /// The window of a stream by default, in on-wire bytes, and what every stream is granted without question:
 /// [`STREAMS_MAX`] of them, all accepted and none read, hold 256 MiB a peer.
 pub const WINDOW_BYTES: u32 = 64 * 1024;
-/// How far a window is raised by default, in on-wire bytes.
+/// The default limit for a window's growth, in on-wire bytes.
 pub const WINDOW_BYTES_TUNED: u32 = 4 * 1024 * 1024;
 /// The greatest window, in on-wire bytes.
 pub const WINDOW_BYTES_MAX: u32 = 16 * 1024 * 1024;
-/// What all windows of one peer together may exceed [`WINDOW_BYTES`] by, in bytes.
+/// Bytes by which all windows of one peer together may exceed [`WINDOW_BYTES`].
 pub const WINDOW_POOL_BYTES: usize = 64 * 1024 * 1024;
 /// Most streams that a peer opened and nobody here has opened or accepted yet; more are refused. They hold
 /// at most 64 MiB.

@@ -1,4 +1,4 @@
-//! What a stream tells of itself.
+//! The statistics of a stream.
 
 use std::time::Instant;
 
@@ -15,9 +15,9 @@ pub struct StreamStats {
     pub rx_pending_bytes: u64,
     /// Messages of the other end that were lost.
     pub rx_missed: u64,
-    /// When something was last sent, received or read.
+    /// Time of the last send, receipt or read.
     pub last_activity: Instant,
-    /// How often a message found no credit.
+    /// The number of times that a message found no credit.
     pub backpressure_events: u64,
     /// On-wire bytes that may be sent now.
     pub credit_left: u64,

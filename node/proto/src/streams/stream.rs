@@ -20,7 +20,7 @@ pub(super) struct Stream {
     pub(super) state: State,
     /// A handle was given to the application.
     pub(super) accepted: bool,
-    /// Somebody waits for a message.
+    /// A reader waits for a message.
     pub(super) read_awaited: bool,
     pub(super) tx: Tx,
     pub(super) rx: Option<Rx>,
@@ -98,7 +98,7 @@ impl Stream {
     }
 }
 
-/// What this end sends. The queue holds only what has credit: at most the window.
+/// The sending half. Its queue holds only messages with credit, so at most the window.
 #[derive(Debug)]
 pub(super) struct Tx {
     pub(super) config: StreamConfig,
@@ -109,13 +109,13 @@ pub(super) struct Tx {
     seq: u64,
     /// The scheduler knows that there is something to send.
     pub(super) scheduled: bool,
-    /// How far the last message that found no credit would have reached, until the next grant.
+    /// The offset that the last blocked message needs, until the next grant.
     wanted: Option<u64>,
-    /// What of `wanted` the other end was told since a message was last taken.
+    /// The value of `wanted` that the receiver was told since a message was last taken.
     told: Option<u64>,
-    /// It is about to be told.
+    /// A notice of `wanted` is queued.
     telling: bool,
-    /// Somebody waits for credit.
+    /// A sender waits for credit.
     pub(super) awaited: bool,
     backpressure_events: u64,
     grants_received: u64,
@@ -211,14 +211,14 @@ impl Tx {
     }
 }
 
-/// What the other end sends.
+/// The receiving half.
 #[derive(Debug)]
 pub(super) struct Rx {
     pub(super) channel: Channel,
     reliability: Reliability,
     pub(super) window: ReceiveWindow,
     queue: VecDeque<Message>,
-    /// What has come of a message, in the block that is filled.
+    /// The received part of a message, in the current block.
     partial: BytesMut,
     /// The number of the message that is coming in pieces.
     open: Option<u64>,
@@ -234,7 +234,7 @@ pub(super) struct Rx {
 /// The sender broke the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RxError {
-    /// It sent more than it was granted.
+    /// The sender exceeded its credit.
     Overrun,
     /// A message does not follow the one before, or a piece the piece before, or it is cut otherwise than
     /// every [`CHUNK_BYTES_MAX`].
@@ -322,7 +322,7 @@ impl Rx {
         self.queue.is_empty()
     }
 
-    /// Whoever was to read it is gone.
+    /// Drops the unread messages, because the reader is gone.
     pub(super) fn clear(&mut self) {
         self.window.consume(self.pending_bytes);
         (self.queue, self.partial) = (VecDeque::new(), BytesMut::new());

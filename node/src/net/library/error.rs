@@ -9,24 +9,24 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LibraryError {
-    /// Nobody offers such a package, or there is no such job.
+    /// No node offers such a package, or there is no such job.
     #[error("{0}")]
     NotFound(String),
     /// The selector means several packages; name one of these.
     #[error("{selector:?} means several packages: {}", .choices.join(", "))]
     Ambiguous {
-        /// What was asked for.
+        /// The name that was asked for.
         selector: String,
-        /// What it may mean.
+        /// The packages that match.
         choices: Vec<String>,
     },
     /// Another operation on the package runs, or too many run.
     #[error("{0}")]
     Busy(String),
-    /// Nobody that has the package can be reached.
+    /// No holder of the package can be reached.
     #[error("no peer that has {0} can be reached")]
     NoSource(String),
-    /// Those who had the package have something else in its place by now. What was fetched stays.
+    /// The package's holders have replaced it by another. The fetched pieces stay.
     #[error("{0}")]
     Changed(String),
     /// The disk is full. What was fetched stays.
@@ -41,7 +41,7 @@ pub enum LibraryError {
     /// Files of a package that is here, or of what is installed of it, are missing or changed.
     #[error("{0}")]
     Damaged(String),
-    /// What is there was not put there by this library, which leaves it alone.
+    /// The folder was not made by this library, which leaves it alone.
     #[error("{0}")]
     NotOwned(String),
     /// The folder cannot be shared.
@@ -50,7 +50,7 @@ pub enum LibraryError {
     /// The disk fails.
     #[error("{0}")]
     Io(String),
-    /// It was cancelled.
+    /// The job was cancelled.
     #[error("cancelled")]
     Cancelled,
     /// A package that was pushed here waited for the others, and who pushed it is gone. What was fetched stays.
@@ -87,7 +87,7 @@ impl LibraryError {
         }
     }
 
-    /// What to do about it.
+    /// A hint on the remedy.
     #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self {

@@ -78,7 +78,7 @@ use source::Sources;
 /// Peers that want to ask and wait to be served.
 const ASKING_MAX: usize = 64;
 
-/// What all tasks of a library share.
+/// The state that all tasks of a library share.
 #[derive(Debug)]
 struct Shared {
     me: PeerId,
@@ -110,14 +110,14 @@ struct State {
     partials: BTreeMap<PackageId, Arc<Partial>>,
     /// All that is here.
     own: Catalog,
-    /// What others may know of.
+    /// The catalog that other nodes see.
     announced: Catalog,
     /// The packages of `own` whose folders differ from what was fetched.
     damaged: BTreeSet<PackageId>,
     /// Whether `announced` was made from what is here.
     offered: bool,
     merged: MergedCatalog,
-    /// Where the packages are that can be served.
+    /// The locations of the packages that can be served.
     held: BTreeMap<PackageId, Held>,
     /// The node's user is not told yet what has changed.
     changed: bool,
@@ -125,13 +125,13 @@ struct State {
     pushes: BTreeMap<PackageId, Offers>,
     /// Peers that share folders.
     members: BTreeSet<PeerId>,
-    /// What people call peers.
+    /// The labels of the peers.
     labels: BTreeMap<String, String>,
     jobs: Jobs,
 }
 
 impl Shared {
-    /// Starts a task that the library waits for when it stops; on the node's runtime, whoever asks.
+    /// Starts a task on the node's runtime. The library waits for it when it stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn_on(task, &self.runtime);
     }
@@ -232,7 +232,7 @@ impl Library {
         if self.shared.stop.is_cancelled() { Err(LibraryError::Unavailable) } else { Ok(lock(&self.shared.state)) }
     }
 
-    /// What the whole mesh offers, as far as this node has heard.
+    /// The packages that the whole mesh offers, as far as this node knows.
     ///
     /// # Errors
     /// [`LibraryError::Unavailable`].
@@ -305,11 +305,11 @@ impl Library {
         self.shared.operate(Kind::Verify, package)
     }
 
-    /// Pushes a package that is here to others, which fetch it from this node and from each other. With a
-    /// percentage they install it, but none before so many of them have all of it.
+    /// Pushes a local package to other nodes, which fetch it from this node and from each other. With a percentage they
+    /// also install it, but only when that share of them has all of it.
     ///
     /// # Errors
-    /// As [`get`](Self::get); [`LibraryError::NotFound`] if nobody is meant.
+    /// As [`get`](Self::get); [`LibraryError::NotFound`] if no node matches.
     pub async fn push(
         &self,
         package: &Selector,

@@ -1,4 +1,4 @@
-//! What the node's user asks for: finds the packages that are meant, and begins jobs.
+//! The user's requests: finds the named packages, and begins jobs.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -123,7 +123,7 @@ impl Shared {
         Ok(job.view())
     }
 
-    /// Where a package is that is in place, whole or not.
+    /// The location of a local package, whole or damaged.
     pub(super) fn here(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
         let state = lock(&self.state);
         let found = state.roots().find_map(|root| {
@@ -179,7 +179,7 @@ fn version_view(state: &State, version: &ListedVersion) -> VersionView {
     }
 }
 
-/// The package that is meant, of those that are suitable.
+/// The suitable package that `selector` names.
 pub(super) fn find(
     state: &State,
     selector: &Selector,

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, time::Instant};
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use super::session::{Bells, Session};
+use super::session::{Notifiers, Session};
 use crate::streams::{CloseBehavior, Key, Message, Read, StreamId, StreamStats, TrySendError};
 
 /// A handle of one life of a stream. Clones, and handles from opening the id again, share it; dropping them
@@ -15,7 +15,7 @@ pub struct StreamHandle {
     pub(super) session: Arc<Session>,
     pub(super) key: Key,
     pub(super) id: StreamId,
-    pub(super) bells: Arc<Bells>,
+    pub(super) bells: Arc<Notifiers>,
 }
 
 impl StreamHandle {
@@ -142,7 +142,7 @@ impl StreamHandle {
         self.session.close(self.key, behavior).await
     }
 
-    /// What the stream did so far; `None` when this life is over.
+    /// The stream's statistics; `None` once this incarnation of the stream has ended.
     #[must_use]
     pub fn stats(&self) -> Option<StreamStats> {
         self.session.act(|link| link.stats(self.key))

@@ -19,12 +19,12 @@ use crate::{
     streams::{CloseBehavior, Event, Key, Link, OpenError, StreamConfig, StreamId, TrySendError},
 };
 
-/// How long opening a stream may take, connecting included.
+/// Timeout for opening a stream, connecting included.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Rung for those who wait at a stream, and at those that come after it in its place.
+/// The notifiers of a stream's slot, shared with later streams in that slot.
 #[derive(Debug, Default)]
-pub(crate) struct Bells {
+pub(crate) struct Notifiers {
     pub(super) readable: Notify,
     pub(super) writable: Notify,
     /// Held by the one who waits for credit; the next wait for it.
@@ -36,7 +36,7 @@ pub(crate) struct Bells {
 pub(crate) struct Session {
     peer: PeerId,
     inner: Mutex<Inner>,
-    /// There is something to write.
+    /// Signalled when there are frames to write.
     pub(super) work: Notify,
     /// A stream is gone.
     gone: Notify,
@@ -47,13 +47,13 @@ pub(crate) struct Session {
 struct Inner {
     link: Link,
     /// By the index of a stream.
-    bells: Vec<Arc<Bells>>,
+    bells: Vec<Arc<Notifiers>>,
     /// Waits in [`Incoming`].
     listed: bool,
 }
 
 impl Inner {
-    fn bells(&mut self, key: Key) -> &Arc<Bells> {
+    fn bells(&mut self, key: Key) -> &Arc<Notifiers> {
         if self.bells.len() <= key.index() {
             self.bells.resize_with(key.index() + 1, Arc::default);
         }
@@ -71,7 +71,7 @@ impl Session {
         self.peer
     }
 
-    /// Does something with the streams, and wakes whoever may go on after it.
+    /// Calls `act` on the streams, then wakes the tasks that can continue.
     pub(crate) fn act<T>(self: &Arc<Self>, act: impl FnOnce(&mut Link) -> T) -> T {
         let mut inner = lock(&self.inner);
         let result = act(&mut inner.link);

@@ -22,7 +22,7 @@ const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// How late an idle stream may be noticed.
 const SWEEP: Duration = Duration::from_secs(30);
-/// How long the opening may take.
+/// Timeout for the session's first message.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a session ended.
@@ -48,8 +48,8 @@ impl From<WriteError> for SessionError {
     }
 }
 
-/// What whoever opens a session says first: its incarnation, and a number that it never used before in that.
-/// The greater pair is the later session.
+/// The opener's first message: its incarnation, and a number that is new in that incarnation. The greater pair is the
+/// later session.
 pub(crate) type SessionId = (u64, u64);
 
 pub(crate) async fn write_opening(
