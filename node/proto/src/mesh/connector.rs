@@ -71,9 +71,9 @@ const LASTING: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Deaths raise the alarm when this many members are expected to have died with all their neighbours.
 const UNNOTICED: f64 = 0.01;
-/// The members of a mesh dial a stranger that all of them have discovered at intervals of this length, on average. After the
-/// first link the stranger is in every table.
-const STRANGER_SPACING: Duration = Duration::from_millis(100);
+/// Mean interval at which a mesh dials one stranger, and at which one node dials many strangers: while the dialler lacks links,
+/// and once it has enough. After the first link gossip brings all other strangers into the table.
+const STRANGER_SPACING: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 #[derive(Debug, Clone, Copy)]
 struct Backoff {
@@ -96,13 +96,13 @@ struct Lost {
 struct Stranger {
     addresses: Vec<String>,
     since: Instant,
-    /// This node's place among the members that dial the stranger, from 0 to 1.
+    /// The random place of this dial in the span of all dials of strangers, from 0 to 1.
     rank: f64,
 }
 
 impl Stranger {
-    fn due(&self, peers: &PeerTable) -> Instant {
-        self.since + STRANGER_SPACING.mul_f64(self.rank * peers.live_len().saturating_sub(1) as f64)
+    fn due(&self, span: Duration) -> Instant {
+        self.since + span.mul_f64(self.rank)
     }
 }
 
@@ -204,12 +204,17 @@ impl Connector {
         self.next_pass = Some(self.next_pass.map_or(now, |at| at.min(now)));
     }
 
-    pub(crate) fn discovered(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>) {
+    /// Notes a peer to dial. If `by_all` members have discovered it at once, they take turns.
+    pub(crate) fn discovered(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>, by_all: bool) {
         if peer == self.me || (self.discovered.len() >= REMEMBERED_MAX && !self.discovered.contains_key(&peer)) {
             return;
         }
         let new = || Stranger { addresses: Vec::new(), since: now, rank: self.rng.f64() };
-        self.discovered.entry(peer).or_insert_with(new).addresses = addresses;
+        let stranger = self.discovered.entry(peer).or_insert_with(new);
+        stranger.addresses = addresses;
+        if !by_all {
+            stranger.rank = 0.0;
+        }
         self.wake(now);
     }
 
@@ -380,7 +385,8 @@ impl Connector {
         let again = now + Duration::from_secs(1);
         let probes = self.config.max_links > 0;
         let next = if probes { self.probe_at.clamp(now, again) } else { again };
-        let strangers = self.discovered.values().map(|stranger| stranger.due(peers)).filter(|due| *due > now);
+        let span = self.stranger_span(peers, links);
+        let strangers = self.discovered.values().map(|stranger| stranger.due(span)).filter(|due| *due > now);
         self.next_pass = Some(strangers.fold(next, Instant::min));
         dials
     }
@@ -409,9 +415,18 @@ impl Connector {
         }
     }
 
+    /// The time over which the dials of strangers are spread: all members have discovered the same ones.
+    fn stranger_span(&self, peers: &PeerTable, links: &Links) -> Duration {
+        let (lacking, enough) = STRANGER_SPACING;
+        let has_enough = links.len() + self.dialling.len() - self.calls.len() >= self.config.max_links.max(1);
+        let others = (peers.live_len() + self.discovered.len()).saturating_sub(2);
+        (if has_enough { enough } else { lacking }).mul_f64(others as f64)
+    }
+
     fn dial_discovered(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
         self.discovered.retain(|peer, _| peers.live(peer).is_none() && links.link(peer).is_none());
-        let due = self.discovered.iter().filter(|(_, stranger)| stranger.due(peers) <= now);
+        let span = self.stranger_span(peers, links);
+        let due = self.discovered.iter().filter(|(_, stranger)| stranger.due(span) <= now);
         let mut strangers: Vec<PeerId> = due.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut strangers);
         for peer in strangers {

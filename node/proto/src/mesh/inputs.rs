@@ -30,7 +30,7 @@ impl Mesh {
             }
             Input::BootstrapFailed { index, to_self: true } => self.connector.bootstrap_is_me(index),
             Input::BootstrapFailed { index, to_self: false } => self.connector.bootstrap_failed(now, index),
-            Input::Discovered { peer, addresses } => self.connector.discovered(now, peer, addresses),
+            Input::Discovered { peer, addresses } => self.connector.discovered(now, peer, addresses, false),
             Input::Addresses(addresses) => {
                 self.row_changed |= self.addresses != addresses;
                 self.addresses = addresses;
@@ -63,6 +63,12 @@ impl Mesh {
             }
         }
         self.settle(now);
+    }
+
+    /// As [`Input::Discovered`], for a peer that has announced itself by multicast. All members hear that, and few need to dial.
+    #[doc(hidden)]
+    pub fn handle_announcement(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>) {
+        self.connector.discovered(now, peer, addresses, true);
     }
 
     fn on_link_up(&mut self, now: Instant, peer: PeerId, dialer: bool, bootstrap: Option<usize>) {

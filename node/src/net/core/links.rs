@@ -100,7 +100,7 @@ impl Core {
                 }
             }
             HostEvent::Discovered { peer, addresses, heard } => {
-                self.on_discovered(peer, &addresses);
+                self.mesh.handle_announcement(now, peer, addresses.iter().map(ToString::to_string).collect());
                 self.unreached.heard(&peer, heard);
                 self.warn_of_unreached(now, &peer);
             }

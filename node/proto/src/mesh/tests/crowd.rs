@@ -85,10 +85,9 @@ fn a_newcomer_that_all_discover_at_once_is_dialled_by_few() {
         let mut world = formed(seed, nodes);
         world.start(nodes, 1, |config| config.bootstraps = 0);
         let (peer, dials) = (world.order[nodes], world.dials.len());
-        for member in world.order[..nodes].to_vec() {
-            world.input(member, Input::Discovered { peer, addresses: vec![address(nodes)] });
-        }
-        world.run(8 * SECOND);
+        let now = world.now;
+        (0..nodes).for_each(|member| world.mesh(member).handle_announcement(now, peer, vec![address(nodes)]));
+        world.run(30 * SECOND);
         assert!(world.nodes.values().all(|mesh| mesh.table().live_len() == nodes + 1), "seed {seed}");
         let dials = world.dials[dials..].iter().filter(|(_, to)| *to == peer).count();
         assert!(dials < nodes / 4, "seed {seed}: {dials} dials");
