@@ -38,7 +38,7 @@ const RUN_PART: usize = 16;
 /// run more than `objects_min`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingConfig {
-    /// Objects younger than this are kept, within `bytes_max`.
+    /// Objects younger than this are kept, within `bytes_max`. A reliable track keeps them twice as long.
     pub age_min: Duration,
     /// This many objects are kept even when older, within `bytes_max`.
     pub objects_min: usize,

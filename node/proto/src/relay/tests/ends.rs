@@ -18,6 +18,22 @@ fn flow(now: Instant, parent: &mut Track, feed: &mut Feed, child: &mut Track, pu
 }
 
 #[test]
+fn a_reliable_track_outlasts_a_freeze_that_breaks_the_links() {
+    let (start, links) = (Instant::now(), crate::mesh::LinkConfig::default());
+    // The silence until a ping, its timeout, and as much again to wake up and connect.
+    let away = 2 * (links.ping + links.lost);
+    for (mode, is_whole) in [(Mode::Reliable, true), (Mode::Live, false)] {
+        let mut origin = Track::new_origin(TrackConfig::default(), mode);
+        for number in 0..1_000 {
+            let now = start + away * number / 1_000;
+            origin.publish(now, &object(number.into(), 5_000));
+            origin.handle_timeout(now);
+        }
+        assert_eq!(origin.ring().oldest() == 0, is_whole, "{mode:?}");
+    }
+}
+
+#[test]
 fn an_interrupted_track_ends_with_a_gap_for_everybody_whenever_they_come() {
     let now = Instant::now();
     for mode in [Mode::Live, Mode::Reliable] {

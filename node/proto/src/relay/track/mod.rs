@@ -123,6 +123,9 @@ pub struct Track {
 
 /// Parents whose streams are told apart: one, another on trial, and what is on its way from former ones.
 const PARENTS_MAX: usize = 4;
+/// Factor on [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects, but a node that was frozen
+/// until its links timed out needs all of them, and takes another second to connect.
+const RELIABLE_AGES: u32 = 2;
 
 impl Track {
     /// A track that comes from a parent, and whose first object is to be `from`.
@@ -151,9 +154,11 @@ impl Track {
     }
 
     fn with_role(config: TrackConfig, mode: Mode, integrity: Integrity, from: u64, origin: bool) -> Self {
+        let age_min = config.ring.age_min.saturating_mul(if mode == Mode::Reliable { RELIABLE_AGES } else { 1 });
+        let ring = RingConfig { age_min, ..config.ring };
         let ring = match integrity {
-            Integrity::Signed => Ring::new_signed(config.ring, from),
-            Integrity::None => Ring::new(config.ring, from),
+            Integrity::Signed => Ring::new_signed(ring, from),
+            Integrity::None => Ring::new(ring, from),
         };
         let mut track = Self {
             config,
