@@ -1,4 +1,5 @@
-//! All nodes wait for one reliable track of two short lines a second; later a tenth of them is killed. Computing costs time.
+//! All nodes wait for one reliable track of two short lines a second; later a tenth of them is killed, unless `kill` is 0.
+//! Computing costs time.
 
 use banyan_node::relay::Mode;
 
@@ -64,7 +65,8 @@ fn run(world: &mut World, params: &Params, report: &mut Report, origin: u32, att
 
     let mut victims = tracks[0].followers(world);
     world.rng.shuffle(&mut victims);
-    victims.into_iter().take(params.nodes / 10).for_each(|host| world.crash(host));
+    let killed = if params.kill == 0 { 0 } else { params.nodes / 10 };
+    victims.into_iter().take(killed).for_each(|host| world.crash(host));
     Cost::of(world, |world| costly::write(world, &mut tracks, LINES_PER_SECOND, 8)).report(report, "kills");
     costly::drain(world, &mut tracks);
     report.set("lines_lost", tracks[0].lacking(world) as f64);

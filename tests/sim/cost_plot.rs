@@ -55,10 +55,13 @@ pub fn run(
         for nodes in sizes.iter().copied().filter(|nodes| *nodes <= most) {
             for seed in seeds.clone().take(if nodes <= ALL_SEEDS_MAX { usize::MAX } else { 1 }) {
                 let table_rows = table_rows.filter(|_| nodes > WHOLE_TABLES_MAX);
-                let params = Params { table_rows, bounds: false, ..Params::new(nodes, seed) };
+                let params = Params { table_rows, kill: 0, bounds: false, ..Params::new(nodes, seed) };
                 let report = scenarios::find(scenario).expect("there is such a scenario").run(&params)?;
                 let values = values(|name| report.get(name))?;
-                eprintln!("{scenario} {nodes} seed {seed}: {values:?}");
+                eprintln!(
+                    "{scenario} {nodes} seed {seed}: {values:?}, attach p99 {:?} ms",
+                    report.get("attach_p99_ms")
+                );
                 runs.entry(nodes).or_default().push(values);
             }
         }
