@@ -50,14 +50,6 @@ impl AnnexB {
         Self { codec, parameters: Vec::new(), before: Before::default() }
     }
 
-    /// Whether a unit that is part of a picture is its first.
-    fn is_first(&self, unit: [u8; 3]) -> bool {
-        match self.codec {
-            Codec::H264 => unit[1] & 0x80 != 0,
-            Codec::H265 => unit[2] & 0x80 != 0,
-        }
-    }
-
     /// Whether parameter sets of all kinds have come before a picture.
     fn has_parameters(&self) -> bool {
         self.before.kinds + 1 == 1 << self.codec.parameter_kinds()
@@ -89,7 +81,7 @@ impl Format for AnnexB {
                 *end = Some(begin);
             }
             let picture = match self.codec.unit(unit[0]) {
-                Unit::Slice { key } => Some((head, key && self.is_first(*unit))),
+                Unit::Slice { key } => Some((head, key && self.codec.is_first_slice(unit))),
                 // These belong to another picture. There may have been none behind those before.
                 Unit::Parameters(0) if self.has_parameters() => Some((begin, false)),
                 Unit::Parameters(kind) => {

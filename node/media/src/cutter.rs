@@ -6,6 +6,8 @@ use super::{
     Container, Format, Kind, Mark, Piece, Step,
     buffer::Buffer,
     container::{Guess, guess},
+    packets::{self, PROBE_BYTES},
+    ts::Ts,
 };
 
 /// Cuts a stream into pieces and marks them. The pieces together are the stream, byte for byte.
@@ -44,6 +46,8 @@ struct Span {
 enum Stage {
     /// Too little has come to know the container.
     New,
+    /// The beginning is that of no container, but MPEG-TS may have been joined anywhere. These bytes have flowed on.
+    Probing(Vec<u8>),
     Known(Box<dyn Format>),
     /// There is nothing to find.
     Flowing,
@@ -117,12 +121,22 @@ impl Cutter {
         if matches!(self.stage, Stage::New) {
             self.stage = match guess(rest) {
                 Guess::More if !self.ended => return None,
-                Guess::More | Guess::Unknown => Stage::Flowing,
+                Guess::More | Guess::Unknown => Stage::Probing(Vec::new()),
                 Guess::Known(container) => {
                     self.container = Some(container);
                     Stage::Known(container.format(self.piece_bytes_max))
                 }
             };
+        }
+        if let Stage::Probing(seen) = &mut self.stage {
+            let taken = rest.len().min(PROBE_BYTES - seen.len());
+            seen.extend_from_slice(&rest[..taken]);
+            if seen.len() == PROBE_BYTES {
+                let stride = packets::stride(seen);
+                self.container = stride.map(|_| Container::MpegTs);
+                self.stage = stride.map_or(Stage::Flowing, |stride| Stage::Known(Box::new(Ts::with_stride(stride))));
+            }
+            return Some(Span { bytes: taken as u64, kind: Kind::Plain });
         }
         if let Stage::Known(format) = &mut self.stage {
             // What is decided must not depend on how much more has come already.

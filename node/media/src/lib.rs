@@ -19,6 +19,8 @@
 //! Where there is only sound, one can begin nearly anywhere: with each fragment, cluster or page, and in MPEG-TS and FLV,
 //! whose parts are short, every 100 ms.
 //!
+//! MPEG-TS is also known if it does not begin with a packet, or has 192 or 204 bytes a packet: then after its first 2 KiB.
+//!
 //! What is unknown, or broken beyond finding back, flows as it was read. Marks depend on the stream alone, never on how
 //! it was cut when it was read. Each container is one file here, a `Format` that is shown the bytes that have no mark
 //! yet; the cutter keeps them, and sees that nobody holds more than a bound.
@@ -37,10 +39,13 @@ mod matroska;
 mod mp4;
 mod nal;
 mod ogg;
+mod packets;
 mod psi;
 pub mod remux;
 pub mod rtmp;
+mod rtsp;
 mod segments;
+mod service;
 mod ts;
 mod wav;
 
@@ -58,7 +63,22 @@ pub use cutter::Cutter;
 /// Items for the other crates of this workspace only. They may change in any release.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::segments::Segments;
+    pub use crate::{
+        remux::{
+            convert::Converter,
+            follower::{Follower, Unplayable},
+            playback::{Playback, PlaybackError},
+            push::Pushed,
+            survey::{Shortfall, Survey},
+        },
+        segments::Segments,
+        service::{Service, ServiceError},
+    };
+
+    /// RTSP without IO.
+    pub mod rtsp {
+        pub use crate::rtsp::*;
+    }
 }
 
 /// A piece of a stream: a future object.

@@ -1,7 +1,6 @@
 //! MP4 (ISO/IEC 14496-12): the header is `ftyp` to `moov`, a fragment what stands before `moof`, `moof` and `mdat`.
 //!
-//! Of a file that is not made of fragments nothing can be read without its beginning: all of it is plain. So are fragments
-//! whose data is looked for at its place in the whole file, as ffmpeg writes them without `default_base_moof`.
+//! Of a file that is not made of fragments nothing can be read without its beginning: all of it is plain.
 
 use std::collections::BTreeMap;
 
@@ -104,12 +103,9 @@ impl Mp4 {
     /// Whether one can begin with a fragment: its video begins with a sync sample, or there is no video.
     fn is_start(&self, moof: &[u8]) -> bool {
         let tracks = || boxes(moof).filter(|(kind, _)| kind == b"traf").map(|(_, traf)| traf);
-        // Data that is looked for at a place in the whole file is not there for whoever begins later.
-        let is_absolute =
-            |traf| child(traf, b"tfhd").and_then(|tfhd| u32_at(tfhd, 0)).is_some_and(|options| options & 1 == 1);
         let is_sync = |flags: u32| flags & NON_SYNC == 0 && flags & DEPENDS != DEPENDS_YES;
         let first = || tracks().find_map(|traf| self.first_flags(traf));
-        !tracks().any(is_absolute) && (self.video.is_empty() || first().is_some_and(is_sync))
+        self.video.is_empty() || first().is_some_and(is_sync)
     }
 
     /// The flags of the first sample of a video track's run; `None` for other tracks.

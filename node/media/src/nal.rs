@@ -42,6 +42,68 @@ impl Codec {
         }
     }
 
+    /// What a unit of the base layer is. Units of other layers, and empty ones, are [`Unit::Other`].
+    pub(super) fn base_unit(self, unit: &[u8]) -> Unit {
+        match (self, unit) {
+            (Self::H264, [head, ..]) => self.unit(*head),
+            (Self::H265, [head, layer, ..]) if head & 1 == 0 && layer >> 3 == 0 => self.unit(*head),
+            _ => Unit::Other,
+        }
+    }
+
+    /// Whether a slice is the first of its picture.
+    pub(super) fn is_first_slice(self, slice: &[u8]) -> bool {
+        slice.get(self.head_bytes()).is_some_and(|byte| byte & 0x80 != 0)
+    }
+
+    /// Whether a unit is an access unit delimiter.
+    pub(super) const fn is_delimiter(self, head: u8) -> bool {
+        match self {
+            Self::H264 => head & 0x1F == 9,
+            Self::H265 => head >> 1 & 0x3F == 35,
+        }
+    }
+
+    /// Whether a unit is of no use behind a length: a delimiter, or filler data.
+    pub(super) const fn is_filling(self, head: u8) -> bool {
+        match self {
+            Self::H264 => matches!(head & 0x1F, 9 | 12),
+            Self::H265 => matches!(head >> 1 & 0x3F, 35 | 38),
+        }
+    }
+
+    /// Whether a unit is supplemental information with a recovery point: decoding can begin with its picture.
+    pub(super) fn has_recovery_point(self, unit: &[u8]) -> bool {
+        let is_information = unit.first().is_some_and(|head| match self {
+            Self::H264 => head & 0x1F == 6,
+            Self::H265 => head >> 1 & 0x3F == 39,
+        });
+        let payload = if is_information { unescaped(unit) } else { return false };
+        let mut rest = payload.get(self.head_bytes()..).unwrap_or_default();
+        // Type and size of a message are sums of bytes, up to the first one below 255.
+        let number = |rest: &mut &[u8]| {
+            let last = rest.iter().position(|byte| *byte != 0xFF)?;
+            let number = 0xFF * last + usize::from(rest[last]);
+            *rest = &rest[last + 1..];
+            Some(number)
+        };
+        while let (Some(kind), Some(size)) = (number(&mut rest), number(&mut rest)) {
+            if kind == 6 {
+                return true;
+            }
+            rest = rest.get(size..).unwrap_or_default();
+        }
+        false
+    }
+
+    /// Length of a unit's header, in bytes.
+    pub(super) const fn head_bytes(self) -> usize {
+        match self {
+            Self::H264 => 1,
+            Self::H265 => 2,
+        }
+    }
+
     /// How many kinds of parameter sets a decoder needs.
     pub(super) fn parameter_kinds(self) -> u8 {
         match self {
@@ -53,5 +115,31 @@ impl Codec {
 
 /// Where units begin: behind each start code, `00 00 01`.
 pub(super) fn units(bytes: &[u8]) -> impl Iterator<Item = usize> {
-    bytes.windows(3).enumerate().filter(|(_, window)| *window == [0, 0, 1]).map(|(at, _)| at + 3)
+    let mut at = 2;
+    std::iter::from_fn(move || {
+        // Behind a byte that is not 0, no start code can end in the next two.
+        while let Some(byte) = bytes.get(at) {
+            let is_end = *byte == 1 && bytes[at - 1] == 0 && bytes[at - 2] == 0;
+            at += if *byte == 0 { 1 } else { 3 };
+            if is_end {
+                return Some(at - 2);
+            }
+        }
+        None
+    })
+}
+
+/// The payload of a NAL unit without the bytes that keep start codes out of it.
+pub(super) fn unescaped(unit: &[u8]) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(unit.len());
+    let mut zeros = 0;
+    for byte in unit {
+        if zeros >= 2 && *byte == 3 {
+            zeros = 0;
+            continue;
+        }
+        zeros = if *byte == 0 { zeros + 1 } else { 0 };
+        payload.push(*byte);
+    }
+    payload
 }

@@ -11,6 +11,8 @@ const SECTION_BYTES_MAX: usize = 1024;
 const SECTION_HEAD_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 
+const OTHER_SOUND: &str = "sound of another codec";
+
 /// Table id of the program association table.
 pub(super) const PAT: u8 = 0;
 /// Table id of program map tables.
@@ -84,9 +86,14 @@ impl Sections {
 
 /// The PIDs that the program map tables come on, of a program association table.
 pub(super) fn programs(pat: &[u8]) -> Vec<u16> {
+    services(pat).map(|(_, pid)| pid).collect()
+}
+
+/// The number of each program, and the PID of its map.
+pub(super) fn services(pat: &[u8]) -> impl Iterator<Item = (u16, u16)> {
     let entries = entries(pat, SECTION_HEAD_BYTES).chunks_exact(4);
     // Program 0 is the network.
-    entries.filter(|entry| entry[..2] != [0, 0]).filter_map(|entry| Some(u16_at(entry, 2)? & 0x1FFF)).collect()
+    entries.filter_map(|entry| Some((u16_at(entry, 0).filter(|number| *number > 0)?, u16_at(entry, 2)? & 0x1FFF)))
 }
 
 /// The streams of a program map table.
@@ -103,23 +110,23 @@ pub(super) fn streams(pmt: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 
 /// The first video stream of a program map table, else its first sound.
 pub(super) fn watched(pmt: &[u8]) -> Option<Watched> {
-    let mut sound = None;
+    let mut first_sound = None;
     for Entry { stream_type, pid, descriptors } in streams(pmt) {
         let watched = Watched { pid, video: video(stream_type, descriptors) };
         if watched.video.is_some() {
             return Some(watched);
         }
-        if is_sound(stream_type, descriptors) {
-            sound = sound.or(Some(watched));
+        if sound(stream_type, descriptors).is_some() {
+            first_sound = first_sound.or(Some(watched));
         }
     }
-    sound
+    first_sound
 }
 
 /// A section of a table that has only one, with its checksum.
-pub(super) fn section(table_id: u8, content: &[u8]) -> Vec<u8> {
+pub(super) fn section(table_id: u8, version: u8, content: &[u8]) -> Vec<u8> {
     let length = SECTION_HEAD_BYTES - 3 + content.len() + CHECKSUM_BYTES;
-    let mut section = vec![table_id, 0xB0 | (length >> 8) as u8 & 0x0F, length as u8, 0, 1, 0xC1, 0, 0];
+    let mut section = vec![table_id, 0xB0 | (length >> 8) as u8 & 0x0F, length as u8, 0, 1, 0xC1 | version << 1, 0, 0];
     section.extend_from_slice(content);
     section.extend(checksum(&section).to_be_bytes());
     section
@@ -142,22 +149,50 @@ pub(super) fn video(stream_type: u8, descriptors: &[u8]) -> Option<Video> {
     }
 }
 
-/// Whether a stream is sound.
-pub(super) fn is_sound(stream_type: u8, descriptors: &[u8]) -> bool {
-    match stream_type {
-        0x03 | 0x04 | 0x0F | 0x11 | 0x80..=0x8F => true,
-        0x06 => matches!(registration(descriptors), Some(b"Opus" | b"AC-3" | b"EAC3")),
-        _ => false,
+/// The name of a stream's codec, if the stream is video or sound.
+pub(super) fn name(stream_type: u8, descriptors: &[u8]) -> Option<&'static str> {
+    match video(stream_type, descriptors) {
+        Some(Video::Nal(Codec::H264)) => Some("H.264 video"),
+        Some(Video::Nal(Codec::H265)) => Some("H.265 video"),
+        Some(Video::Mpeg2) => Some("MPEG-2 video"),
+        Some(Video::Other) => Some("video of another codec"),
+        None => sound(stream_type, descriptors),
     }
 }
 
+/// The name of a stream's codec, if the stream is sound.
+fn sound(stream_type: u8, descriptors: &[u8]) -> Option<&'static str> {
+    // DVB marks private data by descriptors of its own (ETSI EN 300 468), others by a registration.
+    let has = |tag| stream_type == 0x06 && descriptor(descriptors, tag).is_some();
+    Some(match (stream_type, registration(descriptors)) {
+        (0x03 | 0x04, _) => "MP2 or MP3 sound",
+        (0x0F, _) => "AAC sound",
+        (0x11, _) => "AAC sound in LATM",
+        (0x06, Some(b"Opus")) => "Opus sound",
+        (0x81, _) | (0x06, Some(b"AC-3")) => "AC-3 sound",
+        (0x84 | 0x87, _) | (0x06, Some(b"EAC3")) => "E-AC-3 sound",
+        _ if has(0x6A) => "AC-3 sound",
+        _ if has(0x7A) => "E-AC-3 sound",
+        // Cues for advertising (SCTE 35).
+        (0x86, _) => return None,
+        (0x1C | 0x2D | 0x80..=0x91, _) | (0x06, Some(b"BSSD" | b"AC-4" | [b'D', b'T', b'S', _])) => OTHER_SOUND,
+        _ if has(0x7B) || has(0x7C) => OTHER_SOUND,
+        _ => return None,
+    })
+}
+
 /// The format that a registration descriptor names.
-pub(super) fn registration(mut descriptors: &[u8]) -> Option<&[u8; 4]> {
+pub(super) fn registration(descriptors: &[u8]) -> Option<&[u8; 4]> {
+    descriptor(descriptors, 0x05)?.first_chunk()
+}
+
+/// The content of the first descriptor with a tag.
+fn descriptor(mut descriptors: &[u8], tag: u8) -> Option<&[u8]> {
     loop {
         let (head, rest) = descriptors.split_first_chunk::<2>()?;
         let (body, rest) = rest.split_at_checked(usize::from(head[1]))?;
-        if head[0] == 0x05 {
-            return body.first_chunk();
+        if head[0] == tag {
+            return Some(body);
         }
         descriptors = rest;
     }

@@ -1,40 +1,66 @@
 //! The newest segments of a track, and the playlist that names them (RFC 8216).
+//!
+//! A segment ends where a key frame begins. The target duration is that of the longest segment when the playlist is first
+//! asked for, and must never change (6.2.1): from then on a segment that would be longer ends between key frames.
 
 use std::{collections::VecDeque, fmt::Write};
 
 use bytes::Bytes;
 
-use crate::remux::{Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter};
+use crate::remux::{
+    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look,
+};
 
-/// Segments are at least so long, in ticks. They end where a key frame begins.
+/// Segments from one key frame to another are at least so long, in ticks.
 const SEGMENT_TICKS: i64 = TICKS_PER_S;
-/// Where no key frame comes they end after so long, in ticks, or so many bytes.
-const SEGMENT_TICKS_MAX: i64 = 20 * TICKS_PER_S;
+/// The bounds of the target duration, in seconds.
+const TARGET_S_MIN: i64 = 2;
+const TARGET_S_MAX: i64 = 20;
+/// A segment may be longer than the target by less than half a second (4.3.3.1), in ticks.
+const ROUNDING: i64 = 44_000;
+/// A segment also ends after so many bytes, or so many samples.
 const SEGMENT_BYTES_MAX: usize = 12 * 1024 * 1024;
-/// The playlist names so many segments, and at least three times its target duration, as RFC 8216 has it. Some players show
-/// a playlist from its first segment on: with more they would be behind by more. With fewer Chromium stands still.
+const SEGMENT_SAMPLES_MAX: usize = 16 * 1024;
+/// The playlist names so many segments, and at least three times its target duration (6.2.2). Some players show a playlist
+/// from its first segment on: with more they would be behind by more. With fewer Chromium stands still.
 const LISTED: usize = 3;
-/// Older ones are kept for players that were told of them, up to this number, and this many bytes altogether.
-const KEPT_MAX: usize = 10;
-const KEPT_BYTES_MAX: usize = 24 * 1024 * 1024;
+/// It also reaches back to a key frame, unless that makes it longer than this, in ticks.
+const LISTED_TICKS_MAX: i64 = 30 * TICKS_PER_S;
+/// Bounds of all segments, listed or kept for players that were told of them. They cut in above some 60 Mbit/s.
+const KEPT_MAX: usize = 256;
+const KEPT_BYTES_MAX: usize = 116 * 1024 * 1024;
 
 /// Cuts a track into segments and keeps the newest.
 #[derive(Debug)]
 pub struct Segments {
     kept: VecDeque<Segment>,
+    /// How many of them have left the playlist.
+    unlisted: usize,
     /// The number of the next segment.
     next: u64,
-    /// The longest so far, in seconds, rounded up. It must not change to less.
+    /// The duration of all segments so far, in ticks.
+    total: i64,
     target_s: i64,
-    /// Breaks before the first segment that is kept.
+    /// Whether a player has seen the target duration.
+    is_target_fixed: bool,
+    /// Breaks before the first segment that is listed.
     breaks: u64,
     writer: Option<Writer>,
-    /// What the next segment is made of.
-    open: Vec<Sample>,
-    open_bytes: usize,
-    /// Whether the next segment has other streams than the one before.
+    open: Open,
+    /// Whether the next segment does not continue the one before.
     is_break: bool,
     ended: bool,
+}
+
+/// The segment that is under way.
+#[derive(Debug, Default)]
+struct Open {
+    /// When it begins; `None` until a sample says.
+    begin: Option<i64>,
+    samples: Vec<Sample>,
+    bytes: usize,
+    /// Whether its first picture is a key frame; `None` without one.
+    has_key: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -43,6 +69,10 @@ struct Segment {
     ticks: i64,
     /// Whether players have to begin anew with it.
     is_break: bool,
+    /// Whether players can begin with it.
+    is_start: bool,
+    /// Once it has left the playlist: the total duration at which no player needs it any more.
+    expires: i64,
     /// The header that it needs, of MP4, and the number of the first segment that has it.
     header: Option<(u64, Bytes)>,
     data: Bytes,
@@ -56,15 +86,17 @@ enum Writer {
 
 impl Segments {
     /// The first segment gets this number.
-    pub const fn new(next: u64) -> Self {
+    pub fn new(next: u64) -> Self {
         Self {
             kept: VecDeque::new(),
+            unlisted: 0,
             next,
-            target_s: 2,
+            total: 0,
+            target_s: TARGET_S_MIN,
+            is_target_fixed: false,
             breaks: 0,
             writer: None,
-            open: Vec::new(),
-            open_bytes: 0,
+            open: Open::default(),
             is_break: false,
             ended: false,
         }
@@ -80,70 +112,135 @@ impl Segments {
         !self.kept.is_empty()
     }
 
-    /// Adds a sample, or a change of streams.
-    pub fn take(&mut self, event: Event) {
-        match event {
-            Event::Streams(streams) => {
-                self.close();
-                self.is_break = self.writer.is_some();
-                self.writer = Some(Writer::new(streams, self.next));
-            }
-            Event::Sample(sample) => {
-                let first = self.open.first().map_or(sample.time, |first| first.time);
-                let has_video = matches!(&self.writer, Some(writer) if writer.has_video());
-                let may_end = if has_video { sample.kind == Kind::Video && sample.key } else { true };
-                let ticks = sample.time - first;
-                if may_end && ticks >= SEGMENT_TICKS
-                    || ticks >= SEGMENT_TICKS_MAX
-                    || self.open_bytes >= SEGMENT_BYTES_MAX
-                {
-                    self.close();
-                }
-                self.open_bytes += sample.data.len();
-                self.open.push(sample);
-            }
+    /// Takes all that a follower has.
+    pub fn take_from(&mut self, follower: &mut Follower) {
+        while let Some((event, look)) = follower.next() {
+            self.take(event, look);
         }
+    }
+
+    /// Ends the segment that is under way, since the source has paused.
+    pub fn flush(&mut self) {
+        if let Some(end) = self.open.samples.iter().map(Sample::end).max() {
+            self.close(end);
+        }
+        self.open.begin = None;
     }
 
     /// The track has come to its end.
     pub fn end(&mut self) {
-        self.close();
+        self.flush();
         self.ended = true;
     }
 
-    fn close(&mut self) {
-        let samples = std::mem::take(&mut self.open);
-        self.open_bytes = 0;
-        let (Some(writer), Some(first)) = (&mut self.writer, samples.first()) else { return };
-        let ticks = samples.iter().map(Sample::end).max().unwrap_or(0) - first.time;
-        let (header, data) = writer.segment(&samples);
-        let is_break = std::mem::take(&mut self.is_break);
-        self.kept.push_back(Segment { number: self.next, ticks, is_break, header, data });
-        self.next += 1;
+    fn take(&mut self, event: Event, look: Look) {
+        match event {
+            Event::Streams(streams) => {
+                self.flush();
+                self.is_break = self.is_ready();
+                self.writer = Some(Writer::new(self.writer.take(), streams, look, self.next));
+            }
+            Event::Sample(sample) => {
+                if let Some(end) = self.cut_before(&sample) {
+                    self.close(end);
+                }
+                self.open.begin.get_or_insert(sample.time);
+                if sample.kind == Kind::Video {
+                    self.open.has_key.get_or_insert(sample.key);
+                }
+                self.open.bytes += sample.data.len();
+                self.open.samples.push(sample);
+            }
+        }
+    }
+
+    /// The longest segment that is allowed, in ticks.
+    const fn ticks_max(&self) -> i64 {
+        TICKS_PER_S * if self.is_target_fixed { self.target_s } else { TARGET_S_MAX } + ROUNDING
+    }
+
+    /// When the open segment ends, if it does before this sample. Video keeps the time; sound only while no picture comes.
+    fn cut_before(&self, sample: &Sample) -> Option<i64> {
+        let begin = self.open.begin.filter(|_| !self.open.samples.is_empty())?;
+        let (ticks, has_video) = (sample.time.saturating_sub(begin), self.writer.as_ref()?.has_video());
+        if self.open.bytes >= SEGMENT_BYTES_MAX || self.open.samples.len() >= SEGMENT_SAMPLES_MAX {
+            return Some(sample.time.max(begin));
+        }
+        if has_video && sample.kind == Kind::Sound {
+            return (ticks > self.ticks_max() + TICKS_PER_S).then(|| begin + self.ticks_max() - ROUNDING);
+        }
+        let is_due = match self.open.has_key {
+            Some(false) => true,
+            // Sound from before the first picture stays with that picture.
+            None if has_video => false,
+            _ => ticks >= SEGMENT_TICKS,
+        };
+        let is_full = sample.end().saturating_sub(begin) > self.ticks_max();
+        (ticks > 0 && (sample.key && is_due || is_full)).then_some(sample.time)
+    }
+
+    fn close(&mut self, end: i64) {
+        let open = std::mem::replace(&mut self.open, Open { begin: Some(end), ..Open::default() });
+        let ticks_max = self.ticks_max();
+        let (Some(writer), Some(begin)) = (&mut self.writer, open.begin) else { return };
+        let (header, data) = writer.segment(&open.samples);
+        let is_start = open.has_key.unwrap_or(!writer.has_video());
+        // One picture may stand for longer than a segment may last. Players are told that the time jumps behind it.
+        let whole = end.saturating_sub(begin);
+        let (ticks, is_break) = (whole.clamp(90, ticks_max), std::mem::replace(&mut self.is_break, whole > ticks_max));
+        self.kept.push_back(Segment { number: self.next, ticks, is_break, is_start, expires: 0, header, data });
+        (self.next, self.total) = (self.next + 1, self.total + ticks);
         self.target_s = self.target_s.max((ticks + TICKS_PER_S / 2) / TICKS_PER_S);
-        let bytes = |kept: &VecDeque<Segment>| kept.iter().map(|segment| segment.data.len()).sum::<usize>();
-        while self.kept.len() > KEPT_MAX || self.kept.len() > 2 && bytes(&self.kept) > KEPT_BYTES_MAX {
-            let gone = self.kept.pop_front();
-            self.breaks += u64::from(gone.is_some_and(|gone| gone.is_break));
+        self.slide();
+    }
+
+    /// Takes old segments off the playlist. Each stays for its own duration and that of the playlist (6.2.2).
+    fn slide(&mut self) {
+        // Until the target is fixed, it is not known how much has to be listed.
+        let listed: i64 = self.kept.range(self.unlisted..).map(|segment| segment.ticks).sum();
+        let (mut rest, mut first) = (listed, self.unlisted);
+        for at in self.unlisted + 1..=self.kept.len().saturating_sub(LISTED) {
+            let is_too_long = rest > LISTED_TICKS_MAX;
+            rest -= self.kept[at - 1].ticks;
+            if self.is_target_fixed
+                && rest >= 3 * self.target_s * TICKS_PER_S
+                && (self.kept[at].is_start || is_too_long)
+            {
+                first = at;
+            }
+        }
+        while self.unlisted < first {
+            let segment = &mut self.kept[self.unlisted];
+            segment.expires = self.total + segment.ticks + listed;
+            (self.breaks, self.unlisted) = (self.breaks + u64::from(segment.is_break), self.unlisted + 1);
+        }
+        let mut bytes: usize = self.kept.iter().map(|segment| segment.data.len()).sum();
+        while let Some(oldest) = self.kept.front() {
+            let has_expired = self.unlisted > 0 && oldest.expires <= self.total;
+            if !has_expired && self.kept.len() <= KEPT_MAX && bytes <= KEPT_BYTES_MAX {
+                return;
+            }
+            bytes -= oldest.data.len();
+            self.breaks += u64::from(self.unlisted == 0 && oldest.is_break);
+            self.unlisted = self.unlisted.saturating_sub(1);
+            self.kept.pop_front();
         }
     }
 
     /// The playlist. Segments lie below `base`, and `query` follows their names.
-    pub fn playlist(&self, base: &str, query: &str) -> String {
-        let (mut unlisted, mut ticks) = (self.kept.len(), 0);
-        while unlisted > 0 && (self.kept.len() - unlisted < LISTED || ticks < 3 * self.target_s * TICKS_PER_S) {
-            unlisted -= 1;
-            ticks += self.kept[unlisted].ticks;
+    pub fn playlist(&mut self, base: &str, query: &str) -> String {
+        if !std::mem::replace(&mut self.is_target_fixed, true) {
+            self.refit_open();
+            self.slide();
         }
-        let breaks = self.breaks + self.kept.iter().take(unlisted).filter(|segment| segment.is_break).count() as u64;
-        let first = self.kept.get(unlisted).map_or(self.next, |first| first.number);
+        let first = self.kept.get(self.unlisted).map_or(self.next, |first| first.number);
         let mut text = format!(
             "#EXTM3U\n#EXT-X-VERSION:6\n#EXT-X-TARGETDURATION:{}\n#EXT-X-MEDIA-SEQUENCE:{first}\n\
-             #EXT-X-DISCONTINUITY-SEQUENCE:{breaks}\n#EXT-X-INDEPENDENT-SEGMENTS\n",
-            self.target_s,
+             #EXT-X-DISCONTINUITY-SEQUENCE:{}\n",
+            self.target_s, self.breaks,
         );
         let mut header = None;
-        for segment in self.kept.iter().skip(unlisted) {
+        for segment in self.kept.iter().skip(self.unlisted) {
             if segment.is_break {
                 text.push_str("#EXT-X-DISCONTINUITY\n");
             }
@@ -160,6 +257,14 @@ impl Segments {
             text.push_str("#EXT-X-ENDLIST\n");
         }
         text
+    }
+
+    /// Cuts the open segment anew, since it may be longer already than the target that was just fixed.
+    fn refit_open(&mut self) {
+        let begin = self.open.begin;
+        for sample in std::mem::replace(&mut self.open, Open { begin, ..Open::default() }).samples {
+            self.take(Event::Sample(sample), Look::default());
+        }
     }
 
     /// A file that the playlist names, and its type.
@@ -182,15 +287,24 @@ impl Segments {
 }
 
 impl Writer {
-    /// Old televisions know MPEG-TS alone, and players of Apple's know H.264 and AAC alone in it.
-    fn new(streams: Streams, number: u64) -> Self {
+    /// Old televisions know MPEG-TS alone, and players of Apple's know H.264 and AAC alone in it. Browsers turn a picture
+    /// only in MP4. A playlist cannot go back from MP4, since its header holds for all later segments.
+    fn new(before: Option<Self>, streams: Streams, look: Look, number: u64) -> Self {
         let fits = |kind, codec| streams.of(kind).is_none_or(|stream| stream.codec == codec);
-        if fits(Kind::Video, Codec::H264) && fits(Kind::Sound, Codec::Aac) {
-            return Self::Ts(TsWriter::new(streams));
+        let is_plain = fits(Kind::Video, Codec::H264) && fits(Kind::Sound, Codec::Aac) && look.turns == 0;
+        match before {
+            Some(Self::Ts(mut writer)) if is_plain => {
+                writer.change(streams);
+                Self::Ts(writer)
+            }
+            None if is_plain => Self::Ts(TsWriter::new(streams)),
+            _ => {
+                let mut writer = Mp4Writer::new(streams);
+                writer.look = look;
+                let header = writer.header().into();
+                Self::Mp4(writer, number, header)
+            }
         }
-        let writer = Mp4Writer::new(streams);
-        let header = writer.header().into();
-        Self::Mp4(writer, number, header)
     }
 
     const fn has_video(&self) -> bool {
@@ -215,6 +329,8 @@ impl Writer {
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*};
+
     use super::*;
     use crate::remux::Stream;
 
@@ -233,7 +349,7 @@ mod tests {
             let data = vec![1; bytes].into();
             let sample =
                 Sample { kind: Kind::Video, time: at * 9_000, delay: 0, duration: 9_000, key: at % group == 0, data };
-            segments.take(Event::Sample(sample));
+            segments.take(Event::Sample(sample), Look::default());
         }
     }
 
@@ -244,9 +360,11 @@ mod tests {
     #[test]
     fn playlist_names_the_newest_segments_and_players_still_get_those_before() {
         let mut segments = Segments::new(7);
-        segments.take(streams(Codec::H264));
+        segments.take(streams(Codec::H264), Look::default());
         assert!(!segments.is_ready());
-        pictures(&mut segments, 0..15 * 20 + 1, 10);
+        pictures(&mut segments, 0..16, 10);
+        segments.playlist("/s", "");
+        pictures(&mut segments, 16..15 * 20 + 1, 10);
         let playlist = segments.playlist("/s", "");
         // Of 1.5 s each, where the target is 2 s.
         assert_eq!(listed(&playlist), ["/s/23.ts", "/s/24.ts", "/s/25.ts", "/s/26.ts"]);
@@ -263,7 +381,7 @@ mod tests {
     #[test]
     fn target_is_the_nearest_second_and_does_not_grow_with_a_fraction() {
         let mut segments = Segments::new(0);
-        segments.take(streams(Codec::H264));
+        segments.take(streams(Codec::H264), Look::default());
         pictures_in_groups(&mut segments, 0..49, 10, 24);
         let playlist = segments.playlist("/s", "");
         assert!(playlist.contains("#EXTINF:2.400,\n") && playlist.contains("#EXT-X-TARGETDURATION:2\n"), "{playlist}");
@@ -272,13 +390,13 @@ mod tests {
     #[test]
     fn what_is_held_has_a_bound_also_where_no_key_frame_comes() {
         let mut segments = Segments::new(0);
-        segments.take(streams(Codec::H264));
-        for at in 0..200 {
+        segments.take(streams(Codec::Other), Look::default());
+        for at in 0..150 {
             let data = vec![1; 1 << 20].into();
             let sample = Sample { kind: Kind::Video, time: at * 3_600, delay: 0, duration: 3_600, key: at == 0, data };
-            segments.take(Event::Sample(sample));
+            segments.take(Event::Sample(sample), Look::default());
             let held: usize = segments.kept.iter().map(|segment| segment.data.len()).sum();
-            assert!(held + segments.open_bytes <= 2 * KEPT_BYTES_MAX, "{held} bytes");
+            assert!(held + segments.open.bytes <= KEPT_BYTES_MAX + SEGMENT_BYTES_MAX, "{held} bytes");
         }
         assert!(segments.is_ready());
     }
@@ -286,14 +404,59 @@ mod tests {
     #[test]
     fn other_streams_are_a_break_with_a_header_of_their_own() {
         let mut segments = Segments::new(0);
-        segments.take(streams(Codec::H265));
+        segments.take(streams(Codec::H265), Look::default());
         pictures(&mut segments, 0..31, 10);
-        segments.take(streams(Codec::H264));
+        segments.take(streams(Codec::H264), Look::default());
         pictures(&mut segments, 45..76, 10);
         let playlist = segments.playlist("/s", "");
         let (before, behind) = playlist.split_once("#EXT-X-DISCONTINUITY\n").expect("there is a break");
         assert!(before.contains("#EXT-X-MAP:URI=\"/s/0.mp4\"\n") && segments.file("0.mp4").is_some(), "{playlist}");
         assert!(listed(before).iter().all(|name| name.ends_with(".m4s")), "{playlist}");
-        assert!(listed(behind).iter().all(|name| name.ends_with(".ts")), "{playlist}");
+        assert!(behind.starts_with("#EXT-X-MAP:URI=\"/s/3.mp4\"\n") && segments.file("3.mp4").is_some(), "{playlist}");
+    }
+
+    fn value(playlist: &str, tag: &str) -> i64 {
+        playlist.lines().find_map(|line| line.strip_prefix(tag)?.parse().ok()).expect("it has the tag")
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        /// Groups of pictures have any length, and their last picture may stand still.
+        #[test]
+        fn playlist_keeps_the_rules_at_any_distance_of_key_frames(
+            groups in vec((1i64..60, prop_oneof![9 => Just(0i64), 1 => 0i64..150]), 4..16),
+            first_asked in 0usize..150,
+        ) {
+            let mut segments = Segments::new(0);
+            segments.take(streams(Codec::H264), Look::default());
+            let pictures = groups.iter().flat_map(|(length, still)| (0..*length).map(move |at| (at == 0, if at + 1 == *length { 1 + still } else { 1 })));
+            let (mut time, mut target, mut first) = (0, None, 0);
+            let (mut before, mut owed) = (Vec::<(String, f64)>::new(), Vec::<(String, f64)>::new());
+            for (at, (key, length)) in pictures.enumerate() {
+                let duration = 18_000 * length as u32;
+                let sample = Sample { kind: Kind::Video, time, delay: 0, duration, key, data: vec![1; 8].into() };
+                segments.take(Event::Sample(sample), Look::default());
+                time += i64::from(duration);
+                if at < first_asked || !segments.is_ready() {
+                    continue;
+                }
+                let playlist = segments.playlist("", "");
+                let target = *target.get_or_insert(value(&playlist, "#EXT-X-TARGETDURATION:"));
+                prop_assert_eq!(target, value(&playlist, "#EXT-X-TARGETDURATION:"));
+                prop_assert!(std::mem::replace(&mut first, value(&playlist, "#EXT-X-MEDIA-SEQUENCE:")) <= first);
+                let lengths = playlist.lines().filter_map(|line| line.strip_prefix("#EXTINF:")?.strip_suffix(',')?.parse().ok());
+                let now: Vec<(String, f64)> = listed(&playlist).iter().map(|name| name[1..].to_owned()).zip(lengths).collect();
+                prop_assert!(now.iter().all(|(_, length)| length.round() <= target as f64), "{}", playlist);
+                let sum = |list: &[(String, f64)]| list.iter().map(|(_, length)| length).sum::<f64>();
+                let total = segments.total as f64 / 90_000.0;
+                for (name, length) in before.iter().filter(|old| !now.contains(old)) {
+                    prop_assert!(sum(&now) + 0.01 >= 3.0 * target as f64, "{}", playlist);
+                    owed.push((name.clone(), total + length + sum(&before)));
+                }
+                prop_assert!(owed.iter().all(|(name, until)| *until <= total + 0.01 || segments.file(name).is_some()));
+                before = now;
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! MPEG transport stream (ISO/IEC 13818-1), in packets of 188 bytes.
+//! MPEG transport stream (ISO/IEC 13818-1), in packets of 188 bytes, which may have 4 or 16 more between them.
 //!
 //! The header is the program association table to the program map table that is followed: of the first program that
 //! has video, or is there at all. Players find the tables by themselves, since they are repeated; with a header they
@@ -25,6 +25,8 @@ const TEXT_BYTES: usize = 8;
 /// Finds the packets in which key frames begin.
 #[derive(Debug, Default)]
 pub(super) struct Ts {
+    /// Bytes between two packets.
+    between: usize,
     in_step: bool,
     pat: Table,
     pmt_pids: Vec<u16>,
@@ -55,7 +57,21 @@ pub(super) struct Packet<'a> {
     pub(super) begins: bool,
     /// Whether it says that one can begin with it.
     random_access: bool,
+    /// Whether it was filled up, as the last one of a PES packet mostly is.
+    pub(super) is_stuffed: bool,
     pub(super) payload: &'a [u8],
+}
+
+/// The beginning of a PES packet: a part of an elementary stream.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pes<'a> {
+    /// Time stamps of 33 bits.
+    pub(super) shown: Option<u64>,
+    pub(super) decoded: Option<u64>,
+    /// Length of all its data, if it is said.
+    pub(super) data_bytes: Option<usize>,
+    /// The data that has come.
+    pub(super) data: &'a [u8],
 }
 
 /// Whether a stream begins with packets; `None` if too little has come.
@@ -72,12 +88,12 @@ pub(super) fn begins(bytes: &[u8]) -> Option<bool> {
 
 impl Format for Ts {
     fn scan(&mut self, bytes: &[u8]) -> Step {
+        let stride = PACKET_BYTES + self.between;
         if !self.in_step {
             // What may be a packet is held until the next one begins.
-            let is_packet =
-                |at: usize| bytes[at] == SYNC && bytes.get(at + PACKET_BYTES).is_none_or(|next| *next == SYNC);
+            let is_packet = |at: usize| bytes[at] == SYNC && bytes.get(at + stride).is_none_or(|next| *next == SYNC);
             match (0..bytes.len()).find(|at| is_packet(*at)) {
-                Some(0) if bytes.len() <= PACKET_BYTES => return Step::More,
+                Some(0) if bytes.len() <= stride => return Step::More,
                 Some(0) => self.in_step = true,
                 plain => return Step::take(plain.unwrap_or(bytes.len()), Kind::Plain),
             }
@@ -88,25 +104,29 @@ impl Format for Ts {
             self.is_stale |= self.header_bytes.take().is_some();
             return self.scan(bytes);
         }
-        let Some(packet) = bytes.get(..PACKET_BYTES) else { return Step::More };
-        let Some(kind) =
-            Packet::read(packet).map_or(Some(Kind::Plain), |packet| self.kind(&packet, &bytes[PACKET_BYTES..]))
+        let Some(packet) = bytes.get(..stride).map(|packet| &packet[..PACKET_BYTES]) else { return Step::More };
+        let Some(kind) = Packet::read(packet).map_or(Some(Kind::Plain), |packet| self.kind(&packet, &bytes[stride..]))
         else {
             return Step::More;
         };
-        let Some(header_bytes) = &mut self.header_bytes else { return Step::take(PACKET_BYTES, kind) };
-        *header_bytes += PACKET_BYTES;
+        let Some(header_bytes) = &mut self.header_bytes else { return Step::take(stride, kind) };
+        *header_bytes += stride;
         if *header_bytes > HEADER_BYTES_MAX {
             return Step::Flow;
         }
         if kind == Kind::Header {
             self.header_bytes = None;
         }
-        Step::take(PACKET_BYTES, Kind::Header)
+        Step::take(stride, Kind::Header)
     }
 }
 
 impl Ts {
+    /// A finder for packets at this distance, in bytes.
+    pub(super) fn with_stride(stride: usize) -> Self {
+        Self { between: stride - PACKET_BYTES, ..Self::default() }
+    }
+
     /// What a packet is: [`Kind::Header`] if it ends one. `None` if that depends on the packet behind it, which has not
     /// come.
     fn kind(&mut self, packet: &Packet<'_>, behind: &[u8]) -> Option<Kind> {
@@ -165,9 +185,9 @@ impl Ts {
 
     /// Whether one can begin with a packet of the watched stream, in which a part of it begins.
     fn is_start(&mut self, packet: &Packet<'_>, video: Option<Video>) -> bool {
-        let part = elementary(packet.payload);
+        let part = Pes::read(packet.payload);
         let Some(video) = video else {
-            let Some(ticks) = part.and_then(|(ticks, _)| ticks) else { return false };
+            let Some(ticks) = part.and_then(|part| part.shown) else { return false };
             let apart = |last: u64| ticks.wrapping_sub(last) & TICKS_MASK;
             let is_start = self.sound_ticks.is_none_or(|last| apart(last) >= SOUND_TICKS_MIN);
             if is_start {
@@ -175,7 +195,7 @@ impl Ts {
             }
             return is_start;
         };
-        packet.random_access || part.is_some_and(|(_, data)| begins_with_key(video, data))
+        packet.random_access || part.is_some_and(|part| begins_with_key(video, part.data))
     }
 }
 
@@ -190,37 +210,45 @@ impl<'a> Packet<'a> {
         let adaptation_bytes = if has_adaptation { usize::from(u8_at(packet, 4)?) } else { 0 };
         let payload_at = if has_adaptation { 5 + adaptation_bytes } else { 4 };
         let has_payload = head[3] & 0x10 != 0;
+        let options = if adaptation_bytes > 0 { u8_at(packet, 5)? } else { 0 };
+        let needed_bytes = if options == 0 { 0 } else { 1 + 6 * (options & 0x18).count_ones() as usize };
         Some(Self {
+            is_stuffed: has_adaptation && (options == 0 || adaptation_bytes > needed_bytes),
             pid: u16::from_be_bytes([head[1], head[2]]) & 0x1FFF,
             begins: has_payload && head[1] & 0x40 != 0,
-            random_access: adaptation_bytes > 0 && u8_at(packet, 5)? & 0x40 != 0,
+            random_access: options & 0x40 != 0,
             payload: if has_payload { packet.get(payload_at..)? } else { &[] },
         })
     }
 }
 
-/// The time stamp of a part of an elementary stream, if it has one, and the data behind its beginning.
-fn elementary(payload: &[u8]) -> Option<(Option<u64>, &[u8])> {
-    let head = payload.first_chunk::<9>().filter(|head| head.starts_with(&[0, 0, 1]))?;
-    let data = payload.get(9 + usize::from(head[8])..).unwrap_or_default();
-    if head[7] & 0x80 == 0 {
-        return Some((None, data));
+impl<'a> Pes<'a> {
+    pub(super) const HEADER_BYTES_MAX: usize = 9 + 255;
+
+    /// Reads a beginning: `None` if its header has not all come, or is none.
+    pub(super) fn read(payload: &'a [u8]) -> Option<Self> {
+        let head = payload.first_chunk::<9>().filter(|head| head.starts_with(&[0, 0, 1]))?;
+        let (fields, data) = payload[9..].split_at_checked(head[8].into())?;
+        let stamp = |at: usize, flags: u8| {
+            let [a, b, c, d, e] = fields.get(at..)?.first_chunk::<5>()?.map(u64::from);
+            (head[7] & flags == flags).then_some((a >> 1 & 7) << 30 | b << 22 | (c >> 1) << 15 | d << 7 | e >> 1)
+        };
+        let data_bytes = usize::from(u16::from_be_bytes([head[4], head[5]])).checked_sub(3 + fields.len());
+        Some(Self { shown: stamp(0, 0x80), decoded: stamp(5, 0xC0), data_bytes, data })
     }
-    let [a, b, c, d, e] = payload.get(9..)?.first_chunk::<5>()?.map(u64::from);
-    Some((Some((a >> 1 & 7) << 30 | b << 22 | (c >> 1) << 15 | d << 7 | e >> 1), data))
 }
 
 /// Whether video data says that a key frame begins with it. Not all encoders mark the packet.
 fn begins_with_key(video: Video, data: &[u8]) -> bool {
-    let mut heads = units(data).filter_map(|at| u8_at(data, at));
+    let mut units = units(data).map(|at| &data[at..]).filter(|unit| !unit.is_empty());
     match video {
-        Video::Nal(codec) => heads.any(|head| match codec.unit(head) {
+        Video::Nal(codec) => units.any(|unit| match codec.unit(unit[0]) {
             Unit::Slice { key } => key,
             Unit::Parameters(kind) => kind + 1 < codec.parameter_kinds(),
             _ => false,
         }),
         // A sequence header.
-        Video::Mpeg2 => heads.any(|head| head == 0xB3),
+        Video::Mpeg2 => units.any(|unit| unit[0] == 0xB3),
         Video::Other => false,
     }
 }

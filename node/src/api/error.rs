@@ -62,7 +62,8 @@ impl ApiError {
     /// A track that players do not get as they asked for it.
     #[cfg(feature = "video")]
     pub(super) fn unplayable(message: impl Into<String>) -> Self {
-        let hint = "publish H.264 or H.265 with AAC or Opus, in MPEG-TS, fragmented MP4 or FLV";
+        let hint = "publish H.264 or H.265 with AAC or Opus, in MPEG-TS, fragmented MP4 or FLV; \
+            a film with `banyan publish TRACK FILE --play`";
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unplayable", message, hint)
     }
 

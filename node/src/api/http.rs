@@ -2,7 +2,7 @@
 //!
 //! Anybody who reaches the port may read, and a browser reaches it on behalf of every page that its user
 //! visits. So a request must call this machine by an address or a name of its own (a foreign
-//! name that resolves to it is an attack), must not come from another site's script, and changes nothing. What
+//! name that resolves to it is an attack), must not come from another site (but for the players of [`Sites`]), and changes nothing. What
 //! only the node's own user should read, its log for example, stays with the unix socket.
 
 use std::{
@@ -27,6 +27,7 @@ use super::{
     listener::Listener,
     names,
     password::{Brought, Password, without_key},
+    sites::Sites,
 };
 
 /// Time until somebody is told that a password is wrong.
@@ -52,6 +53,7 @@ pub struct Http {
     listener: TcpListener,
     address: SocketAddr,
     hosts: Vec<String>,
+    sites: Sites,
     password: Option<Password>,
 }
 
@@ -64,13 +66,20 @@ impl Http {
         let failed = |source| HttpError { address, source };
         let listener = TcpListener::bind(address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, address, hosts: Vec::new(), password: None })
+        Ok(Self { listener, address, hosts: Vec::new(), sites: Sites::default(), password: None })
     }
 
     /// Names by which others call this address, beside those of the machine: that of a proxy, for example.
     #[must_use]
     pub fn hosts(mut self, names: Vec<String>) -> Self {
         self.hosts = names;
+        self
+    }
+
+    /// Other sites whose pages may play tracks, as `https://intranet.example`, or `*` for all. They get nothing else.
+    #[must_use]
+    pub fn origins(mut self, origins: Vec<String>) -> Self {
+        self.sites = Sites(origins);
         self
     }
 
@@ -103,8 +112,8 @@ impl Listener for Http {
 
     fn routes(&mut self, routes: Router) -> Router {
         let address = self.address;
-        let guard =
-            Guard { bound: address.ip(), hosts: std::mem::take(&mut self.hosts), password: self.password.take() };
+        let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
+        let guard = Guard { bound: address.ip(), hosts, sites, password: self.password.take() };
         if !address.ip().is_loopback() && guard.password.is_none() {
             tracing::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
@@ -118,11 +127,13 @@ impl Listener for Http {
 struct Guard {
     bound: IpAddr,
     hosts: Vec<String>,
+    sites: Sites,
     password: Option<Password>,
 }
 
 async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
-    let mut response = match check(guard.bound, &guard.hosts, &request) {
+    let site = guard.sites.admit(&request);
+    let mut response = match check(guard.bound, &guard.hosts, site.is_some(), &request) {
         Ok(()) => match &guard.password {
             Some(password) => admitted(password, request, next).await,
             None => next.run(request).await,
@@ -130,8 +141,10 @@ async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Respo
         Err(error) => error.into_response(),
     };
     let headers = response.headers_mut();
+    let policy = if site.is_some() { "cross-origin" } else { "same-origin" };
+    headers.extend(site.map(|site| (header::ACCESS_CONTROL_ALLOW_ORIGIN, site)));
     for (name, value) in [
-        (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+        (HeaderName::from_static("cross-origin-resource-policy"), policy),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
     ] {
@@ -161,20 +174,18 @@ async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -
     }
 }
 
-/// Whether a request may be answered.
-fn check<T>(bound: IpAddr, hosts: &[String], request: &Request<T>) -> Result<(), ApiError> {
+/// Whether a request may be answered. That of an admitted site need not come from the node's own page.
+fn check<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
     let headers = request.headers();
     let host = only(headers, &header::HOST).filter(|host| is_ours(bound, hosts, host)).ok_or_else(foreign_host)?;
-    if let Some(origin) = headers.get(header::ORIGIN)
-        && origin.to_str().ok().and_then(|origin| origin.strip_prefix("http://")) != Some(host)
-    {
-        return Err(foreign_origin());
-    }
+    // A proxy may have added HTTPS.
+    let is_own = |origin: &str| origin.strip_prefix("http://").or(origin.strip_prefix("https://")) == Some(host);
+    let is_foreign_script = headers.get(header::ORIGIN).is_some_and(|origin| !origin.to_str().is_ok_and(is_own));
     // What pages of other sites load without a script, an image for example, has no origin.
     let fetch = |name| headers.get(name).map(HeaderValue::as_bytes);
-    if fetch("sec-fetch-site").is_some_and(|site| site == b"cross-site" || site == b"same-site")
-        && fetch("sec-fetch-mode") != Some(b"navigate")
-    {
+    let is_foreign_part = fetch("sec-fetch-site").is_some_and(|site| site == b"cross-site" || site == b"same-site")
+        && fetch("sec-fetch-mode") != Some(b"navigate");
+    if (is_foreign_script || is_foreign_part) && !is_admitted {
         return Err(foreign_origin());
     }
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -225,7 +236,8 @@ fn foreign_host() -> ApiError {
 
 fn foreign_origin() -> ApiError {
     let message = "the request comes from another site";
-    ApiError::new(StatusCode::FORBIDDEN, "foreign_origin", message, "open the node's own page instead")
+    let hint = "open the node's own page, or admit the site's players: banyan run --http-origin https://SITE";
+    ApiError::new(StatusCode::FORBIDDEN, "foreign_origin", message, hint)
 }
 
 fn read_only() -> ApiError {
@@ -254,7 +266,7 @@ mod tests {
             request = request.header(*name, *value);
         }
         let request = request.body(()).expect("it is a request");
-        check(bound.parse().expect("an address"), &[], &request).map_err(|error| error.view.code)
+        check(bound.parse().expect("an address"), &[], false, &request).map_err(|error| error.view.code)
     }
 
     fn host(bound: &str, host: &str) -> Result<(), String> {
@@ -286,7 +298,8 @@ mod tests {
         let own = ("host", "127.0.0.1:7");
         let get = |lines: &[(&str, &str)]| checked(LOOPBACK, Method::GET, lines);
         assert_eq!(get(&[own, ("origin", "http://127.0.0.1:7")]), Ok(()));
-        for origin in ["http://127.0.0.1:8", "https://127.0.0.1:7", "null", "http://evil.example"] {
+        assert_eq!(get(&[own, ("origin", "https://127.0.0.1:7")]), Ok(()));
+        for origin in ["http://127.0.0.1:8", "https://127.0.0.1:8", "null", "http://evil.example"] {
             assert_eq!(get(&[own, ("origin", origin)]), Err("foreign_origin".to_owned()), "{origin}");
         }
         let image = [own, ("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "no-cors")];

@@ -64,6 +64,7 @@ mod password;
 mod publish;
 pub(crate) mod query;
 mod server;
+pub(crate) mod sites;
 pub mod socket;
 pub mod subscribe;
 mod track_path;

@@ -23,6 +23,7 @@ mod log;
 mod open;
 mod peers;
 mod pipe;
+mod play;
 mod program;
 mod publish;
 mod render;

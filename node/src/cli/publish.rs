@@ -17,6 +17,7 @@ use super::{
     args::At,
     client::Client,
     exit::{Exit, Failure, Outcome},
+    play::Play,
     render,
     signals::Signals,
     source::{Source, is_lasting},
@@ -55,10 +56,13 @@ pub(crate) struct Publish {
     /// Largest object of bytes framing [default: 64KiB, where streams of video and sound are cut so that late viewers can begin]
     #[arg(long, value_name = "N", value_parser = query::parse_object_size)]
     pub(crate) object_size: Option<usize>,
+    #[command(flatten)]
+    pub(crate) play: Play,
 }
 
 const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish cam/front video.ts
+  banyan publish film film.mp4 --play --loop
   banyan publish cam/front udp://0.0.0.0:5000
   banyan publish cam/front 'rtsp://user:password@camera/1'
   banyan publish cam/front -- ffmpeg -f v4l2 -i /dev/video0 -c:v libx264 -f mpegts -
@@ -95,7 +99,7 @@ struct Broken {
 /// the rest is missing. A program that fails, or a camera, is started again, and each of its runs is a publication.
 pub(crate) async fn publish(args: Publish) -> Outcome {
     let client = Client::new(args.at.path())?;
-    let source = Source::new(args.source.as_ref(), &args.program)?;
+    let source = args.play.apply(Source::new(args.source.as_ref(), &args.program)?)?;
     let mode = mode_name(args.mode);
     let Publish { track, framing, object_size, .. } = &args;
     let integrity = if args.integrity == Integrity::Signed { "signed" } else { "none" };

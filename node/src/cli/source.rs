@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_media::unstable::rtsp::without_rtp;
 use bytes::{Bytes, BytesMut};
 use tokio::{
     io::AsyncReadExt,
@@ -21,6 +22,7 @@ use tokio::{
 use super::{
     exit::{Exit, Failure, Outcome},
     pipe::{self, CHUNKS, READ_BYTES},
+    play::{self, Film},
 };
 use crate::platform::network::bound_for_group;
 #[cfg(feature = "video")]
@@ -47,6 +49,9 @@ pub(super) enum Source {
     #[cfg(feature = "video")]
     Rtsp(RtspAddress),
     Program(Vec<OsString>),
+    Play(Film),
+    /// The program with a number in the MPEG-TS of another source.
+    Service(Box<Self>, u16),
 }
 
 /// Chunks as they come; the queue closes at the end. Why it ended early is sent aside.
@@ -86,9 +91,10 @@ impl Source {
     }
 
     /// Whether it is started again when it breaks off. While nothing comes from such a source, its track is not published.
-    pub(super) const fn comes_back(&self) -> bool {
+    pub(super) fn comes_back(&self) -> bool {
         match self {
-            Self::Stdin | Self::File(_) | Self::Udp(_) => false,
+            Self::Stdin | Self::File(_) | Self::Udp(_) | Self::Play(_) => false,
+            Self::Service(source, _) => source.comes_back(),
             #[cfg(feature = "video")]
             Self::Rtsp(_) => true,
             Self::Program(_) => true,
@@ -102,9 +108,10 @@ impl Source {
 
     /// Begins to read. What people should know of the source beside errors goes to `say`.
     pub(super) async fn open(&self, say: fn(&str)) -> Outcome<Input> {
-        // Only cameras have something to say.
-        #[cfg(not(feature = "video"))]
-        let _ = say;
+        Ok(play::surveyed(self.read(say).await?, say))
+    }
+
+    async fn read(&self, say: fn(&str)) -> Outcome<Input> {
         match self {
             Self::Stdin => Ok(pipe::stdin()),
             Self::File(path) => {
@@ -115,6 +122,8 @@ impl Source {
             #[cfg(feature = "video")]
             Self::Rtsp(address) => Ok(camera(address.clone(), say)),
             Self::Program(words) => program(words),
+            Self::Play(film) => film.open(say),
+            Self::Service(source, number) => Ok(play::service(Box::pin(source.read(say)).await?, *number)),
         }
     }
 }
@@ -166,7 +175,8 @@ async fn udp(address: SocketAddr) -> io::Result<Input> {
             buffer.reserve(DATAGRAM_BYTES);
             match bound.recv_buf(&mut buffer).await {
                 Ok(_) => {
-                    if chunks.send(buffer.split().freeze()).await.is_err() {
+                    let datagram = buffer.split().freeze();
+                    if chunks.send(datagram.slice_ref(without_rtp(&datagram))).await.is_err() {
                         return;
                     }
                 }
@@ -187,11 +197,16 @@ fn camera(address: RtspAddress, say: fn(&str)) -> Input {
     tokio::spawn(async move {
         let reading = async {
             let mut camera = Camera::open(&address).await?;
-            if !camera.left_out().is_empty() {
-                say(&format!("{address} also has {}, which is left out", camera.left_out().join(" and ")));
+            let mut said = 0;
+            loop {
+                if let Some(names @ [_, ..]) = camera.left_out().get(said..) {
+                    say(&format!("{address} also has {}, which is left out", names.join(" and ")));
+                    said += names.len();
+                }
+                if chunks.send(camera.next().await?).await.is_err() {
+                    return Ok::<(), RtspError>(());
+                }
             }
-            while chunks.send(camera.next().await?).await.is_ok() {}
-            Ok::<(), RtspError>(())
         };
         let result = tokio::select! {
             result = reading => result,
@@ -250,7 +265,7 @@ fn ended(status: ExitStatus) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("the program ended with {status}"))) }
 }
 
-fn cannot_read(what: &str, error: &io::Error) -> Failure {
+pub(super) fn cannot_read(what: &str, error: &io::Error) -> Failure {
     let exit = match error.kind() {
         io::ErrorKind::NotFound => Exit::NotFound,
         io::ErrorKind::PermissionDenied => Exit::Denied,

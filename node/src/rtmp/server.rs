@@ -8,6 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_media::unstable::Pushed;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -21,7 +22,7 @@ use crate::{
     Node, NodeError, PublishOptions, Publisher,
     media::{
         Cutter,
-        remux::{FlvError, FlvReader, TsMuxer},
+        remux::{FlvError, Kind},
     },
 };
 
@@ -148,23 +149,31 @@ struct Encoder {
     key: Option<blake3::Hash>,
     session: Session,
     publication: Option<Publication>,
+    /// Whether it has ended a stream. The connection is its own to close then: some encoders take anything else for an error.
+    has_said_goodbye: bool,
 }
 
 impl Encoder {
     fn new(node: Node, stream: TcpStream, from: IpAddr, key: Option<blake3::Hash>) -> Self {
-        Self { node, stream, from: from.to_canonical(), key, session: Session::default(), publication: None }
+        Self {
+            node,
+            stream,
+            from: from.to_canonical(),
+            key,
+            session: Session::default(),
+            publication: None,
+            has_said_goodbye: false,
+        }
     }
 
     async fn serve(mut self) {
         let result = self.run().await;
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
-        if let Some(mut publication) = self.publication.take() {
-            // The last pictures may have come with the goodbye.
-            let _ = publication.finish().await;
-            // It may be started again, or its connection may come back.
-            let _ = publication.publisher.pause().await;
-        }
+        self.unpublish().await;
         let Err(error) = result else { return };
+        if self.has_said_goodbye && track.is_none() && !matches!(error, Broken::Refused(..)) {
+            return;
+        }
         tracing::warn!(from = %self.from, track, "a pushed stream ended: {error}");
         if let Broken::Refused(refusal, why) = error {
             if refusal == Refusal::Denied {
@@ -184,15 +193,24 @@ impl Encoder {
         }
     }
 
+    async fn unpublish(&mut self) {
+        if let Some(mut publication) = self.publication.take() {
+            // The last pictures may have come with the goodbye.
+            let _ = publication.finish().await;
+            // It may be started again, or its connection may come back.
+            let _ = publication.publisher.pause().await;
+        }
+    }
+
     async fn run(&mut self) -> Result<(), Broken> {
         let (begun, mut received) = (Instant::now(), 0.0);
-        let mut buffer = vec![0; READ_BYTES];
+        let (mut idle_since, mut buffer) = (begun, vec![0; READ_BYTES]);
         loop {
             let length = timeout(SILENCE, self.stream.read(&mut buffer)).await.map_err(|_| Broken::Silent)??;
             if length == 0 {
                 return Ok(());
             }
-            if self.publication.is_none() && begun.elapsed() >= SILENCE {
+            if self.publication.is_none() && idle_since.elapsed() >= SILENCE {
                 return Err(Broken::Silent);
             }
             received += length as f64;
@@ -206,15 +224,19 @@ impl Encoder {
                     Ask::Publish(path) => self.publish(&path).await?,
                     Ask::Sound { time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
-                            publication.flv.sound(time_ms, &body)?;
+                            publication.pushed.take(Kind::Sound, time_ms, &body)?;
                         }
                     }
                     Ask::Video { time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
-                            publication.flv.video(time_ms, &body)?;
+                            publication.pushed.take(Kind::Video, time_ms, &body)?;
                         }
                     }
-                    Ask::End => return Ok(()),
+                    Ask::End if self.publication.is_some() => {
+                        self.unpublish().await;
+                        (self.has_said_goodbye, idle_since) = (true, Instant::now());
+                    }
+                    Ask::End => {}
                 }
             }
             if let Some(publication) = &mut self.publication {
@@ -262,23 +284,24 @@ fn may_push(from: IpAddr, known: Option<blake3::Hash>, key: Option<&str>) -> boo
 struct Publication {
     track: TrackName,
     publisher: Publisher,
-    flv: FlvReader,
-    muxer: TsMuxer,
+    pushed: Pushed,
+    /// How many names of what is left out are in the log.
+    logged: usize,
     cutter: Cutter,
 }
 
 impl Publication {
     fn new(track: TrackName, publisher: Publisher) -> Self {
-        let (flv, cutter) = (FlvReader::new(), Cutter::new(OBJECT_BYTES));
-        Self { track, publisher, flv, muxer: TsMuxer::default(), cutter }
+        Self { track, publisher, pushed: Pushed::default(), logged: 0, cutter: Cutter::new(OBJECT_BYTES) }
     }
 
     /// Publishes what has come.
     async fn forward(&mut self) -> Result<(), NodeError> {
-        let mut out = Vec::new();
-        while let Some(event) = self.flv.next() {
-            self.muxer.write(&mut out, event);
+        for name in &self.pushed.left_out()[self.logged..] {
+            tracing::warn!(track = %self.track, "left out of a pushed stream: {name}");
+            self.logged += 1;
         }
+        let out = self.pushed.output();
         if !out.is_empty() {
             self.cutter.push(out.into());
             while let Some(piece) = self.cutter.next_piece() {
@@ -290,6 +313,7 @@ impl Publication {
 
     /// Publishes the rest.
     async fn finish(&mut self) -> Result<(), NodeError> {
+        self.pushed.flush();
         self.forward().await?;
         while let Some(piece) = self.cutter.finish() {
             self.publisher.send_marked(piece.payload, piece.mark).await?;

@@ -1,28 +1,23 @@
 //! Cameras that are asked by RTSP for what they see.
 //!
-//! `retina` speaks the protocol; the packets go through [`RtpReader`] into MPEG-TS here, since it
-//! knows Opus, several parameter sets and a bound for the size of pictures. They come over the connection of RTSP itself,
-//! which passes every firewall that the camera is reached through.
+//! The packets come over the connection of RTSP itself, which passes every firewall that the camera is reached through,
+//! and by UDP from a camera that refuses that. They become MPEG-TS.
 
 mod address;
+mod connection;
+mod ports;
 
-use std::{io, time::Duration};
+use std::{io, net::IpAddr, time::Duration};
 
+use banyan_media::unstable::rtsp::{Description, Message, Receiver, Response, parameter};
 use bytes::Bytes;
-use futures::StreamExt;
-use retina::{
-    client::{
-        Credentials, InitialTimestampPolicy, PacketItem, PlayOptions, Playing, Session, SessionIdPolicy,
-        SessionOptions, SetupOptions, Stream,
-    },
-    codec::{ParametersRef, VideoParametersCodec},
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep_until, timeout},
 };
-use tokio::{net::TcpStream, time::timeout};
+use url::Url;
 
-use crate::{
-    media::remux::{RtpFormat, RtpPacket, RtpReader, TsMuxer},
-    text::without_logins,
-};
+use self::{connection::Connection, ports::Ports};
 
 pub use address::{InvalidRtspAddress, RtspAddress};
 
@@ -30,9 +25,12 @@ pub use address::{InvalidRtspAddress, RtspAddress};
 const CONNECT: Duration = Duration::from_millis(1500);
 /// Time for a camera to say what it has and to begin.
 const BEGIN: Duration = Duration::from_secs(10);
-/// A camera that sends nothing for so long is gone.
+/// A camera that sends no video or sound for so long is gone, whatever else it sends.
 const SILENCE: Duration = Duration::from_secs(5);
-const TICKS_PER_S: i128 = 90_000;
+/// A session ends after so many seconds without a request, unless the camera names fewer (RFC 2326, 12.37).
+const SESSION_S: u64 = 60;
+/// Most packets that are kept from before the answer to `PLAY`.
+const EARLY_MAX: usize = 256;
 
 /// Why nothing, or nothing more, comes from a camera.
 #[derive(Debug, thiserror::Error)]
@@ -63,18 +61,25 @@ pub enum RtspError {
 
 /// A camera that plays.
 pub struct Camera {
-    address: RtspAddress,
-    session: Session<Playing>,
-    /// For each stream of the camera, which one of the reader's it is.
-    indices: Vec<Option<usize>>,
-    reader: RtpReader,
-    muxer: TsMuxer,
+    connection: Connection,
+    ip: IpAddr,
+    ports: Ports,
+    /// The channel of each stream's RTP. Its RTCP has the next one.
+    channels: Vec<u8>,
+    /// The address of the session.
+    url: String,
+    receiver: Receiver,
     left_out: Vec<String>,
+    played: Instant,
+    /// When the camera counts as gone.
+    deadline: Instant,
+    /// The request that keeps the session alive, how often it is sent, and when next.
+    keep_alive: (&'static str, Duration, Instant),
 }
 
 impl std::fmt::Debug for Camera {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Camera").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("Camera").field("address", &self.connection.address).finish_non_exhaustive()
     }
 }
 
@@ -85,130 +90,170 @@ impl Camera {
     /// [`RtspError`].
     pub async fn open(address: &RtspAddress) -> Result<Self, RtspError> {
         let connected = timeout(CONNECT, TcpStream::connect(address.target())).await;
-        // It serves to know whether the camera is there; the session has a connection of its own.
-        drop(
-            connected
-                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-                .map_err(|error| RtspError::Unreachable(address.clone(), error))?,
-        );
-        timeout(BEGIN, Self::begin(address)).await.unwrap_or_else(|_| Err(RtspError::Silent(address.clone())))
+        let unreachable = |error| RtspError::Unreachable(address.clone(), error);
+        let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(unreachable)?;
+        let ip = stream.peer_addr().map_err(unreachable)?.ip();
+        let begun = timeout(BEGIN, Self::begin(Connection::new(address.clone(), stream), ip)).await;
+        begun.unwrap_or_else(|_| Err(RtspError::Silent(address.clone())))
     }
 
-    async fn begin(address: &RtspAddress) -> Result<Self, RtspError> {
-        let failed = |error| failure(address, &error);
-        let options = SessionOptions::default()
-            .creds(address.login().map(|(username, password)| Credentials { username, password }))
-            .user_agent(concat!("banyan/", env!("CARGO_PKG_VERSION")).to_owned())
-            .session_id(SessionIdPolicy::UseFirst);
-        let mut session = Session::describe(address.url().clone(), options).await.map_err(failed)?;
-        let Chosen { formats, indices, left_out } =
-            choose(session.streams()).map_err(|codecs| RtspError::Codecs(address.clone(), codecs))?;
-        for stream in (0..indices.len()).filter(|stream| indices[*stream].is_some()) {
-            session.setup(stream, SetupOptions::default()).await.map_err(failed)?;
+    async fn begin(mut connection: Connection, ip: IpAddr) -> Result<Self, RtspError> {
+        let address = connection.address.clone();
+        let described = connection.ask("DESCRIBE", address.url().as_str(), "Accept: application/sdp\r\n", drop).await?;
+        let described = successful(&address, described)?;
+        let description =
+            Description::read(&described.body).map_err(|codecs| RtspError::Codecs(address.clone(), codecs))?;
+        let base = described.header("content-base").or(described.header("content-location"));
+        let base = base.and_then(|base| address.url().join(base).ok()).unwrap_or_else(|| address.url().clone());
+        let now = Instant::now();
+        let mut camera = Self {
+            connection,
+            ip,
+            ports: Ports::default(),
+            channels: Vec::new(),
+            url: control_url(&base, description.control.as_deref()),
+            receiver: Receiver::new(&description),
+            left_out: description.left_out,
+            played: now,
+            deadline: now,
+            keep_alive: ("GET_PARAMETER", Duration::from_secs(SESSION_S / 2), now),
+        };
+        for medium in &description.media {
+            camera.set_up(&control_url(&base, medium.control.as_deref())).await?;
         }
-        let options = PlayOptions::default().initial_timestamp(InitialTimestampPolicy::Permissive);
-        let session = session.play(options).await.map_err(failed)?;
-        let (reader, muxer) = (RtpReader::new(formats), TsMuxer::default());
-        Ok(Self { address: address.clone(), session, indices, reader, muxer, left_out })
+        camera.play().await?;
+        Ok(camera)
     }
 
-    /// What the camera has beside what is taken, by the names of codecs.
+    /// Asks for a stream over the connection, or by UDP if the camera refuses that for its first one.
+    async fn set_up(&mut self, url: &str) -> Result<(), RtspError> {
+        let (mut channel, mut answer) = (2 * self.channels.len() as u8, None);
+        if self.ports.is_empty() {
+            let transport = format!("Transport: RTP/AVP/TCP;unicast;interleaved={channel}-{}\r\n", channel + 1);
+            let response = self.connection.ask("SETUP", url, &transport, drop).await?;
+            answer = Some(response).filter(|response| channel > 0 || matches!(response.status, 200..300 | 401 | 403));
+        }
+        let response = match answer {
+            Some(response) => {
+                let named = response.header("transport").and_then(|transport| parameter(transport, "interleaved"));
+                channel = named.and_then(|pair| pair.split('-').next()?.parse().ok()).unwrap_or(channel);
+                response
+            }
+            None => {
+                let local = self.connection.stream.local_addr().map_err(|error| self.connection.broken(&error))?;
+                let port = self.ports.open_pair(local.ip()).await.map_err(|error| self.connection.broken(&error))?;
+                let transport = format!("Transport: RTP/AVP;unicast;client_port={port}-{}\r\n", port + 1);
+                self.connection.ask("SETUP", url, &transport, drop).await?
+            }
+        };
+        if response.status == 461 {
+            let text = "it sends neither over TCP nor by UDP to one receiver".to_owned();
+            return Err(RtspError::Protocol(self.connection.address.clone(), text));
+        }
+        let response = successful(&self.connection.address, response)?;
+        if let (Some(session), None) = (response.header("session"), &self.connection.session) {
+            self.connection.session = session.split(';').next().map(|id| id.trim().replace(char::is_control, ""));
+            let seconds = parameter(session, "timeout").and_then(|seconds| seconds.parse().ok()).unwrap_or(SESSION_S);
+            self.keep_alive.1 = Duration::from_secs(seconds.clamp(2, SESSION_S)) / 2;
+        }
+        self.channels.push(channel);
+        Ok(())
+    }
+
+    async fn play(&mut self) -> Result<(), RtspError> {
+        let mut early = Vec::new();
+        let keep = |packet| early.extend((early.len() < EARLY_MAX).then_some(packet));
+        let response = self.connection.ask("PLAY", &self.url, "Range: npt=0.000-\r\n", keep).await?;
+        let response = successful(&self.connection.address, response)?;
+        self.receiver.announce(response.header("rtp-info").unwrap_or_default());
+        self.played = Instant::now();
+        (self.deadline, self.keep_alive.2) = (self.played + SILENCE, self.played + self.keep_alive.1);
+        early.into_iter().for_each(|packet| self.take(packet));
+        Ok(())
+    }
+
+    /// What the camera has beside what is taken, by the names of codecs. Lost packets are named here too, once they occur.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         &self.left_out
     }
 
-    /// The next bytes of MPEG-TS; they begin with a key frame. Cancel-safe.
+    /// The next bytes of MPEG-TS; their video begins with a key frame. Cancel-safe.
     ///
     /// # Errors
     /// The camera is gone: [`RtspError`].
     pub async fn next(&mut self) -> Result<Bytes, RtspError> {
         loop {
-            let mut out = Vec::new();
-            while let Some(event) = self.reader.next() {
-                self.muxer.write(&mut out, event);
-            }
+            let out = self.receiver.output();
             if !out.is_empty() {
                 return Ok(out.into());
             }
-            let item =
-                timeout(SILENCE, self.session.next()).await.map_err(|_| RtspError::Silent(self.address.clone()))?;
-            let item = item.ok_or_else(|| RtspError::Ended(self.address.clone()))?;
-            let PacketItem::Rtp(packet) = item.map_err(|error| failure(&self.address, &error))? else { continue };
-            let Some(index) = self.indices.get(packet.stream_id()).copied().flatten() else { continue };
-            let (elapsed, rate) = (packet.timestamp().elapsed(), packet.timestamp().clock_rate().get());
-            let time = i64::try_from(i128::from(elapsed) * TICKS_PER_S / i128::from(rate)).unwrap_or(0);
-            let (ends, lost) = (packet.mark(), packet.loss() > 0);
-            self.reader.push(index, RtpPacket { time, ends, lost, payload: packet.payload() });
+            let (method, every, due) = self.keep_alive;
+            let message = tokio::select! {
+                // Packets that wait go before the deadline, however long the caller has paused.
+                biased;
+                () = sleep_until(due) => {
+                    self.connection.queue(method, &self.url, "");
+                    self.keep_alive.2 = Instant::now() + every;
+                    continue;
+                }
+                message = self.connection.next() => message?,
+                (channel, packet) = self.ports.next(self.ip) => Message::Packet(channel, packet.into()),
+                () = sleep_until(self.deadline) => return Err(RtspError::Silent(self.connection.address.clone())),
+            };
+            self.take(message);
         }
     }
-}
 
-/// What is taken of a camera.
-struct Chosen {
-    formats: Vec<RtpFormat>,
-    indices: Vec<Option<usize>>,
-    left_out: Vec<String>,
-}
-
-/// Takes the first video and the first sound that are known. If no video is, or nothing at all, the names of what there is.
-fn choose(streams: &[Stream]) -> Result<Chosen, String> {
-    let mut chosen = Chosen { formats: Vec::new(), indices: vec![None; streams.len()], left_out: Vec::new() };
-    for kind in ["video", "audio"] {
-        let of_kind = || streams.iter().enumerate().filter(|(_, stream)| stream.media() == kind);
-        match of_kind().find_map(|(at, stream)| Some((at, format(stream)?))) {
-            Some((at, format)) => {
-                chosen.indices[at] = Some(chosen.formats.len());
-                chosen.formats.push(format);
+    fn take(&mut self, message: Message) {
+        match message {
+            // The answer to a request that keeps the session alive. The next one is asked as the camera likes it.
+            Message::Response(response) => {
+                if !self.connection.take_challenge(&response) && response.status >= 400 {
+                    self.keep_alive.0 = "OPTIONS";
+                }
             }
-            None => chosen.left_out.extend(of_kind().map(|(_, stream)| stream.encoding_name().to_uppercase())),
+            Message::Packet(channel, packet) => {
+                let index = |channel| self.channels.iter().position(|known| *known == channel);
+                let had_lost = self.receiver.has_lost();
+                if let Some(index) = index(channel) {
+                    if self.receiver.packet(index, &packet, self.played.elapsed()) {
+                        self.deadline = Instant::now() + SILENCE;
+                    }
+                } else if let Some(index) = index(channel.wrapping_sub(1)) {
+                    self.receiver.report(index, &packet);
+                }
+                if self.receiver.has_lost() && !had_lost {
+                    self.left_out.push("a frame with lost packets".to_owned());
+                }
+            }
         }
-        if kind == "video" && !chosen.left_out.is_empty() {
-            return Err(chosen.left_out.join(" and "));
-        }
-    }
-    match (chosen.formats.is_empty(), chosen.left_out.is_empty()) {
-        (false, _) => Ok(chosen),
-        (true, false) => Err(chosen.left_out.join(" and ")),
-        (true, true) => Err("neither video nor sound".to_owned()),
     }
 }
 
-fn format(stream: &Stream) -> Option<RtpFormat> {
-    let sets = |known: fn(&VideoParametersCodec) -> Vec<Bytes>| match stream.parameters() {
-        Some(ParametersRef::Video(video)) => known(video.codec_params()),
-        // They come with the pictures.
-        _ => Vec::new(),
-    };
-    Some(match stream.encoding_name() {
-        "h264" => RtpFormat::H264(sets(|codec| match codec {
-            VideoParametersCodec::H264 { sps, pps } => vec![sps.clone(), pps.clone()],
-            _ => Vec::new(),
-        })),
-        "h265" => RtpFormat::H265(sets(|codec| match codec {
-            VideoParametersCodec::H265 { vps, sps, pps } => vec![vps.clone(), sps.clone(), pps.clone()],
-            _ => Vec::new(),
-        })),
-        "mpeg4-generic" => match stream.parameters()? {
-            ParametersRef::Audio(sound) => RtpFormat::Aac(Bytes::copy_from_slice(sound.extra_data())),
-            _ => return None,
-        },
-        "opus" => RtpFormat::Opus(stream.channels().map_or(2, |channels| u8::try_from(channels.get()).unwrap_or(2))),
-        _ => return None,
-    })
+impl Drop for Camera {
+    /// A camera that sends by UDP would go on until its session expires.
+    fn drop(&mut self) {
+        self.connection.queue("TEARDOWN", &self.url, "");
+        self.connection.try_write();
+    }
 }
 
-/// An error of the protocol without what follows its first line: addresses, and the bytes that came.
-fn failure(address: &RtspAddress, error: &retina::Error) -> RtspError {
-    match error.status_code() {
-        Some(401 | 403) => RtspError::Denied(address.clone()),
-        Some(404) => RtspError::NotFound(address.clone()),
-        Some(status) if !(200..300).contains(&status) => {
-            RtspError::Protocol(address.clone(), format!("status {status}"))
-        }
-        _ => {
-            let text = error.to_string();
-            RtspError::Protocol(address.clone(), without_logins(text.lines().next().unwrap_or_default()).into_owned())
-        }
+/// The address of a session or a stream. Cameras expect a relative one behind the base, even behind its query.
+fn control_url(base: &Url, control: Option<&str>) -> String {
+    match control.filter(|control| !matches!(*control, "" | "*")) {
+        None => base.to_string(),
+        Some(control) if control.contains("://") => control.replace(char::is_control, ""),
+        Some(control) => format!("{}/{}", base.as_str().trim_end_matches('/'), control.replace(char::is_control, "")),
+    }
+}
+
+/// An answer, if its status is one of success.
+fn successful(address: &RtspAddress, response: Response) -> Result<Response, RtspError> {
+    match response.status {
+        200..300 => Ok(response),
+        401 | 403 => Err(RtspError::Denied(address.clone())),
+        404 => Err(RtspError::NotFound(address.clone())),
+        status => Err(RtspError::Protocol(address.clone(), format!("status {status}"))),
     }
 }

@@ -9,7 +9,7 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream, UdpSocket},
     process::{Child, Stdio},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use banyan_node::media::remux::{Codec, Event, Kind, Reader, Sample};
@@ -39,11 +39,15 @@ struct Camera {
 
 impl Camera {
     fn start(encoding: &'static str) -> Self {
+        Self::with_transport(encoding, true)
+    }
+
+    fn with_transport(encoding: &'static str, takes_tcp: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let address = listener.local_addr().expect("it has one");
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                thread::spawn(move || serve(&stream, encoding));
+                thread::spawn(move || serve(&stream, encoding, takes_tcp));
             }
         });
         Self { address }
@@ -55,21 +59,26 @@ impl Camera {
 }
 
 /// `None` when whoever asked is gone.
-fn serve(stream: &TcpStream, encoding: &str) -> Option<()> {
+fn serve(stream: &TcpStream, encoding: &str, takes_tcp: bool) -> Option<()> {
+    let mut port: Option<u16> = None;
     let (mut requests, mut answers) = (BufReader::new(stream).lines().map_while(Result::ok), stream);
     loop {
         let head: Vec<String> = requests.by_ref().take_while(|line| !line.is_empty()).collect();
         let method = head.first()?.split(' ').next()?;
         let of = |name: &str| head.iter().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned();
         let body = format!(
-            "v=0\r\no=- 1 1 IN IP4 127.0.0.1\r\ns=x\r\nt=0 0\r\nm=video 0 RTP/AVP 96\r\na=rtpmap:96 {encoding}/90000\r\n\
+            "v=0\r\no=- 1 1 IN\r\ns=x\r\nt=0 0\r\nm=video 0 RTP/AVP 96\r\na=rtpmap:96 {encoding}/90000\r\n\
              a=fmtp:96 packetization-mode=1\r\na=control:1\r\n"
         );
         let is_in = of("Authorization: ") == format!("Basic {}", LOGIN.1);
+        port =
+            port.or(of("Transport: RTP/AVP;unicast;client_port=").split('-').next().and_then(|port| port.parse().ok()));
         let (status, more, body) = match method {
             _ if !is_in => ("401 Unauthorized", "WWW-Authenticate: Basic realm=\"x\"\r\n", ""),
             "DESCRIBE" => ("200 OK", "Content-Type: application/sdp\r\n", &*body),
-            "SETUP" => ("200 OK", "Transport: RTP/AVP/TCP;unicast;interleaved=0-1\r\nSession: 1\r\n", ""),
+            "SETUP" if !takes_tcp && port.is_none() => ("461 Unsupported Transport", "", ""),
+            "SETUP" if !takes_tcp => ("200 OK", "Session: 1\r\n", ""),
+            "SETUP" => ("200 OK", "Transport: RTP/AVP/TCP;unicast;interleaved=0-1;ssrc=12345678\r\nSession: 1\r\n", ""),
             _ => ("200 OK", "Session: 1\r\n", ""),
         };
         let length = body.len();
@@ -77,13 +86,14 @@ fn serve(stream: &TcpStream, encoding: &str) -> Option<()> {
             format!("RTSP/1.0 {status}\r\nCSeq: {}\r\n{more}Content-Length: {length}\r\n\r\n{body}", of("CSeq: "));
         answers.write_all(answer.as_bytes()).ok()?;
         if method == "PLAY" && is_in {
-            return play(answers);
+            return play(answers, port);
         }
     }
 }
 
 /// Sends each NAL unit in a packet, and the parameter sets before key frames.
-fn play(mut stream: &TcpStream) -> Option<()> {
+fn play(mut stream: &TcpStream, port: Option<u16>) -> Option<()> {
+    let socket = UdpSocket::bind("127.0.0.1:0").ok()?;
     let (mut sequence, mut time) = (0u16, 0u32);
     for _ in 0..6 {
         let units = units(RECORDED);
@@ -93,9 +103,12 @@ fn play(mut stream: &TcpStream) -> Option<()> {
             packet.extend(time.to_be_bytes());
             packet.extend([0, 0, 0, 7]);
             packet.extend(unit);
-            stream.write_all(&[0x24, 0]).ok()?;
-            stream.write_all(&(packet.len() as u16).to_be_bytes()).ok()?;
-            stream.write_all(&packet).ok()?;
+            match port {
+                Some(port) => socket.send_to(&packet, ("127.0.0.1", port)).map(drop).ok()?,
+                None => {
+                    stream.write_all(&[&[0x24, 0], &(packet.len() as u16).to_be_bytes(), &packet[..]].concat()).ok()?
+                }
+            }
             sequence = sequence.wrapping_add(1);
             if *ends {
                 time += 3600;
@@ -180,6 +193,57 @@ fn camera_is_published_again_whenever_it_comes_back_and_its_login_is_never_shown
     until("it is published again", || epoch(&node, "cam/1") > first);
     let said = fs::read_to_string(folder.path().join("said")).expect("it is there");
     assert!(said.contains("started again") && !said.contains("cret") && !said.contains("hidden"), "{said}");
+}
+
+/// The pictures of a track from its oldest object on, until there are so many.
+fn pictures(node: &Process, track: &str, count: usize) -> Vec<Sample> {
+    let (mut subscriber, mut stream) = node.follow(&["subscribe", track, "--from", "oldest"]);
+    let (mut received, mut pictures) = (Vec::new(), Vec::new());
+    while pictures.len() < count {
+        let length = stream
+            .fill_buf()
+            .map(|bytes| {
+                received.extend_from_slice(bytes);
+                bytes.len()
+            })
+            .expect("it is read");
+        assert!(length > 0, "the track has ended after {} pictures", pictures.len());
+        stream.consume(length);
+        pictures = read(&received).1.into_iter().filter(|sample| sample.kind == Kind::Video).collect();
+    }
+    let _ = subscriber.kill();
+    let _ = subscriber.wait();
+    pictures
+}
+
+#[test]
+fn camera_that_refuses_tcp_is_received_by_udp() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &[]);
+    let camera = Camera::with_transport("H264", false);
+    let _running = Running::start(&node, folder.path(), &["publish", "cam/1", &camera.url(LOGIN.0)]);
+    let sent = read(RECORDED).1;
+    assert!(pictures(&node, "cam/1", 10).iter().all(|picture| sent.iter().any(|known| known.data == picture.data)));
+}
+
+#[test]
+fn ordinary_film_is_played_in_a_loop_and_without_play_the_flag_is_named() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &[]);
+    let film = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/film.mp4");
+    let begun = Instant::now();
+    let _running = Running::start(&node, folder.path(), &["publish", "film", film, "--play", "--loop"]);
+    let pictures = pictures(&node, "film", 32);
+    let lasts = Duration::from_millis((pictures[31].time - pictures[0].time) as u64 / 90);
+    assert!(begun.elapsed() >= lasts && pictures.is_sorted_by_key(|picture| picture.time), "{lasts:?}");
+    let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/README.md");
+    for (words, code, note) in
+        [(&[film][..], 0, "--play"), (&[readme, "--play"], 2, "cannot play"), (&[film, "--loop"], 2, "--play")]
+    {
+        let output = node.run(&[&["publish", "file"], words].concat());
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.code() == Some(code) && said.contains(note), "{words:?}: {said}");
+    }
 }
 
 /// It is started again, and whoever follows goes on with that.

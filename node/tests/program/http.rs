@@ -38,6 +38,7 @@ impl Port {
 
     async fn open_with(node: &Node, password: &str) -> Self {
         let http = Http::bind(([127, 0, 0, 1], 0).into()).await.expect("a port is free").password(password);
+        let http = http.origins(vec!["https://school.example".to_owned()]);
         let (address, stop) = (http.address(), CancellationToken::new());
         let server = tokio::spawn(api::serve_http(node.clone(), http, stop.clone().cancelled_owned()));
         Self { address, stop, server }
@@ -82,10 +83,10 @@ async fn page_needs_nothing_but_the_node() {
     assert_eq!(status, 200);
     assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self'"), "{head}");
     assert!(head.contains("content-type: text/html") && head.contains("x-content-type-options: nosniff"), "{head}");
-    let parts = page.split(['"', '\'']).filter(|part| part.starts_with("/page/"));
+    let parts = page.split(['"', '\'']).filter(|part| part.starts_with("page/"));
     let parts: BTreeSet<&str> = parts.collect();
     assert_eq!(parts.len(), 3, "script, style, icon: {parts:?}");
-    let mut wanted: Vec<String> = parts.into_iter().map(str::to_owned).collect();
+    let mut wanted: Vec<String> = parts.into_iter().map(|part| format!("/{part}")).collect();
     let mut seen = BTreeSet::new();
     while let Some(path) = wanted.pop() {
         let (status, _, text) = port.get(&path).await;
@@ -125,6 +126,21 @@ async fn port_shows_and_changes_nothing() {
     ] {
         let (status, head, body) = port.ask(line, &headers).await;
         assert_eq!((status, code(&body).as_str()), wanted, "{line}: {head}");
+    }
+    port.close().await;
+    served.stop().await;
+}
+
+#[tokio::test]
+async fn admitted_site_gets_the_routes_of_players_alone() {
+    let served = Served::start().await;
+    let port = Port::open(&served.node).await;
+    let from = |site: &str| format!("host: {}\r\nsec-fetch-site: cross-site\r\nreferer: {site}/\r\n", port.address);
+    let (status, head, _) = port.ask("HEAD /live/cam.mp4", &from("https://school.example")).await;
+    assert!(status == 200 && head.contains("access-control-allow-origin: https://school.example\r\n"), "{head}");
+    assert!(head.contains("cross-origin-resource-policy: cross-origin"), "{head}");
+    for (line, site) in [("GET /v1/tracks", "https://school.example"), ("GET /live/cam.mp4", "https://other.example")] {
+        assert_eq!(code(&port.ask(line, &from(site)).await.2), "foreign_origin", "{line}");
     }
     port.close().await;
     served.stop().await;

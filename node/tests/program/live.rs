@@ -69,14 +69,15 @@ async fn camera_in_mpeg_ts_plays_as_mp4_mpeg_ts_and_hls() {
         assert!(head.status == 200 && head.body.is_empty() && head.head.contains(kind), "{}", head.head);
         assert!(!head.head.contains("content-length"), "it has no end: {}", head.head);
     }
-    let playlist = ask(&served, "GET /live/cam/1.m3u8", b"").await;
+    let playlist = ask(&served, "GET /live/cam/1.m3u8?player=7", b"").await;
     assert!(playlist.head.contains("content-type: application/vnd.apple.mpegurl"), "{}", playlist.head);
     let playlist = String::from_utf8(playlist.body).expect("it is text");
     assert!(playlist.starts_with("#EXTM3U\n") && playlist.ends_with("#EXT-X-ENDLIST\n"), "{playlist}");
     let segments: Vec<&str> = playlist.lines().filter(|line| !line.starts_with('#')).collect();
     assert!(!segments.is_empty(), "{playlist}");
     for segment in segments {
-        let answer = ask(&served, &format!("GET {segment}"), b"").await;
+        let path = segment.strip_prefix("../..").expect("it is relative, so that a proxy can add a path");
+        let answer = ask(&served, &format!("GET {path}"), b"").await;
         assert_eq!(answer.status, 200, "{segment}");
         let (streams, _, is_key) = content(&answer.body);
         assert!(has_both(&streams) && is_key, "{segment}");
@@ -95,11 +96,20 @@ async fn what_is_no_video_is_refused_by_its_name() {
         let text = String::from_utf8_lossy(&answer.body).into_owned();
         assert!(answer.status == 415 && text.contains("it is WebM"), "{form}: {} {text}", answer.status);
     }
-    for path in ["/live/film", "/live/film.avi", "/live/.mp4", "/live/a..b.mp4", "/segments/film", "/live/film.mp4?x=1"]
-    {
+    for path in ["/live/film", "/live/film.avi", "/live/.mp4", "/live/a..b.mp4", "/segments/film"] {
         let status = ask(&served, &format!("GET {path}"), b"").await.status;
         assert!(status == 404 || status == 400, "{path}: {status}");
     }
+    served.stop().await;
+}
+
+#[tokio::test]
+async fn viewers_of_an_ordinary_mp4_file_are_told_the_command() {
+    let served = Served::start().await;
+    assert_eq!(ask(&served, "PUT /v1/tracks/film/publish", include_bytes!("../media/film.mp4")).await.status, 200);
+    let answer = ask(&served, "GET /live/film.m3u8", b"").await;
+    let text = String::from_utf8_lossy(&answer.body).into_owned();
+    assert!(answer.status == 415 && text.contains("not in fragments") && text.contains("--play"), "{text}");
     served.stop().await;
 }
 
@@ -126,9 +136,10 @@ async fn webm_and_matroska_are_served_as_they_are() {
 #[tokio::test]
 async fn viewers_get_a_page_for_every_track() {
     let served = Served::start().await;
-    for path in ["/watch", "/watch/cam/1", "/watch/cam%2F1"] {
+    for (path, root) in [("/watch", ""), ("/watch/cam/1", "../../"), ("/watch/cam%2F1", "../")] {
         let answer = ask(&served, &format!("GET {path}"), b"").await;
         assert!(answer.status == 200 && answer.head.contains("content-security-policy"), "{}", answer.head);
+        assert!(String::from_utf8_lossy(&answer.body).contains(&format!("src=\"{root}page/viewer.js\"")), "{path}");
     }
     served.stop().await;
 }

@@ -142,8 +142,15 @@ async fn pushed_stream_becomes_a_track_and_others_are_refused() {
     while samples < 60 {
         samples += next_samples(&mut subscriber, &mut reader).await;
     }
-    // Speex, which nobody knows any more.
-    encoder.write_all(&message(4, 8, 2000, &[0xB2, 0])).await.expect("it is taken");
+    // Speex is left out, and the connection outlives a goodbye. Screen Video is refused.
+    let again = [
+        message(4, 8, 2000, &[0xB2, 0]),
+        command("FCUnpublish", None, &["cam/1"]),
+        command("publish", None, &["cam/2"]),
+    ];
+    encoder.write_all(&again.concat()).await.expect("it is taken");
+    hear(&mut encoder, "NetStream.Publish.Start").await;
+    encoder.write_all(&message(4, 9, 2000, &[0x13, 0])).await.expect("it is taken");
     hear(&mut encoder, "NetStream.Publish.Rejected").await;
     stop.cancel();
     timeout(LIMIT, server).await.expect("it stops in time").expect("it does not panic");

@@ -1,81 +1,195 @@
 //! AAC: its configuration (ISO/IEC 14496-3, 1.6.2.1), and the frames that MPEG-TS carries (ADTS).
+//!
+//! A layout of channels that has no number is described by a program config element (PCE). MP4 and FLV have that element
+//! in the configuration, ADTS at the beginning of a frame.
 
 use bytes::Bytes;
 
-use super::{Codec, Stream, bits::Bits};
+use super::{
+    Codec, Kind, Stream,
+    bits::{Bits, Writer},
+    gather::Gather,
+    rescale, sound_sample,
+};
 
 const RATES: [u32; 13] = [96000, 88200, 64000, 48000, 44100, 32000, 24000, 22050, 16000, 12000, 11025, 8000, 7350];
 /// Samples of sound in a frame.
 pub(super) const FRAME_SAMPLES: u32 = 1024;
 const HEAD_BYTES: usize = 7;
+/// The id of a PCE in a frame, of three bits.
+const PCE: u32 = 5;
 
-/// A frame of ADTS at the front of some bytes.
-pub(super) struct Frame<'a> {
-    pub(super) stream: Stream,
-    pub(super) data: &'a [u8],
-    /// With its head, in bytes.
-    pub(super) length: usize,
+/// Reader of a byte stream of ADTS. It holds one frame, of at most 8 KiB.
+#[derive(Debug, Default)]
+pub(super) struct Adts {
+    held: Vec<u8>,
+    /// Stamps and their offsets in `held`: one for the frame that is under way, and one for the next frame.
+    stamps: Vec<(usize, i64)>,
+    /// The last stamp that a frame had, and the samples of sound since.
+    clock: Option<(i64, i64)>,
+    /// Whether a frame ended where `held` begins, or a stamp stands there. Else a header may be chance.
+    in_step: bool,
+    /// The last configuration with a PCE. Some muxers write that element once.
+    described: Option<Bytes>,
 }
 
-/// The frame that begins here; `None` if none does, or not all of it is there.
-pub(super) fn frame(bytes: &[u8]) -> Option<Frame<'_>> {
-    let head = bytes.first_chunk::<HEAD_BYTES>()?;
-    if head[0] != 0xFF || head[1] & 0xF6 != 0xF0 {
-        return None;
+/// The fields of a configuration, up to its PCE.
+struct Config<'a> {
+    object_type: u32,
+    rate: u32,
+    layout: u32,
+    rest: Bits<'a>,
+}
+
+impl Adts {
+    pub(super) fn stamp(&mut self, time: i64) {
+        self.in_step |= self.held.is_empty();
+        self.stamps.retain(|(at, _)| *at == 0);
+        self.stamps.push((self.held.len(), time));
+        self.stamps.drain(..self.stamps.len().saturating_sub(2));
     }
-    let object_type = (head[2] >> 6) + 1;
-    let rate_index = head[2] >> 2 & 0xF;
-    let channels = (head[2] & 1) << 2 | head[3] >> 6;
+
+    /// Drops everything up to the next stamp.
+    pub(super) fn lose(&mut self) {
+        *self = Self { described: self.described.take(), ..Self::default() };
+    }
+
+    pub(super) fn push(&mut self, gather: &mut Gather, bytes: &[u8]) {
+        let mut held = std::mem::take(&mut self.held);
+        held.extend_from_slice(bytes);
+        let mut at = 0;
+        while let Some(head) = held[at..].first_chunk::<HEAD_BYTES>() {
+            let Some(length) = frame_bytes(head) else {
+                (at, self.in_step) = (at + 1, false);
+                continue;
+            };
+            let Some(frame) = held.get(at..at + length) else { break };
+            if !self.in_step {
+                let Some(next) = held[at + length..].first_chunk() else { break };
+                if frame_bytes(next).is_none() {
+                    at += 1;
+                    continue;
+                }
+            }
+            let due = self.stamps.iter().take_while(|(offset, _)| *offset <= at).count();
+            self.clock = self.stamps.drain(..due).next_back().map(|(_, time)| (time, 0)).or(self.clock);
+            self.frame(gather, frame);
+            (at, self.in_step) = (at + length, true);
+        }
+        held.drain(..at);
+        self.stamps.iter_mut().for_each(|(offset, _)| *offset = offset.saturating_sub(at));
+        self.held = held;
+    }
+
+    fn frame(&mut self, gather: &mut Gather, frame: &[u8]) {
+        let (object_type, rate_index) = ((frame[2] >> 6) + 1, frame[2] >> 2 & 0xF);
+        let layout = (frame[2] & 1) << 2 | frame[3] >> 6;
+        let mut data = &frame[if frame[1] & 1 == 1 { HEAD_BYTES } else { HEAD_BYTES + 2 }..];
+        let mut config = Bytes::from(vec![object_type << 3 | rate_index >> 1, rate_index << 7 | layout << 3]);
+        if layout == 0 {
+            let (mut bits, mut out) = (Bits::new(data), Writer::behind(config.to_vec()));
+            if bits.number(3) == Some(PCE) && copy_pce(&mut bits, &mut out).is_some() {
+                (data, self.described) = (bits.rest(), Some(out.finish().into()));
+            }
+            config = self.described.clone().unwrap_or(config);
+        }
+        let (Some(stream), Some((stamp, samples))) = (from_config(config), &mut self.clock) else { return };
+        let time = stamp.saturating_add(rescale(*samples, stream.rate, 90_000));
+        let length = i64::from(FRAME_SAMPLES) * i64::from((frame[6] & 3) + 1);
+        *samples += length;
+        let duration = rescale(length, stream.rate, 90_000);
+        gather.stream(Kind::Sound, stream);
+        gather.sample(sound_sample(time, duration, data));
+    }
+}
+
+/// The length of the frame with this header, if it is one.
+fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     let length = usize::from(head[3] & 3) << 11 | usize::from(head[4]) << 3 | usize::from(head[5] >> 5);
-    let head_bytes = if head[1] & 1 == 1 { HEAD_BYTES } else { HEAD_BYTES + 2 };
-    let config = [object_type << 3 | rate_index >> 1, rate_index << 7 | channels << 3];
-    let stream = from_config(Bytes::copy_from_slice(&config))?;
-    Some(Frame { stream, data: bytes.get(head_bytes..length)?, length })
+    let is_header = head[0] == 0xFF && head[1] & 0xF6 == 0xF0 && usize::from(head[2] >> 2 & 0xF) < RATES.len();
+    (is_header && length > HEAD_BYTES + if head[1] & 1 == 1 { 0 } else { 2 }).then_some(length)
+}
+
+impl<'a> Config<'a> {
+    fn read(config: &'a [u8]) -> Option<Self> {
+        let object_type = |bits: &mut Bits<'_>| match bits.number(5)? {
+            31 => Some(32 + bits.number(6)?),
+            short => Some(short),
+        };
+        let rate = |bits: &mut Bits<'_>| match bits.number(4)? {
+            15 => bits.number(24),
+            index => RATES.get(index as usize).copied(),
+        };
+        let mut bits = Bits::new(config);
+        let (first, core_rate, layout) = (object_type(&mut bits)?, rate(&mut bits)?, bits.number(4)?);
+        // High efficiency names its own rate, then the type of its core.
+        let core = matches!(first, 5 | 29).then(|| rate(&mut bits).and_then(|_| object_type(&mut bits))).flatten();
+        bits.skip(1);
+        if bits.bit() == Some(true) {
+            bits.skip(14);
+        }
+        bits.skip(1);
+        Some(Self { object_type: core.unwrap_or(first), rate: core_rate, layout, rest: bits })
+    }
 }
 
 /// The stream that a configuration describes.
 pub(super) fn from_config(config: Bytes) -> Option<Stream> {
-    let mut bits = Bits::new(&config);
-    if bits.number(5)? == 31 {
-        bits.number(6)?;
-    }
-    let rate = match bits.number(4)? {
-        15 => bits.number(24)?,
-        index => *RATES.get(index as usize)?,
-    };
-    let channels = match bits.number(4)? {
-        7 => 8,
-        // Said elsewhere.
-        0 => 2,
-        channels => u16::try_from(channels).ok()?,
+    let Config { rate, layout, mut rest, .. } = Config::read(&config)?;
+    let channels = match layout {
+        0 => copy_pce(&mut rest, &mut Writer::default()).unwrap_or(2),
+        7 | 12 | 14 => 8,
+        11 => 7,
+        channels => channels as u16,
     };
     (rate > 0).then_some(Stream { codec: Codec::Aac, config, size: (0, 0), rate, channels })
 }
 
-/// The head of a frame with so many bytes of data.
-pub(super) fn head(config: &[u8], data_bytes: usize) -> Option<[u8; HEAD_BYTES]> {
-    let mut bits = Bits::new(config);
+/// A frame of ADTS; `None` if ADTS cannot hold it. Each frame gets the PCE, so that a viewer can begin anywhere.
+pub(super) fn with_head(config: &[u8], data: &[u8]) -> Option<Vec<u8>> {
+    let Config { object_type, rate, layout, mut rest } = Config::read(config)?;
     // ADTS knows the first four types alone; what extends them plays as the plain one.
-    let object_type = match bits.number(5)? {
-        kind @ 1..=4 => kind as u8,
-        _ => 2,
-    };
-    let rate_index = match bits.number(4)? {
-        15 => {
-            let rate = bits.number(24)?;
-            u8::try_from(RATES.iter().position(|known| *known == rate)?).ok()?
-        }
-        index => index as u8,
-    };
-    let channels = bits.number(4)? as u8 & 7;
-    let length = u16::try_from(data_bytes + HEAD_BYTES).ok().filter(|length| *length < 1 << 13)?;
-    Some([
+    let object_type = if (1..=4).contains(&object_type) { object_type as u8 } else { 2 };
+    let rate_index = (0..RATES.len()).min_by_key(|index| RATES[*index].abs_diff(rate))? as u8;
+    let mut pce = Writer::default();
+    pce.put(PCE, 3);
+    let pce = if layout == 0 && copy_pce(&mut rest, &mut pce).is_some() { pce.finish() } else { Vec::new() };
+    let length = u16::try_from(HEAD_BYTES + pce.len() + data.len()).ok().filter(|length| *length < 1 << 13)?;
+    let layout = layout as u8 & 7;
+    let head = [
         0xFF,
         0xF1,
-        (object_type - 1) << 6 | rate_index << 2 | channels >> 2,
-        channels << 6 | (length >> 11) as u8,
+        (object_type - 1) << 6 | rate_index << 2 | layout >> 2,
+        layout << 6 | (length >> 11) as u8,
         (length >> 3) as u8,
         (length << 5) as u8 | 0x1F,
         0xFC,
-    ])
+    ];
+    Some([&head[..], &pce, data].concat())
+}
+
+/// Copies a PCE (4.4.1.1), whose comment begins at a whole byte on either side. Gives its number of channels.
+fn copy_pce(from: &mut Bits<'_>, to: &mut Writer) -> Option<u16> {
+    let mut copy = |bits: u32| from.number(bits).inspect(|number| to.put(*number, bits));
+    copy(10)?;
+    let elements = copy(4)? + copy(4)? + copy(4)?;
+    let (low, data, coupling) = (copy(2)?, copy(3)?, copy(4)?);
+    for mixdown_bits in [4, 4, 3] {
+        if copy(1)? == 1 {
+            copy(mixdown_bits)?;
+        }
+    }
+    let mut channels = low;
+    for _ in 0..elements {
+        channels += 1 + (copy(5)? >> 4);
+    }
+    for _ in 0..4 * (low + data) + 5 * coupling {
+        copy(1)?;
+    }
+    from.align();
+    to.align();
+    let comment_bytes = from.number(8)?;
+    (0..comment_bytes).try_for_each(|_| from.number(8).map(drop))?;
+    to.put(0, 8);
+    Some(channels as u16)
 }

@@ -1,4 +1,4 @@
-//! Reads the headers of codecs bit by bit.
+//! The headers of codecs, bit by bit.
 
 /// The bits of a byte string, the highest of each byte first. Behind the end there is nothing.
 #[derive(Debug, Clone)]
@@ -28,6 +28,16 @@ impl<'a> Bits<'a> {
         self.at = self.at.saturating_add(bits);
     }
 
+    /// Goes on to the next whole byte.
+    pub(super) const fn align(&mut self) {
+        self.at = self.at.next_multiple_of(8);
+    }
+
+    /// The whole bytes that are left.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.bytes.get(self.at.div_ceil(8)..).unwrap_or_default()
+    }
+
     /// An Exp-Golomb number.
     pub(super) fn golomb(&mut self) -> Option<u32> {
         let mut zeros = 0;
@@ -47,17 +57,37 @@ impl<'a> Bits<'a> {
     }
 }
 
-/// The payload of a NAL unit without the bytes that keep start codes out of it.
-pub(super) fn unescaped(unit: &[u8]) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(unit.len());
-    let mut zeros = 0;
-    for byte in unit {
-        if zeros >= 2 && *byte == 3 {
-            zeros = 0;
-            continue;
-        }
-        zeros = if *byte == 0 { zeros + 1 } else { 0 };
-        payload.push(*byte);
+/// Writer of bits, the highest of each byte first.
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    bytes: Vec<u8>,
+    /// Bits of the last byte that are not written yet.
+    free: u32,
+}
+
+impl Writer {
+    pub(super) const fn behind(bytes: Vec<u8>) -> Self {
+        Self { bytes, free: 0 }
     }
-    payload
+
+    /// Writes the lowest `bits` of a number.
+    pub(super) fn put(&mut self, number: u32, bits: u32) {
+        for bit in (0..bits).rev() {
+            if self.free == 0 {
+                self.bytes.push(0);
+                self.free = 8;
+            }
+            self.free -= 1;
+            *self.bytes.last_mut().expect("one was pushed") |= ((number >> bit & 1) as u8) << self.free;
+        }
+    }
+
+    /// Fills the last byte with zeros.
+    pub(super) const fn align(&mut self) {
+        self.free = 0;
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        self.bytes
+    }
 }

@@ -1,28 +1,34 @@
-//! Takes H.264, H.265 and AAC out of FLV, and out of the messages of RTMP, which are the bodies of its tags.
+//! Takes H.264, H.265, AAC and Opus out of FLV, and out of the messages of RTMP, which are the bodies of its tags.
+//!
+//! Enhanced RTMP names codecs by four letters, and may carry several tracks of a kind. Track 0 is taken.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
     super::{fields::u32_at, nal},
-    Event, Kind, SAMPLE_BYTES_MAX, Sample, TICKS_PER_S, aac,
+    Event, Kind, SAMPLE_BYTES_MAX, Sample, aac,
     gather::Gather,
-    h264, h265, rescale,
-    ts_in::sound_sample,
+    opus,
+    pictures::{self, Pictures},
+    rescale, sound_sample,
 };
 
 const HEAD_BYTES: usize = 11;
 const SOUND_TAG: u8 = 8;
 const VIDEO_TAG: u8 = 9;
-/// How long a picture is until two have come, in ticks: 40 ms.
-const PICTURE_TICKS: u32 = 3_600;
+/// Packet types, old and enhanced.
+const CONFIGURATION: u8 = 0;
+const FRAMES: u8 = 1;
+const FRAMES_WITHOUT_DELAY: u8 = 3;
 
 /// Reads FLV.
 #[derive(Debug, Default)]
 pub struct FlvReader {
     held: BytesMut,
-    /// The last picture, until it is known how long it is.
+    pictures: Option<Pictures>,
+    /// The last picture, until it is known how long it is. Its duration is that of the one before it.
     before: Option<Sample>,
-    gather: Gather,
+    pub(super) gather: Gather,
 }
 
 /// What a tag cannot be taken for.
@@ -31,8 +37,8 @@ pub enum FlvError {
     /// Its video is neither H.264 nor H.265.
     #[error("the video is neither H.264 nor H.265")]
     Video,
-    /// Its sound is no AAC.
-    #[error("the sound is no AAC")]
+    /// Its sound is neither AAC nor Opus.
+    #[error("the sound is neither AAC nor Opus")]
     Sound,
     /// It is too short, or its configuration is broken.
     #[error("a part of the stream is broken")]
@@ -43,9 +49,7 @@ impl FlvReader {
     /// A reader of messages that come without the head of a file.
     #[must_use]
     pub fn new() -> Self {
-        let mut reader = Self::default();
-        reader.gather.expect(vec![Kind::Video, Kind::Sound]);
-        reader
+        Self::default()
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
@@ -53,9 +57,12 @@ impl FlvReader {
         loop {
             if self.held.starts_with(b"FLV\x01") {
                 let Some(length) = u32_at(&self.held, 5) else { return };
-                self.gather.expect(vec![Kind::Video, Kind::Sound]);
                 // The length of the tag before, which there is none of, follows the head.
-                self.held.advance((length as usize + 4).min(self.held.len()));
+                let length = length.clamp(9, 256) as usize + 4;
+                if self.held.len() < length {
+                    return;
+                }
+                self.held.advance(length);
             }
             let Some(head) = self.held.first_chunk::<HEAD_BYTES>().copied() else { return };
             let length = u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
@@ -69,7 +76,7 @@ impl FlvReader {
             let tag = self.held.split_to(HEAD_BYTES + length + 4).freeze();
             let time = u32::from_be_bytes([head[7], head[4], head[5], head[6]]);
             let body = tag.slice(HEAD_BYTES..HEAD_BYTES + length);
-            // What is unknown is left out.
+            // Each error is among the names of what is left out.
             let _ = match head[0] & 0x1F {
                 SOUND_TAG => self.sound(time, &body),
                 VIDEO_TAG => self.video(time, &body),
@@ -79,7 +86,16 @@ impl FlvReader {
     }
 
     pub(super) fn lose(&mut self) {
+        self.flush();
         self.held.clear();
+        self.pictures.iter_mut().for_each(Pictures::lose);
+    }
+
+    /// Gives out the last picture.
+    pub(super) fn flush(&mut self) {
+        if let (Some(pictures), Some(before)) = (&mut self.pictures, self.before.take()) {
+            pictures.sample(&mut self.gather, &before);
+        }
     }
 
     /// The next event.
@@ -94,18 +110,37 @@ impl FlvReader {
     /// [`FlvError`]; the message was left out.
     pub fn sound(&mut self, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
         let Some((head, rest)) = body.split_first() else { return Ok(()) };
-        if head >> 4 != 10 {
-            return Err(FlvError::Sound);
-        }
-        let (kind, data) = rest.split_first().ok_or(FlvError::Broken)?;
-        if *kind == 0 {
-            let stream = aac::from_config(body.slice_ref(data)).ok_or(FlvError::Broken)?;
-            self.gather.stream(Kind::Sound, stream);
-        } else if !data.is_empty() {
-            let rate = self.gather.rate().unwrap_or(48_000);
-            let duration = rescale(aac::FRAME_SAMPLES.into(), rate, 90_000);
-            self.gather.sample(sound_sample(ticks(time_ms), duration, data));
-        }
+        let (name, packet, data) = match (head >> 4, rest) {
+            (10, [packet, data @ ..]) => (*b"mp4a", *packet, data),
+            (10, []) => return self.refuse(FlvError::Broken, "broken messages"),
+            (9, _) => match enhanced(head & 0xF, 5, rest) {
+                Some(Some(first)) => first,
+                Some(None) => return self.refuse(FlvError::Sound, "further sound").or(Ok(())),
+                None => return self.refuse(FlvError::Broken, "broken messages"),
+            },
+            (2 | 14, _) => return self.refuse(FlvError::Sound, "MP3 sound"),
+            (7 | 8, _) => return self.refuse(FlvError::Sound, "G.711 sound"),
+            _ => return self.refuse(FlvError::Sound, "sound of another codec"),
+        };
+        let (samples, rate) = match (&name, packet) {
+            // ffmpeg sends an empty configuration first if its source has none.
+            (b"mp4a" | b"Opus", _) if data.is_empty() => return Ok(()),
+            (b"mp4a" | b"Opus", CONFIGURATION) => {
+                let stream = if name == *b"Opus" {
+                    opus::from_head(data)
+                } else {
+                    aac::from_config(Bytes::copy_from_slice(data))
+                };
+                let Some(stream) = stream else { return self.refuse(FlvError::Broken, "broken messages") };
+                self.gather.stream(Kind::Sound, stream);
+                return Ok(());
+            }
+            (b"mp4a", FRAMES) => (aac::FRAME_SAMPLES, self.gather.rate().unwrap_or(48_000)),
+            (b"Opus", FRAMES) => (opus::samples(data), opus::RATE),
+            (b"mp4a" | b"Opus", _) => return Ok(()),
+            _ => return self.refuse(FlvError::Sound, "sound of another codec"),
+        };
+        self.gather.sample(sound_sample(ticks(time_ms), rescale(samples.into(), rate, 90_000), data));
         Ok(())
     }
 
@@ -114,60 +149,92 @@ impl FlvReader {
     /// # Errors
     /// [`FlvError`]; the message was left out.
     pub fn video(&mut self, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
-        let Some(head) = body.first().copied() else { return Ok(()) };
-        let key = head >> 4 & 7 == 1;
-        // Newer writers name the codec by four letters, and have no delay where there is none.
-        let (codec, packet, delay_at) = if head & 0x80 != 0 {
-            let codec = match body.get(1..5).ok_or(FlvError::Broken)? {
-                b"avc1" => nal::Codec::H264,
-                b"hvc1" => nal::Codec::H265,
-                _ => return Err(FlvError::Video),
-            };
-            match head & 0xF {
-                0 => (codec, 0, 2),
-                1 => (codec, 1, 5),
-                3 => (codec, 1, 2),
-                _ => return Ok(()),
+        // Frame type 5 is a command.
+        let Some((head, rest)) = body.split_first().filter(|(head, _)| *head >> 4 & 7 != 5) else { return Ok(()) };
+        let (name, packet, data) = match (head & 0x80 != 0, head & 0xF, rest) {
+            (true, packet, _) => match enhanced(packet, 6, rest) {
+                Some(Some(first)) => first,
+                Some(None) => return self.refuse(FlvError::Video, "further video").or(Ok(())),
+                None => return self.refuse(FlvError::Broken, "broken messages"),
+            },
+            (false, codec @ (7 | 12), [packet, data @ ..]) => {
+                let data = if *packet == CONFIGURATION { data.get(3..).unwrap_or_default() } else { data };
+                (if codec == 7 { *b"avc1" } else { *b"hvc1" }, *packet, data)
             }
-        } else {
-            let codec = match head & 0xF {
-                7 => nal::Codec::H264,
-                12 => nal::Codec::H265,
-                _ => return Err(FlvError::Video),
-            };
-            (codec, *body.get(1).ok_or(FlvError::Broken)?, 2)
+            (false, 7 | 12, []) => return self.refuse(FlvError::Broken, "broken messages"),
+            _ => return self.refuse(FlvError::Video, "video of another codec"),
         };
-        if body.len() < delay_at + 3 || body.len() > SAMPLE_BYTES_MAX {
-            return Err(FlvError::Broken);
+        let codec = match &name {
+            b"avc1" => nal::Codec::H264,
+            b"hvc1" => nal::Codec::H265,
+            _ => return self.refuse(FlvError::Video, "video of another codec"),
+        };
+        if packet == CONFIGURATION || self.pictures.as_ref().is_some_and(|pictures| pictures.codec() != codec) {
+            self.flush();
+            self.pictures.take_if(|pictures| pictures.codec() != codec);
         }
-        let data = body.slice(delay_at + 3..);
-        match packet {
-            0 => {
-                let stream = match codec {
-                    nal::Codec::H264 => h264::from_record(data),
-                    nal::Codec::H265 => h265::from_record(data),
-                };
-                self.gather.stream(Kind::Video, stream.ok_or(FlvError::Broken)?);
-            }
-            1 if !data.is_empty() => {
-                let has_delay = delay_at == 5 || head & 0x80 == 0;
-                let delay = u32::from_be_bytes([body[delay_at], body[delay_at + 1], body[delay_at + 2], 0]) as i32 >> 8;
-                let delay = if has_delay { delay.clamp(-10_000, 10_000) * 90 } else { 0 };
-                self.picture(Sample { kind: Kind::Video, time: ticks(time_ms), delay, duration: 0, key, data });
-            }
-            _ => {}
+        let pictures = self.pictures.get_or_insert_with(|| Pictures::new(codec));
+        let (delay_ms, data) = match (packet, data) {
+            (_, []) => return Ok(()),
+            (CONFIGURATION, _) if pictures.configure(&mut self.gather, &Bytes::copy_from_slice(data)) => return Ok(()),
+            _ if data.len() > SAMPLE_BYTES_MAX => return self.refuse(FlvError::Broken, "pictures of more than 8 MiB"),
+            (FRAMES, [high, middle, low, data @ ..]) => (i32::from_be_bytes([*high, *middle, *low, 0]) >> 8, data),
+            (FRAMES_WITHOUT_DELAY, _) => (0, data),
+            (CONFIGURATION | FRAMES, _) => return self.refuse(FlvError::Broken, "broken messages"),
+            _ => return Ok(()),
+        };
+        let (time, delay, key) = (ticks(time_ms), delay_ms.clamp(-10_000, 10_000) * 90, head >> 4 & 7 == 1);
+        let mut duration = pictures::duration(time, None, None);
+        if let Some(before) = &mut self.before {
+            before.duration = pictures::duration(before.time, Some(time), Some(before.duration));
+            duration = Some(before.duration).filter(|ticks| (2..=90_000).contains(ticks)).unwrap_or(duration);
         }
+        self.flush();
+        self.before = Some(Sample { kind: Kind::Video, time, delay, duration, key, data: body.slice_ref(data) });
         Ok(())
     }
 
-    fn picture(&mut self, sample: Sample) {
-        let time = sample.time;
-        if let Some(mut before) = self.before.replace(sample) {
-            let duration = u32::try_from(time - before.time).ok();
-            before.duration = duration.filter(|ticks| (1..TICKS_PER_S as u32).contains(ticks)).unwrap_or(PICTURE_TICKS);
-            self.gather.sample(before);
+    fn refuse(&mut self, error: FlvError, name: &str) -> Result<(), FlvError> {
+        self.gather.leave_out(name);
+        Err(error)
+    }
+}
+
+/// The codec, packet type and data of track 0 in an enhanced message: `Some(None)` if it has other tracks alone, `None` if
+/// it is broken. `multitrack` is the packet type that says that tracks follow.
+fn enhanced(mut packet: u8, multitrack: u8, mut rest: &[u8]) -> Option<Option<([u8; 4], u8, &[u8])>> {
+    // Modifiers stand before the true packet type.
+    while packet == 7 {
+        let (length, behind) = match rest {
+            [0xFF, high, low, behind @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), behind),
+            _ => rest.split_first().map(|(length, behind)| (usize::from(*length), behind))?,
+        };
+        (packet, rest) = behind.get(length + 1..)?.split_first().map(|(next, behind)| (next & 0xF, behind))?;
+    }
+    if packet != multitrack {
+        return rest.split_first_chunk().map(|(name, data)| Some((*name, packet, data)));
+    }
+    let (about, mut rest) = rest.split_first()?;
+    let (is_single, has_own_codecs) = (about >> 4 == 0, about >> 4 == 2);
+    let mut name = None;
+    while !rest.is_empty() {
+        if name.is_none() || has_own_codecs {
+            (name, rest) = rest.split_first_chunk().map(|(name, behind)| (Some(*name), behind))?;
+        }
+        let (track, behind) = rest.split_first()?;
+        let data;
+        (data, rest) = match behind {
+            _ if is_single => (behind, &[][..]),
+            [high, middle, low, behind @ ..] => {
+                behind.split_at_checked(u32::from_be_bytes([0, *high, *middle, *low]) as usize)?
+            }
+            _ => return None,
+        };
+        if *track == 0 {
+            return Some(Some((name?, about & 0xF, data)));
         }
     }
+    Some(None)
 }
 
 fn ticks(time_ms: u32) -> i64 {

@@ -4,46 +4,66 @@ use std::collections::VecDeque;
 
 use super::{Event, Kind, Sample, Stream, Streams, TICKS_PER_S};
 
-/// A stream that was announced and gives nothing for so long is left out, in ticks.
+/// Patience with a stream that gives nothing while the other one runs, in ticks. A player takes one header alone, so
+/// video that was announced gets more, and video of which only the key frame is missing gets most.
 const WAIT: i64 = TICKS_PER_S;
-/// So much is held back at most, in bytes.
+const ANNOUNCED_WAIT: i64 = 5 * TICKS_PER_S;
+const KEY_WAIT: i64 = 15 * TICKS_PER_S;
+/// So much is held back at most, in bytes and in samples.
 const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
+const HELD_MAX: usize = 8192;
+/// Most names of what is left out.
+const NAMES_MAX: usize = 8;
 
 /// The events of a reader.
 #[derive(Debug, Default)]
 pub(super) struct Gather {
     streams: Streams,
-    /// What the container says that there is.
-    expects: Vec<Kind>,
+    /// The kinds that the container announces; `None` if it does not say.
+    expects: Option<Vec<Kind>>,
+    is_video_coming: bool,
+    /// Whether the wait for the expected kinds is over.
+    has_begun: bool,
     /// Whether the streams were told as they are.
     is_told: bool,
     held: VecDeque<Sample>,
     held_bytes: usize,
+    /// The time of the first sample that is held: video, sound.
+    firsts: [Option<i64>; 2],
     events: VecDeque<Event>,
+    left_out: Vec<String>,
 }
 
 impl Gather {
     /// Says which kinds there are.
-    pub(super) fn expect(&mut self, kinds: Vec<Kind>) {
+    pub(super) fn expect(&mut self, mut kinds: Vec<Kind>) {
+        kinds.sort();
+        if self.expects.as_ref() == Some(&kinds) {
+            return;
+        }
+        self.flush();
         for kind in [Kind::Video, Kind::Sound] {
             if !kinds.contains(&kind) && self.streams.of_mut(kind).take().is_some() {
                 self.is_told = false;
             }
         }
-        self.expects = kinds;
+        (self.expects, self.has_begun) = (Some(kinds), false);
+    }
+
+    /// Says that video arrives, though maybe no key frame yet.
+    pub(super) const fn coming(&mut self) {
+        self.is_video_coming = true;
     }
 
     /// Says what a stream is from here on.
     pub(super) fn stream(&mut self, kind: Kind, stream: Stream) {
-        let known = self.streams.of_mut(kind);
-        if known.as_ref() != Some(&stream) {
-            *known = Some(stream);
+        if self.streams.of(kind) != Some(&stream) {
+            if self.firsts[kind as usize].is_some() {
+                self.flush();
+            }
+            *self.streams.of_mut(kind) = Some(stream);
             self.is_told = false;
         }
-    }
-
-    pub(super) fn knows(&self, kind: Kind) -> bool {
-        self.streams.of(kind).is_some()
     }
 
     /// Samples of sound a second.
@@ -51,23 +71,56 @@ impl Gather {
         self.streams.sound.as_ref().map(|sound| sound.rate)
     }
 
+    /// Names a part of the source that does not come out.
+    pub(super) fn leave_out(&mut self, name: &str) {
+        if self.left_out.len() < NAMES_MAX && !self.left_out.iter().any(|known| known == name) {
+            self.left_out.push(name.to_owned());
+        }
+    }
+
+    /// The names of what was left out, each once, in the order in which it was met.
+    pub(super) fn left_out(&self) -> &[String] {
+        &self.left_out
+    }
+
     pub(super) fn sample(&mut self, sample: Sample) {
-        if !self.knows(sample.kind) {
+        if self.streams.of(sample.kind).is_none() {
             return;
         }
-        if self.is_told {
-            self.events.push_back(Event::Sample(sample));
-            return;
-        }
+        let waited = sample.time.abs_diff(*self.firsts[sample.kind as usize].get_or_insert(sample.time));
+        let other = if sample.kind == Kind::Video { Kind::Sound } else { Kind::Video };
+        let patience = match (other, self.expects.as_ref().map(|kinds| kinds.contains(&other))) {
+            _ if self.has_begun || self.firsts[other as usize].is_some() => None,
+            (_, Some(false)) => None,
+            (Kind::Video, _) if self.is_video_coming => Some(KEY_WAIT),
+            (Kind::Video, Some(true)) => Some(ANNOUNCED_WAIT),
+            _ => Some(WAIT),
+        };
         self.held_bytes += sample.data.len();
-        let waited = self.held.front().map_or(0, |first| sample.time.saturating_sub(first.time));
         self.held.push_back(sample);
-        if self.expects.iter().all(|kind| self.knows(*kind)) || waited > WAIT || self.held_bytes > HELD_BYTES_MAX {
-            self.is_told = true;
-            self.held_bytes = 0;
-            self.events.push_back(Event::Streams(self.streams.clone()));
-            self.events.extend(self.held.drain(..).map(Event::Sample));
+        let is_full = self.held_bytes > HELD_BYTES_MAX || self.held.len() >= HELD_MAX;
+        if is_full || patience.is_none_or(|patience| waited > patience as u64) {
+            self.flush();
         }
+    }
+
+    /// Ends the wait. The stream that begins earlier goes first, so that a time line can begin with it.
+    pub(super) fn flush(&mut self) {
+        if self.held.is_empty() {
+            return;
+        }
+        if !std::mem::replace(&mut self.is_told, true) {
+            self.events.push_back(Event::Streams(self.streams.clone()));
+        }
+        if let [Some(video), Some(sound)] = std::mem::take(&mut self.firsts)
+            && video.abs_diff(sound) <= KEY_WAIT as u64
+        {
+            let earlier = if sound < video { Kind::Sound } else { Kind::Video };
+            let at = self.held.iter().position(|sample| sample.kind == earlier);
+            self.events.extend(at.and_then(|at| self.held.remove(at)).map(Event::Sample));
+        }
+        (self.has_begun, self.held_bytes) = (true, 0);
+        self.events.extend(self.held.drain(..).map(Event::Sample));
     }
 
     pub(super) fn next(&mut self) -> Option<Event> {

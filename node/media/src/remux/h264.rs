@@ -4,8 +4,10 @@
 use bytes::Bytes;
 
 use super::{
+    super::nal::unescaped,
     Codec, Stream,
-    bits::{Bits, unescaped},
+    bits::Bits,
+    look::read_aspect,
     nals::{put_units, take_units},
 };
 
@@ -13,15 +15,60 @@ use super::{
 const HIGH: [u8; 13] = [100, 110, 122, 244, 44, 83, 86, 118, 128, 138, 139, 134, 135];
 
 struct Sequence {
+    id: u32,
+    aspect: Option<(u32, u32)>,
     size: (u16, u16),
     chroma: u8,
     luma_depth: u8,
     chroma_depth: u8,
+    frames_only: bool,
+    /// Bits of a slice header between the id of its parameter set and its field flag.
+    frame_number_bits: u32,
+}
+
+/// One of the two fields of an interlaced frame.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Field {
+    frame_number: u32,
+    is_bottom: bool,
+}
+
+impl Field {
+    /// Whether this is the second field of the frame that `first` begins.
+    pub(super) const fn completes(self, first: Self) -> bool {
+        self.frame_number == first.frame_number && self.is_bottom != first.is_bottom
+    }
+}
+
+/// The id of a parameter set of a kind; `None` if the set is broken.
+pub(super) fn set_id(kind: u8, set: &[u8]) -> Option<u32> {
+    match kind {
+        0 => sequence(set).map(|sequence| sequence.id).filter(|id| *id < 32),
+        _ => Bits::new(set.get(1..)?).golomb().filter(|id| *id < 256),
+    }
+}
+
+/// Whether a slice refers to no other picture.
+pub(super) fn is_intra(slice: &[u8]) -> bool {
+    let header = unescaped(&slice[..slice.len().min(16)]);
+    let mut bits = Bits::new(header.get(1..).unwrap_or_default());
+    bits.golomb().and_then(|_| bits.golomb()).is_some_and(|kind| matches!(kind % 5, 2 | 4))
+}
+
+/// The field that a slice is of; `None` for a frame.
+pub(super) fn field(sequence_set: &[u8], slice: &[u8]) -> Option<Field> {
+    let sequence = sequence(sequence_set).filter(|sequence| !sequence.frames_only)?;
+    let header = unescaped(&slice[..slice.len().min(32)]);
+    let mut bits = Bits::new(header.get(1..)?);
+    (0..3).try_for_each(|_| bits.golomb().map(drop))?;
+    let frame_number = bits.number(sequence.frame_number_bits)?;
+    bits.bit()?.then_some(Field { frame_number, is_bottom: bits.bit()? })
 }
 
 /// A stream with these parameter sets: sequence, picture.
 pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
-    let [sequences, pictures, _] = sets;
+    // A record cannot count more.
+    let [sequences, pictures] = [(&sets[0], 31), (&sets[1], 255)].map(|(sets, most)| &sets[..sets.len().min(most)]);
     let first = sequences.first()?;
     let sequence = sequence(first)?;
     if pictures.is_empty() {
@@ -37,10 +84,9 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
     Some(Stream { codec: Codec::H264, config: config.into(), size: sequence.size, rate: 0, channels: 0 })
 }
 
-/// The stream that a record describes.
-pub(super) fn from_record(record: Bytes) -> Option<Stream> {
-    let size = sequence(parameter_sets(&record)?.first()?)?.size;
-    Some(Stream { codec: Codec::H264, config: record, size, rate: 0, channels: 0 })
+/// The pixel aspect ratio in a sequence parameter set.
+pub(super) fn aspect(set: &[u8]) -> Option<(u32, u32)> {
+    sequence(set)?.aspect
 }
 
 /// The parameter sets in a record.
@@ -53,15 +99,15 @@ pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
 }
 
 fn sequence(unit: &[u8]) -> Option<Sequence> {
-    let payload = unescaped(unit.get(..unit.len().min(512))?);
+    let payload = unescaped(unit.get(..unit.len().min(4096))?);
     let profile = *payload.get(1)?;
     let mut bits = Bits::new(payload.get(4..)?);
-    bits.golomb()?;
-    let (mut chroma, mut luma_depth, mut chroma_depth) = (1, 0, 0);
+    let id = bits.golomb()?;
+    let (mut chroma, mut luma_depth, mut chroma_depth, mut plane_bits) = (1, 0, 0, 0);
     if HIGH.contains(&profile) {
         chroma = bits.golomb()?;
-        if chroma == 3 {
-            bits.bit()?;
+        if chroma == 3 && bits.bit()? {
+            plane_bits = 2;
         }
         luma_depth = bits.golomb()?;
         chroma_depth = bits.golomb()?;
@@ -74,7 +120,7 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
             }
         }
     }
-    bits.golomb()?;
+    let frame_number_bits = plane_bits + 4 + bits.golomb()?.min(12);
     match bits.golomb()? {
         0 => {
             bits.golomb()?;
@@ -114,6 +160,10 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
     let size =
         (length(columns, cut[0].checked_add(cut[1])?, across)?, length(rows, cut[2].checked_add(cut[3])?, down)?);
     Some(Sequence {
+        id,
+        aspect: read_aspect(&mut bits),
+        frames_only,
+        frame_number_bits,
         size,
         chroma: u8::try_from(chroma).ok()? & 3,
         luma_depth: u8::try_from(luma_depth).ok()? & 7,

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 
 use super::{
+    super::nal::unescaped,
     Codec, Stream,
-    bits::{Bits, unescaped},
+    bits::Bits,
+    look::read_aspect,
     nals::{put_units, take_units},
 };
 
@@ -14,6 +16,8 @@ const PROFILE_BYTES: usize = 12;
 const VIDEO_SET: u8 = 32;
 
 struct Sequence {
+    id: u32,
+    aspect: Option<(u32, u32)>,
     profile: [u8; PROFILE_BYTES],
     layers: u8,
     nested: bool,
@@ -40,12 +44,23 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
     Some(Stream { codec: Codec::H265, config: config.into(), size: sequence.size, rate: 0, channels: 0 })
 }
 
-/// The stream that a record describes.
-pub(super) fn from_record(record: Bytes) -> Option<Stream> {
-    let sets = parameter_sets(&record)?;
-    let sequence_set = sets.iter().find(|unit| unit.first().is_some_and(|head| head >> 1 & 0x3F == VIDEO_SET + 1))?;
-    let size = sequence(sequence_set)?.size;
-    Some(Stream { codec: Codec::H265, config: record, size, rate: 0, channels: 0 })
+/// The pixel aspect ratio in a sequence parameter set.
+pub(super) fn aspect(set: &[u8]) -> Option<(u32, u32)> {
+    sequence(set)?.aspect
+}
+
+/// The id of a parameter set of a kind; `None` if the set is broken.
+pub(super) fn set_id(kind: u8, set: &[u8]) -> Option<u32> {
+    match kind {
+        0 => set.get(2).map(|byte| u32::from(byte >> 4)),
+        1 => sequence(set).map(|sequence| sequence.id).filter(|id| *id < 16),
+        _ => Bits::new(set.get(2..)?).golomb().filter(|id| *id < 64),
+    }
+}
+
+/// Whether a slice refers to pictures before the random access point that it follows (RASL).
+pub(super) fn is_skipped_leading(slice: &[u8]) -> bool {
+    slice.first().is_some_and(|head| matches!(head >> 1 & 0x3F, 8 | 9))
 }
 
 /// The parameter sets in a record.
@@ -61,7 +76,7 @@ pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
 }
 
 fn sequence(unit: &[u8]) -> Option<Sequence> {
-    let payload = unescaped(unit.get(..unit.len().min(512))?);
+    let payload = unescaped(unit.get(..unit.len().min(4096))?);
     let head = *payload.get(2)?;
     let layers_more = usize::from(head >> 1 & 7);
     let profile = *payload.get(3..)?.first_chunk::<PROFILE_BYTES>()?;
@@ -75,7 +90,7 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
             bits.skip(if *profile { 88 } else { 0 } + if *level { 8 } else { 0 });
         }
     }
-    bits.golomb()?;
+    let id = bits.golomb()?;
     let chroma = bits.golomb()?;
     if chroma == 3 {
         bits.bit()?;
@@ -94,6 +109,7 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
         u16::try_from(whole.checked_sub(cut)?).ok()
     };
     Some(Sequence {
+        id,
         profile,
         layers: u8::try_from(layers_more + 1).ok()? & 7,
         nested: head & 1 == 1,
@@ -101,5 +117,47 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
         chroma: u8::try_from(chroma).ok()? & 3,
         luma_depth: u8::try_from(bits.golomb()?).ok()? & 7,
         chroma_depth: u8::try_from(bits.golomb()?).ok()? & 7,
+        aspect: skip_to_usability(&mut bits, layers_more).and_then(|()| read_aspect(&mut bits)),
     })
+}
+
+/// Skips from the bit depths of a sequence parameter set to its usability information.
+fn skip_to_usability(bits: &mut Bits<'_>, layers_more: usize) -> Option<()> {
+    let skip_numbers = |bits: &mut Bits<'_>, count: usize| (0..count).try_for_each(|_| bits.golomb().map(drop));
+    let order_bits = bits.golomb()?.min(12) as usize + 4;
+    let layers = if bits.bit()? { layers_more + 1 } else { 1 };
+    skip_numbers(bits, 3 * layers + 6)?;
+    if bits.bit()? && bits.bit()? {
+        // Scaling lists: six of each size, but two of the largest.
+        for (lists, numbers) in [(6, 16), (6, 64), (6, 65), (2, 65)] {
+            for _ in 0..lists {
+                let count = if bits.bit()? { numbers } else { 1 };
+                skip_numbers(bits, count)?;
+            }
+        }
+    }
+    bits.skip(2);
+    if bits.bit()? {
+        bits.skip(8);
+        skip_numbers(bits, 2)?;
+        bits.skip(1);
+    }
+    // Short-term reference picture sets (7.3.7), each of which may be derived from the one before.
+    let mut pictures = 0;
+    for index in 0..bits.golomb()?.min(64) {
+        if index > 0 && bits.bit()? {
+            bits.skip(1);
+            bits.golomb()?;
+            pictures = (0..=pictures).try_fold(0, |kept, _| Some(kept + u32::from(bits.bit()? || bits.bit()?)))?;
+        } else {
+            pictures = bits.golomb()?.min(16) + bits.golomb()?.min(16);
+            (0..pictures).try_for_each(|_| bits.golomb().map(|_| bits.skip(1)))?;
+        }
+    }
+    if bits.bit()? {
+        let long_term = bits.golomb()?.min(32) as usize;
+        bits.skip(long_term * (order_bits + 1));
+    }
+    bits.skip(2);
+    Some(())
 }

@@ -1,4 +1,4 @@
-//! Takes streams out of one container and puts them into another: MPEG-TS, fragmented MP4, FLV and RTP in,
+//! Takes streams out of one container and puts them into another: MPEG-TS, MP4, FLV and RTP in,
 //! MPEG-TS and fragmented MP4 out. Nothing is decoded; what is coded stays byte for byte as it was.
 //!
 //! ```text
@@ -6,23 +6,36 @@
 //! ```
 //!
 //! In between a [`Sample`] is one picture or one packet of sound. Time is counted in ticks of 90 kHz, and video as MP4
-//! has it: NAL units behind their lengths, parameter sets apart. Of a container with several videos or sounds the first
-//! one that is known is taken.
+//! has it: NAL units behind their lengths. Parameter sets are in the stream's configuration, and in a sample only where
+//! they differ from it. Of a container with several videos or sounds the first one that is known is taken.
 
 mod aac;
+mod access;
 mod bits;
+pub(crate) mod convert;
 mod flv;
+pub(crate) mod follower;
 mod gather;
 mod h264;
 mod h265;
+pub(crate) mod look;
 mod mp4_in;
 mod mp4_out;
+mod mp4_samples;
+mod mp4_tracks;
 mod muxer;
 mod nals;
 mod opus;
 mod order;
+mod pace;
+mod pictures;
+pub(crate) mod playback;
+mod programs;
+pub(crate) mod push;
 mod reader;
 mod rtp;
+mod sets;
+pub(crate) mod survey;
 mod timeline;
 mod ts_in;
 mod ts_out;
@@ -46,6 +59,10 @@ use super::container::{Container, Guess, guess};
 pub const TICKS_PER_S: i64 = 90_000;
 /// Largest sample, in bytes. What is larger is left out.
 pub const SAMPLE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The duration of a picture where it is not known, in ticks: 40 ms.
+const PICTURE_TICKS: u32 = 3_600;
+/// The longest time for which a picture stands, in ticks. A longer step is a jump of the clock.
+const PAUSE_MAX: i64 = 120 * TICKS_PER_S;
 
 /// Video or sound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -176,6 +193,12 @@ impl Sample {
     pub fn end(&self) -> i64 {
         self.time.saturating_add(self.duration.into())
     }
+}
+
+/// A packet of sound; times are in ticks.
+fn sound_sample(time: i64, duration: i64, data: &[u8]) -> Sample {
+    let duration = u32::try_from(duration).unwrap_or(0);
+    Sample { kind: Kind::Sound, time, delay: 0, duration, key: true, data: Bytes::copy_from_slice(data) }
 }
 
 /// Converts a time from one clock to another, to the nearest tick.

@@ -2,13 +2,12 @@
 
 use bytes::BufMut;
 
-use super::{Codec, Kind, Sample, Stream, Streams, rescale};
+use super::{Codec, Kind, Sample, Stream, Streams, look::Look, nals, rescale};
 
 /// Time scale of video, and of the whole.
 const SCALE: u32 = 90_000;
 /// Sound is put behind the one before it if it is that near, since the clocks round: a second has so many such parts.
 const NEAR_PARTS: u32 = 50;
-const MATRIX: [u32; 9] = [0x1_0000, 0, 0, 0, 0x1_0000, 0, 0, 0, 0x4000_0000];
 /// Flags of samples: one can begin with it, or not.
 const SYNC: u32 = 0x0200_0000;
 const NON_SYNC: u32 = 0x0101_0000;
@@ -18,8 +17,11 @@ const NON_SYNC: u32 = 0x0101_0000;
 pub struct Mp4Writer {
     streams: Streams,
     sequence: u32,
-    /// When the last sound was over, in samples of sound.
-    sound_end: Option<i64>,
+    /// When the last sound began and was over, in samples of sound.
+    last_sound: Option<(i64, i64)>,
+    /// Parameter sets that key frames carry once the streams have changed: some players ignore a second header.
+    sets: Vec<u8>,
+    pub(crate) look: Look,
 }
 
 impl Mp4Writer {
@@ -32,12 +34,13 @@ impl Mp4Writer {
     /// A writer of these streams.
     #[must_use]
     pub const fn new(streams: Streams) -> Self {
-        Self { streams, sequence: 0, sound_end: None }
+        Self { streams, sequence: 0, last_sound: None, sets: Vec::new(), look: Look { turns: 0, aspect: None } }
     }
 
     /// Changes the streams. What follows needs another header.
     pub fn change(&mut self, streams: Streams) {
-        *self = Self { streams, sequence: self.sequence, sound_end: None };
+        let sets = streams.video.as_ref().map(nals::sets_with_lengths).unwrap_or_default();
+        *self = Self { sequence: self.sequence, sets, ..Self::new(streams) };
     }
 
     /// What stands before all fragments.
@@ -51,12 +54,12 @@ impl Mp4Writer {
                 // The volume.
                 out.put_u16(0x0100);
                 out.put_bytes(0, 10);
-                MATRIX.into_iter().for_each(|field| out.put_u32(field));
+                Look::default().matrix().into_iter().for_each(|field| out.put_i32(field));
                 out.put_bytes(0, 24);
                 out.put_u32(3);
             });
             for (kind, stream) in self.tracks() {
-                put_box(out, b"trak", |out| put_track(out, kind, stream));
+                put_box(out, b"trak", |out| put_track(out, kind, stream, self.look));
             }
             put_box(out, b"mvex", |out| {
                 for (kind, _) in self.tracks() {
@@ -88,33 +91,24 @@ impl Mp4Writer {
         let mut out = Vec::with_capacity(data_bytes + 200 + 16 * samples.len());
         // Where it is said at which byte a run's data begins.
         let mut offsets = Vec::new();
+        let before = |sample: &Sample| if sample.kind == Kind::Video && sample.key { &self.sets[..] } else { &[] };
         put_box(&mut out, b"moof", |out| {
             put_full(out, b"mfhd", 0, 0, |out| out.put_u32(self.sequence));
             for (kind, scale, samples) in &runs {
                 put_box(out, b"traf", |out| {
                     // Data is counted from this fragment's beginning.
                     put_full(out, b"tfhd", 0, 0x02_0000, |out| out.put_u32(track_id(*kind)));
-                    let mut begin = rescale(samples[0].time, SCALE, *scale);
-                    if *kind == Kind::Sound {
-                        let near = i64::from(scale / NEAR_PARTS);
-                        begin = self.sound_end.filter(|end| (end - begin).abs() <= near).unwrap_or(begin);
-                    }
-                    put_full(out, b"tfdt", 1, 0, |out| out.put_i64(begin));
+                    let spans = spans(samples, *scale, &mut self.last_sound);
+                    put_full(out, b"tfdt", 1, 0, |out| out.put_i64(spans[0].0));
                     put_full(out, b"trun", 1, 0xF01, |out| {
                         out.put_u32(samples.len() as u32);
                         offsets.push(out.len());
                         out.put_u32(0);
-                        let mut end = begin;
-                        for sample in samples {
-                            let duration = rescale(sample.duration.into(), SCALE, *scale);
-                            end += duration;
-                            out.put_u32(duration as u32);
-                            out.put_u32(sample.data.len() as u32);
+                        for (sample, (begin, end)) in samples.iter().zip(spans) {
+                            out.put_u32(u32::try_from(end - begin).unwrap_or(u32::MAX));
+                            out.put_u32((before(sample).len() + sample.data.len()) as u32);
                             out.put_u32(if sample.key { SYNC } else { NON_SYNC });
                             out.put_i32(rescale(sample.delay.into(), SCALE, *scale) as i32);
-                        }
-                        if *kind == Kind::Sound {
-                            self.sound_end = Some(end);
                         }
                     });
                 });
@@ -123,10 +117,13 @@ impl Mp4Writer {
         let mut at = out.len() + 8;
         for ((_, _, samples), offset) in runs.iter().zip(offsets) {
             out[offset..offset + 4].copy_from_slice(&(at as u32).to_be_bytes());
-            at += samples.iter().map(|sample| sample.data.len()).sum::<usize>();
+            at += samples.iter().map(|sample| before(sample).len() + sample.data.len()).sum::<usize>();
         }
         put_box(&mut out, b"mdat", |out| {
-            runs.iter().flat_map(|(_, _, samples)| samples).for_each(|sample| out.put_slice(&sample.data));
+            for sample in runs.iter().flat_map(|(_, _, samples)| samples) {
+                out.put_slice(before(sample));
+                out.put_slice(&sample.data);
+            }
         });
         out
     }
@@ -134,6 +131,30 @@ impl Mp4Writer {
     fn tracks(&self) -> impl Iterator<Item = (Kind, &Stream)> {
         [Kind::Video, Kind::Sound].into_iter().filter_map(|kind| Some((kind, self.streams.of(kind)?)))
     }
+}
+
+/// Beginning and end of each sample of a run, in its track's scale. A run has no holes: a sample lasts up to the next one.
+fn spans(samples: &[&Sample], scale: u32, last_sound: &mut Option<(i64, i64)>) -> Vec<(i64, i64)> {
+    let near = i64::from(scale / NEAR_PARTS);
+    let mut spans: Vec<(i64, i64)> = Vec::with_capacity(samples.len());
+    for sample in samples {
+        let mut begin = rescale(sample.time, SCALE, scale);
+        match last_sound.filter(|_| sample.kind == Kind::Sound) {
+            Some((_, end)) if end.abs_diff(begin) <= near as u64 => begin = end,
+            Some((last, _)) if last.abs_diff(begin) <= near as u64 => begin = begin.max(last.saturating_add(1)),
+            _ => {}
+        }
+        if let Some((last, end)) = spans.last_mut() {
+            begin = begin.max(last.saturating_add(1));
+            *end = begin;
+        }
+        let span = (begin, begin.saturating_add(rescale(sample.duration.into(), SCALE, scale)));
+        spans.push(span);
+        if sample.kind == Kind::Sound {
+            *last_sound = Some(span);
+        }
+    }
+    spans
 }
 
 const fn track_id(kind: Kind) -> u32 {
@@ -144,14 +165,18 @@ const fn scale(stream: &Stream) -> u32 {
     if stream.rate == 0 { SCALE } else { stream.rate }
 }
 
-fn put_track(out: &mut Vec<u8>, kind: Kind, stream: &Stream) {
+fn put_track(out: &mut Vec<u8>, kind: Kind, stream: &Stream, look: Look) {
     let is_video = matches!(kind, Kind::Video);
+    let look = if is_video { look } else { Look::default() };
+    let aspect = look.aspect_of(stream);
     put_full(out, b"tkhd", 0, 3, |out| {
         [0, 0, track_id(kind), 0, 0, 0, 0, 0].into_iter().for_each(|field| out.put_u32(field));
         out.put_u16(if is_video { 0 } else { 0x0100 });
         out.put_u16(0);
-        MATRIX.into_iter().for_each(|field| out.put_u32(field));
-        out.put_u32(u32::from(stream.size.0) << 16);
+        look.matrix().into_iter().for_each(|field| out.put_i32(field));
+        let (across, down) = aspect.unwrap_or((1, 1));
+        let width = u64::from(stream.size.0) * u64::from(across) / u64::from(down);
+        out.put_u32(u32::from(u16::try_from(width).unwrap_or(stream.size.0)) << 16);
         out.put_u32(u32::from(stream.size.1) << 16);
     });
     put_box(out, b"mdia", |out| {
@@ -177,7 +202,7 @@ fn put_track(out: &mut Vec<u8>, kind: Kind, stream: &Stream) {
             put_box(out, b"stbl", |out| {
                 put_full(out, b"stsd", 0, 0, |out| {
                     out.put_u32(1);
-                    put_entry(out, stream);
+                    put_entry(out, stream, aspect);
                 });
                 // The samples are in the fragments.
                 put_full(out, b"stts", 0, 0, |out| out.put_u32(0));
@@ -189,7 +214,7 @@ fn put_track(out: &mut Vec<u8>, kind: Kind, stream: &Stream) {
     });
 }
 
-fn put_entry(out: &mut Vec<u8>, stream: &Stream) {
+fn put_entry(out: &mut Vec<u8>, stream: &Stream, aspect: Option<(u32, u32)>) {
     let (entry, config) = match stream.codec {
         Codec::H264 => (b"avc1", b"avcC"),
         Codec::H265 => (b"hvc1", b"hvcC"),
@@ -219,6 +244,9 @@ fn put_entry(out: &mut Vec<u8>, stream: &Stream) {
         match stream.codec {
             Codec::Aac => put_full(out, config, 0, 0, |out| put_descriptors(out, &stream.config)),
             _ => put_box(out, config, |out| out.put_slice(&stream.config)),
+        }
+        if let Some((across, down)) = aspect {
+            put_box(out, b"pasp", |out| [across, down].into_iter().for_each(|field| out.put_u32(field)));
         }
     });
 }

@@ -10,16 +10,16 @@ pub struct TsMuxer {
 }
 
 impl TsMuxer {
-    /// Writes what an event comes to; nothing before the first key frame of a video.
+    /// Writes what an event comes to; no picture before the first key frame.
     pub fn write(&mut self, out: &mut Vec<u8>, event: Event) {
         match event {
-            Event::Streams(streams) => {
-                self.timeline.restart(streams.video.is_some());
-                match &mut self.writer {
-                    Some(writer) => writer.change(streams),
-                    None => self.writer = Some(TsWriter::new(streams)),
+            Event::Streams(streams) => match &mut self.writer {
+                Some(writer) => writer.change(streams),
+                None => {
+                    self.timeline.restart(streams.video.is_some());
+                    self.writer = Some(TsWriter::new(streams));
                 }
-            }
+            },
             Event::Sample(sample) => {
                 if let (Some(writer), Some(sample)) = (&mut self.writer, self.timeline.place(sample)) {
                     writer.write(out, &sample);

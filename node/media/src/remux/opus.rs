@@ -7,13 +7,33 @@ use super::{Codec, Stream};
 /// Samples of sound a second, whatever was recorded.
 pub(super) const RATE: u32 = 48_000;
 
-/// A stream of so many channels, at most 2 in the order of MP4's box.
+/// Streams, coupled streams and their mapping for 3 to 8 channels (RFC 7845, 5.1.1.2).
+const LAYOUTS: [&[u8]; 6] = [
+    &[2, 1, 0, 2, 1],
+    &[2, 2, 0, 1, 2, 3],
+    &[3, 2, 0, 4, 1, 2, 3],
+    &[4, 2, 0, 4, 1, 2, 3, 5],
+    &[4, 3, 0, 4, 1, 2, 3, 5, 6],
+    &[5, 3, 0, 6, 1, 2, 3, 4, 5, 7],
+];
+
+/// A stream of so many channels, at most 8, in their usual layout.
 pub(super) fn stream(channels: u8) -> Stream {
+    let layout = usize::from(channels).checked_sub(3).and_then(|index| LAYOUTS.get(index).copied());
     let mut config = vec![0, channels];
     config.put_u16(0);
     config.put_u32(RATE);
-    config.put_slice(&[0, 0, 0]);
+    config.put_slice(&[0, 0, layout.is_some().into()]);
+    config.put_slice(layout.unwrap_or_default());
     from_config(config.into())
+}
+
+/// The stream that an identification header describes (RFC 7845, 5.1), whose numbers are little-endian.
+pub(super) fn from_head(head: &[u8]) -> Option<Stream> {
+    let mut config = head.strip_prefix(b"OpusHead").filter(|fields| fields.len() >= 11)?.to_vec();
+    config[0] = 0;
+    [2..4, 4..8, 8..10].into_iter().for_each(|field| config[field].reverse());
+    Some(from_config(config.into()))
 }
 
 /// The stream that the content of a `dOps` box describes.

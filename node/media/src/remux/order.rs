@@ -19,9 +19,14 @@ pub(super) struct Order {
 }
 
 impl Order {
+    /// Whether pictures have come out of order.
+    pub(super) const fn reorders(&self) -> bool {
+        self.depth > 0
+    }
+
     /// When the next picture is decoded that is shown at this time, and how much later it is shown.
-    pub(super) fn place(&mut self, shown: i64) -> (i64, i32) {
-        if self.last.is_some_and(|last| shown.abs_diff(last) > STEP_MAX as u64) {
+    pub(super) fn place(&mut self, shown: i64, is_key: bool) -> (i64, i32) {
+        if self.last.is_some_and(|last| shown.abs_diff(last) > STEP_MAX as u64 || is_key && shown < last) {
             self.waiting.clear();
             self.last = None;
         }
@@ -46,7 +51,7 @@ mod tests {
 
     fn placed(shown: &[i64]) -> Vec<(i64, i32)> {
         let mut order = Order::default();
-        shown.iter().map(|shown| order.place(shown * 100)).collect()
+        shown.iter().map(|shown| order.place(shown * 100, false)).collect()
     }
 
     #[test]

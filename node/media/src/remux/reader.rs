@@ -1,13 +1,22 @@
 //! Takes a stream out of whatever container it is in.
 
 use super::{
-    super::container::{Container, Guess, guess},
+    super::{
+        container::{Container, Guess, guess},
+        packets::{self, PROBE_BYTES},
+        ts::PACKET_BYTES,
+    },
     Event, FlvReader, RemuxError,
+    gather::Gather,
+    look::Look,
     mp4_in::Mp4Reader,
     ts_in::TsReader,
 };
 
-/// Takes streams out of MPEG-TS, fragmented MP4 or FLV: give it bytes in any pieces, and take events until there are none.
+/// So many bytes without a control character are text, and no part of MPEG-TS.
+const TEXT_BYTES: usize = 8;
+
+/// Takes streams out of MPEG-TS, MP4 or FLV: give it bytes in any pieces, and take events until there are none.
 #[derive(Debug, Default)]
 pub struct Reader {
     /// The beginning, until the container is known.
@@ -17,9 +26,10 @@ pub struct Reader {
 
 #[derive(Debug)]
 enum Inner {
-    Ts(TsReader),
+    /// With the distance of its packets.
+    Ts(TsReader, usize),
     Mp4(Mp4Reader),
-    Flv(FlvReader),
+    Flv(Box<FlvReader>),
 }
 
 impl Reader {
@@ -30,20 +40,16 @@ impl Reader {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RemuxError> {
         if self.container.is_none() {
             self.begun.extend_from_slice(bytes);
-            self.container = Some(match guess(&self.begun) {
-                Guess::More => return Ok(()),
-                Guess::Known(Container::MpegTs) => Inner::Ts(TsReader::default()),
-                Guess::Known(Container::Mp4) => Inner::Mp4(Mp4Reader::default()),
-                Guess::Known(Container::Flv) => Inner::Flv(FlvReader::default()),
-                Guess::Known(other) => return Err(RemuxError::Container(Some(other))),
-                Guess::Unknown => return Err(RemuxError::Container(None)),
-            });
-            let begun = std::mem::take(&mut self.begun);
-            self.read(&begun);
+            let found = Inner::of(&self.begun);
+            self.container = found.inspect_err(|_| self.begun.truncate(PROBE_BYTES))?;
+            if self.container.is_some() {
+                let begun = std::mem::take(&mut self.begun);
+                self.read(&begun);
+            }
         } else {
             self.read(bytes);
         }
-        if let Some(Inner::Ts(reader)) = &self.container
+        if let Some(Inner::Ts(reader, _)) = &self.container
             && matches!(reader.counts(), Some((0, 1..)))
         {
             return Err(RemuxError::Codecs);
@@ -55,7 +61,7 @@ impl Reader {
     #[must_use]
     pub fn leaves_out(&self) -> Option<bool> {
         match self.container.as_ref()? {
-            Inner::Ts(reader) => reader.counts().map(|(_, left_out)| left_out > 0),
+            Inner::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0),
             Inner::Mp4(_) | Inner::Flv(_) => Some(false),
         }
     }
@@ -63,29 +69,91 @@ impl Reader {
     /// The next event, or `None` until more bytes come.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
     pub fn next(&mut self) -> Option<Event> {
-        match self.container.as_mut()? {
-            Inner::Ts(reader) => reader.next(),
-            Inner::Mp4(reader) => reader.next(),
-            Inner::Flv(reader) => reader.next(),
-        }
+        self.gather()?.next()
     }
 
     /// Something is missing behind what was given: what goes on with a beginning that has come is left out.
     pub fn lose(&mut self) {
         match &mut self.container {
+            Some(Inner::Ts(reader, _)) => reader.lose(),
             Some(Inner::Mp4(reader)) => reader.lose(),
             Some(Inner::Flv(reader)) => reader.lose(),
-            // Its packets count themselves.
-            Some(Inner::Ts(_)) | None => {}
+            None => {}
         }
+    }
+
+    /// Gives out what waits for the bytes behind it, since the stream has ended or paused.
+    pub(super) fn flush(&mut self) {
+        match &mut self.container {
+            Some(Inner::Ts(reader, _)) => reader.flush(),
+            Some(Inner::Mp4(reader)) => reader.release(),
+            Some(Inner::Flv(reader)) => reader.flush(),
+            None => {}
+        }
+        self.gather().map(Gather::flush);
+    }
+
+    /// Whether bytes have come, but too few to know their container.
+    pub(super) const fn is_undecided(&self) -> bool {
+        !self.begun.is_empty()
+    }
+
+    /// Whether this is MP4 whose data comes before its index.
+    pub(super) const fn is_index_last(&self) -> bool {
+        matches!(&self.container, Some(Inner::Mp4(reader)) if reader.is_index_last)
+    }
+
+    /// The distance of the packets, if this is MPEG-TS.
+    pub(super) const fn stride(&self) -> Option<usize> {
+        if let Some(Inner::Ts(_, stride)) = self.container { Some(stride) } else { None }
+    }
+
+    pub(super) fn look(&self) -> Look {
+        if let Some(Inner::Mp4(reader)) = &self.container { reader.look() } else { Look::default() }
+    }
+
+    /// The names of what was left out.
+    pub(super) fn left_out(&self) -> &[String] {
+        match &self.container {
+            Some(Inner::Ts(reader, _)) => reader.gather.left_out(),
+            Some(Inner::Mp4(reader)) => reader.gather.left_out(),
+            Some(Inner::Flv(reader)) => reader.gather.left_out(),
+            None => &[],
+        }
+    }
+
+    fn gather(&mut self) -> Option<&mut Gather> {
+        Some(match self.container.as_mut()? {
+            Inner::Ts(reader, _) => &mut reader.gather,
+            Inner::Mp4(reader) => &mut reader.gather,
+            Inner::Flv(reader) => &mut reader.gather,
+        })
     }
 
     fn read(&mut self, bytes: &[u8]) {
         match &mut self.container {
-            Some(Inner::Ts(reader)) => reader.push(bytes),
+            Some(Inner::Ts(reader, _)) => reader.push(bytes),
             Some(Inner::Mp4(reader)) => reader.push(bytes),
             Some(Inner::Flv(reader)) => reader.push(bytes),
             None => {}
         }
+    }
+}
+
+impl Inner {
+    /// The reader for a stream that begins so; `None` if too little has come.
+    fn of(begun: &[u8]) -> Result<Option<Self>, RemuxError> {
+        let ts = |stride| Self::Ts(TsReader::new(stride), stride);
+        let is_text = |bytes: &[u8]| bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+        Ok(Some(match guess(begun) {
+            Guess::More => return Ok(None),
+            Guess::Known(Container::MpegTs) => ts(PACKET_BYTES),
+            Guess::Known(Container::Mp4) => Self::Mp4(Mp4Reader::default()),
+            Guess::Known(Container::Flv) => Self::Flv(Box::default()),
+            Guess::Known(other) => return Err(RemuxError::Container(Some(other))),
+            Guess::Unknown if begun.len() >= TEXT_BYTES && is_text(begun) => return Err(RemuxError::Container(None)),
+            Guess::Unknown if begun.len() < PROBE_BYTES => return Ok(None),
+            Guess::Unknown => ts(packets::stride(begun).ok_or(RemuxError::Container(None))?),
+        }))
     }
 }

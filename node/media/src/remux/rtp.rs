@@ -3,12 +3,15 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    super::nal, Event, Kind, SAMPLE_BYTES_MAX, Sample, Stream, aac, gather::Gather, nals::Units, opus, order::Order,
-    rescale, ts_in::sound_sample,
+    super::nal::{self, Unit},
+    Event, Kind, Stream, aac,
+    access::Stamp,
+    gather::Gather,
+    opus,
+    pictures::Pictures,
+    rescale, sound_sample,
 };
 
-/// How long a picture is until two have come, in ticks: 40 ms.
-const PICTURE_TICKS: u32 = 3_600;
 const START_CODE: [u8; 4] = [0, 0, 0, 1];
 
 /// How the packets of a stream are filled.
@@ -46,7 +49,7 @@ pub struct RtpReader {
 
 #[derive(Debug)]
 enum Payload {
-    Video(Video),
+    Video(Box<Video>),
     /// Ticks of a frame, and a frame whose rest is to come.
     Aac {
         frame_ticks: i64,
@@ -59,14 +62,13 @@ enum Payload {
 
 #[derive(Debug)]
 struct Video {
-    codec: nal::Codec,
-    units: Units,
-    /// The picture that is under way, with start codes.
-    picture: Vec<u8>,
-    time: i64,
-    /// Whether some of it is missing.
-    broken: bool,
-    order: Order,
+    pictures: Pictures,
+    /// The time of the last packet, and whether it had the marker.
+    last: Option<(i64, bool)>,
+    /// Whether the marker means the end of a picture; `None` until one has ended. Some cameras mark every NAL unit.
+    marks_ends: Option<bool>,
+    /// Whether the first part of the NAL unit that is under way has come.
+    is_in_unit: bool,
 }
 
 impl RtpReader {
@@ -112,8 +114,8 @@ impl Payload {
     fn new(format: RtpFormat, gather: &mut Gather) -> Self {
         let mut sound = |stream: Stream| gather.stream(Kind::Sound, stream);
         match format {
-            RtpFormat::H264(sets) => Self::Video(Video::new(nal::Codec::H264, &sets)),
-            RtpFormat::H265(sets) => Self::Video(Video::new(nal::Codec::H265, &sets)),
+            RtpFormat::H264(sets) => Self::Video(Box::new(Video::new(nal::Codec::H264, &sets))),
+            RtpFormat::H265(sets) => Self::Video(Box::new(Video::new(nal::Codec::H265, &sets))),
             RtpFormat::Aac(config) => {
                 let Some(stream) = aac::from_config(config) else { return Self::Unreadable };
                 let frame_ticks = rescale(aac::FRAME_SAMPLES.into(), stream.rate, 90_000);
@@ -130,82 +132,78 @@ impl Payload {
 
 impl Video {
     fn new(codec: nal::Codec, sets: &[Bytes]) -> Self {
-        let mut units = Units::new(codec);
-        // There is no picture among them: they are kept for the first one.
-        units.take(&sets.iter().flat_map(|set| [&START_CODE[..], set].concat()).collect::<Vec<_>>());
-        Self { codec, units, picture: Vec::new(), time: 0, broken: false, order: Order::default() }
+        let mut pictures = Pictures::new(codec);
+        pictures.take_sets(sets);
+        Self { pictures, last: None, marks_ends: None, is_in_unit: false }
     }
 
     fn push(&mut self, gather: &mut Gather, packet: RtpPacket<'_>) {
-        if packet.time != self.time {
-            self.end(gather);
+        match self.last.replace((packet.time, packet.ends)) {
+            Some((time, true)) if time == packet.time => self.marks_ends = Some(false),
+            Some((_, true)) => {
+                self.marks_ends.get_or_insert(true);
+                self.pictures.end(gather);
+            }
+            _ => {}
         }
-        self.time = packet.time;
-        self.broken |= packet.lost;
-        if self.unpack(packet.payload).is_none() || self.picture.len() > SAMPLE_BYTES_MAX {
-            self.broken = true;
-            self.picture.clear();
+        if packet.lost {
+            self.lose();
         }
-        if packet.ends {
-            self.end(gather);
+        if self.unpack(gather, packet).is_none() {
+            self.lose();
+        }
+        // Without the marker a picture ends where the next one begins, which costs its time.
+        if packet.ends && self.marks_ends == Some(true) {
+            self.pictures.end(gather);
         }
     }
 
-    /// Adds the units in a packet to the picture; `None` if it is broken.
-    fn unpack(&mut self, payload: &[u8]) -> Option<()> {
-        let (head_bytes, kind, [several, part]) = match self.codec {
-            nal::Codec::H264 => (1, payload.first()? & 0x1F, [24, 28]),
-            nal::Codec::H265 => (2, payload.first()? >> 1 & 0x3F, [48, 49]),
+    fn lose(&mut self) {
+        self.pictures.drop_picture();
+        self.is_in_unit = false;
+    }
+
+    /// Passes the units in a packet on; `None` if it is broken.
+    fn unpack(&mut self, gather: &mut Gather, RtpPacket { time, payload, .. }: RtpPacket<'_>) -> Option<()> {
+        let codec = self.pictures.codec();
+        let Some(first) = payload.first() else { return Some(()) };
+        let (kind, [several, part]) = match codec {
+            nal::Codec::H264 => (first & 0x1F, [24, 28]),
+            nal::Codec::H265 => (first >> 1 & 0x3F, [48, 49]),
         };
-        let mut rest = payload.get(head_bytes..)?;
+        let mut rest = payload.get(codec.head_bytes()..)?;
         if kind == several {
             while let Some((length, behind)) = rest.split_first_chunk::<2>() {
                 let (unit, behind) = behind.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
-                self.add(&[], unit);
+                self.begin_unit(gather, time, unit);
                 rest = behind;
             }
         } else if kind == part {
             let (about, data) = rest.split_first()?;
-            if about & 0x80 == 0 {
-                // Without its beginning it is of no use.
-                (!self.picture.is_empty()).then(|| self.picture.put_slice(data))?;
-            } else {
-                match self.codec {
-                    nal::Codec::H264 => self.add(&[payload[0] & 0xE0 | about & 0x1F], data),
-                    nal::Codec::H265 => self.add(&[payload[0] & 0x81 | (about & 0x3F) << 1, payload[1]], data),
+            if about & 0x80 != 0 {
+                match codec {
+                    nal::Codec::H264 => self.begin_unit(gather, time, &[first & 0xE0 | about & 0x1F]),
+                    nal::Codec::H265 => {
+                        self.begin_unit(gather, time, &[first & 0x81 | (about & 0x3F) << 1, payload[1]])
+                    }
                 }
             }
+            self.is_in_unit.then(|| self.pictures.push(gather, data))?;
         } else {
-            self.add(&[], payload);
+            self.begin_unit(gather, time, payload);
         }
         Some(())
     }
 
-    fn add(&mut self, head: &[u8], data: &[u8]) {
-        self.picture.put_slice(&START_CODE);
-        self.picture.put_slice(head);
-        self.picture.put_slice(data);
-    }
-
-    /// The picture is whole.
-    fn end(&mut self, gather: &mut Gather) {
-        let (picture, broken) = (std::mem::take(&mut self.picture), std::mem::take(&mut self.broken));
-        if broken || picture.is_empty() {
-            return;
+    fn begin_unit(&mut self, gather: &mut Gather, time: i64, bytes: &[u8]) {
+        // Cameras send parameter sets with any time. Some put them into one unit with the slice, behind start codes.
+        let is_set = matches!(self.pictures.codec().base_unit(bytes), Unit::Parameters(_));
+        if !is_set || bytes.len() <= 2 || nal::units(bytes).next().is_some() {
+            self.pictures.stamp(Stamp { shown: time, decoded: None });
         }
-        let Some(unit) = self.units.take(&picture) else { return };
-        if let Some(stream) = unit.stream {
-            gather.stream(Kind::Video, stream);
-        }
-        let (time, delay) = self.order.place(self.time);
-        gather.sample(Sample {
-            kind: Kind::Video,
-            time,
-            delay,
-            duration: PICTURE_TICKS,
-            key: unit.key,
-            data: unit.data,
-        });
+        self.pictures.push(gather, &START_CODE);
+        self.pictures.push(gather, bytes);
+        self.is_in_unit = true;
     }
 }
 
@@ -240,7 +238,10 @@ fn frames(gather: &mut Gather, frame_ticks: i64, (begun, length): (&mut Vec<u8>,
 mod tests {
     use proptest::{collection::vec, prelude::*};
 
-    use super::{super::Reader, *};
+    use super::{
+        super::{Reader, Sample},
+        *,
+    };
 
     const H264_AAC: &[u8] = include_bytes!("../../../tests/media/h264-aac.ts");
     const H265: &[u8] = include_bytes!("../../../tests/media/h265.ts");
@@ -343,11 +344,28 @@ mod tests {
         assert!(picture.data.len() > 500, "it is sent in several packets");
         for (time, lost) in [(0, false), (3600, true), (7200, false)] {
             let payloads = payloads(nal::Codec::H264, &picture.data);
-            for (at, payload) in payloads.iter().enumerate().filter(|(at, _)| !lost || *at != 1) {
-                reader.push(0, RtpPacket { time, ends: at + 1 == payloads.len(), lost: lost && at == 2, payload });
+            for (at, payload) in payloads.iter().enumerate().filter(|(at, _)| !lost || at + 2 != payloads.len()) {
+                let ends = at + 1 == payloads.len();
+                reader.push(0, RtpPacket { time, ends, lost: lost && ends, payload });
             }
         }
         assert_eq!(events(reader).iter().map(|sample| sample.time).collect::<Vec<_>>(), [0, 7200]);
+    }
+
+    #[test]
+    fn pictures_are_whole_whatever_the_marker_says() {
+        let (mut sent, _) = recorded(H264_AAC);
+        sent.retain(|sample| sample.kind == Kind::Video);
+        for ends in [true, false] {
+            let mut reader = RtpReader::new(vec![RtpFormat::H264(sets(nal::Codec::H264, H264_AAC))]);
+            for picture in &sent {
+                for payload in &payloads(nal::Codec::H264, &picture.data) {
+                    reader.push(0, RtpPacket { time: picture.time, ends, lost: false, payload });
+                }
+            }
+            let coded = |sample: &Sample| (sample.time, sample.data.clone());
+            assert!(events(reader).iter().map(coded).eq(sent[..sent.len() - 1].iter().map(coded)), "{ends}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One time line for streams whose sources start again.
+//! One time line for streams whose clocks jump, stand still or start again.
 
 use super::{Kind, Sample, TICKS_PER_S};
 
@@ -6,16 +6,20 @@ use super::{Kind, Sample, TICKS_PER_S};
 const STEP_MAX: i64 = 10 * TICKS_PER_S;
 /// A step back that is longer, too.
 const BACK_MAX: i64 = TICKS_PER_S / 2;
+/// A stream that begins more than this before its source's first sample has a clock of its own, in ticks.
+const EARLY_MAX: i64 = 2 * TICKS_PER_S;
 
 /// Puts samples one after the other, beginning at 0, whatever their source's clock does. Players that got one beginning
-/// cannot follow a clock that jumps. Before the first key frame of a video nothing is let through.
+/// cannot follow a clock that jumps. Times are mended; only pictures before the first key frame are dropped, and sound
+/// that is earlier than the beginning.
 #[derive(Debug, Default)]
 pub struct Timeline {
-    /// Whether there is video, which decides where one can begin.
-    has_video: bool,
-    /// What is added to times, and what was before.
-    shift: Option<i64>,
-    before: Option<i64>,
+    /// Whether pictures are dropped up to a key frame.
+    waits_for_key: bool,
+    /// The addends for the times of the current source: video, sound. They differ where the clocks do.
+    shifts: [Option<i64>; 2],
+    /// When the current source began.
+    begun: i64,
     /// When the last sample began and was over: video, sound.
     lasts: [Option<(i64, i64)>; 2],
 }
@@ -23,39 +27,62 @@ pub struct Timeline {
 impl Timeline {
     /// Another source, or the same one started again, begins with the next sample.
     pub fn restart(&mut self, has_video: bool) {
-        self.has_video = has_video;
-        self.before = None;
-        self.shift = None;
+        (self.waits_for_key, self.shifts) = (has_video, [None; 2]);
     }
 
     /// Puts a sample in its place; `None` if it has none.
     pub fn place(&mut self, mut sample: Sample) -> Option<Sample> {
-        let last = self.lasts[sample.kind as usize];
-        let newest = self.lasts.iter().flatten().map(|(_, end)| *end).max().unwrap_or(0);
-        let fits = |shift: &i64| {
-            let time = sample.time.saturating_add(*shift);
-            // Sound may have paused, or come later, while the video went on.
-            time.saturating_sub(last.map_or(0, |(_, end)| end)) >= -BACK_MAX && time.saturating_sub(newest) < STEP_MAX
-        };
-        let shift = match self.shift.filter(fits).or(self.before.filter(fits)) {
-            Some(shift) => shift,
-            None => {
-                if self.has_video && !(sample.kind == Kind::Video && sample.key) {
-                    return None;
-                }
-                let shift = self.next_source_at(newest).saturating_sub(sample.time);
-                self.before = self.shift.replace(shift);
-                shift
+        let (index, is_video) = (sample.kind as usize, sample.kind == Kind::Video);
+        if is_video {
+            self.waits_for_key &= !sample.key;
+            if self.waits_for_key {
+                return None;
             }
-        };
-        let time = sample.time.saturating_add(shift);
-        // Sound from before the first picture, or what comes twice.
-        if time < 0 || last.is_some_and(|(begin, _)| time <= begin) {
+        }
+        let shift = self.shift(&sample);
+        let (due, last) = (sample.time.saturating_add(shift), self.lasts[index]);
+        // Sound that overlaps is pressed together, so that it is in step again soon.
+        let step = if is_video { 1 } else { i64::from(sample.duration / 4).max(1) };
+        let earliest = last.map_or(0, |(begin, _)| begin.saturating_add(step));
+        if !is_video && due < earliest && self.shifts[index].is_none() {
             return None;
         }
-        sample.time = time;
-        self.lasts[sample.kind as usize] = Some((time, sample.end()));
+        sample.time = due.max(earliest);
+        let late = i32::try_from(sample.time.saturating_sub(due)).unwrap_or(i32::MAX);
+        sample.delay = sample.delay.saturating_sub(late).max(0);
+        // A picture lasts for as long as a pause. If the sound has paused too, the clock has jumped.
+        if is_video
+            && let (Some(_), Some((_, sound_end))) = (self.shifts[1], self.lasts[1])
+            && i64::from(sample.duration) > STEP_MAX
+            && sample.end().saturating_sub(sound_end) > STEP_MAX
+        {
+            sample.duration = last.map_or(1, |(begin, end)| (end - begin).clamp(1, TICKS_PER_S) as u32);
+        }
+        (self.shifts[index], self.lasts[index]) = (Some(shift), Some((sample.time, sample.end())));
         Some(sample)
+    }
+
+    /// The addend for a sample: that of its stream or of the other one, whichever continues its stream better, or a new one.
+    fn shift(&mut self, sample: &Sample) -> i64 {
+        let index = sample.kind as usize;
+        let (own, other) = (self.shifts[index], self.shifts[1 - index]);
+        let newest = self.lasts.iter().flatten().map(|(_, end)| *end).max().unwrap_or(0);
+        let (floor, expected) = match (own, self.lasts[index]) {
+            (Some(_), Some((begin, end))) => (begin - BACK_MAX, end),
+            _ => ((self.begun - EARLY_MAX).max(newest - 3 * STEP_MAX), newest),
+        };
+        let time = |shift: &i64| sample.time.saturating_add(*shift);
+        // Sound may have paused, or come later, while the video went on.
+        let fits = |shift: &i64| time(shift) >= floor && time(shift).saturating_sub(newest) < STEP_MAX;
+        let fitting =
+            [own, other].into_iter().flatten().filter(fits).min_by_key(|shift| time(shift).abs_diff(expected));
+        fitting.unwrap_or_else(|| {
+            let at = if own.is_none() && other.is_some() { newest } else { self.next_source_at(newest) };
+            if own.is_none() && other.is_none() {
+                self.begun = at;
+            }
+            at.saturating_sub(sample.time)
+        })
     }
 
     /// When a source that has started again begins: after all that was placed, and where there is sound, two pictures after the
@@ -87,6 +114,41 @@ mod tests {
             [picture(), sample(Kind::Sound, 0)].map(|sample| timeline.place(sample).expect("it has a place").time)
         });
         assert_eq!(times, [[0, 0], [10_800, 10_800]]);
+    }
+
+    /// The places of pictures and of sound of 40 ms each, which come in turns with these times in milliseconds.
+    fn placed(times: impl Iterator<Item = [i64; 2]>) -> Vec<[i64; 2]> {
+        let mut timeline = Timeline::default();
+        timeline.restart(true);
+        let mut is_first = true;
+        let mut place = |kind, ms: i64| {
+            let key = std::mem::take(&mut is_first);
+            let sample = Sample { time: ms * 90, duration: 3_600, key, ..sample(kind, 0) };
+            timeline.place(sample).expect("nothing is dropped").time
+        };
+        times.map(|[video, sound]| [place(Kind::Video, video), place(Kind::Sound, sound)]).collect()
+    }
+
+    #[test]
+    fn clocks_that_stand_or_jump_cost_no_sample_and_leave_sound_in_step() {
+        for jump_ms in [-40, -300, -700, -60_000, 9_990, 10_050, 13_000, 5_000_000] {
+            let placed = placed((0..100).map(|at| [40 * at + if at < 50 { 0 } else { jump_ms }; 2]));
+            for pair in placed.windows(2) {
+                assert!(
+                    (0..2).all(|kind| (1..=STEP_MAX + 3_600).contains(&(pair[1][kind] - pair[0][kind]))),
+                    "{jump_ms}"
+                );
+            }
+            assert_eq!(placed[99][0], placed[99][1], "{jump_ms}");
+        }
+    }
+
+    #[test]
+    fn sound_on_another_clock_is_put_beside_the_video() {
+        for apart_ms in [-9_000_000, -20_000, 20_000, 9_000_000] {
+            let placed = placed((0..100).map(|at| [40 * at, 40 * at + apart_ms]));
+            assert!(placed.iter().all(|[video, sound]| (sound - video).abs() <= 3_600), "{apart_ms}");
+        }
     }
 
     #[test]

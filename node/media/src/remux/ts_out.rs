@@ -8,8 +8,8 @@ use super::{
         ts::{PACKET_BYTES, SYNC},
     },
     Codec, Kind, Sample, Stream, Streams, aac,
-    nals::with_start_codes,
-    opus,
+    look::Look,
+    nals, opus,
 };
 
 const MAP_PID: u16 = 0x1000;
@@ -29,6 +29,9 @@ pub struct TsWriter {
     counters: [u8; 4],
     /// When the tables were written last.
     tables: Option<i64>,
+    /// The version of the map. Receivers read a map again only if its version is another one.
+    version: u8,
+    pub(crate) look: Look,
 }
 
 impl TsWriter {
@@ -44,12 +47,12 @@ impl TsWriter {
         for kind in [Kind::Video, Kind::Sound] {
             streams.of_mut(kind).take_if(|stream| stream.codec == Codec::Other);
         }
-        Self { streams, counters: [0; 4], tables: None }
+        Self { streams, counters: [0; 4], tables: None, version: 0, look: Look::default() }
     }
 
     /// Changes the streams; the samples from here on are of the new ones.
     pub fn change(&mut self, streams: Streams) {
-        *self = Self { counters: self.counters, ..Self::new(streams) };
+        *self = Self { counters: self.counters, version: (self.version + 1) % 32, ..Self::new(streams) };
     }
 
     /// Has the tables written before the next sample, so that one can begin there.
@@ -66,8 +69,8 @@ impl TsWriter {
             self.write_tables(out);
             self.tables = Some(sample.time);
         }
-        let Some((stream_id, data)) = payload(&stream, sample) else { return };
-        let (shown, decoded) = (sample.time + i64::from(sample.delay) + AHEAD, sample.time + AHEAD);
+        let Some((stream_id, data)) = payload(&stream, self.look, sample) else { return };
+        let (shown, decoded) = (sample.time + i64::from(sample.delay.max(0)) + AHEAD, sample.time + AHEAD);
         let mut part = vec![0, 0, 1, stream_id];
         let head_bytes = if shown == decoded { 8 } else { 13 };
         // Pictures may be longer than can be said.
@@ -113,7 +116,7 @@ impl TsWriter {
         }
         for (index, pid, table, content) in [(0, 0, psi::PAT, association), (1, MAP_PID, psi::PMT, map)] {
             let mut section = vec![0];
-            section.extend(psi::section(table, &content));
+            section.extend(psi::section(table, if pid == 0 { 0 } else { self.version }, &content));
             section.resize(PACKET_BYTES - HEAD_BYTES, 0xFF);
             write_packets(out, pid, &mut self.counters[index], &section, None, false);
         }
@@ -121,17 +124,19 @@ impl TsWriter {
 }
 
 /// The id and the data of a sample as MPEG-TS carries it.
-fn payload(stream: &Stream, sample: &Sample) -> Option<(u8, Bytes)> {
+fn payload(stream: &Stream, look: Look, sample: &Sample) -> Option<(u8, Bytes)> {
     Some(match stream.codec {
-        Codec::H264 | Codec::H265 => (0xE0, with_start_codes(stream, sample.key, &sample.data).into()),
-        Codec::Aac => (0xC0, [&aac::head(&stream.config, sample.data.len())?, &*sample.data].concat().into()),
+        Codec::H264 | Codec::H265 => {
+            (0xE0, nals::with_start_codes(nals::codec(stream)?, &stream.config, look, sample).into())
+        }
+        Codec::Aac => (0xC0, aac::with_head(&stream.config, &sample.data)?.into()),
         Codec::Opus => (0xBD, opus::with_head(&sample.data).into()),
         Codec::Other => return None,
     })
 }
 
 /// A time stamp of 33 bits behind a mark of 4.
-fn stamp(mark: u8, time: i64) -> [u8; 5] {
+pub(super) fn stamp(mark: u8, time: i64) -> [u8; 5] {
     let part = |shift: u32, bits: u32| (time >> shift & ((1 << bits) - 1)) as u16;
     let [high, low] = [part(15, 15) << 1 | 1, part(0, 15) << 1 | 1].map(u16::to_be_bytes);
     [mark << 4 | (part(30, 3) as u8) << 1 | 1, high[0], high[1], low[0], low[1]]

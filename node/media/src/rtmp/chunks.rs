@@ -29,6 +29,8 @@ pub(super) struct Chunks {
     size: usize,
     streams: BTreeMap<u32, ChunkStream>,
     held_bytes: usize,
+    /// Whether the encoder has left the extended time out of a chunk without a header. Encoders differ in this.
+    omits_extended: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -36,6 +38,8 @@ struct ChunkStream {
     time_ms: u32,
     /// The time of the last header: since the beginning, or since the message before.
     field: u32,
+    /// The extended time of the last header, if it had one.
+    extended: u32,
     length: usize,
     kind: u8,
     body: BytesMut,
@@ -43,7 +47,7 @@ struct ChunkStream {
 
 impl Default for Chunks {
     fn default() -> Self {
-        Self { size: 128, streams: BTreeMap::new(), held_bytes: 0 }
+        Self { size: 128, streams: BTreeMap::new(), held_bytes: 0, omits_extended: false }
     }
 }
 
@@ -64,7 +68,8 @@ impl Chunks {
         let mut rest: &[u8] = held;
         let Some((id, format)) = head(&mut rest) else { return Ok(None) };
         let known = self.streams.get(&id);
-        if known.is_none() && format != 0 {
+        // Some encoders begin a chunk stream with a header that lacks only the message stream.
+        if known.is_none() && format > 1 {
             return Err(RtmpError::NoBeginning);
         }
         if known.is_none() && self.streams.len() >= STREAMS_MAX {
@@ -85,8 +90,14 @@ impl Chunks {
         }
         let mut step = field;
         if field == EXTENDED {
-            let Some((time, behind)) = rest.split_first_chunk() else { return Ok(None) };
-            (step, rest) = (u32::from_be_bytes(*time), behind);
+            step = known.map_or(0, |stream| stream.extended);
+            let is_repeated = step.to_be_bytes().starts_with(&rest[..rest.len().min(4)]);
+            if format < 3 || is_repeated || begun == 0 && !self.omits_extended {
+                let Some((time, behind)) = rest.split_first_chunk() else { return Ok(None) };
+                (step, rest) = (u32::from_be_bytes(*time), behind);
+            } else {
+                self.omits_extended = true;
+            }
         }
         if length > SAMPLE_BYTES_MAX || begun > length {
             return Err(RtmpError::TooLarge);
@@ -103,6 +114,7 @@ impl Chunks {
         }
         let stream = self.streams.entry(id).or_default();
         (stream.time_ms, stream.field, stream.length, stream.kind) = (time_ms, field, length, kind);
+        stream.extended = step;
         stream.body.extend_from_slice(data);
         let message = (stream.body.len() == length).then(|| {
             self.held_bytes -= length;

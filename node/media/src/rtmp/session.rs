@@ -152,12 +152,30 @@ impl Session {
             (2, Some(id)) => self.chunks.abort(id),
             (8, _) => self.asks.push_back(Ask::Sound { time_ms, body }),
             (9, _) => self.asks.push_back(Ask::Video { time_ms, body }),
+            (22, _) => self.aggregate(time_ms, body),
             (20, _) => self.command(&body)?,
             // The same behind a byte that says that newer values may come.
             (17, _) => self.command(body.get(1..).unwrap_or_default())?,
             _ => {}
         }
         Ok(())
+    }
+
+    /// Takes a message that holds tags of FLV. Their times count from the first one's.
+    fn aggregate(&mut self, begun_ms: u32, mut rest: Bytes) {
+        let mut first_ms = None;
+        while let Some(head) = rest.first_chunk::<11>().copied() {
+            let end = 11 + u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
+            let own_ms = u32::from_be_bytes([head[7], head[4], head[5], head[6]]);
+            let time_ms = begun_ms.wrapping_add(own_ms.wrapping_sub(*first_ms.get_or_insert(own_ms)));
+            match head[0] {
+                _ if end > rest.len() => return,
+                8 => self.asks.push_back(Ask::Sound { time_ms, body: rest.slice(11..end) }),
+                9 => self.asks.push_back(Ask::Video { time_ms, body: rest.slice(11..end) }),
+                _ => {}
+            }
+            rest = rest.slice(rest.len().min(end + 4)..);
+        }
     }
 
     fn command(&mut self, body: &[u8]) -> Result<(), RtmpError> {

@@ -58,6 +58,31 @@ fn encoder_says_what_it_publishes_and_interleaved_messages_stay_apart() {
 }
 
 #[test]
+fn extended_time_may_be_repeated_in_each_chunk_or_not() {
+    let time_ms = 0x0100_0002_u32;
+    let extended = time_ms.to_be_bytes();
+    for repeated in [&extended[..], &[]] {
+        let mut sent = vec![3; 1 + 2 * 1536];
+        for (at, chunk) in message(4, 9, 0xFF_FFFF, &[5; 300]).iter().enumerate() {
+            let (head, data) = chunk.split_at(if at == 0 { 12 } else { 1 });
+            sent.extend([head, if at == 0 { &extended } else { repeated }, data].concat());
+        }
+        for sizes in [&[][..], &[1; 4000]] {
+            assert_eq!(asked(&sent, sizes), Ok(vec![Ask::Video { time_ms, body: vec![5; 300].into() }]));
+        }
+    }
+}
+
+#[test]
+fn aggregate_message_is_taken_apart() {
+    let tag = |kind: u8, time_ms: u8| [kind, 0, 0, 1, 0, 0, time_ms, 0, 0, 0, 0, kind, 0, 0, 0, 12];
+    let sent = [vec![3; 1 + 2 * 1536], message(4, 22, 1000, &[tag(9, 10), tag(8, 30)].concat()).concat()].concat();
+    let expected =
+        [Ask::Video { time_ms: 1000, body: vec![9].into() }, Ask::Sound { time_ms: 1020, body: vec![8].into() }];
+    assert_eq!(asked(&sent, &[]), Ok(expected.to_vec()));
+}
+
+#[test]
 fn what_is_no_rtmp_is_known_at_once() {
     assert_eq!(asked(b"GET / HTTP/1.1\r\n", &[]), Err(RtmpError::Handshake));
 }

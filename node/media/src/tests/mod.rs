@@ -44,7 +44,7 @@ fn samples() -> Vec<Sample> {
         "keyframes.mp4" Mp4 Some(0..1213), [1213, 7182, 11722];
         "short.mp4" Mp4 Some(0..1213), [1213, 7145, 11876];
         "frames.mp4" Mp4 Some(0..1213), [1623, 11170, 19582];
-        "absolute.mp4" Mp4 Some(0..1221), [];
+        "absolute.mp4" Mp4 Some(0..1221), [1221, 7206, 11762];
         "whole.mp4" Mp4 None, [];
         "vp8-opus.webm" WebM Some(0..587), [587, 5116, 10339];
         "live.webm" WebM Some(0..501), [501, 4980, 10202];

@@ -8,7 +8,7 @@ use std::{
 
 use axum::response::Response;
 use banyan_gossip::TrackName;
-use banyan_media::unstable::Segments;
+use banyan_media::unstable::{Follower, Segments, Unplayable};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -18,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 use super::{
     super::{Shared, error::ApiError},
     answer,
-    follow::{Samples, Source, Turn},
+    follow::{Source, Turn, unplayable},
+    name_left_out,
 };
-use crate::{Start, media::remux::RemuxError};
+use crate::Start;
 
-/// Tracks that are cut at once. Each holds at most about 40 MiB.
+/// Tracks that are cut at once. Each holds at most about 130 MiB.
 const PLAYLISTS_MAX: usize = 8;
 /// A track is cut for so long after somebody asked.
 const IDLE: Duration = Duration::from_secs(60);
@@ -55,7 +56,8 @@ struct Playlist {
 struct State {
     segments: Segments,
     asked: Instant,
-    failed: Option<RemuxError>,
+    failed: Option<Unplayable>,
+    left_out: Vec<String>,
 }
 
 impl Playlists {
@@ -79,7 +81,7 @@ impl Playlist {
 
     /// Cuts a track until it ends, or nobody asks.
     async fn run(&self, mut source: Source) {
-        let mut samples = Samples::default();
+        let mut follower = Follower::default();
         loop {
             let idle = self.lock().asked + IDLE;
             let turn = tokio::select! {
@@ -91,15 +93,25 @@ impl Playlist {
                     continue;
                 }
             };
-            let taken = samples.take(&turn);
+            let mut taken = Ok(());
+            match &turn {
+                Turn::Object(payload) => taken = follower.push(payload),
+                Turn::Gap => follower.lose(),
+                Turn::Anew => follower.restart(),
+                Turn::Pause | Turn::End => taken = follower.flush(),
+            }
             let mut state = self.lock();
             if let Err(error) = taken {
                 state.failed = Some(error);
                 self.ready.send_replace(true);
                 return;
             }
-            while let Some(event) = samples.next() {
-                state.segments.take(event);
+            state.segments.take_from(&mut follower);
+            if state.left_out != follower.left_out() {
+                state.left_out = follower.left_out().to_vec();
+            }
+            if matches!(turn, Turn::Pause) {
+                state.segments.flush();
             }
             if matches!(turn, Turn::End) {
                 state.segments.end();
@@ -115,8 +127,8 @@ impl Playlist {
     }
 }
 
-/// The playlist of a track. `query` goes behind the names of its files.
-pub(super) async fn playlist(shared: &Shared, track: TrackName, query: &str) -> Result<Response, ApiError> {
+/// The playlist of a track. `root` leads from its address to that of the port, and `query` goes behind the names of its files.
+pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, query: &str) -> Result<Response, ApiError> {
     let playlist = open(shared, &track).await?;
     let mut ready = playlist.ready.subscribe();
     if !*ready.borrow() {
@@ -125,14 +137,14 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, query: &str) -> 
     }
     let mut state = playlist.lock();
     state.asked = Instant::now();
-    if let Some(error) = state.failed {
-        return Err(ApiError::unplayable(format!("track {track} cannot be played so: {error}")));
+    if let Some(error) = &state.failed {
+        return Err(unplayable(&track, error));
     }
     if !state.segments.is_ready() {
         return Err(ApiError::nothing_to_play(&track));
     }
-    let text = state.segments.playlist(&segments_path(&track), query);
-    Ok(answer("application/vnd.apple.mpegurl", text.into()))
+    let text = state.segments.playlist(&format!("{root}{}", segments_path(&track)), query);
+    Ok(name_left_out(answer("application/vnd.apple.mpegurl", text.into()), &state.left_out))
 }
 
 /// The path below which the segments of a track lie. Clients drop a part `.` from a path, also if it is percent-encoded, so
@@ -140,7 +152,7 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, query: &str) -> 
 fn segments_path(track: &TrackName) -> String {
     let has_dot_part = track.as_str().split('/').any(|part| part == ".");
     let slash = if has_dot_part { "%2F" } else { "/" };
-    format!("/segments/{}", track.as_str().replace('/', slash))
+    format!("segments/{}", track.as_str().replace('/', slash))
 }
 
 /// A file that a playlist names.
@@ -170,7 +182,8 @@ async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiEr
     if inner.playlists.len() >= PLAYLISTS_MAX {
         return Err(ApiError::too_many_playlists());
     }
-    let state = State { segments: Segments::new(inner.next), asked: Instant::now(), failed: None };
+    let state =
+        State { segments: Segments::new(inner.next), asked: Instant::now(), failed: None, left_out: Vec::new() };
     let playlist = Arc::new(Playlist { state: Mutex::new(state), ready: watch::Sender::new(false) });
     inner.playlists.insert(track.clone(), Arc::clone(&playlist));
     let (playlists, task, track) = (shared.playlists.clone(), Arc::clone(&playlist), track.clone());
@@ -190,6 +203,6 @@ mod tests {
     fn clients_find_no_dot_part_in_the_path_of_a_segment() {
         let path = |track| segments_path(&TrackName::new(track).expect("a name"));
         let paths = ["a/cam.1", "./cam", "a/./b/."].map(path);
-        assert_eq!(paths, ["/segments/a/cam.1", "/segments/.%2Fcam", "/segments/a%2F.%2Fb%2F."]);
+        assert_eq!(paths, ["segments/a/cam.1", "segments/.%2Fcam", "segments/a%2F.%2Fb%2F."]);
     }
 }

@@ -10,7 +10,8 @@
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //!
 //! The node that is asked puts the stream into the other container, and nobody decodes anything. All begin with the newest
-//! key frame, HLS a few seconds before it, and go on when the source starts again.
+//! key frame, HLS a few seconds before it, and go on when the source starts again. A query is ignored, since players and
+//! portals add their own. Addresses in playlists and pages are relative, so that a proxy can put a path before them.
 
 mod follow;
 mod hls;
@@ -23,7 +24,7 @@ use axum::{
     Router,
     body::Body,
     extract::State,
-    http::{Extensions, HeaderValue, Method, Uri, header},
+    http::{Extensions, HeaderName, HeaderValue, Method, Uri, header},
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -34,7 +35,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 
 use self::pour::{Form, Pour};
-use super::{Shared, error::ApiError, password::Key, query, subscribe::TRAILERS};
+use super::{Shared, error::ApiError, password::Key, subscribe::TRAILERS};
 use crate::text::percent_decode;
 
 pub(super) use hls::Playlists;
@@ -49,7 +50,6 @@ async fn live(
     uri: Uri,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    query::none(&uri)?;
     let unknown = || ApiError::unknown_route(uri.path());
     let (track, form) = uri.path().strip_prefix("/live/").and_then(|rest| rest.rsplit_once('.')).ok_or_else(unknown)?;
     let form = match form {
@@ -58,7 +58,7 @@ async fn live(
         "webm" => Form::WebM,
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
-            return hls::playlist(&shared, named(track)?, &query).await;
+            return hls::playlist(&shared, named(track)?, &root(&uri), &query).await;
         }
         _ => return Err(unknown()),
     };
@@ -71,13 +71,13 @@ async fn live(
         ));
     }
     let pour = Pour::begin(&shared, track, form).await?;
-    let mut response = answer(pour.content_type(), pour.into_body());
+    let left_out = pour.left_out();
+    let mut response = name_left_out(answer(pour.content_type(), pour.into_body()), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));
     Ok(response)
 }
 
 async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
     let unknown = || ApiError::unknown_route(uri.path());
     let rest = uri.path().strip_prefix("/segments/").ok_or_else(unknown)?;
     // Clients drop the name of the track that is called ".".
@@ -90,11 +90,25 @@ fn named(track: &str) -> Result<TrackName, ApiError> {
     Ok(TrackName::new(&track)?)
 }
 
+/// The relative path from an address to the root of the port.
+fn root(uri: &Uri) -> String {
+    "../".repeat(uri.path().matches('/').count().saturating_sub(1))
+}
+
+/// Names the parts of a track that an answer lacks, in the header `banyan-left-out`.
+fn name_left_out(mut response: Response, names: &[String]) -> Response {
+    let value = HeaderValue::try_from(names.join(", ")).ok().filter(|_| !names.is_empty());
+    response.headers_mut().extend(value.map(|value| (HeaderName::from_static("banyan-left-out"), value)));
+    response
+}
+
 fn answer(content_type: &'static str, body: Body) -> Response {
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
         (header::ACCEPT_RANGES, HeaderValue::from_static("none")),
+        // nginx would hold a live stream back until its buffer is full.
+        (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
     ];
     (headers, body).into_response()
 }

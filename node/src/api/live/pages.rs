@@ -1,17 +1,20 @@
 //! Pages for viewers: `/watch` lists what is on, `/watch/{track}` plays it.
 
-use axum::{Router, routing::get};
+use axum::{Router, http::Uri, routing::get};
 
-use super::super::{
-    Shared,
-    page::{SCRIPT, file},
+use super::{
+    super::{
+        Shared,
+        page::{SCRIPT, file},
+    },
+    root,
 };
 
 const PAGE: &str = include_str!("../page/viewer.html");
 
 pub(super) fn routes() -> Router<Shared> {
-    let page = || get(async || file("text/html; charset=utf-8", PAGE));
-    let part = |kind, text| get(async move || file(kind, text));
+    let page = || get(async |uri: Uri| file("text/html; charset=utf-8", PAGE.replace("ROOT/", &root(&uri))));
+    let part = |kind, text: &'static str| get(async move || file(kind, text));
     Router::new()
         .route("/watch", page())
         .route("/watch/{*track}", page())

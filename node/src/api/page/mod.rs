@@ -38,7 +38,7 @@ pub(super) fn routes() -> Router<Shared> {
 }
 
 /// A part of a page.
-pub(super) fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
+pub(super) fn file(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     let headers: [(HeaderName, &str); 4] = [
         (header::CONTENT_TYPE, kind),
         (header::CONTENT_SECURITY_POLICY, POLICY),

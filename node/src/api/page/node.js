@@ -1,8 +1,11 @@
 // Talks to the node that served this page.
 
+/** The path that a proxy has put before the node's routes; mostly none. */
+export const PREFIX = new URL('..', import.meta.url).pathname.slice(0, -1);
+
 /** The view of a route; throws what the node says is wrong. */
 export async function view(path) {
-  const response = await fetch(path, { headers: { accept: 'application/json' }, signal: AbortSignal.timeout(10000) });
+  const response = await fetch(PREFIX + path, { headers: { accept: 'application/json' }, signal: AbortSignal.timeout(10000) });
   const { data } = await response.json();
   if (!response.ok) throw Object.assign(new Error(data.message), data);
   return data;
@@ -12,7 +15,7 @@ export async function view(path) {
 export const trackPath = (track, action) => `/v1/tracks/${encodeURIComponent(track)}/${action}`;
 
 /** The path of a track as players get it: mp4, ts or m3u8. */
-export const livePath = (track, form) => `/live/${encodeURIComponent(track)}.${form}`;
+export const livePath = (track, form) => `${PREFIX}/live/${encodeURIComponent(track)}.${form}`;
 
 const KINDS = ['peer_joined', 'peer_suspected', 'peer_refuted', 'peer_lost', 'peer_left', 'misbehaved', 'link_up', 'link_down',
   'parent_changed', 'parent_lost', 'peer_lied', 'repaired', 'stuck', 'child_shed', 'uplink_full', 'slow_child', 'too_much',
@@ -21,7 +24,7 @@ const KINDS = ['peer_joined', 'peer_suspected', 'peer_refuted', 'peer_lost', 'pe
 
 /** Calls `take` with every event from now on; the browser connects anew by itself. */
 export function follow(take) {
-  const source = new EventSource('/v1/events');
+  const source = new EventSource(`${PREFIX}/v1/events`);
   for (const kind of KINDS) source.addEventListener(kind, (message) => take(JSON.parse(message.data).data));
 }
 

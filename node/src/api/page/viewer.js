@@ -1,6 +1,6 @@
 // The pages for viewers: a list of what is on, or one track, as large as the screen.
 
-import { element, livePath, view } from './node.js';
+import { PREFIX, element, livePath, view } from './node.js';
 import { Previews } from './previews.js';
 import { Watch } from './watch.js';
 
@@ -9,7 +9,7 @@ const AGAIN_MS = 2000;
 
 const at = (id) => document.getElementById(id);
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
-const track = decodeURIComponent(location.pathname.replace(/^\/watch\/?/, ''));
+const track = decodeURIComponent(location.pathname.slice(PREFIX.length).replace(/^\/watch\/?/, ''));
 
 async function list() {
   at('list').hidden = false;
@@ -31,7 +31,7 @@ async function list() {
 class Viewer extends Watch {
   count(length) {
     super.count(length);
-    this.sum.textContent = '';
+    this.sum.textContent = this.leftOut;
     const video = this.screen.querySelector('video');
     at('sound').hidden = !video?.muted;
   }

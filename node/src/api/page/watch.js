@@ -1,9 +1,10 @@
 // Watches a track where the browser can play it: fragmented MP4 and WebM through a media source, images one
-// after the other, text as text. The node converts MPEG-TS and FLV to MP4; Matroska, Ogg and WAV the browser reads by itself.
+// after the other, text as text. The node converts MPEG-TS, FLV and MP4 to short fragments of MP4;
+// Matroska, Ogg and WAV the browser reads by itself.
 // A viewer who comes late gets the header and the newest key frame first.
 
 import { DirectPlayer } from './direct.js';
-import { element, livePath, rate, trackPath } from './node.js';
+import { PREFIX, element, livePath, rate, trackPath } from './node.js';
 
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;
 const OBJECT_BYTES_MAX = 16 * 1024 * 1024;
@@ -13,6 +14,10 @@ const BEHIND_S = 4;
 const STEADY_BEHIND_S = 0.6;
 const STEADY_BEHIND_MAX_S = 1.5;
 const CATCH_UP_RATE = 1.1;
+// A source of long fragments comes in bursts, with silence between them. Data without such a silence is steady.
+const SILENCE_MS = 500;
+const STEADY_MS = 1000;
+const STEADY_AFTER_BURST_MS = 3000;
 const LINES_MAX = 200;
 const QUIET_MS = 3000;
 
@@ -61,8 +66,8 @@ export function kindOf(data) {
   }
   if (ascii(data, 0, 4) === 'OggS') return { show: 'direct', name: 'Ogg' };
   if (ascii(data, 0, 4) === 'RIFF' && ascii(data, 8, 4) === 'WAVE') return { show: 'direct', name: 'WAV' };
-  if (boxAt(data, 0)) return { show: 'media', name: 'fragmented MP4' };
-  if (data[0] === 0x47 && (data.length < 189 || data[188] === 0x47)) return { show: 'live', name: 'MPEG-TS' };
+  if (boxAt(data, 0)) return { show: 'live', name: 'fragmented MP4' };
+  if (isTransportStream(data)) return { show: 'live', name: 'MPEG-TS' };
   if (ascii(data, 0, 3) === 'FLV') return { show: 'live', name: 'FLV' };
   try {
     const text = new TextDecoder('utf-8', { fatal: true }).decode(data);
@@ -71,6 +76,13 @@ export function kindOf(data) {
     // Not text.
   }
   return { show: 'other', name: 'data of a kind that a browser cannot show' };
+}
+
+/** Whether packets of MPEG-TS begin at the first byte, or several follow each other from anywhere. */
+function isTransportStream(data) {
+  const runs = (at, count) => [188, 192, 204].some((step) => [...Array(count).keys()].every((n) => data[at + n * step] === 0x47));
+  if (data[0] === 0x47 && (data.length < 189 || runs(0, 2))) return true;
+  return data.includes(0) && data.subarray(0, 204).some((_, at) => runs(at, 5));
 }
 
 const BOXES = ['ftyp', 'styp', 'moov', 'moof', 'mdat', 'sidx', 'emsg', 'prft', 'free'];
@@ -154,6 +166,8 @@ class Player {
     this.video.src = this.url;
     this.opened = new Promise((open) => this.source.addEventListener('sourceopen', open, { once: true }));
     [this.buffer, this.queue, this.queued] = [null, [], 0];
+    // The current run of data: when it began and last grew, and the end of the buffer before it.
+    [this.run, this.burst] = [null, 0];
   }
 
   async begin(type, start) {
@@ -168,10 +182,35 @@ class Player {
 
   append(data) {
     if (!this.buffer) return;
+    this.arrive();
     this.queue.push(data);
     this.queued += data.length;
     while (this.queued > QUEUE_BYTES_MAX) this.queued -= this.queue.shift().length;
     this.next();
+  }
+
+  /** Notes that data has come. After a silence it begins a new run. */
+  arrive() {
+    const now = performance.now();
+    if (!this.run || now - this.run.last > SILENCE_MS) {
+      this.burst = this.ahead();
+      this.run = { begun: now, end: this.end() };
+    }
+    this.run.last = now;
+  }
+
+  end() {
+    const { buffered } = this.video;
+    return buffered.length ? buffered.end(buffered.length - 1) : 0;
+  }
+
+  isSteady() {
+    return this.run.last - this.run.begun > (this.burst > 1 ? STEADY_AFTER_BURST_MS : STEADY_MS);
+  }
+
+  /** The seconds of video that the current run has brought in a burst. They have to last until the next one. */
+  ahead() {
+    return !this.run || this.isSteady() ? 0 : this.end() - this.run.end;
   }
 
   next() {
@@ -179,14 +218,16 @@ class Player {
     if (!buffer || buffer.updating || this.source.readyState !== 'open') return;
     const { buffered } = video;
     if (buffered.length) {
-      const end = buffered.end(buffered.length - 1);
-      const behind = this.steady ? STEADY_BEHIND_MAX_S : BEHIND_S;
-      if (video.currentTime < buffered.start(buffered.length - 1) || end - video.currentTime > behind) {
-        video.currentTime = Math.max(buffered.start(buffered.length - 1), end - 0.5);
+      const [start, end] = [buffered.start(buffered.length - 1), this.end()];
+      const steady = this.steady && this.isSteady();
+      const reserve = this.isSteady() ? 0 : Math.max(this.burst, this.ahead());
+      const behind = steady ? STEADY_BEHIND_MAX_S : BEHIND_S + 2 * reserve;
+      if (video.currentTime < start || end - video.currentTime > behind) {
+        video.currentTime = Math.max(start, end - 0.5 - reserve);
       }
-      if (this.steady) video.playbackRate = end - video.currentTime > STEADY_BEHIND_S ? CATCH_UP_RATE : 1;
-      if (end - buffered.start(0) > 2 * KEEP_S) {
-        buffer.remove(0, end - KEEP_S);
+      video.playbackRate = steady && end - video.currentTime > STEADY_BEHIND_S ? CATCH_UP_RATE : 1;
+      if (video.currentTime - buffered.start(0) > 2 * KEEP_S) {
+        buffer.remove(0, video.currentTime - KEEP_S);
         return;
       }
     }
@@ -226,12 +267,13 @@ export class Watch {
     this.close();
     this.stop = new AbortController();
     const { signal } = this.stop;
+    this.leftOut = '';
     this.root.hidden = false;
     this.title.textContent = track;
     this.sum.textContent = 'waiting for the first object';
     const quiet = setInterval(() => this.notice(), 1000);
     try {
-      const response = await fetch(`${trackPath(track, 'subscribe')}?framing=length&from=${from}`, { signal });
+      const response = await fetch(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&from=${from}`, { signal });
       if (!response.ok) throw new Error((await response.json()).data.message);
       let [take, apart] = [null, null];
       for await (const object of objects(response.body)) {
@@ -268,7 +310,12 @@ export class Watch {
   /** Plays what the node puts into MP4. */
   async live(track, kind, signal) {
     const response = await fetch(livePath(track, 'mp4'), { signal });
-    if (!response.ok) throw new Error((await response.json()).data.message);
+    if (!response.ok) {
+      const { message, hint } = (await response.json()).data;
+      throw new Error(`${message}: ${hint}`);
+    }
+    const names = response.headers.get('banyan-left-out');
+    this.leftOut = names ? `without ${names}` : '';
     const take = this.begin(track, { ...kind, show: 'media' });
     this.player.steady = true;
     const reader = response.body.getReader();
@@ -297,7 +344,7 @@ export class Watch {
     this.total = (this.total ?? 0) + length;
     if (!(now - this.since < 1000)) {
       const speed = this.total ? ` · ${rate(this.total / ((now - this.since) / 1000))}` : '';
-      if (this.since) this.sum.textContent = this.kind + speed;
+      if (this.since) this.sum.textContent = this.kind + speed + (this.leftOut && ` · ${this.leftOut}`);
       [this.since, this.total] = [now, 0];
     }
   }
@@ -328,13 +375,10 @@ export class Watch {
       };
     }
     const fragments = new Fragments();
-    let begun = false;
     return async (object) => {
       for (const part of fragments.push(object)) {
         if (part.start) await player.begin(`video/mp4; codecs="${part.codecs}"`, part.start);
-        else if (begun || player.buffer) player.append(part.box);
-        else this.sum.textContent = 'waiting for the beginning of the MP4, which this node does not have';
-        begun ||= Boolean(part.start);
+        else player.append(part.box);
       }
     };
   }

@@ -59,7 +59,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let http = match args.http {
         Some(address) => {
             let password = args.http_password.as_ref().map_or("", |password| &password.0);
-            Some(Http::bind(address).await?.hosts(args.http_host.clone()).password(password))
+            let http = Http::bind(address).await?.hosts(args.http_host.clone());
+            Some(http.origins(args.http_origin.clone()).password(password))
         }
         None => None,
     };

@@ -1,3 +1,6 @@
+mod packing;
+mod sources;
+
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::Index};
 
@@ -7,12 +10,12 @@ use super::*;
 type Recorded = (&'static str, &'static [u8], Option<Codec>, Option<Codec>);
 
 const SAMPLES: [Recorded; 6] = [
-    ("ts", include_bytes!("../../../tests/media/h264-aac.ts"), Some(Codec::H264), Some(Codec::Aac)),
-    ("h265", include_bytes!("../../../tests/media/h265.ts"), Some(Codec::H265), None),
-    ("sound", include_bytes!("../../../tests/media/aac.ts"), None, Some(Codec::Aac)),
-    ("mp4", include_bytes!("../../../tests/media/keyframes.mp4"), Some(Codec::H264), Some(Codec::Aac)),
-    ("frames", include_bytes!("../../../tests/media/frames.mp4"), Some(Codec::H264), Some(Codec::Aac)),
-    ("flv", include_bytes!("../../../tests/media/h264-aac.flv"), Some(Codec::H264), Some(Codec::Aac)),
+    ("ts", include_bytes!("../../../../tests/media/h264-aac.ts"), Some(Codec::H264), Some(Codec::Aac)),
+    ("h265", include_bytes!("../../../../tests/media/h265.ts"), Some(Codec::H265), None),
+    ("sound", include_bytes!("../../../../tests/media/aac.ts"), None, Some(Codec::Aac)),
+    ("mp4", include_bytes!("../../../../tests/media/keyframes.mp4"), Some(Codec::H264), Some(Codec::Aac)),
+    ("frames", include_bytes!("../../../../tests/media/frames.mp4"), Some(Codec::H264), Some(Codec::Aac)),
+    ("flv", include_bytes!("../../../../tests/media/h264-aac.flv"), Some(Codec::H264), Some(Codec::Aac)),
 ];
 
 /// Reads a stream that comes in these sizes; the last read takes the rest.

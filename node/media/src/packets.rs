@@ -1,0 +1,67 @@
+//! The packets of MPEG-TS in a byte stream that may begin anywhere, lack bytes, or have bytes between the packets.
+
+use bytes::{Buf, BytesMut};
+
+use super::ts::{PACKET_BYTES, SYNC};
+
+/// Distances of packets, in bytes: plain, with the time stamp of camcorders and discs, with the error correction of DVB.
+const STRIDES: [usize; 3] = [PACKET_BYTES, 192, 204];
+/// So many bytes of a stream that does not begin with a packet tell whether it is MPEG-TS.
+pub(super) const PROBE_BYTES: usize = 2048;
+/// Sync bytes in a row that are no chance.
+const RUN: usize = 7;
+
+/// The distance of the packets in the first [`PROBE_BYTES`] of a stream, if it has packets.
+pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
+    let bytes = &bytes[..bytes.len().min(PROBE_BYTES)];
+    // The second condition keeps out a mere run of this byte: the control bits of a packet are never both 0.
+    let is_packet = |at: usize| bytes.get(at) == Some(&SYNC) && bytes.get(at + 3).is_some_and(|bits| bits & 0x30 != 0);
+    let is_text = bytes.iter().all(|byte| *byte != 0 && *byte != 0xFF);
+    let has_run = |stride: &usize| (0..bytes.len()).any(|at| (0..RUN).all(|index| is_packet(at + index * stride)));
+    STRIDES.into_iter().find(has_run).filter(|_| !is_text)
+}
+
+/// Splitter of a byte stream into packets.
+#[derive(Debug)]
+pub(super) struct Packets {
+    stride: usize,
+    held: BytesMut,
+    /// Whether the next packet is expected behind `skip` more bytes.
+    in_step: bool,
+    skip: usize,
+}
+
+impl Packets {
+    pub(super) fn new(stride: usize) -> Self {
+        Self { stride, held: BytesMut::new(), in_step: false, skip: 0 }
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.held.extend_from_slice(bytes);
+    }
+
+    /// Forgets the packet that is under way.
+    pub(super) fn lose(&mut self) {
+        *self = Self::new(self.stride);
+    }
+
+    /// The next packet. In step it comes at once, since the one behind it may be a while away.
+    pub(super) fn next(&mut self) -> Option<[u8; PACKET_BYTES]> {
+        let skip = self.skip.min(self.held.len());
+        self.held.advance(skip);
+        self.skip -= skip;
+        self.in_step &= *self.held.first()? == SYNC;
+        if !self.in_step {
+            let is_sync = |at: usize| self.held.get(at).is_none_or(|byte| *byte == SYNC);
+            let begins = |at: &usize| is_sync(*at) && is_sync(at + self.stride) && is_sync(at + 2 * self.stride);
+            let at = (0..self.held.len()).find(begins).unwrap_or(self.held.len());
+            self.held.advance(at);
+            self.held.get(2 * self.stride)?;
+            self.in_step = true;
+        }
+        let packet = *self.held.first_chunk()?;
+        self.held.advance(PACKET_BYTES);
+        self.skip = self.stride - PACKET_BYTES;
+        Some(packet)
+    }
+}

@@ -1,0 +1,137 @@
+//! Access units in a byte stream of H.264 or H.265 (annex B), wherever the packets that carried it began and ended.
+//!
+//! A time stamp belongs to the first access unit that begins behind it (ISO/IEC 13818-1, 2.4.3.7).
+
+use std::collections::VecDeque;
+
+use super::{
+    super::nal::{self, Unit},
+    SAMPLE_BYTES_MAX,
+};
+
+/// Most time stamps that wait for an access unit; the oldest go first.
+const STAMPS_MAX: usize = 16;
+
+/// The times of a picture, in ticks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) shown: i64,
+    pub(super) decoded: Option<i64>,
+}
+
+/// A picture or field with the NAL units that stand before it, behind start codes.
+#[derive(Debug)]
+pub(super) struct AccessUnit {
+    pub(super) data: Vec<u8>,
+    pub(super) stamp: Option<Stamp>,
+    /// The stamp of the access unit behind this one, if it has come.
+    pub(super) next: Option<Stamp>,
+}
+
+/// Splitter of a byte stream. It holds one access unit, of at most [`SAMPLE_BYTES_MAX`].
+#[derive(Debug)]
+pub(super) struct Splitter {
+    codec: nal::Codec,
+    held: Vec<u8>,
+    /// Bytes of `held` in which all start codes were looked at.
+    scanned: usize,
+    has_slice: bool,
+    /// Offset of the first NAL unit behind the last slice that may begin an access unit. The next slice decides.
+    boundary: Option<usize>,
+    stamp: Option<Stamp>,
+    /// Stamps without an access unit, and their offsets in `held`.
+    stamps: VecDeque<(usize, Stamp)>,
+    newest: Option<Stamp>,
+}
+
+impl Splitter {
+    pub(super) const fn new(codec: nal::Codec) -> Self {
+        Self {
+            codec,
+            held: Vec::new(),
+            scanned: 0,
+            has_slice: false,
+            boundary: None,
+            stamp: None,
+            stamps: VecDeque::new(),
+            newest: None,
+        }
+    }
+
+    /// Notes a stamp at the current place. Some muxers repeat a picture's stamp with each of its parts.
+    pub(super) fn stamp(&mut self, stamp: Stamp) {
+        if self.newest.replace(stamp) == Some(stamp) {
+            return;
+        }
+        if self.stamps.len() == STAMPS_MAX {
+            self.stamps.pop_front();
+        }
+        self.stamps.push_back((self.held.len(), stamp));
+    }
+
+    /// Takes the next bytes; `false` if the access unit has become too large and is dropped.
+    pub(super) fn push(&mut self, bytes: &[u8]) -> bool {
+        let fits = self.held.len() + bytes.len() <= SAMPLE_BYTES_MAX;
+        if fits {
+            self.held.extend_from_slice(bytes);
+        } else {
+            self.lose();
+        }
+        fits
+    }
+
+    /// Drops the access unit that is under way.
+    pub(super) fn lose(&mut self) {
+        *self = Self { newest: self.newest, ..Self::new(self.codec) };
+    }
+
+    /// The next access unit whose end is known.
+    pub(super) fn next(&mut self) -> Option<AccessUnit> {
+        loop {
+            let Some(head) = nal::units(&self.held[self.scanned..]).next().map(|at| at + self.scanned) else {
+                self.scanned = self.scanned.max(self.held.len().saturating_sub(2));
+                return None;
+            };
+            let begin = head - 3;
+            self.scanned = begin;
+            let unit = *self.held[head..].first_chunk::<3>()?;
+            let kind = self.codec.base_unit(&unit);
+            let is_slice = matches!(kind, Unit::Slice { .. });
+            if self.has_slice && (self.codec.is_delimiter(unit[0]) || is_slice && self.codec.is_first_slice(&unit)) {
+                return Some(self.split(self.boundary.unwrap_or(begin), begin));
+            }
+            self.scanned = head;
+            if is_slice {
+                if !std::mem::replace(&mut self.has_slice, true) && self.stamp.is_none() {
+                    let first = nal::units(&self.held).next().map_or(0, |head| head - 3);
+                    self.stamp = self.take_stamp(first).or_else(|| self.take_stamp(begin));
+                }
+                self.boundary = None;
+            } else if self.has_slice && kind != Unit::Other {
+                self.boundary.get_or_insert(begin);
+            }
+        }
+    }
+
+    /// The access unit that is under way, which the caller knows to be whole.
+    pub(super) fn end(&mut self) -> Option<AccessUnit> {
+        let end = self.boundary.unwrap_or(self.held.len());
+        self.has_slice.then(|| self.split(end, end))
+    }
+
+    /// Ends the access unit at `end`. The next one may take a stamp up to the offset `seen`.
+    fn split(&mut self, end: usize, seen: usize) -> AccessUnit {
+        let next = self.take_stamp(end).or_else(|| self.take_stamp(seen));
+        let rest = self.held.split_off(end);
+        self.stamps.iter_mut().for_each(|(at, _)| *at -= end);
+        (self.scanned, self.has_slice, self.boundary) = (0, false, None);
+        let (data, stamp) = (std::mem::replace(&mut self.held, rest), std::mem::replace(&mut self.stamp, next));
+        AccessUnit { data, stamp, next }
+    }
+
+    /// Takes all stamps up to an offset, and gives the last one.
+    fn take_stamp(&mut self, offset: usize) -> Option<Stamp> {
+        let count = self.stamps.iter().take_while(|(at, _)| *at <= offset).count();
+        self.stamps.drain(..count).next_back().map(|(_, stamp)| stamp)
+    }
+}

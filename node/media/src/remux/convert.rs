@@ -1,0 +1,197 @@
+//! A track as one stream of MP4 or MPEG-TS without an end.
+
+use super::{
+    super::{HEADER_BYTES_MAX, packets::Packets},
+    Codec, Event, Kind, Mp4Writer, RemuxError, Sample, TsWriter,
+    follower::{Follower, Unplayable},
+    look::Look,
+};
+
+/// So much of a stream goes into a fragment, in ticks: 80 ms. Shorter ones cost more bytes, longer ones time.
+const FRAGMENT_TICKS: i64 = 7_200;
+
+/// Converter of a track's objects. Its methods are those of [`Follower`], and add their result to `out`.
+#[derive(Debug)]
+pub struct Converter {
+    follower: Follower,
+    writer: Writer,
+}
+
+#[derive(Debug)]
+enum Writer {
+    Mp4(Fragmenter),
+    Ts { writer: Option<TsWriter>, passage: Passage, left_out: Vec<String> },
+}
+
+/// MPEG-TS with codecs that are unknown here goes on as it is. Else it is written anew, on one time line.
+#[derive(Debug)]
+enum Passage {
+    /// The tables have not come. What has is kept.
+    Open(Vec<u8>),
+    AsItIs(Packets),
+    Anew,
+}
+
+/// Writer of events as short fragments of MP4. A key frame begins a fragment.
+#[derive(Debug, Default)]
+pub(super) struct Fragmenter {
+    writer: Option<Mp4Writer>,
+    held: Vec<Sample>,
+}
+
+impl Converter {
+    /// A converter to fragmented MP4.
+    #[must_use]
+    pub fn to_mp4() -> Self {
+        Self { follower: Follower::default(), writer: Writer::Mp4(Fragmenter::default()) }
+    }
+
+    /// A converter to MPEG-TS.
+    #[must_use]
+    pub fn to_ts() -> Self {
+        let writer = Writer::Ts { writer: None, passage: Passage::Open(Vec::new()), left_out: Vec::new() };
+        Self { follower: Follower::default(), writer }
+    }
+
+    /// Takes the next bytes.
+    ///
+    /// # Errors
+    /// [`Unplayable`].
+    pub fn push(&mut self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Unplayable> {
+        match &mut self.writer {
+            Writer::Ts { passage: Passage::AsItIs(packets), .. } => {
+                packets.push(bytes);
+                std::iter::from_fn(|| packets.next()).for_each(|packet| out.extend_from_slice(&packet));
+                return Ok(());
+            }
+            Writer::Ts { passage: Passage::Open(begun), .. } => begun.extend_from_slice(bytes),
+            _ => {}
+        }
+        let pushed = self.follower.push(bytes);
+        self.write(out)?;
+        if matches!(self.writer, Writer::Ts { passage: Passage::AsItIs(_), .. }) { Ok(()) } else { pushed }
+    }
+
+    /// Something is missing before the next bytes.
+    pub fn lose(&mut self) {
+        self.follower.lose();
+        if let Writer::Ts { passage: Passage::AsItIs(packets), .. } = &mut self.writer {
+            packets.lose();
+        }
+    }
+
+    /// The source has paused or ended.
+    ///
+    /// # Errors
+    /// [`Unplayable`].
+    pub fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), Unplayable> {
+        self.follower.flush()?;
+        self.write(out)?;
+        if let Writer::Mp4(fragmenter) = &mut self.writer {
+            fragmenter.flush(out);
+        }
+        Ok(())
+    }
+
+    /// The source starts again with the next bytes.
+    pub fn restart(&mut self, out: &mut Vec<u8>) {
+        // The next source gets its own verdict.
+        let _ = self.flush(out);
+        self.follower.restart();
+        if let Writer::Ts { passage, .. } = &mut self.writer {
+            *passage = Passage::Open(Vec::new());
+        }
+    }
+
+    /// The names of the parts of the source that do not come out.
+    #[must_use]
+    pub fn left_out(&self) -> Vec<String> {
+        match &self.writer {
+            Writer::Ts { passage: Passage::AsItIs(_), .. } => Vec::new(),
+            Writer::Ts { left_out, .. } => [self.follower.left_out(), left_out].concat(),
+            Writer::Mp4(_) => self.follower.left_out().to_vec(),
+        }
+    }
+
+    fn write(&mut self, out: &mut Vec<u8>) -> Result<(), Unplayable> {
+        if let Writer::Ts { passage, .. } = &mut self.writer
+            && let Passage::Open(begun) = passage
+        {
+            match (self.follower.reader.leaves_out(), self.follower.reader.stride()) {
+                (Some(true), Some(stride)) => {
+                    let begun = std::mem::take(begun);
+                    *passage = Passage::AsItIs(Packets::new(stride));
+                    self.push(out, &begun)?;
+                }
+                (None, _) if begun.len() <= HEADER_BYTES_MAX => {}
+                _ => *passage = Passage::Anew,
+            }
+        }
+        while let Some((event, look)) = self.follower.next() {
+            match (&mut self.writer, event) {
+                (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, look),
+                (Writer::Ts { writer, passage: Passage::AsItIs(_), .. }, Event::Streams(streams)) => {
+                    // A later source with the same streams is not told again.
+                    *writer = Some(TsWriter::new(streams));
+                }
+                (Writer::Ts { passage: Passage::AsItIs(_), .. }, Event::Sample(_)) => {}
+                (Writer::Ts { writer, left_out, .. }, Event::Streams(streams)) => {
+                    let all = [(&streams.video, "video"), (&streams.sound, "sound")];
+                    let all = all.into_iter().filter_map(|(stream, name)| Some((stream.as_ref()?.codec, name)));
+                    let (others, known): (Vec<_>, Vec<_>) = all.partition(|(codec, _)| *codec == Codec::Other);
+                    if known.is_empty() {
+                        return Err(RemuxError::Codecs.into());
+                    }
+                    *left_out = others.iter().map(|(_, name)| format!("{name} of another codec")).collect();
+                    match writer {
+                        Some(writer) => writer.change(streams),
+                        None => *writer = Some(TsWriter::new(streams)),
+                    }
+                }
+                (Writer::Ts { writer, .. }, Event::Sample(sample)) => {
+                    if let Some(writer) = writer {
+                        writer.look = look;
+                        writer.write(out, &sample);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Fragmenter {
+    pub(super) fn write(&mut self, out: &mut Vec<u8>, event: Event, look: Look) {
+        match event {
+            Event::Streams(streams) => {
+                self.flush(out);
+                let writer = match &mut self.writer {
+                    Some(writer) => {
+                        writer.change(streams);
+                        writer
+                    }
+                    none => none.insert(Mp4Writer::new(streams)),
+                };
+                writer.look = look;
+                out.extend(writer.header());
+            }
+            Event::Sample(sample) => {
+                if sample.kind == Kind::Video && sample.key {
+                    self.flush(out);
+                }
+                // Each stream has its own span: one of them may lag.
+                let first = self.held.iter().find(|first| first.kind == sample.kind).unwrap_or(&sample).time;
+                let is_full = sample.end().saturating_sub(first) >= FRAGMENT_TICKS;
+                self.held.push(sample);
+                if is_full {
+                    self.flush(out);
+                }
+            }
+        }
+    }
+
+    pub(super) fn flush(&mut self, out: &mut Vec<u8>) {
+        let held = std::mem::take(&mut self.held);
+        out.extend(self.writer.as_mut().map(|writer| writer.fragment(&held)).unwrap_or_default());
+    }
+}

@@ -1,0 +1,104 @@
+//! A track as samples on one time line, whatever container it is in and however often its source starts again.
+
+use std::collections::VecDeque;
+
+use super::{Event, Reader, RemuxError, Streams, Timeline, look::Look};
+
+/// Why a track cannot be played. Its source is at fault.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unplayable {
+    /// Its container or its codecs are unknown.
+    #[error(transparent)]
+    Remux(#[from] RemuxError),
+    /// It is a file that cannot be read from its beginning on.
+    #[error("it is an MP4 file that is not in fragments, with its index at the end")]
+    IndexLast,
+}
+
+/// Reader of a track's objects.
+#[derive(Debug, Default)]
+pub struct Follower {
+    pub(super) reader: Reader,
+    placer: Placer,
+    events: VecDeque<(Event, Look)>,
+}
+
+/// A time line that passes streams on only if they are others than before.
+#[derive(Debug, Default)]
+pub(super) struct Placer {
+    timeline: Timeline,
+    /// Whether the current source has told its streams.
+    has_begun: bool,
+    streams: Option<Streams>,
+}
+
+impl Follower {
+    /// Takes the next bytes.
+    ///
+    /// # Errors
+    /// [`Unplayable`]: nothing comes until the source starts again.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), Unplayable> {
+        let pushed = self.reader.push(bytes);
+        self.pump();
+        pushed?;
+        if self.reader.is_index_last() { Err(Unplayable::IndexLast) } else { Ok(()) }
+    }
+
+    /// Something is missing before the next bytes.
+    pub fn lose(&mut self) {
+        self.reader.lose();
+    }
+
+    /// The source has paused or ended: its last picture comes out.
+    ///
+    /// # Errors
+    /// [`Unplayable`]: the little that has come is no container.
+    pub fn flush(&mut self) -> Result<(), Unplayable> {
+        self.reader.flush();
+        self.pump();
+        let is_unknown = self.placer.streams.is_none() && self.reader.is_undecided();
+        if is_unknown { Err(RemuxError::Container(None).into()) } else { Ok(()) }
+    }
+
+    /// The source starts again with the next bytes.
+    pub fn restart(&mut self) {
+        let _ = self.flush();
+        self.reader = Reader::default();
+        self.placer.restart();
+    }
+
+    /// The names of the parts of the source that do not come out.
+    #[must_use]
+    pub fn left_out(&self) -> &[String] {
+        self.reader.left_out()
+    }
+
+    /// The next event, and the look of the video at that time.
+    pub(crate) fn next(&mut self) -> Option<(Event, Look)> {
+        self.events.pop_front()
+    }
+
+    fn pump(&mut self) {
+        while let Some(event) = self.reader.next() {
+            self.events.extend(self.placer.place(event).map(|event| (event, self.reader.look())));
+        }
+    }
+}
+
+impl Placer {
+    pub(super) const fn restart(&mut self) {
+        self.has_begun = false;
+    }
+
+    pub(super) fn place(&mut self, event: Event) -> Option<Event> {
+        match event {
+            Event::Sample(sample) => self.timeline.place(sample).map(Event::Sample),
+            Event::Streams(streams) => {
+                if !std::mem::replace(&mut self.has_begun, true) {
+                    self.timeline.restart(streams.video.is_some());
+                }
+                (self.streams.replace(streams.clone()).as_ref() != Some(&streams)).then_some(Event::Streams(streams))
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The tracks in the header of MP4 (ISO/IEC 14496-12, 8.3 to 8.5).
+
+use bytes::Bytes;
+
+use super::{
+    super::{
+        fields::{u16_at, u32_at, u64_at},
+        mp4::{boxes, child},
+        nal,
+    },
+    Codec, Kind, Sample, Stream, aac,
+    gather::Gather,
+    look::Look,
+    mp4_samples::{Index, Place, Timing},
+    opus,
+    pictures::Pictures,
+    rescale,
+};
+
+/// A track, and the reader of its samples.
+#[derive(Debug)]
+pub(super) struct Track {
+    id: u32,
+    coding: Coding,
+    pub(super) timing: Timing,
+    pub(super) look: Look,
+    /// The next sample in the header's own index, and the cursor behind it.
+    index: Option<(Place, Index)>,
+}
+
+#[derive(Debug)]
+enum Coding {
+    /// H.264 or H.265 with its configuration record.
+    Nal(Box<Pictures>, Bytes),
+    /// Samples that pass as they are.
+    Plain(Kind, Stream),
+    Encrypted,
+    Ignored,
+}
+
+impl Track {
+    /// The track that `trak`, a part of `moov`, describes.
+    pub(super) fn read(moov: &Bytes, trak: &[u8]) -> Option<Self> {
+        let (tkhd, mdia) = (child(trak, b"tkhd")?, child(trak, b"mdia")?);
+        let id = versioned(tkhd, 12, 20)?;
+        let scale = versioned(child(mdia, b"mdhd")?, 12, 20).filter(|scale| *scale > 0)?;
+        let movie_scale = child(moov, b"mvhd").and_then(|mvhd| versioned(mvhd, 12, 20)).unwrap_or(1000);
+        let edits = child(trak, b"edts").and_then(|edts| child(edts, b"elst"));
+        let mut extends = child(moov, b"mvex").into_iter().flat_map(boxes);
+        let trex = extends.find(|(kind, trex)| kind == b"trex" && u32_at(trex, 4) == Some(id));
+        let mut timing = Timing {
+            scale,
+            shift: edits.map_or(0, |elst| shift(elst, scale, movie_scale)),
+            defaults: [12, 16, 20].map(|at| trex.and_then(|(_, trex)| u32_at(trex, at)).unwrap_or(0)),
+            next: 0,
+            lead: 0,
+        };
+        let stbl = child(child(mdia, b"minf")?, b"stbl")?;
+        let entries = moov.slice_ref(child(stbl, b"stsd")?.get(8..)?);
+        let matrix = [0, 4, 8, 12, 16].map(|at| versioned(tkhd, 40 + at, 52 + at).unwrap_or(0) as i32);
+        let mut look = Look { turns: Look::turns_of(matrix), aspect: None };
+        let coding = match child(mdia, b"hdlr")?.get(8..12)? {
+            b"vide" => Coding::read(Kind::Video, &entries, &mut look),
+            b"soun" => Coding::read(Kind::Sound, &entries, &mut look),
+            _ => None,
+        };
+        let index = Index::read(moov, stbl, &mut timing)
+            .filter(|_| matches!(coding, Some(Coding::Nal(..) | Coding::Plain(..))));
+        let index = index.and_then(|mut index| Some((index.next(&mut timing)?, index)));
+        Some(Self { id, coding: coding.unwrap_or(Coding::Ignored), timing, look, index })
+    }
+
+    /// The kind of its samples, if they are read.
+    pub(super) const fn kind(&self) -> Option<Kind> {
+        match self.coding {
+            Coding::Nal(..) => Some(Kind::Video),
+            Coding::Plain(kind, _) => Some(kind),
+            Coding::Encrypted | Coding::Ignored => None,
+        }
+    }
+
+    /// Whether its codec goes into every container.
+    pub(super) fn is_known(&self) -> bool {
+        !matches!(&self.coding, Coding::Plain(_, stream) if stream.codec == Codec::Other)
+    }
+
+    /// Whether the header of a fragment's part names this track.
+    pub(super) fn is_of(&self, tfhd: &[u8]) -> bool {
+        u32_at(tfhd, 4) == Some(self.id)
+    }
+
+    /// Leaves its samples out.
+    pub(super) fn ignore(&mut self) {
+        (self.coding, self.index) = (Coding::Ignored, None);
+    }
+
+    /// Tells its stream.
+    pub(super) fn describe(&mut self, gather: &mut Gather) {
+        match &mut self.coding {
+            Coding::Nal(pictures, record) => {
+                // Without a usable record the samples may still bring their parameter sets.
+                pictures.configure(gather, record);
+            }
+            Coding::Plain(kind, stream) => gather.stream(*kind, stream.clone()),
+            Coding::Encrypted => gather.leave_out("an encrypted track"),
+            Coding::Ignored => {}
+        }
+    }
+
+    /// The next sample in the header's index.
+    pub(super) fn indexed(&self) -> Option<&Place> {
+        self.index.as_ref().map(|(place, _)| place)
+    }
+
+    /// Takes that sample, as one of the track with this index.
+    pub(super) fn take_indexed(&mut self, track: usize) -> Option<Place> {
+        let (place, mut index) = self.index.take()?;
+        self.index = index.next(&mut self.timing).map(|next| (next, index));
+        Some(Place { track, ..place })
+    }
+
+    /// Forgets the rest of the header's index: its data does not come any more.
+    pub(super) fn end_index(&mut self) {
+        self.index = None;
+    }
+
+    /// Something is missing before the next sample.
+    pub(super) fn lose(&mut self) {
+        self.end_index();
+        if let Coding::Nal(pictures, _) = &mut self.coding {
+            pictures.lose();
+        }
+    }
+
+    /// Takes a sample with its data.
+    pub(super) fn take(&mut self, gather: &mut Gather, sample: Sample) {
+        match &mut self.coding {
+            _ if sample.data.is_empty() => {}
+            Coding::Nal(pictures, _) => pictures.sample(gather, &sample),
+            Coding::Plain(kind, _) => {
+                gather.sample(Sample { kind: *kind, key: sample.key || *kind == Kind::Sound, ..sample })
+            }
+            Coding::Encrypted | Coding::Ignored => {}
+        }
+    }
+}
+
+impl Coding {
+    /// The coding that the first sample entry describes. Its aspect ratio goes into `look`.
+    fn read(kind: Kind, entries: &Bytes, look: &mut Look) -> Option<Self> {
+        let (name, content) = boxes(entries).next()?;
+        let head_bytes = match kind {
+            Kind::Video => 78,
+            // QuickTime has longer versions.
+            Kind::Sound => 28 + [0, 16, 36].get(usize::from(u16_at(content, 8)?)).copied().unwrap_or(0),
+        };
+        let inner = content.get(head_bytes..).unwrap_or_default();
+        let config = |kind| {
+            child(inner, kind).or_else(|| child(child(inner, b"wave")?, kind)).map(|found| entries.slice_ref(found))
+        };
+        look.aspect = child(inner, b"pasp").and_then(|pasp| u32_at(pasp, 0).zip(u32_at(pasp, 4)));
+        let video = |codec, record| config(record).map(|record| Self::Nal(Box::new(Pictures::new(codec)), record));
+        let sound = |stream: Option<Stream>| stream.map(|stream| Self::Plain(Kind::Sound, stream));
+        let known = match &name {
+            b"avc1" | b"avc3" => video(nal::Codec::H264, b"avcC"),
+            b"hvc1" | b"hev1" => video(nal::Codec::H265, b"hvcC"),
+            b"mp4a" => sound(config(b"esds").and_then(|esds| aac::from_config(decoder_config(&esds)?))),
+            b"Opus" => sound(config(b"dOps").map(opus::from_config)),
+            b"encv" | b"enca" => Some(Self::Encrypted),
+            _ => None,
+        };
+        known.or_else(|| {
+            let is_video = kind == Kind::Video;
+            let stream = Stream {
+                codec: Codec::Other,
+                config: entries.slice(..content.len() + 8),
+                size: if is_video { (u16_at(content, 24)?, u16_at(content, 26)?) } else { (0, 0) },
+                rate: if is_video { 0 } else { u32::from(u16_at(content, 24)?).max(1) },
+                channels: if is_video { 0 } else { u16_at(content, 16)? },
+            };
+            Some(Self::Plain(kind, stream))
+        })
+    }
+}
+
+/// A field whose place depends on the version of its box.
+fn versioned(content: &[u8], short: usize, long: usize) -> Option<u32> {
+    u32_at(content, if content.first() == Some(&0) { short } else { long })
+}
+
+/// How an edit list shifts a track, in ticks: an empty edit makes it later, the first other one cuts its beginning off.
+fn shift(elst: &[u8], scale: u32, movie_scale: u32) -> i64 {
+    let is_long = elst.first() == Some(&1);
+    let mut shift = 0i64;
+    for edit in elst.get(8..).unwrap_or_default().chunks_exact(if is_long { 20 } else { 12 }).take(4) {
+        let (duration, begin) = if is_long {
+            (u64_at(edit, 0).unwrap_or(0) as i64, u64_at(edit, 8).unwrap_or(0) as i64)
+        } else {
+            (u32_at(edit, 0).unwrap_or(0).into(), i64::from(u32_at(edit, 4).unwrap_or(0) as i32))
+        };
+        if begin >= 0 {
+            return shift.saturating_sub(rescale(begin, scale, 90_000));
+        }
+        shift = rescale(duration, movie_scale, 90_000);
+    }
+    shift
+}
+
+/// The configuration of AAC in its descriptors.
+fn decoder_config(esds: &Bytes) -> Option<Bytes> {
+    let mut rest = esds.get(4..)?;
+    loop {
+        let (tag, behind) = rest.split_first()?;
+        rest = behind;
+        let mut length = 0;
+        loop {
+            let (byte, behind) = rest.split_first()?;
+            (length, rest) = (length << 7 | usize::from(byte & 0x7F), behind);
+            if byte & 0x80 == 0 || length > esds.len() {
+                break;
+            }
+        }
+        rest = match tag {
+            3 => {
+                let options = *rest.get(2)?;
+                let name = if options & 0x40 != 0 { 1 + usize::from(*rest.get(3)?) } else { 0 };
+                rest.get(
+                    3 + if options & 0x80 != 0 { 2 } else { 0 } + name + if options & 0x20 != 0 { 2 } else { 0 }..,
+                )?
+            }
+            // Other codecs have such descriptors too.
+            4 if !matches!(rest.first(), Some(0x40 | 0x66..=0x68)) => return None,
+            4 => rest.get(13..)?,
+            5 => return rest.get(..length).map(|config| esds.slice_ref(config)),
+            _ => rest.get(length..)?,
+        };
+    }
+}

@@ -1,0 +1,288 @@
+//! The one path of H.264 and H.265 from any container to samples.
+//!
+//! MPEG-TS and RTP give a byte stream with time stamps, MP4 and FLV whole samples. Either way the NAL units decide what a
+//! key frame is, and nothing comes out before the first one.
+
+use bytes::{BufMut, Bytes};
+
+use super::{
+    super::nal::{self, Unit},
+    Kind, PAUSE_MAX, PICTURE_TICKS, Sample, Stream,
+    access::{AccessUnit, Splitter, Stamp},
+    gather::Gather,
+    h264::{self, Field},
+    h265, nals,
+    order::Order,
+    sets::Sets,
+};
+
+/// Longest time from decoding to showing that is believed, in ticks: 20 s.
+const DELAY_MAX: i64 = 1_800_000;
+
+/// Reader of one video.
+#[derive(Debug)]
+pub(super) struct Pictures {
+    codec: nal::Codec,
+    splitter: Splitter,
+    sets: Sets,
+    /// Bytes of the length before a NAL unit of a whole sample.
+    length_bytes: usize,
+    is_described: bool,
+    stage: Stage,
+    clock: Clock,
+    /// The first field of a frame, until the second one comes. MP4 has both in one sample.
+    field: Option<(Field, Sample)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    /// No key frame has come since the beginning, or since a gap.
+    Waiting,
+    /// Pictures that are shown before this time may refer to some before the first key frame.
+    Leading(i64),
+    Running,
+}
+
+/// Times for the access units of a byte stream, which need not all have a stamp.
+#[derive(Debug, Default)]
+struct Clock {
+    order: Order,
+    /// Whether the stream states times of decoding. If not, they follow from the order of its pictures.
+    states_decoding: bool,
+    /// The last time that came from a stamp, its delay, and how many access units have come since.
+    last: Option<(i64, i32, u32)>,
+    /// The last distance of two access units, in ticks.
+    step: Option<u32>,
+}
+
+/// The content of an access unit.
+#[derive(Debug, Default)]
+struct Content<'a> {
+    first_slice: Option<&'a [u8]>,
+    /// IDR, or of H.265 any random access point.
+    is_random_access: bool,
+    has_recovery_point: bool,
+    has_sequence: bool,
+    is_intra: bool,
+}
+
+impl Pictures {
+    pub(super) fn new(codec: nal::Codec) -> Self {
+        Self {
+            codec,
+            splitter: Splitter::new(codec),
+            sets: Sets::new(codec),
+            length_bytes: 4,
+            is_described: false,
+            stage: Stage::Waiting,
+            clock: Clock::default(),
+            field: None,
+        }
+    }
+
+    pub(super) const fn codec(&self) -> nal::Codec {
+        self.codec
+    }
+
+    /// Takes parameter sets that came apart from the pictures.
+    pub(super) fn take_sets(&mut self, sets: &[Bytes]) {
+        self.sets.take(sets.iter().map(|set| &set[..]));
+    }
+
+    /// Takes the configuration record of MP4 or FLV; `false` if it is broken. A record may leave its sets to the samples.
+    pub(super) fn configure(&mut self, gather: &mut Gather, record: &Bytes) -> bool {
+        gather.coming();
+        if nals::has_start_code(record) {
+            self.sets.take(nals::split(record));
+            return true;
+        }
+        let Some((sets, length_bytes)) = nals::record(self.codec, record) else { return false };
+        self.length_bytes = length_bytes;
+        self.take_sets(&sets);
+        if let Some(stream) = self.sets.new_stream() {
+            // The source's own record may say more than the sets do.
+            let is_usable = length_bytes == 4 && sets.len() >= self.codec.parameter_kinds().into();
+            self.describe(gather, if is_usable { Stream { config: record.clone(), ..stream } } else { stream });
+        }
+        true
+    }
+
+    /// Takes a whole sample. Its flag `key` counts only for an intra picture.
+    pub(super) fn sample(&mut self, gather: &mut Gather, sample: &Sample) {
+        let units = match nals::behind_lengths(&sample.data, self.length_bytes) {
+            (_, false) if nals::has_start_code(&sample.data) => nals::split(&sample.data).collect(),
+            (units, _) => units,
+        };
+        let content = self.content(&units);
+        if let Some(sample) = self.picture(gather, &units, &content, sample) {
+            gather.sample(sample);
+        }
+    }
+
+    /// Notes a time stamp at the current place of the byte stream.
+    pub(super) fn stamp(&mut self, stamp: Stamp) {
+        self.splitter.stamp(stamp);
+    }
+
+    /// Takes the next bytes of the byte stream.
+    pub(super) fn push(&mut self, gather: &mut Gather, bytes: &[u8]) {
+        if !self.splitter.push(bytes) {
+            gather.leave_out("pictures of more than 8 MiB");
+        }
+        while let Some(unit) = self.splitter.next() {
+            self.access_unit(gather, &unit);
+        }
+    }
+
+    /// The access unit that is under way is whole.
+    pub(super) fn end(&mut self, gather: &mut Gather) {
+        if let Some(unit) = self.splitter.end() {
+            self.access_unit(gather, &unit);
+        }
+    }
+
+    /// Drops the picture that is under way. Those behind it go on: a flaw up to the next key frame is less than a standstill.
+    pub(super) fn drop_picture(&mut self) {
+        self.splitter.lose();
+    }
+
+    /// Drops everything up to the next key frame.
+    pub(super) fn lose(&mut self) {
+        self.splitter.lose();
+        (self.stage, self.field) = (Stage::Waiting, None);
+    }
+
+    fn access_unit(&mut self, gather: &mut Gather, unit: &AccessUnit) {
+        let units: Vec<&[u8]> = nals::split(&unit.data).collect();
+        let content = self.content(&units);
+        let Some(times) = self.clock.place(unit, content.is_random_access) else {
+            return self.sets.take(units.into_iter());
+        };
+        let Some(sample) = self.picture(gather, &units, &content, &times) else { return };
+        let field = match (self.codec, self.sets.sequence(), content.first_slice) {
+            (nal::Codec::H264, Some(sequence), Some(slice)) => h264::field(sequence, slice),
+            _ => None,
+        };
+        if let Some((first_field, mut first)) = self.field.take() {
+            let is_pair = field.is_some_and(|field| field.completes(first_field));
+            if is_pair {
+                first.data = [&first.data[..], &sample.data].concat().into();
+                first.duration = first.duration.saturating_add(sample.duration);
+            }
+            gather.sample(first);
+            if is_pair {
+                return;
+            }
+        }
+        match field {
+            Some(field) => self.field = Some((field, sample)),
+            None => gather.sample(sample),
+        }
+    }
+
+    fn content<'a>(&self, units: &[&'a [u8]]) -> Content<'a> {
+        let mut content = Content { is_intra: self.codec == nal::Codec::H264, ..Content::default() };
+        for unit in units {
+            match self.codec.base_unit(unit) {
+                Unit::Slice { key } => {
+                    content.first_slice.get_or_insert(unit);
+                    content.is_random_access |= key;
+                    content.is_intra = content.is_intra && h264::is_intra(unit);
+                }
+                Unit::Parameters(kind) => content.has_sequence |= kind + 2 == self.codec.parameter_kinds(),
+                Unit::Prefix => content.has_recovery_point |= self.codec.has_recovery_point(unit),
+                Unit::Other => {}
+            }
+        }
+        content
+    }
+
+    /// The sample of an access unit, with the times of `timed`; `None` if no decoder can use it.
+    fn picture(
+        &mut self,
+        gather: &mut Gather,
+        units: &[&[u8]],
+        content: &Content<'_>,
+        timed: &Sample,
+    ) -> Option<Sample> {
+        gather.coming();
+        self.sets.take(units.iter().copied());
+        let slice = content.first_slice.filter(|slice| self.codec.is_first_slice(slice))?;
+        let key = content.is_random_access
+            || content.has_recovery_point
+            || content.is_intra && (content.has_sequence || timed.key);
+        if key && let Some(stream) = self.sets.new_stream() {
+            self.describe(gather, stream);
+        }
+        let shown = timed.time.saturating_add(timed.delay.into());
+        match self.stage {
+            Stage::Waiting if key && self.is_described => self.stage = Stage::Leading(shown),
+            Stage::Waiting => return None,
+            Stage::Leading(first) if shown < first && !key => {
+                if self.codec == nal::Codec::H265 && h265::is_skipped_leading(slice) {
+                    return None;
+                }
+            }
+            Stage::Leading(_) | Stage::Running => self.stage = Stage::Running,
+        }
+        let sets = self.sets.in_band(key);
+        let is_kept = |unit: &&[u8]| {
+            !matches!(self.codec.base_unit(unit), Unit::Parameters(_)) && !self.codec.is_filling(unit[0])
+        };
+        let mut data = Vec::with_capacity(units.iter().map(|unit| 4 + unit.len()).sum());
+        for unit in sets.iter().map(|set| &set[..]).chain(units.iter().copied().filter(is_kept)) {
+            data.put_u32(u32::try_from(unit.len()).ok()?);
+            data.put_slice(unit);
+        }
+        Some(Sample { key, data: data.into(), ..timed.clone() })
+    }
+
+    fn describe(&mut self, gather: &mut Gather, stream: Stream) {
+        self.is_described = true;
+        gather.stream(Kind::Video, stream);
+    }
+}
+
+impl Clock {
+    /// A sample without data that has the times of an access unit; `None` before the first stamp.
+    fn place(&mut self, unit: &AccessUnit, is_random_access: bool) -> Option<Sample> {
+        let (time, delay) = match (unit.stamp, &mut self.last) {
+            (Some(stamp), _) => self.stamped(stamp, is_random_access),
+            (None, Some((time, delay, count))) => {
+                *count = count.saturating_add(1);
+                let step = self.step.unwrap_or(PICTURE_TICKS);
+                (time.saturating_add(i64::from(step) * i64::from(*count)), *delay)
+            }
+            (None, None) => return None,
+        };
+        let next = unit.next.and_then(|next| match next.decoded {
+            None if !self.states_decoding && self.order.reorders() => None,
+            decoded => Some(decoded.unwrap_or(next.shown)),
+        });
+        let duration = duration(time, next, self.step);
+        Some(Sample { kind: Kind::Video, time, delay, duration, key: false, data: Bytes::new() })
+    }
+
+    fn stamped(&mut self, Stamp { shown, decoded }: Stamp, is_random_access: bool) -> (i64, i32) {
+        self.states_decoding |= decoded.is_some();
+        let (time, delay) = if self.states_decoding {
+            let time = decoded.unwrap_or(shown);
+            (time, Some(shown.saturating_sub(time)).filter(|delay| (0..DELAY_MAX).contains(delay)).unwrap_or(0) as i32)
+        } else {
+            self.order.place(shown, is_random_access)
+        };
+        if let Some((before, _, count)) = self.last.replace((time, delay, 0)) {
+            let step = time.saturating_sub(before) / (i64::from(count) + 1);
+            self.step = u32::try_from(step).ok().filter(|step| (2..=90_000).contains(step)).or(self.step);
+        }
+        (time, delay)
+    }
+}
+
+/// The duration of a picture: up to the next one, unless the clock jumps there. Then it is as the one `before`.
+pub(super) fn duration(time: i64, next: Option<i64>, before: Option<u32>) -> u32 {
+    match next.map(|next| next.saturating_sub(time)) {
+        Some(ticks @ 0..=PAUSE_MAX) => ticks.max(1) as u32,
+        _ => before.unwrap_or(PICTURE_TICKS),
+    }
+}

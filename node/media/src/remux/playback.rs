@@ -1,0 +1,234 @@
+//! A file as a live stream: its parts, each with the time at which it is due.
+//!
+//! MP4 and FLV become fragmented MP4, which holds all codecs of MP4. MPEG-TS and Matroska stay as they are.
+
+use std::{
+    io::{self, Read, Seek, SeekFrom},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{
+    super::{
+        container::{Container, Guess, guess},
+        mp4::{Head, child},
+        packets::{self, PROBE_BYTES},
+        ts::PACKET_BYTES,
+    },
+    Event, FlvReader, PICTURE_TICKS, SAMPLE_BYTES_MAX,
+    convert::Fragmenter,
+    follower::Placer,
+    look::Look,
+    mp4_in::Mp4Reader,
+    pace::Pacer,
+};
+
+/// So much is read at once, in bytes.
+const READ_BYTES: usize = 64 * 1024;
+/// Largest index of an MP4 file, in bytes. A film of three hours has about 10 MiB.
+const INDEX_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
+/// Why a file cannot be played, or not any further.
+#[derive(Debug, thiserror::Error)]
+pub enum PlaybackError {
+    /// It cannot be read.
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    /// It is in another container, or in none.
+    #[error("it is {}", .0.map_or("no video or sound that is known here", Container::name))]
+    Container(Option<Container>),
+    /// It is MP4 that was cut off, or its index is too large.
+    #[error("it is MP4 without an index, or with one of more than 128 MiB")]
+    Index,
+    /// Nothing came out of it.
+    #[error("it has no video or sound that can be played")]
+    Empty,
+}
+
+/// Player of one file.
+#[derive(Debug)]
+pub struct Playback<R> {
+    file: R,
+    source: Source,
+    placer: Placer,
+    fragmenter: Fragmenter,
+    /// When the current round began, and when the last part was due, in ticks.
+    begun: i64,
+    due: i64,
+    has_played: bool,
+}
+
+#[derive(Debug)]
+enum Source {
+    Mp4(Mp4Reader, Indexed),
+    Flv(Box<FlvReader>),
+    AsItIs(Pacer),
+    Ended,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Indexed {
+    /// The samples of the index are being read, and are all.
+    Alone,
+    /// The same, and fragments follow at this offset.
+    Before(u64),
+    Over,
+}
+
+impl<R: Read + Seek> Playback<R> {
+    /// A player at the beginning of a file.
+    ///
+    /// # Errors
+    /// [`PlaybackError`].
+    pub fn new(mut file: R) -> Result<Self, PlaybackError> {
+        let source = Source::open(&mut file)?;
+        let (placer, fragmenter) = Default::default();
+        Ok(Self { file, source, placer, fragmenter, begun: 0, due: 0, has_played: false })
+    }
+
+    /// Begins the file anew. Times go on.
+    ///
+    /// # Errors
+    /// [`PlaybackError`].
+    pub fn rewind(&mut self) -> Result<(), PlaybackError> {
+        self.source = Source::open(&mut self.file)?;
+        self.placer.restart();
+        self.due = self.due.saturating_add(PICTURE_TICKS.into());
+        (self.begun, self.has_played) = (self.due, false);
+        Ok(())
+    }
+
+    /// The names of the parts of the file that do not come out.
+    #[must_use]
+    pub fn left_out(&self) -> &[String] {
+        match &self.source {
+            Source::Mp4(reader, _) => reader.gather.left_out(),
+            Source::Flv(reader) => reader.gather.left_out(),
+            Source::AsItIs(_) | Source::Ended => &[],
+        }
+    }
+
+    /// The next part, and how long after the first one it is due; `None` at the end of the file.
+    ///
+    /// # Errors
+    /// [`PlaybackError`].
+    pub fn next_part(&mut self) -> Result<Option<(Duration, Bytes)>, PlaybackError> {
+        let mut out = Vec::new();
+        while out.is_empty() {
+            if matches!(self.source, Source::Ended) {
+                return if self.has_played { Ok(None) } else { Err(PlaybackError::Empty) };
+            }
+            if !self.write(&mut out) && !self.source.read(&mut self.file)? {
+                while self.write(&mut out) {}
+                self.fragmenter.flush(&mut out);
+                self.source = Source::Ended;
+            }
+        }
+        let micros = u64::try_from(i128::from(self.due) * 100 / 9).unwrap_or(u64::MAX);
+        Ok(Some((Duration::from_micros(micros), out.into())))
+    }
+
+    /// Writes one event or part; `false` if more has to be read.
+    fn write(&mut self, out: &mut Vec<u8>) -> bool {
+        let (event, look) = match &mut self.source {
+            Source::Mp4(reader, _) => (reader.gather.next(), reader.look()),
+            Source::Flv(reader) => (reader.next(), Look::default()),
+            Source::AsItIs(pacer) => {
+                let Some(ticks) = pacer.next(out) else { return false };
+                self.due = self.due.max(self.begun.saturating_add(ticks));
+                self.has_played |= ticks > 0;
+                return true;
+            }
+            Source::Ended => return false,
+        };
+        let Some(event) = event else { return false };
+        if let Some(event) = self.placer.place(event) {
+            if let Event::Sample(sample) = &event {
+                (self.due, self.has_played) = (self.due.max(sample.time), true);
+            }
+            self.fragmenter.write(out, event, look);
+        }
+        true
+    }
+}
+
+impl Source {
+    fn open(file: &mut (impl Read + Seek)) -> Result<Self, PlaybackError> {
+        let begun = read_at(file, 0, PROBE_BYTES)?;
+        file.rewind()?;
+        let is_quicktime = matches!(begun.get(4..8), Some(b"moov" | b"mdat" | b"wide" | b"free"));
+        Ok(match guess(&begun) {
+            Guess::Known(Container::Mp4) => Self::mp4(file)?,
+            _ if is_quicktime => Self::mp4(file)?,
+            Guess::Known(Container::Flv) => Self::Flv(Box::default()),
+            Guess::Known(Container::MpegTs) => Self::AsItIs(Pacer::ts(PACKET_BYTES)),
+            Guess::Known(Container::WebM | Container::Matroska) => Self::AsItIs(Pacer::matroska()),
+            Guess::Known(other) => return Err(PlaybackError::Container(Some(other))),
+            Guess::More | Guess::Unknown => {
+                Self::AsItIs(Pacer::ts(packets::stride(&begun).ok_or(PlaybackError::Container(None))?))
+            }
+        })
+    }
+
+    /// Finds the index, wherever it is.
+    fn mp4(file: &mut (impl Read + Seek)) -> Result<Self, PlaybackError> {
+        let mut offset = 0u64;
+        loop {
+            let head = Head::read(&read_at(file, offset, Head::BYTES_MAX)?).ok_or(PlaybackError::Index)?;
+            let end = offset.checked_add(head.box_bytes).filter(|end| i64::try_from(*end).is_ok());
+            let end = end.ok_or(PlaybackError::Index)?;
+            if head.kind == *b"moov" && head.box_bytes <= INDEX_BYTES_MAX {
+                let moov = read_at(file, offset + head.bytes as u64, head.box_bytes as usize - head.bytes)?;
+                let indexed = if child(&moov, b"mvex").is_some() { Indexed::Before(end) } else { Indexed::Alone };
+                let mut reader = Mp4Reader::default();
+                reader.header(&moov.into());
+                return Ok(Self::Mp4(reader, indexed));
+            }
+            offset = end;
+        }
+    }
+
+    /// Reads on; `false` at the end, where all that was held back is given out.
+    fn read(&mut self, file: &mut (impl Read + Seek)) -> io::Result<bool> {
+        if let Self::Mp4(reader, indexed @ (Indexed::Alone | Indexed::Before(_))) = self {
+            if let Some(place) = reader.next_in_time() {
+                let is_readable = place.length <= SAMPLE_BYTES_MAX && i64::try_from(place.offset).is_ok();
+                let data = if is_readable { read_at(file, place.offset, place.length)? } else { Vec::new() };
+                if data.len() == place.length {
+                    reader.take(place, data.into());
+                } else {
+                    reader.gather.leave_out("frames that are too large or not where the index says");
+                }
+                return Ok(true);
+            }
+            file.seek(if let Indexed::Before(offset) = indexed { SeekFrom::Start(*offset) } else { SeekFrom::End(0) })?;
+            *indexed = Indexed::Over;
+        }
+        let mut bytes = Vec::with_capacity(READ_BYTES);
+        let is_end = file.take(READ_BYTES as u64).read_to_end(&mut bytes)? == 0;
+        match self {
+            Self::Mp4(reader, _) if is_end => {
+                reader.release();
+                reader.gather.flush();
+            }
+            Self::Flv(reader) if is_end => {
+                reader.flush();
+                reader.gather.flush();
+            }
+            Self::Mp4(reader, _) => reader.push(&bytes),
+            Self::Flv(reader) => reader.push(&bytes),
+            Self::AsItIs(pacer) => pacer.push(&bytes),
+            Self::Ended => {}
+        }
+        Ok(!is_end)
+    }
+}
+
+/// So many bytes at an offset, or fewer at the end of the file.
+fn read_at(file: &mut (impl Read + Seek), offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(length.min(READ_BYTES));
+    file.seek(SeekFrom::Start(offset))?;
+    file.take(length as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

@@ -1,0 +1,76 @@
+//! The choice of a program in MPEG-TS: the first one with video, else the first one.
+
+use super::super::{
+    psi::{self, PAT, PMT, Sections},
+    ts::Packet,
+};
+
+/// A map that has come so often has had all others beside it. A multiplex may list programs that it does not carry.
+const ROUNDS: u8 = 3;
+
+/// Follower of the tables.
+#[derive(Debug, Default)]
+pub(super) struct Programs {
+    pat: Sections,
+    programs: Vec<Program>,
+    /// The PID and the content of the chosen map.
+    chosen: Option<(u16, Vec<u8>)>,
+}
+
+#[derive(Debug, Default)]
+struct Program {
+    pid: u16,
+    sections: Sections,
+    map: Option<Vec<u8>>,
+    rounds: u8,
+}
+
+impl Programs {
+    /// Whether packets with this PID carry tables.
+    pub(super) fn has(&self, pid: u16) -> bool {
+        pid == 0 || self.programs.iter().any(|program| program.pid == pid)
+    }
+
+    /// Takes a packet of the tables. Gives the map of the chosen program when it first comes, and when it changes.
+    pub(super) fn push(&mut self, packet: &Packet<'_>) -> Option<Vec<u8>> {
+        if packet.pid == 0 {
+            let pids = psi::programs(&self.pat.push(packet.begins, packet.payload, PAT)?);
+            if !self.programs.iter().map(|program| &program.pid).eq(&pids) {
+                self.chosen.take_if(|(pid, _)| !pids.contains(pid));
+                self.programs = pids.into_iter().map(|pid| Program { pid, ..Program::default() }).collect();
+            }
+            return None;
+        }
+        let program = self.programs.iter_mut().find(|program| program.pid == packet.pid)?;
+        let map = program.sections.push(packet.begins, packet.payload, PMT)?;
+        (program.map, program.rounds) = (Some(map.clone()), program.rounds.saturating_add(1));
+        let is_overdue = program.rounds >= ROUNDS;
+        match &self.chosen {
+            Some((_, chosen)) if *chosen == map => None,
+            // Several programs may share a PID; bytes 3 and 4 are the number.
+            Some((pid, chosen)) if *pid == packet.pid && (chosen[3..5] == map[3..5] || self.programs.len() == 1) => {
+                Some(self.choose(packet.pid, map))
+            }
+            Some((_, chosen)) if has_video(chosen) => None,
+            _ if has_video(&map) => Some(self.choose(packet.pid, map)),
+            None if is_overdue || self.programs.iter().all(|program| program.map.is_some()) => self.settle(),
+            _ => None,
+        }
+    }
+
+    /// Chooses among the maps that have come, if none is chosen yet.
+    pub(super) fn settle(&mut self) -> Option<Vec<u8>> {
+        let maps = self.programs.iter().filter_map(|program| Some((program.pid, program.map.clone()?)));
+        let (pid, map) = maps.min_by_key(|(_, map)| psi::watched(map).is_none()).filter(|_| self.chosen.is_none())?;
+        Some(self.choose(pid, map))
+    }
+
+    fn choose(&mut self, pid: u16, map: Vec<u8>) -> Vec<u8> {
+        self.chosen = Some((pid, map.clone()));
+        map
+    }
+}
+
+fn has_video(map: &[u8]) -> bool {
+    psi::watched(map).is_some_and(|watched| watched.video.is_some())
+}

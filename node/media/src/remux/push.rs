@@ -1,0 +1,45 @@
+//! The messages of an encoder as MPEG-TS.
+
+use bytes::Bytes;
+
+use super::{FlvError, FlvReader, Kind, TsMuxer};
+
+/// Converter of the video and sound that come by RTMP.
+#[derive(Debug, Default)]
+pub struct Pushed {
+    reader: FlvReader,
+    muxer: TsMuxer,
+}
+
+impl Pushed {
+    /// Takes a message with its time in milliseconds. Sound that is unknown, and a broken message, are left out.
+    ///
+    /// # Errors
+    /// [`FlvError::Video`]: a camera without its picture is of no use.
+    pub fn take(&mut self, kind: Kind, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
+        let taken =
+            if kind == Kind::Video { self.reader.video(time_ms, body) } else { self.reader.sound(time_ms, body) };
+        taken.or_else(|error| if error == FlvError::Video { Err(error) } else { Ok(()) })
+    }
+
+    /// The stream has ended: its last picture comes out.
+    pub fn flush(&mut self) {
+        self.reader.flush();
+        self.reader.gather.flush();
+    }
+
+    /// The packets for the messages so far.
+    pub fn output(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        while let Some(event) = self.reader.next() {
+            self.muxer.write(&mut out, event);
+        }
+        out
+    }
+
+    /// The names of what was left out, each once, in the order in which it was met.
+    #[must_use]
+    pub fn left_out(&self) -> &[String] {
+        self.reader.gather.left_out()
+    }
+}

@@ -1,0 +1,54 @@
+//! A look at the beginning of a stream for its publisher: what viewers will not get.
+
+use super::{
+    super::mp4::{boxes, child},
+    Reader,
+};
+
+/// So much of a stream is looked at, in bytes.
+const BYTES_MAX: usize = 256 * 1024;
+
+/// A reason why viewers get less than is published.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Shortfall {
+    /// An MP4 file that is not in fragments. Nobody can join it, and most such files cannot be read as a stream at all.
+    WholeMp4,
+    /// The names of streams that browsers and HLS do not get.
+    LeftOut(Vec<String>),
+}
+
+/// Surveyor of one stream.
+#[derive(Debug, Default)]
+pub struct Survey {
+    begun: Vec<u8>,
+    reader: Reader,
+    is_over: bool,
+}
+
+impl Survey {
+    /// Takes the next bytes. Gives at most one shortfall a stream.
+    pub fn push(&mut self, bytes: &[u8]) -> Option<Shortfall> {
+        if self.is_over {
+            return None;
+        }
+        let bytes = &bytes[..bytes.len().min(BYTES_MAX - self.begun.len())];
+        self.begun.extend_from_slice(bytes);
+        let is_read = self.reader.push(bytes).is_ok();
+        let shortfall = match self.reader.left_out() {
+            _ if is_whole_mp4(&self.begun) => Some(Shortfall::WholeMp4),
+            [] => None,
+            names => Some(Shortfall::LeftOut(names.to_vec())),
+        };
+        if shortfall.is_some() || !is_read || self.begun.len() == BYTES_MAX {
+            *self = Self { is_over: true, ..Self::default() };
+        }
+        shortfall
+    }
+}
+
+/// Whether data follows without a header that announces fragments. So large a header is the index of a whole file.
+fn is_whole_mp4(begun: &[u8]) -> bool {
+    let before_data = || boxes(begun).take_while(|(kind, _)| kind != b"mdat");
+    let has_data = boxes(begun).any(|(kind, _)| kind == *b"mdat") || begun.len() == BYTES_MAX;
+    begun.get(4..8) == Some(b"ftyp") && has_data && !before_data().any(|(_, content)| child(content, b"mvex").is_some())
+}

@@ -1,0 +1,130 @@
+//! The streams of a camera, from its session description (RFC 8866).
+
+use bytes::Bytes;
+
+use super::parameter;
+use crate::remux::RtpFormat;
+
+/// Longest name of a codec that is repeated, in characters, and most streams that are looked at.
+const NAME_MAX: usize = 24;
+const MEDIA_MAX: usize = 32;
+
+/// The streams that are taken of a camera: the first video and the first sound that are known.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Description {
+    /// The address of the whole session, which may be relative.
+    pub control: Option<String>,
+    /// One or two streams.
+    pub media: Vec<Medium>,
+    /// The codecs of its sound, if none is taken.
+    pub left_out: Vec<String>,
+}
+
+/// A stream of a camera.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Medium {
+    /// Its address, which may be relative.
+    pub control: Option<String>,
+    pub(super) payload_type: u8,
+    /// Units of its time stamps a second.
+    pub(super) rate: u32,
+    /// `None` for MPEG-TS.
+    pub(super) format: Option<RtpFormat>,
+}
+
+impl Description {
+    /// Reads a description.
+    ///
+    /// # Errors
+    /// The names of the camera's codecs, if it has video and none is known, or nothing known at all.
+    pub fn read(text: &str) -> Result<Self, String> {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        let sections = || lines.chunk_by(|_, next| !next.starts_with("m=")).take(MEDIA_MAX);
+        let session = sections().next().filter(|section| !section[0].starts_with("m="));
+        let control = session.and_then(|section| attribute(section, "control:")).map(str::to_owned);
+        let mut description = Self { control, media: Vec::new(), left_out: Vec::new() };
+        for kind in ["m=video", "m=audio"] {
+            let offers = sections().filter(|section| section[0].starts_with(kind)).flat_map(|section| {
+                section[0]
+                    .split_whitespace()
+                    .skip(3)
+                    .take(MEDIA_MAX)
+                    .filter_map(|number| number.parse().ok())
+                    .map(|number| Medium::read(section, number))
+            });
+            match offers.clone().find_map(Result::ok) {
+                Some(medium) if medium.format.is_none() => return Ok(Self { media: vec![medium], ..description }),
+                Some(medium) => description.media.push(medium),
+                None => description.left_out.extend(offers.filter_map(Result::err).take(4)),
+            }
+            if kind == "m=video" && !description.left_out.is_empty() {
+                break;
+            }
+        }
+        match (description.media.is_empty(), description.left_out.is_empty()) {
+            (false, _) => Ok(description),
+            (true, false) => Err(description.left_out.join(" and ")),
+            (true, true) => Err("neither video nor sound".to_owned()),
+        }
+    }
+}
+
+impl Medium {
+    /// The stream of a section with a payload type, or the name of its codec if that is unknown.
+    fn read(section: &[&str], payload_type: u8) -> Result<Self, String> {
+        let fixed = match payload_type {
+            0 => "PCMU",
+            8 => "PCMA",
+            14 => "MPA",
+            26 => "JPEG",
+            33 => "MP2T",
+            _ => "an unnamed codec",
+        };
+        let mut map = attribute(section, &format!("rtpmap:{payload_type} ")).unwrap_or(fixed).split('/').map(str::trim);
+        let name = map.next().unwrap_or_default();
+        let rate = map.next().and_then(|rate| rate.parse().ok()).filter(|rate| *rate > 0).unwrap_or(90_000);
+        let parameters = attribute(section, &format!("fmtp:{payload_type} ")).unwrap_or_default();
+        let sets = |names: &[&str]| {
+            names
+                .iter()
+                .filter_map(|name| parameter(parameters, name))
+                .flat_map(|sets| sets.split(','))
+                .map(base64)
+                .collect()
+        };
+        let unknown = || name.chars().filter(|letter| (' '..='~').contains(letter)).take(NAME_MAX).collect::<String>();
+        let format = match name.to_ascii_uppercase().as_str() {
+            "H264" => Some(RtpFormat::H264(sets(&["sprop-parameter-sets"]))),
+            "H265" | "HEVC" => Some(RtpFormat::H265(sets(&["sprop-vps", "sprop-sps", "sprop-pps"]))),
+            "MPEG4-GENERIC" if parameter(parameters, "sizelength").is_none_or(|bits| bits == "13") => {
+                Some(RtpFormat::Aac(parameter(parameters, "config").and_then(hexadecimal).ok_or_else(unknown)?))
+            }
+            "OPUS" => Some(RtpFormat::Opus(map.next().and_then(|channels| channels.parse().ok()).unwrap_or(2))),
+            "MP2T" => None,
+            _ => return Err(unknown()),
+        };
+        Ok(Self { control: attribute(section, "control:").map(str::to_owned), payload_type, rate, format })
+    }
+}
+
+/// The rest of the first attribute that begins so.
+fn attribute<'a>(section: &[&'a str], beginning: &str) -> Option<&'a str> {
+    section.iter().find_map(|line| line.strip_prefix("a=")?.strip_prefix(beginning)).map(str::trim)
+}
+
+/// Decodes Base64 with or without padding. Some cameras leave the start code before a parameter set.
+fn base64(text: &str) -> Bytes {
+    let alphabet = || (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(*b"+/");
+    let digits: Vec<usize> = text.bytes().filter_map(|letter| alphabet().position(|known| known == letter)).collect();
+    let bytes = digits.chunks(4).flat_map(|group| {
+        let number = group.iter().fold(0, |number, digit| number << 6 | *digit as u32) << (6 * (4 - group.len()));
+        number.to_be_bytes().into_iter().skip(1).take(group.len() - 1)
+    });
+    let bytes: Vec<u8> = bytes.collect();
+    Bytes::copy_from_slice(bytes.strip_prefix(&[0, 0, 0, 1]).unwrap_or(&bytes))
+}
+
+fn hexadecimal(text: &str) -> Option<Bytes> {
+    let pairs = text.as_bytes().chunks_exact(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
+    pairs.collect::<Option<Vec<u8>>>().filter(|config| config.len() >= 2).map(Bytes::from)
+}

@@ -1,0 +1,108 @@
+//! The messages on a connection of RTSP: answers, and packets between them.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+/// Longest head or body of an answer, in bytes.
+const PART_BYTES_MAX: usize = 64 * 1024;
+
+/// The peer does not speak RTSP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this is no RTSP, or a message has more than 64 KiB")]
+pub struct Malformed;
+
+/// A message of a camera.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Message {
+    /// The answer to a request.
+    Response(Response),
+    /// A packet of RTP or RTCP, and its channel.
+    Packet(u8, Bytes),
+}
+
+/// An answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Response {
+    /// Its status code.
+    pub status: u16,
+    /// Its body.
+    pub body: String,
+    head: String,
+}
+
+/// Splitter of a connection's bytes into messages.
+#[derive(Debug, Default)]
+pub struct Messages {
+    held: BytesMut,
+    /// Bytes that were dropped since the last message.
+    skipped: usize,
+}
+
+impl Response {
+    /// The values of the headers with a name.
+    pub fn headers(&self, name: &str) -> impl Iterator<Item = &str> {
+        let fields = self.head.lines().filter_map(|line| line.split_once(':'));
+        fields.filter(move |(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+    }
+
+    /// The value of the first header with a name.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers(name).next()
+    }
+}
+
+/// The value of a parameter in a list like `a=1; b=2`.
+#[must_use]
+pub fn parameter<'a>(list: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = list.split(';').filter_map(|pair| pair.split_once('='));
+    pairs.find(|(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
+impl Messages {
+    /// Takes the next bytes.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.held.extend_from_slice(bytes);
+    }
+
+    /// The next message, or `None` until more bytes come. Other bytes, a camera's own requests too, are skipped.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn next_message(&mut self) -> Result<Option<Message>, Malformed> {
+        let begins = |rest: &[u8]| rest[0] == b'$' || b"RTSP/1.0 ".starts_with(&rest[..rest.len().min(9)]);
+        let at = (0..self.held.len()).find(|at| begins(&self.held[*at..])).unwrap_or(self.held.len());
+        self.held.advance(at);
+        self.skipped += at;
+        if self.skipped > PART_BYTES_MAX {
+            return Err(Malformed);
+        }
+        let message = match *self.held {
+            [b'$', channel, high, low, ..] => {
+                let end = 4 + usize::from(u16::from_be_bytes([high, low]));
+                (self.held.len() >= end).then(|| Message::Packet(channel, self.held.split_to(end).freeze().slice(4..)))
+            }
+            [b'R', ..] => self.response()?.map(Message::Response),
+            _ => None,
+        };
+        if message.is_some() {
+            self.skipped = 0;
+        }
+        Ok(message)
+    }
+
+    fn response(&mut self) -> Result<Option<Response>, Malformed> {
+        let is_end = |end: &usize| self.held[..*end].ends_with(b"\n\r\n") || self.held[..*end].ends_with(b"\n\n");
+        let Some(end) = (0..=self.held.len().min(PART_BYTES_MAX)).find(is_end) else {
+            return if self.held.len() < PART_BYTES_MAX { Ok(None) } else { Err(Malformed) };
+        };
+        let head = String::from_utf8_lossy(&self.held[..end]).into_owned();
+        let status = head.split_whitespace().nth(1).and_then(|status| status.parse().ok()).ok_or(Malformed)?;
+        let mut response = Response { status, body: String::new(), head };
+        let length = response.header("content-length").map_or(Some(0), |length| length.parse().ok());
+        let length: usize = length.filter(|length| *length <= PART_BYTES_MAX).ok_or(Malformed)?;
+        let Some(body) = self.held.get(end..end + length) else { return Ok(None) };
+        response.body = String::from_utf8_lossy(body).into_owned();
+        self.held.advance(end + length);
+        Ok(Some(response))
+    }
+}

@@ -1,0 +1,168 @@
+//! The packets of a camera's streams as one MPEG-TS.
+//!
+//! Each stream has a clock with an origin of its own. The origins come from `RTP-Info` if that is plausible, else from
+//! the arrival of the first packets; the first sender reports of both streams then correct them once.
+
+use std::time::Duration;
+
+use super::{
+    Description,
+    packet::{Packet, sender_report},
+    parameter,
+};
+use crate::remux::{RtpPacket, RtpReader, TICKS_PER_S, TsMuxer};
+
+/// `RTP-Info` and sender reports that differ more from the arrival of the packets are wrong, in ticks.
+const DOUBT: u64 = 5 * TICKS_PER_S as u64;
+/// A smaller correction is not worth a hole, in ticks: 20 ms.
+const CORRECTION_MIN: u64 = 1_800;
+/// A packet that is up to so many behind the newest one has come late or twice.
+const LATE_MAX: u16 = 64;
+
+/// Receiver of the streams of a [`Description`], which are told apart by their index in it.
+#[derive(Debug)]
+pub struct Receiver {
+    streams: Vec<Stream>,
+    /// `None` if the only stream is MPEG-TS.
+    reader: Option<RtpReader>,
+    muxer: TsMuxer,
+    out: Vec<u8>,
+    is_corrected: bool,
+    has_lost: bool,
+}
+
+#[derive(Debug, Default)]
+struct Stream {
+    control: String,
+    payload_type: u8,
+    rate: u32,
+    /// The time stamp of the moment of `PLAY`, as `RTP-Info` says.
+    announced: Option<u32>,
+    /// The last sender report: wall clock, and time stamp.
+    report: Option<(i64, u32)>,
+    /// The newest packet: its sequence number, its stamp, and the units since the first one.
+    last: Option<(u16, u32, i64)>,
+    /// The time of the first packet, in ticks.
+    origin: i64,
+}
+
+impl Receiver {
+    /// A receiver of these streams.
+    #[must_use]
+    pub fn new(description: &Description) -> Self {
+        let streams = description.media.iter().map(|medium| Stream {
+            control: medium.control.clone().unwrap_or_default(),
+            payload_type: medium.payload_type,
+            rate: medium.rate,
+            ..Stream::default()
+        });
+        let formats: Option<Vec<_>> = description.media.iter().map(|medium| medium.format.clone()).collect();
+        let (streams, reader) = (streams.collect(), formats.map(RtpReader::new));
+        Self { streams, reader, muxer: TsMuxer::default(), out: Vec::new(), is_corrected: false, has_lost: false }
+    }
+
+    /// Takes the header `RTP-Info` of the answer to `PLAY`. It counts only if it names all streams.
+    pub fn announce(&mut self, info: &str) {
+        let announced = |stream: &Stream| {
+            let is_own = |entry: &&str| parameter(entry, "url").is_some_and(|url| url.ends_with(&stream.control));
+            parameter(info.split(',').find(is_own)?, "rtptime")?.parse().ok()
+        };
+        let stamps: Option<Vec<u32>> = self.streams.iter().map(announced).collect();
+        self.streams
+            .iter_mut()
+            .zip(stamps.unwrap_or_default())
+            .for_each(|(stream, stamp)| stream.announced = Some(stamp));
+    }
+
+    /// Takes a packet of RTCP.
+    pub fn report(&mut self, index: usize, bytes: &[u8]) {
+        if let Some(stream) = self.streams.get_mut(index) {
+            stream.report = sender_report(bytes).or(stream.report);
+        }
+    }
+
+    /// Takes a packet of RTP that has arrived so long after `PLAY`. Tells whether it is one of its stream.
+    pub fn packet(&mut self, index: usize, bytes: &[u8], arrived: Duration) -> bool {
+        let (Some(stream), Some(packet)) = (self.streams.get_mut(index), Packet::read(bytes)) else { return false };
+        if packet.payload_type != stream.payload_type {
+            return false;
+        }
+        let Some(lost) = stream.advance(&packet, arrived) else { return true };
+        self.has_lost |= lost;
+        // A header that is wrong about one stream is right about another only by chance.
+        if stream.announced.is_none() {
+            self.streams.iter_mut().for_each(|stream| stream.announced = None);
+        }
+        self.correct();
+        let Some(reader) = &mut self.reader else {
+            self.out.extend_from_slice(packet.payload);
+            return true;
+        };
+        let time = self.streams[index].time(packet.stamp).unwrap_or(0);
+        reader.push(index, RtpPacket { time, ends: packet.has_marker, lost, payload: packet.payload });
+        while let Some(event) = reader.next() {
+            self.muxer.write(&mut self.out, event);
+        }
+        true
+    }
+
+    /// The MPEG-TS for the packets so far.
+    pub fn output(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.out)
+    }
+
+    /// Whether packets were missing.
+    #[must_use]
+    pub const fn has_lost(&self) -> bool {
+        self.has_lost
+    }
+
+    /// Delays the stream that the sender reports show to be early. A step back would overlap what was written.
+    fn correct(&mut self) {
+        let [first, second] = &mut self.streams[..] else { return };
+        let wall_at_zero =
+            |stream: &Stream| stream.report.and_then(|(wall, stamp)| wall.checked_sub(stream.time(stamp)?));
+        let (false, Some(one), Some(other)) = (self.is_corrected, wall_at_zero(first), wall_at_zero(second)) else {
+            return;
+        };
+        self.is_corrected = true;
+        if (CORRECTION_MIN..DOUBT).contains(&one.abs_diff(other)) {
+            let early = if one > other { first } else { second };
+            early.origin = early.origin.saturating_add_unsigned(one.abs_diff(other));
+        }
+    }
+}
+
+impl Stream {
+    /// Notes a packet. Tells whether some are missing before it; `None` if it is late.
+    fn advance(&mut self, packet: &Packet<'_>, arrived: Duration) -> Option<bool> {
+        let Some((sequence, stamp, units)) = self.last else {
+            let arrived = i64::try_from(arrived.as_micros() * 9 / 100).unwrap_or(0);
+            let origin = |stamp| self.ticks(since(stamp, packet.stamp));
+            let announced = self.announced.filter(|stamp| origin(*stamp).abs_diff(arrived) < DOUBT);
+            (self.origin, self.announced) = (announced.map_or(arrived, origin), announced);
+            self.last = Some((packet.sequence, packet.stamp, 0));
+            return Some(false);
+        };
+        if sequence.wrapping_sub(packet.sequence) <= LATE_MAX {
+            return None;
+        }
+        self.last = Some((packet.sequence, packet.stamp, units.saturating_add(since(stamp, packet.stamp))));
+        Some(packet.sequence != sequence.wrapping_add(1))
+    }
+
+    /// The time of a stamp near the newest one, in ticks.
+    fn time(&self, stamp: u32) -> Option<i64> {
+        let (_, last, units) = self.last?;
+        self.origin.checked_add(self.ticks(units.checked_add(since(last, stamp))?))
+    }
+
+    fn ticks(&self, units: i64) -> i64 {
+        i64::try_from(i128::from(units) * i128::from(TICKS_PER_S) / i128::from(self.rate)).unwrap_or(0)
+    }
+}
+
+/// The units from one time stamp to another that is near.
+fn since(from: u32, to: u32) -> i64 {
+    (to.wrapping_sub(from) as i32).into()
+}

@@ -1,0 +1,97 @@
+//! One program out of a multiplex of MPEG-TS. Television calls a program a service.
+
+use super::{
+    fields::u16_at,
+    packets::{self, PROBE_BYTES, Packets},
+    psi::{self, PAT, PMT, Sections},
+    ts::{PACKET_BYTES, Packet, SYNC},
+};
+
+/// Why a service cannot be taken out of a stream.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ServiceError {
+    /// The stream has no packets.
+    #[error("it is no MPEG-TS, and has no services")]
+    Container,
+    /// The first table lists these numbers alone.
+    #[error("it has no such service, but {}", .0.iter().map(u16::to_string).collect::<Vec<_>>().join(", "))]
+    Unknown(Vec<u16>),
+}
+
+/// Filter that passes the packets of one service, and an association table that lists this service alone.
+#[derive(Debug, Default)]
+pub struct Service {
+    number: u16,
+    /// The beginning, until the distance of its packets is known.
+    begun: Vec<u8>,
+    packets: Option<Packets>,
+    pat: Sections,
+    pmt: Sections,
+    pmt_pid: Option<u16>,
+    /// The PIDs of its streams and of its clock.
+    pids: Vec<u16>,
+    counter: u8,
+}
+
+impl Service {
+    /// A filter for the service with this number.
+    #[must_use]
+    pub fn new(number: u16) -> Self {
+        Self { number, ..Self::default() }
+    }
+
+    /// Takes the next bytes, and gives the packets of the service.
+    ///
+    /// # Errors
+    /// [`ServiceError`].
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<u8>, ServiceError> {
+        match &mut self.packets {
+            Some(packets) => packets.push(bytes),
+            None => {
+                self.begun.extend_from_slice(bytes);
+                if self.begun.len() >= PROBE_BYTES {
+                    let begun = std::mem::take(&mut self.begun);
+                    self.packets
+                        .insert(Packets::new(packets::stride(&begun).ok_or(ServiceError::Container)?))
+                        .push(&begun);
+                }
+            }
+        }
+        let mut out = Vec::new();
+        while let Some(bytes) = self.packets.as_mut().and_then(Packets::next) {
+            let Some(packet) = Packet::read(&bytes) else { continue };
+            if packet.pid == 0 {
+                self.association(&packet, &mut out)?;
+            } else if Some(packet.pid) == self.pmt_pid {
+                let map = self.pmt.push(packet.begins, packet.payload, PMT);
+                if let Some(map) = map.filter(|map| u16_at(map, 3) == Some(self.number)) {
+                    let clock = u16_at(&map, 8).map(|pid| pid & 0x1FFF).filter(|pid| *pid != 0x1FFF);
+                    self.pids = psi::streams(&map).map(|entry| entry.pid).chain(clock).collect();
+                }
+                out.extend_from_slice(&bytes);
+            } else if self.pids.contains(&packet.pid) {
+                out.extend_from_slice(&bytes);
+            }
+        }
+        Ok(out)
+    }
+
+    fn association(&mut self, packet: &Packet<'_>, out: &mut Vec<u8>) -> Result<(), ServiceError> {
+        let Some(table) = self.pat.push(packet.begins, packet.payload, PAT) else { return Ok(()) };
+        let found = psi::services(&table).find(|(number, _)| *number == self.number);
+        // A service that was there may come back.
+        let pid = found.map(|(_, pid)| pid).or(self.pmt_pid);
+        let pid =
+            pid.ok_or_else(|| ServiceError::Unknown(psi::services(&table).map(|(number, _)| number).collect()))?;
+        let begin = out.len();
+        out.extend([SYNC, 0x40, 0, 0x10 | self.counter, 0]);
+        out.extend(psi::section(
+            PAT,
+            table[5] >> 1 & 0x1F,
+            &[self.number.to_be_bytes(), (0xE000 | pid).to_be_bytes()].concat(),
+        ));
+        out.resize(begin + PACKET_BYTES, 0xFF);
+        (self.pmt_pid, self.counter) = (Some(pid), (self.counter + 1) & 0xF);
+        Ok(())
+    }
+}
