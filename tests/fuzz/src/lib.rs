@@ -12,4 +12,4 @@ pub use library::{catalog, index, journal, manifest, titles, unpack, wire};
 pub use machines::{mesh, serve, streams};
 pub use mdns::mdns;
 pub use media::media;
-pub use remux::{remux, rtmp};
+pub use remux::{remux, rtmp, rtsp, viewers};

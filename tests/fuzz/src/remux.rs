@@ -1,5 +1,11 @@
 //! What the doors for video take from outside.
 
+use std::{io::Cursor, time::Duration};
+
+use banyan_media::unstable::{
+    Converter, Follower, Playback, Segments, Service, Survey,
+    rtsp::{Description, Message, Messages, Receiver, without_rtp},
+};
 use banyan_node::{
     media::remux::{Event, Mp4Writer, Reader, Sample, Timeline, TsWriter},
     rtmp::Session,
@@ -37,6 +43,60 @@ fn write(mp4: &mut Mp4Writer, ts: &mut TsWriter, sample: &Sample) {
     let mut packets = Vec::new();
     ts.write(&mut packets, sample);
     assert_eq!(packets.len() % 188, 0);
+}
+
+/// A track on its way to viewers, with gaps, pauses and restarts, and the same bytes as a file that is played.
+pub fn viewers(data: &[u8]) {
+    let Some((step, data)) = data.split_first() else { return };
+    let (mut converters, mut out) = ([Converter::to_mp4(), Converter::to_ts()], [Vec::new(), Vec::new()]);
+    let (mut follower, mut segments) = (Follower::default(), Segments::new(0));
+    let (mut service, mut survey) = (Service::new(1), Survey::default());
+    for read in data.chunks(16 * (usize::from(*step) + 1)) {
+        for (converter, out) in converters.iter_mut().zip(&mut out) {
+            let _ = converter.push(out, read);
+            match read[0] {
+                0xF0 => converter.lose(),
+                0xF1 => converter.restart(out),
+                0xF2 => drop(converter.flush(out)),
+                _ => {}
+            }
+        }
+        let _ = (follower.push(read), service.push(read), survey.push(read));
+        segments.take_from(&mut follower);
+        assert!(segments.playlist("", "").starts_with("#EXTM3U"));
+    }
+    assert_eq!(out[1].len() % 188, 0);
+    if let Ok(mut playback) = Playback::new(Cursor::new(data)) {
+        let dues: Vec<Duration> = (0..64).map_while(|_| Some(playback.next_part().ok()??.0)).collect();
+        assert!(dues.is_sorted());
+    }
+}
+
+/// All that a camera sends on a connection of RTSP. Each answer is taken for its description.
+pub fn rtsp(data: &[u8]) {
+    let Some((step, data)) = data.split_first() else { return };
+    let (mut messages, mut receiver) = (Messages::default(), None);
+    for (at, read) in (0..).zip(data.chunks(usize::from(*step) + 1)) {
+        messages.push(read);
+        while let Ok(Some(message)) = messages.next_message() {
+            match (message, &mut receiver) {
+                (Message::Response(response), receiver) => {
+                    *receiver = Description::read(&response.body).ok().map(|found| Receiver::new(&found));
+                    receiver.iter_mut().for_each(|new| new.announce(response.header("rtp-info").unwrap_or_default()));
+                }
+                (Message::Packet(channel, packet), Some(receiver)) => {
+                    assert!(without_rtp(&packet).len() <= packet.len());
+                    if channel % 2 == 0 {
+                        receiver.packet(usize::from(channel / 2), &packet, Duration::from_millis(at));
+                    } else {
+                        receiver.report(usize::from(channel / 2), &packet);
+                    }
+                    let _ = receiver.output();
+                }
+                (Message::Packet(..), None) => {}
+            }
+        }
+    }
 }
 
 /// An encoder that pushes by RTMP, behind the handshake.

@@ -86,6 +86,11 @@ impl Mp4Reader {
         self.earliest(|place| place.sample.time).and_then(|track| self.tracks[track].take_indexed(track))
     }
 
+    /// Forgets the rest of a track's index.
+    pub(super) fn end_index(&mut self, track: usize) {
+        self.tracks[track].end_index();
+    }
+
     /// Takes the data of a sample.
     pub(super) fn take(&mut self, place: Place, data: Bytes) {
         self.tracks[place.track].take(&mut self.gather, Sample { data, ..place.sample });
@@ -171,6 +176,8 @@ impl Mp4Reader {
         }
         self.skip_to = self.position + data.len() as u64;
         match indexed {
+            // A broken index may promise millions of samples in bytes that have passed.
+            Some(track) if offset < self.position => self.end_index(track),
             Some(track) => {
                 self.tracks[track].take_indexed(track).into_iter().for_each(|place| self.take(place, data.clone()))
             }

@@ -193,12 +193,16 @@ impl Source {
     fn read(&mut self, file: &mut (impl Read + Seek)) -> io::Result<bool> {
         if let Self::Mp4(reader, indexed @ (Indexed::Alone | Indexed::Before(_))) = self {
             if let Some(place) = reader.next_in_time() {
-                let is_readable = place.length <= SAMPLE_BYTES_MAX && i64::try_from(place.offset).is_ok();
-                let data = if is_readable { read_at(file, place.offset, place.length)? } else { Vec::new() };
+                let length = place.length.min(SAMPLE_BYTES_MAX);
+                let is_readable = i64::try_from(place.offset).is_ok();
+                let data = if is_readable { read_at(file, place.offset, length)? } else { Vec::new() };
                 if data.len() == place.length {
                     reader.take(place, data.into());
+                } else if data.len() == length {
+                    reader.gather.leave_out("pictures of more than 8 MiB");
                 } else {
-                    reader.gather.leave_out("frames that are too large or not where the index says");
+                    reader.gather.leave_out("the end of the file, which is cut off");
+                    reader.end_index(place.track);
                 }
                 return Ok(true);
             }
