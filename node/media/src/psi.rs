@@ -100,10 +100,13 @@ pub(super) fn services(pat: &[u8]) -> impl Iterator<Item = (u16, u16)> {
 pub(super) fn streams(pmt: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     let described = u16_at(pmt, 10).map_or(0, |length| usize::from(length & 0x0FFF));
     let mut rest = entries(pmt, 12 + described);
+    let is_disc = pmt.get(12..12 + described).and_then(registration) == Some(b"HDMV");
     std::iter::from_fn(move || {
         let (stream_type, pid, length) = (u8_at(rest, 0)?, u16_at(rest, 1)? & 0x1FFF, u16_at(rest, 3)?);
         let (entry, behind) = rest.split_at((5 + usize::from(length & 0x0FFF)).min(rest.len()));
         rest = behind;
+        // On discs 0x86 is a kind of DTS, as 0x85 is. Elsewhere it is cues for advertising.
+        let stream_type = if is_disc && stream_type == 0x86 { 0x85 } else { stream_type };
         Some(Entry { stream_type, pid, descriptors: &entry[5..] })
     })
 }
@@ -173,9 +176,8 @@ fn sound(stream_type: u8, descriptors: &[u8]) -> Option<&'static str> {
         (0x84 | 0x87, _) | (0x06, Some(b"EAC3")) => "E-AC-3 sound",
         _ if has(0x6A) => "AC-3 sound",
         _ if has(0x7A) => "E-AC-3 sound",
-        // Cues for advertising (SCTE 35).
-        (0x86, _) => return None,
-        (0x1C | 0x2D | 0x80..=0x91, _) | (0x06, Some(b"BSSD" | b"AC-4" | [b'D', b'T', b'S', _])) => OTHER_SOUND,
+        (0x1C | 0x2D | 0x80..=0x85 | 0x8A | 0xA1 | 0xA2, _)
+        | (0x06, Some(b"BSSD" | b"AC-4" | [b'D', b'T', b'S', _])) => OTHER_SOUND,
         _ if has(0x7B) || has(0x7C) => OTHER_SOUND,
         _ => return None,
     })

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, fmt::Write};
 use bytes::Bytes;
 
 use crate::remux::{
-    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look,
+    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look, mp3::is_mp3,
 };
 
 /// Segments from one key frame to another are at least so long, in ticks.
@@ -287,11 +287,12 @@ impl Segments {
 }
 
 impl Writer {
-    /// Old televisions know MPEG-TS alone, and players of Apple's know H.264 and AAC alone in it. Browsers turn a picture
+    /// Old televisions know MPEG-TS alone, and players of Apple's know H.264, AAC and MP3 alone in it. Browsers turn a picture
     /// only in MP4. A playlist cannot go back from MP4, since its header holds for all later segments.
     fn new(before: Option<Self>, streams: Streams, look: Look, number: u64) -> Self {
         let fits = |kind, codec| streams.of(kind).is_none_or(|stream| stream.codec == codec);
-        let is_plain = fits(Kind::Video, Codec::H264) && fits(Kind::Sound, Codec::Aac) && look.turns == 0;
+        let has_plain_sound = fits(Kind::Sound, Codec::Aac) || streams.sound.as_ref().is_some_and(is_mp3);
+        let is_plain = fits(Kind::Video, Codec::H264) && has_plain_sound && look.turns == 0;
         match before {
             Some(Self::Ts(mut writer)) if is_plain => {
                 writer.change(streams);

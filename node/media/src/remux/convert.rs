@@ -2,7 +2,7 @@
 
 use super::{
     super::{HEADER_BYTES_MAX, packets::Packets},
-    Codec, Event, Kind, Mp4Writer, RemuxError, Sample, TsWriter,
+    Event, Kind, Mp4Writer, RemuxError, Sample, TsWriter,
     follower::{Follower, Unplayable},
     look::Look,
 };
@@ -137,8 +137,8 @@ impl Converter {
                 (Writer::Ts { passage: Passage::AsItIs(_), .. }, Event::Sample(_)) => {}
                 (Writer::Ts { writer, left_out, .. }, Event::Streams(streams)) => {
                     let all = [(&streams.video, "video"), (&streams.sound, "sound")];
-                    let all = all.into_iter().filter_map(|(stream, name)| Some((stream.as_ref()?.codec, name)));
-                    let (others, known): (Vec<_>, Vec<_>) = all.partition(|(codec, _)| *codec == Codec::Other);
+                    let all = all.into_iter().filter_map(|(stream, name)| Some((stream.as_ref()?.fits_ts(), name)));
+                    let (others, known): (Vec<_>, Vec<_>) = all.partition(|(fits, _)| !fits);
                     if known.is_empty() {
                         return Err(RemuxError::Codecs.into());
                     }

@@ -1,4 +1,4 @@
-//! Takes H.264, H.265, AAC and Opus out of FLV, and out of the messages of RTMP, which are the bodies of its tags.
+//! Takes H.264, H.265, AAC, Opus and MP3 out of FLV, and out of the messages of RTMP, which are the bodies of its tags.
 //!
 //! Enhanced RTMP names codecs by four letters, and may carry several tracks of a kind. Track 0 is taken.
 
@@ -8,7 +8,7 @@ use super::{
     super::{fields::u32_at, nal},
     Event, Kind, SAMPLE_BYTES_MAX, Sample, aac,
     gather::Gather,
-    opus,
+    mp3, opus,
     pictures::{self, Pictures},
     rescale, sound_sample,
 };
@@ -26,6 +26,7 @@ const FRAMES_WITHOUT_DELAY: u8 = 3;
 pub struct FlvReader {
     held: BytesMut,
     pictures: Option<Pictures>,
+    mp3: mp3::Frames,
     /// The last picture, until it is known how long it is. Its duration is that of the one before it.
     before: Option<Sample>,
     pub(super) gather: Gather,
@@ -37,8 +38,8 @@ pub enum FlvError {
     /// Its video is neither H.264 nor H.265.
     #[error("the video is neither H.264 nor H.265")]
     Video,
-    /// Its sound is neither AAC nor Opus.
-    #[error("the sound is neither AAC nor Opus")]
+    /// Its sound is no AAC, Opus or MP3.
+    #[error("the sound is no AAC, Opus or MP3")]
     Sound,
     /// It is too short, or its configuration is broken.
     #[error("a part of the stream is broken")]
@@ -88,6 +89,7 @@ impl FlvReader {
     pub(super) fn lose(&mut self) {
         self.flush();
         self.held.clear();
+        self.mp3.lose();
         self.pictures.iter_mut().for_each(Pictures::lose);
     }
 
@@ -118,11 +120,16 @@ impl FlvReader {
                 Some(None) => return self.refuse(FlvError::Sound, "further sound").or(Ok(())),
                 None => return self.refuse(FlvError::Broken, "broken messages"),
             },
-            (2 | 14, _) => return self.refuse(FlvError::Sound, "MP3 sound"),
+            (2 | 14, _) => (*b".mp3", FRAMES, rest),
             (7 | 8, _) => return self.refuse(FlvError::Sound, "G.711 sound"),
             _ => return self.refuse(FlvError::Sound, "sound of another codec"),
         };
         let (samples, rate) = match (&name, packet) {
+            (b".mp3", FRAMES) => {
+                self.mp3.stamp(ticks(time_ms));
+                self.mp3.push(&mut self.gather, data);
+                return Ok(());
+            }
             // ffmpeg sends an empty configuration first if its source has none.
             (b"mp4a" | b"Opus", _) if data.is_empty() => return Ok(()),
             (b"mp4a" | b"Opus", CONFIGURATION) => {
@@ -137,7 +144,7 @@ impl FlvReader {
             }
             (b"mp4a", FRAMES) => (aac::FRAME_SAMPLES, self.gather.rate().unwrap_or(48_000)),
             (b"Opus", FRAMES) => (opus::samples(data), opus::RATE),
-            (b"mp4a" | b"Opus", _) => return Ok(()),
+            (b"mp4a" | b"Opus" | b".mp3", _) => return Ok(()),
             _ => return self.refuse(FlvError::Sound, "sound of another codec"),
         };
         self.gather.sample(sound_sample(ticks(time_ms), rescale(samples.into(), rate, 90_000), data));

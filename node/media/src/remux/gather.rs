@@ -78,6 +78,12 @@ impl Gather {
         }
     }
 
+    /// Leaves out a stream that was expected, and waits for it no longer.
+    pub(super) fn give_up(&mut self, kind: Kind, name: &str) {
+        self.leave_out(name);
+        self.expects.iter_mut().for_each(|kinds| kinds.retain(|expected| *expected != kind));
+    }
+
     /// The names of what was left out, each once, in the order in which it was met.
     pub(super) fn left_out(&self) -> &[String] {
         &self.left_out

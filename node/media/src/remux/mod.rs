@@ -19,6 +19,7 @@ mod gather;
 mod h264;
 mod h265;
 pub(crate) mod look;
+pub(crate) mod mp3;
 mod mp4_in;
 mod mp4_out;
 mod mp4_samples;
@@ -84,7 +85,7 @@ pub enum Codec {
     Aac,
     /// Opus. The configuration is the content of a `dOps` box.
     Opus,
-    /// Another one, from MP4. The configuration is its whole sample entry; it can only go into MP4 again.
+    /// Another one. The configuration is its whole sample entry of MP4; but for MP3 it can only go into MP4.
     Other,
 }
 
@@ -163,6 +164,13 @@ impl Container {
     }
 }
 
+impl Stream {
+    /// Whether MPEG-TS can carry it.
+    fn fits_ts(&self) -> bool {
+        self.codec != Codec::Other || mp3::is_mp3(self)
+    }
+}
+
 impl Streams {
     /// The stream of a kind.
     #[must_use]
@@ -183,7 +191,7 @@ impl Streams {
     /// Whether MPEG-TS can carry them all.
     #[must_use]
     pub fn fit_ts(&self) -> bool {
-        [&self.video, &self.sound].into_iter().flatten().all(|stream| stream.codec != Codec::Other)
+        [&self.video, &self.sound].into_iter().flatten().all(Stream::fits_ts)
     }
 }
 

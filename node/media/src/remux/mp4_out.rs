@@ -263,7 +263,7 @@ fn put_descriptors(out: &mut Vec<u8>, config: &[u8]) {
     out.put_slice(&[6, 1, 2]);
 }
 
-fn put_box(out: &mut Vec<u8>, kind: &[u8; 4], content: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put_box(out: &mut Vec<u8>, kind: &[u8; 4], content: impl FnOnce(&mut Vec<u8>)) {
     let begin = out.len();
     out.put_u32(0);
     out.put_slice(kind);

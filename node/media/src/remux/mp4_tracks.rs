@@ -81,7 +81,7 @@ impl Track {
 
     /// Whether its codec goes into every container.
     pub(super) fn is_known(&self) -> bool {
-        !matches!(&self.coding, Coding::Plain(_, stream) if stream.codec == Codec::Other)
+        !matches!(&self.coding, Coding::Plain(_, stream) if !stream.fits_ts())
     }
 
     /// Whether the header of a fragment's part names this track.
@@ -206,8 +206,14 @@ fn shift(elst: &[u8], scale: u32, movie_scale: u32) -> i64 {
     shift
 }
 
-/// The configuration of AAC in its descriptors.
+/// The configuration of AAC in its descriptors. Other codecs have such descriptors too.
 fn decoder_config(esds: &Bytes) -> Option<Bytes> {
+    let is_aac = matches!(descriptor(esds, 4)?.first(), Some(0x40 | 0x66..=0x68));
+    descriptor(esds, 5).filter(|_| is_aac).map(|config| esds.slice_ref(config))
+}
+
+/// The content of the descriptor with a tag, as far as it is there (ISO/IEC 14496-1, 7.2.6).
+pub(super) fn descriptor(esds: &[u8], wanted: u8) -> Option<&[u8]> {
     let mut rest = esds.get(4..)?;
     loop {
         let (tag, behind) = rest.split_first()?;
@@ -221,6 +227,7 @@ fn decoder_config(esds: &Bytes) -> Option<Bytes> {
             }
         }
         rest = match tag {
+            _ if *tag == wanted => return Some(&rest[..length.min(rest.len())]),
             3 => {
                 let options = *rest.get(2)?;
                 let name = if options & 0x40 != 0 { 1 + usize::from(*rest.get(3)?) } else { 0 };
@@ -228,10 +235,7 @@ fn decoder_config(esds: &Bytes) -> Option<Bytes> {
                     3 + if options & 0x80 != 0 { 2 } else { 0 } + name + if options & 0x20 != 0 { 2 } else { 0 }..,
                 )?
             }
-            // Other codecs have such descriptors too.
-            4 if !matches!(rest.first(), Some(0x40 | 0x66..=0x68)) => return None,
             4 => rest.get(13..)?,
-            5 => return rest.get(..length).map(|config| esds.slice_ref(config)),
             _ => rest.get(length..)?,
         };
     }

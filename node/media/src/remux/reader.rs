@@ -57,11 +57,11 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether some of the video and sound cannot be taken out of MPEG-TS. `None` while that is unknown.
+    /// Whether some of the video and sound may not be taken out of MPEG-TS. `None` while that is unknown.
     #[must_use]
     pub fn leaves_out(&self) -> Option<bool> {
         match self.container.as_ref()? {
-            Inner::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0),
+            Inner::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0 || reader.has_mpeg_sound()),
             Inner::Mp4(_) | Inner::Flv(_) => Some(false),
         }
     }

@@ -1,4 +1,4 @@
-//! Takes H.264, H.265, AAC and Opus out of MPEG-TS (ISO/IEC 13818-1).
+//! Takes H.264, H.265, AAC, Opus and MP3 out of MPEG-TS (ISO/IEC 13818-1).
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use super::{
     aac::Adts,
     access::Stamp,
     gather::Gather,
-    opus,
+    mp3, opus,
     pictures::Pictures,
     programs::Programs,
     rescale, sound_sample,
@@ -59,6 +59,7 @@ struct Elementary {
 enum Coding {
     Video(Box<Pictures>),
     Aac(Adts),
+    Mp3(mp3::Frames),
     Opus { stream: Stream, held: Vec<u8>, next: Option<i64> },
 }
 
@@ -83,9 +84,16 @@ impl TsReader {
         }
     }
 
-    /// How many streams are taken, and how many left out.
+    /// How many streams are taken, and how many left out. MPEG sound is left out once its frames are no MP3.
     pub(super) fn counts(&self) -> Option<(usize, usize)> {
-        Some((self.streams.len(), self.left_out?))
+        let is_mp2 = |stream: &&Elementary| matches!(&stream.coding, Coding::Mp3(frames) if frames.is_other_layer);
+        let mp2 = self.streams.iter().filter(is_mp2).count();
+        Some((self.streams.len() - mp2, self.left_out? + mp2))
+    }
+
+    /// Whether there is MPEG sound, whose layer the tables do not say.
+    pub(super) fn has_mpeg_sound(&self) -> bool {
+        self.streams.iter().any(|stream| matches!(stream.coding, Coding::Mp3(_)))
     }
 
     pub(super) fn lose(&mut self) {
@@ -131,7 +139,10 @@ impl TsReader {
     fn map(&mut self, section: &[u8]) {
         let mut before = std::mem::take(&mut self.streams);
         let mut left_out = 0;
-        for entry in psi::streams(section) {
+        // MPEG sound may turn out to be MP2, so other sound goes first.
+        let mut entries: Vec<Entry<'_>> = psi::streams(section).collect();
+        entries.sort_by_key(|entry| matches!(entry.stream_type, 0x03 | 0x04));
+        for entry in entries {
             let Some(name) = psi::name(entry.stream_type, entry.descriptors) else { continue };
             let coding = Coding::of(&entry);
             let is_further = |coding: &Coding| self.streams.iter().any(|stream| stream.coding.kind() == coding.kind());
@@ -225,6 +236,7 @@ impl Coding {
     fn of(entry: &Entry<'_>) -> Option<Self> {
         match (psi::video(entry.stream_type, entry.descriptors), entry.stream_type) {
             (Some(psi::Video::Nal(codec)), _) => Some(Self::Video(Box::new(Pictures::new(codec)))),
+            (None, 0x03 | 0x04) => Some(Self::Mp3(mp3::Frames::default())),
             (None, 0x0F) => Some(Self::Aac(Adts::default())),
             (None, 0x06) if psi::registration(entry.descriptors) == Some(b"Opus") => {
                 // An extension descriptor says how many channels there are.
@@ -239,7 +251,7 @@ impl Coding {
     const fn kind(&self) -> Kind {
         match self {
             Self::Video(_) => Kind::Video,
-            Self::Aac(_) | Self::Opus { .. } => Kind::Sound,
+            Self::Aac(_) | Self::Mp3(_) | Self::Opus { .. } => Kind::Sound,
         }
     }
 
@@ -247,6 +259,7 @@ impl Coding {
         match self {
             Self::Video(pictures) => pictures.stamp(stamp),
             Self::Aac(frames) => frames.stamp(stamp.shown),
+            Self::Mp3(frames) => frames.stamp(stamp.shown),
             Self::Opus { held, next, .. } => (*held, *next) = (Vec::new(), Some(stamp.shown)),
         }
     }
@@ -255,6 +268,7 @@ impl Coding {
         match self {
             Self::Video(pictures) => pictures.push(gather, data),
             Self::Aac(frames) => frames.push(gather, data),
+            Self::Mp3(frames) => frames.push(gather, data),
             Self::Opus { stream, held, next: Some(next) } if held.len() < OPUS_BYTES_MAX => {
                 held.extend_from_slice(data);
                 let mut rest = &held[..];
@@ -274,6 +288,7 @@ impl Coding {
         match self {
             Self::Video(pictures) => pictures.drop_picture(),
             Self::Aac(frames) => frames.lose(),
+            Self::Mp3(frames) => frames.lose(),
             Self::Opus { next, .. } => *next = None,
         }
     }

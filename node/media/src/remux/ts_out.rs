@@ -1,4 +1,4 @@
-//! Puts H.264, H.265, AAC and Opus into MPEG-TS (ISO/IEC 13818-1).
+//! Puts H.264, H.265, AAC, Opus and MP3 into MPEG-TS (ISO/IEC 13818-1).
 
 use bytes::{BufMut, Bytes};
 
@@ -45,7 +45,7 @@ impl TsWriter {
     #[must_use]
     pub fn new(mut streams: Streams) -> Self {
         for kind in [Kind::Video, Kind::Sound] {
-            streams.of_mut(kind).take_if(|stream| stream.codec == Codec::Other);
+            streams.of_mut(kind).take_if(|stream| !stream.fits_ts());
         }
         Self { streams, counters: [0; 4], tables: None, version: 0, look: Look::default() }
     }
@@ -105,9 +105,8 @@ impl TsWriter {
                 Codec::H264 => (0x1B, Vec::new()),
                 Codec::H265 => (0x24, Vec::new()),
                 Codec::Aac => (0x0F, Vec::new()),
-                Codec::Opus | Codec::Other => {
-                    (0x06, [b"\x05\x04Opus\x7F\x02\x80".as_slice(), &[stream.channels as u8]].concat())
-                }
+                Codec::Other => (0x03, Vec::new()),
+                Codec::Opus => (0x06, [b"\x05\x04Opus\x7F\x02\x80".as_slice(), &[stream.channels as u8]].concat()),
             };
             map.push(kind);
             map.put_u16(0xE000 | pid);
@@ -131,7 +130,7 @@ fn payload(stream: &Stream, look: Look, sample: &Sample) -> Option<(u8, Bytes)> 
         }
         Codec::Aac => (0xC0, aac::with_head(&stream.config, &sample.data)?.into()),
         Codec::Opus => (0xBD, opus::with_head(&sample.data).into()),
-        Codec::Other => return None,
+        Codec::Other => (0xC0, sample.data.clone()),
     })
 }
 

@@ -37,7 +37,7 @@ class Viewer extends Watch {
   }
 
   notice() {
-    if (this.since && performance.now() - this.since > AGAIN_MS) this.sum.textContent = 'No picture at the moment';
+    if (this.isQuietFor(AGAIN_MS)) this.sum.textContent = 'No picture at the moment';
   }
 }
 

@@ -88,6 +88,9 @@ function isTransportStream(data) {
 const BOXES = ['ftyp', 'styp', 'moov', 'moof', 'mdat', 'sidx', 'emsg', 'prft', 'free'];
 const boxAt = (data, at) => data.length >= at + 8 && BOXES.includes(ascii(data, at + 4, 4));
 
+/** The name of MP3 in MP4. Browsers differ in it. */
+const mp3 = () => ['mp4a.6B', 'mp4a.69'].find((name) => MediaSource.isTypeSupported(`audio/mp4; codecs="${name}"`)) ?? 'mp3';
+
 /** The codecs that the beginning of an MP4 names. */
 export function codecs(moov) {
   const find = (name) => {
@@ -101,7 +104,9 @@ export function codecs(moov) {
   if (find('hvcC') >= 0) found.push('hvc1.1.6.L120.B0');
   if (find('av1C') >= 0) found.push('av01.0.08M.08');
   if (find('vpcC') >= 0) found.push('vp09.00.40.08');
-  if (find('mp4a') >= 0) found.push('mp4a.40.2');
+  // In the descriptors of MP3 its object type stands before the stream type of sound.
+  const descriptors = ascii(moov, find('esds'), 40);
+  if (find('mp4a') >= 0) found.push(/[\x69\x6b]\x15/.test(descriptors) && !descriptors.includes('\x40\x15') ? mp3() : 'mp4a.40.2');
   if (find('Opus') >= 0) found.push('opus');
   return found.join(',');
 }
@@ -332,9 +337,15 @@ export class Watch {
     return this.player.play(name, signal, () => this.count(0));
   }
 
+  /** Whether nothing has come for so long, and nothing is left to play. */
+  isQuietFor(ms) {
+    const plays = this.player?.video.readyState >= HTMLMediaElement.HAVE_FUTURE_DATA && this.player.end?.() > this.player.video.currentTime + 0.5;
+    return this.since && performance.now() - this.since > ms && !plays;
+  }
+
   /** Says so if nothing has come for a while: a camera may be starting again. */
   notice() {
-    if (this.since && performance.now() - this.since > QUIET_MS) {
+    if (this.isQuietFor(QUIET_MS)) {
       this.sum.textContent = `${this.kind} · nothing comes at the moment; it goes on by itself`;
     }
   }

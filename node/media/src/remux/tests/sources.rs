@@ -122,6 +122,20 @@ fn sound_of_dvb_passes_in_mpeg_ts_and_is_named_in_mp4() {
 }
 
 #[test]
+fn mp3_goes_through_every_container_and_mp2_is_named() {
+    let flv = include_bytes!("../../../../tests/media/h264-mp3.flv");
+    let sound = coded(&followed(flv).0, Kind::Sound);
+    assert!(sound.len() > 110, "three seconds in frames of 26 ms");
+    let mut ts = converted(Converter::to_ts(), &converted(Converter::to_mp4(), flv).0).0;
+    let (mp4, left_out) = converted(Converter::to_mp4(), &ts);
+    assert!(coded(&followed(&mp4).0, Kind::Sound) == sound && left_out.is_empty());
+    let first = ts.windows(8).position(|bytes| *bytes == sound[0].1[..8]).expect("it is there");
+    ts[first + 1] ^= 0b110;
+    let (mp4, left_out) = converted(Converter::to_mp4(), &ts);
+    assert!(followed(&mp4).0.len() == 30 && left_out == ["MP2 sound"] && converted(Converter::to_ts(), &ts).0 == ts);
+}
+
+#[test]
 fn late_viewers_can_begin_in_mpeg_ts_with_longer_packets() {
     let camcorder: Vec<u8> = TS.chunks(188).flat_map(|packet| [&[0, 1, 2, 3], packet].concat()).collect();
     for stream in [&camcorder[..], &TS[100..]] {
