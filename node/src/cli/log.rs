@@ -21,8 +21,7 @@ pub(crate) enum LogFormat {
 }
 
 /// What is logged unless told otherwise.
-pub(super) const DEFAULT: &str =
-    "warn,libp2p_kad=error,retina=error,banyan_node=info,banyan_gossip=info,banyan_tree=info";
+pub(super) const DEFAULT: &str = "warn,libp2p_kad=error,banyan_node=info,banyan_gossip=info,banyan_tree=info";
 
 /// Words that people use for levels.
 const LEVELS: [(&str, &str); 21] = [
