@@ -12,7 +12,7 @@ use banyan_node::library::{
     sentinel::Title,
     store::StoreError,
     transaction::Cancel,
-    unpack::{Archives, Limits, ReadSeek, Sink, Source, SourceFile, Target, UnpackError, Unpacker},
+    unpack::{Archives, Installer, Limits, ReadSeek, Sink, Source, SourceFile, Target, UnpackError, Unpacker},
     wire::{Answer, Ask, Head},
 };
 
@@ -130,15 +130,21 @@ fn inside(path: &str) {
     assert!(!path.starts_with('/') && path.split('/').all(|part| part != ".."), "{path} leaves the folder");
 }
 
-/// Archives.
+/// Archives, as nodes install them: zip with each of its methods, and tar with each compression.
 pub fn unpack(data: &[u8]) {
     let limits = Limits { bytes_max: 1 << 20, entries_max: 100, ratio_max: 10 };
-    for name in ["a.zip", "a.tar.zst"] {
+    let attempt = |unpacker: &dyn Unpacker, name: &str| {
         let path = PackagePath::new(name).expect("a path");
         let file = [SourceFile { path, size: data.len() as u64, executable: false }];
         let (mut target, cancel) = (Nowhere::default(), Cancel::default());
         let mut sink = Sink::new(&mut target, limits, data.len() as u64, &cancel);
-        let _ = Archives::ALL.unpack(&Archive { file, bytes: data }, &mut sink);
+        let _ = unpacker.unpack(&Archive { file, bytes: data }, &mut sink);
         assert!(target.bytes <= limits.bytes_max);
+    };
+    for name in ["a.zip", "a.tar.zst"] {
+        attempt(&Archives::ALL, name);
+    }
+    for name in ["a.tar", "a.tar.gz", "a.tar.bz2", "a.tar.xz", "a.tzst"] {
+        attempt(&Installer::FULL, name);
     }
 }
