@@ -64,9 +64,8 @@ async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
     };
     let (code, text) = timeout(LIMIT, lines).await.expect("all are named");
     assert!(code == Some(9) && text.contains("1 of 3 nodes have notes.txt"), "{code:?}: {text}");
-    let place = at("taker/notes.txt").canonicalize().expect("it is there");
-    assert!(text.lines().any(|line| line.starts_with("taker") && line.trim_end().ends_with("notes.txt")), "{text}");
-    assert_eq!(fs::read_to_string(place.join("notes.txt")).expect("reads"), "hello");
+    let place = text.lines().find_map(|line| line.strip_prefix("taker")?.split_once("has it: "));
+    assert_eq!(fs::read_to_string(place.expect("it is named").1.trim_end()).expect("reads"), "hello");
     assert!(!at("closed/notes.txt").exists());
 
     // Names that a package keeps for itself arrive all the same.

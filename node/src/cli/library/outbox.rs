@@ -28,6 +28,8 @@ const FOLDER: &str = "package";
 pub(super) struct Outbox {
     dir: TempDir,
     title: Title,
+    /// The path in the package of what was given; empty if that is the package itself.
+    place: Vec<String>,
 }
 
 impl Outbox {
@@ -49,9 +51,9 @@ impl Outbox {
         let title = Title::read(&sentinel.as_bytes()[..sentinel.len().min(SENTINEL_BYTES_MAX)], FOLDER)
             .map_err(|error| Failure::usage(format!("{}: {error}", given.display()), "give it another name"))?;
         let dir = make_dir(&source).map_err(failed)?;
-        fill(&source, name, &dir.path().join(FOLDER), &sentinel).map_err(failed)?;
+        let place = fill(&source, name, &dir.path().join(FOLDER), &sentinel).map_err(failed)?;
         fs::write(dir.path().join(OUTBOX_MARKER), "").map_err(failed)?;
-        Ok(Self { dir, title })
+        Ok(Self { dir, title, place })
     }
 
     pub(super) fn root(&self) -> &Path {
@@ -60,6 +62,12 @@ impl Outbox {
 
     pub(super) const fn title(&self) -> &Title {
         &self.title
+    }
+
+    /// Where the file or folder is at a receiver, of any system, that has the package in `folder`.
+    pub(super) fn place_in(&self, folder: &str) -> String {
+        let separator = if folder.starts_with('/') { "/" } else { "\\" };
+        self.place.iter().fold(folder.to_owned(), |path, name| path + separator + name)
     }
 
     /// What names its package.
@@ -75,19 +83,22 @@ fn make_dir(source: &Path) -> io::Result<TempDir> {
     beside.map_or_else(|| within(&canonical(&std::env::temp_dir())?), Ok)
 }
 
-fn fill(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<()> {
+/// Returns the path of `source` in the package.
+fn fill(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<Vec<String>> {
     let is_taken =
         |name: &str| is_called(name, SENTINEL) || PackagePath::new(name).is_ok_and(|path| path.is_reserved());
     let holds_taken =
         source.is_dir() && fs::read_dir(source)?.flatten().any(|it| it.file_name().to_str().is_some_and(is_taken));
-    let place = match (source.is_dir() && !holds_taken, is_taken(name)) {
-        (true, _) => package.to_owned(),
-        (false, false) => package.join(name),
-        (false, true) => package.join("files").join(name),
+    let names = match (source.is_dir() && !holds_taken, is_taken(name)) {
+        (true, _) => vec![],
+        (false, false) => vec![name.to_owned()],
+        (false, true) => vec!["files".to_owned(), name.to_owned()],
     };
+    let place = names.iter().fold(package.to_owned(), |path, name| path.join(name));
     fs::create_dir_all(place.parent().unwrap_or(package))?;
     link(source, &place, 0)?;
-    fs::write(package.join(SENTINEL), sentinel)
+    fs::write(package.join(SENTINEL), sentinel)?;
+    Ok(names)
 }
 
 /// Gives `from`, and all that is in it, a second name below `to`. Copies what the disk cannot link.

@@ -68,11 +68,10 @@ pub(crate) async fn send(Send { path, to, show }: Send) -> Outcome {
         let _ = client.send::<JobView>(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await;
     }
     let _ = client.send::<LibraryView>(Method::DELETE, "/v1/library/roots", Some(&root)).await;
-    drop(outbox);
     let job = ended?;
     match show.format {
         Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(&job)))?,
-        format => shown(format, job.clone(), deliveries)?,
+        format => shown(format, job.clone(), |style, job| deliveries(style, job, |folder| outbox.place_in(folder)))?,
     }
     if job.state == "done" {
         return Ok(());

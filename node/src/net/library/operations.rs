@@ -98,8 +98,10 @@ impl Shared {
 
     /// Begins something with a package that is here.
     pub(super) fn operate(self: &Arc<Self>, kind: Kind, selector: &Selector) -> Result<JobView, LibraryError> {
-        let found = find(&lock(&self.state), selector, |version| {
-            matches!(version.here, Some(Holding::Complete | Holding::Installed))
+        let is_here = |version: &ListedVersion| matches!(version.here, Some(Holding::Complete | Holding::Installed));
+        let found = find(&lock(&self.state), selector, is_here).map_err(|error| match error {
+            LibraryError::NotFound(text) => LibraryError::NotFound(text + " on this node"),
+            error => error,
         })?;
         if kind == Kind::Uninstall && found.version.here != Some(Holding::Installed) {
             return Err(LibraryError::NotInstalled(found.name));

@@ -168,12 +168,12 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     text
 }
 
-/// What has come of a push at each target.
-pub(crate) fn deliveries(style: Style, job: &JobView) -> String {
+/// What has come of a push at each target. `place` finds what was sent in the package's folder there.
+pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> String) -> String {
     let row = |target: &SourceView| {
         let outcome = match target.state.split_once(": ").unwrap_or((&target.state, "")) {
             ("done", "") => "has it".to_owned(),
-            ("done", place) => format!("has it: {place}"),
+            ("done", folder) => format!("has it: {}", place(folder)),
             ("refused", "it has no library") => "has no library".to_owned(),
             ("refused", reason) => format!("refuses: {reason}"),
             ("lost", _) => "is gone".to_owned(),
