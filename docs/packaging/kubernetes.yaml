@@ -32,7 +32,7 @@ spec:
       labels:
         app: banyan
     spec:
-      terminationGracePeriodSeconds: 10
+      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

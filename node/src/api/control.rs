@@ -79,7 +79,7 @@ async fn join(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
 
 async fn leave(State(shared): State<Shared>, uri: Uri) -> Answer {
     query::none(&uri)?;
-    shared.node.shutdown().await;
+    shared.node.leave().await?;
     Ok(shown(Left { peer_id: shared.node.peer_id().to_string() }))
 }
 

@@ -172,6 +172,7 @@ impl From<NodeError> for ApiError {
             NodeError::Forbidden { .. } => {
                 (StatusCode::FORBIDDEN, "forbidden", "see the rules of this node with `banyan config show`")
             }
+            NodeError::NotHandedOver(_) => (StatusCode::BAD_GATEWAY, "partial", "publish it again"),
             NodeError::Shutdown => {
                 (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`")
             }

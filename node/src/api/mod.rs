@@ -25,7 +25,7 @@
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //! | `GET /v1/openapi.json` | all of this as an OpenAPI document |
 //! | `GET /v1/config` | the settings, and where each comes from |
-//! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=` | the body becomes the track |
+//! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=` | the body becomes the track |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
 //! | `GET /v1/library` | the [library](crate::views::library): what the mesh has |
 //! | `GET /v1/library/packages/{package}` | one package: name, name@version, or the first digits of its id |
@@ -44,6 +44,7 @@
 
 mod body;
 pub mod control;
+mod cut;
 mod error;
 mod events;
 pub mod framing;
@@ -63,6 +64,7 @@ mod page;
 mod password;
 mod publish;
 pub(crate) mod query;
+pub(crate) mod receivers;
 mod server;
 pub mod socket;
 pub mod subscribe;
@@ -73,7 +75,7 @@ use axum::{
     Json, Router,
     body::Body,
     extract::State,
-    http::{HeaderMap, Method, Uri, header},
+    http::{HeaderMap, Method, Uri, Version, header},
     response::{IntoResponse, Response},
     routing::{any, get},
 };
@@ -148,7 +150,14 @@ async fn describe(uri: Uri) -> Result<Response, ApiError> {
     Ok(Json(openapi::document()).into_response())
 }
 
-async fn track(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
+async fn track(
+    State(shared): State<Shared>,
+    method: Method,
+    uri: Uri,
+    version: Version,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
     let (track, action) = track_path::parse(uri.path())?;
     match (action, method) {
         (Action::Tree, Method::GET | Method::HEAD) => {
@@ -159,8 +168,12 @@ async fn track(State(shared): State<Shared>, method: Method, uri: Uri, body: Bod
             query::none(&uri)?;
             Ok(shown(shared.node.offload(&track).await?))
         }
-        (Action::Subscribe, Method::GET) => subscribe::subscribe(&shared.node, track, &uri).await,
-        (Action::Publish, Method::PUT | Method::POST) => Ok(publish::publish(&shared.node, track, &uri, body).await),
+        (Action::Subscribe, Method::GET) => {
+            subscribe::subscribe(&shared.node, track, &uri, cut::is_needed(version, &headers), body).await
+        }
+        (Action::Publish, Method::PUT | Method::POST) => {
+            Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
+        }
         (Action::Tree | Action::Offload | Action::Subscribe, _) => Ok(not_allowed("GET")),
         (Action::Publish, _) => Ok(not_allowed("PUT, POST")),
     }
@@ -168,6 +181,12 @@ async fn track(State(shared): State<Shared>, method: Method, uri: Uri, body: Bod
 
 fn shown(view: impl View) -> Response {
     Json(view.enveloped()).into_response()
+}
+
+/// Whether a header has this item in its list.
+fn lists(headers: &HeaderMap, name: header::HeaderName, item: &str) -> bool {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|found| found.trim().eq_ignore_ascii_case(item))
 }
 
 fn not_allowed(methods: &'static str) -> Response {

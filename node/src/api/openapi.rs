@@ -58,6 +58,8 @@ const ROUTES: &[Route] = &[
             ("mode", "live or reliable"),
             ("integrity", "signed or none"),
             ("object_size", "largest object of bytes framing, in bytes"),
+            ("receivers", "wait for so many nodes with a subscriber, and in the end until each has all"),
+            ("timeout", "how long to wait for them to come: 30s unless it is given"),
         ],
         Body::Bytes,
         View("banyan.published/v1"),
@@ -90,7 +92,7 @@ const ROUTES: &[Route] = &[
     (
         "get",
         "/v1/wait/{condition}",
-        "Answers when something is so: ready, peers=N or track=T",
+        "Answers when something is so: ready, peers=N, track=T or receivers=N@T",
         &[("timeout", "answer after so long at the latest: 5 or 5s, 500ms, 2m")],
         Nothing,
         View("banyan.waited/v1"),

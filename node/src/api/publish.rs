@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use axum::{
     Json,
     body::Body,
-    http::Uri,
+    http::{HeaderMap, Uri},
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
@@ -22,20 +22,21 @@ use super::{
     error::ApiError,
     framing::{self, Framing, FramingError, OBJECT_BYTES_DEFAULT},
     query,
+    receivers::Report,
     subscribe::{END_TRAILER, INTERRUPTED},
 };
 use crate::{
-    Node, PublishOptions, Publisher, media,
+    Node, Publisher, media,
     relay::{Mark, Mode},
-    views::{Published, View},
+    views::{Published, View, delivery::Delivered},
 };
 
 /// How long the rest of a body is read after it was refused, so that the client gets to read why.
 const DRAIN: Duration = Duration::from_secs(2);
 
 /// Publishes a request body.
-pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, mut body: Body) -> Response {
-    match run(node, track, uri, &mut body).await {
+pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &HeaderMap, mut body: Body) -> Response {
+    match run(node, track, uri, headers, &mut body).await {
         Ok(published) => Json(published.enveloped()).into_response(),
         Err(error) => {
             tokio::spawn(tokio::time::timeout(DRAIN, async move { while let Some(Ok(_)) = body.frame().await {} }));
@@ -44,27 +45,35 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, mut body: 
     }
 }
 
-async fn run(node: &Node, track: TrackName, uri: &Uri, body: &mut Body) -> Result<Published, ApiError> {
+async fn run(
+    node: &Node,
+    track: TrackName,
+    uri: &Uri,
+    headers: &HeaderMap,
+    body: &mut Body,
+) -> Result<Delivered, ApiError> {
     let arguments = query::publish(uri)?;
-    let options = PublishOptions { mode: arguments.mode, integrity: arguments.integrity };
+    let report = Report::new(&arguments, headers);
     // Also if this task is dropped, since the client has gone while an object waited.
-    let mut publisher = node.publish(track.clone(), options).await?.interrupt_on_drop();
+    let mut publisher = report.begin(node, &track, &arguments).await?.interrupt_on_drop();
     let mut published = Published { track: track.to_string(), epoch: publisher.epoch(), objects: 0, bytes: 0 };
     let mut source = Source::new(&arguments);
     let sent = async {
         send_body(&mut publisher, &mut source, body, &mut published).await?;
-        if source.may_come_back() {
-            publisher.pause().await?;
-        } else if source.failed {
-            publisher.interrupt();
-        } else {
-            publisher.finish().await?;
+        let pauses = source.may_come_back();
+        if !source.failed {
+            return report.end(publisher, pauses).await;
         }
-        Ok::<_, ApiError>(())
+        if pauses {
+            publisher.pause().await?;
+        } else {
+            publisher.interrupt();
+        }
+        Ok(None)
     };
     let sent = sent.await;
-    sent.map_err(|error| error.after(published.objects))?;
-    Ok(published)
+    let delivery = sent.map_err(|error| error.after(published.objects))?;
+    Ok(Delivered::new(published, delivery))
 }
 
 /// A body that is cut into objects.

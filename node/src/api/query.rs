@@ -10,6 +10,7 @@ use axum::{
 use super::{error::ApiError, framing::Framing};
 use crate::{
     From, Since,
+    mesh::unstable::RECEIVERS_MAX,
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
     text,
 };
@@ -28,6 +29,9 @@ pub(super) struct Publish {
     pub(super) integrity: Integrity,
     /// Largest object of `bytes` framing, if that is said.
     pub(super) object_bytes: Option<usize>,
+    /// Receivers to wait for, and for how long.
+    pub(super) receivers: Option<usize>,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// How to subscribe.
@@ -46,8 +50,14 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
         mode: Mode::default(),
         integrity: Integrity::default(),
         object_bytes: None,
+        receivers: None,
+        timeout: None,
     };
-    for (key, value) in pairs(uri)? {
+    let pairs = pairs(uri)?;
+    if pairs.iter().any(|(key, _)| key == "receivers") {
+        publish.mode = Mode::Reliable;
+    }
+    for (key, value) in pairs {
         match key.as_str() {
             "framing" => publish.framing = framing(&value)?,
             "mode" => publish.mode = parse_mode(&value).map_err(|error| bad(error, "mode=live or mode=reliable"))?,
@@ -59,7 +69,14 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
                 publish.object_bytes =
                     Some(parse_object_size(&value).map_err(|error| bad(error, "object_size=65536, for example"))?);
             }
-            _ => return Err(unknown(&key, "framing, mode, integrity and object_size")),
+            "receivers" => {
+                publish.receivers = Some(parse_receivers(&value).map_err(|error| bad(error, "receivers=3"))?)
+            }
+            "timeout" => {
+                publish.timeout =
+                    Some(parse_timeout(&value).map_err(|error| bad(error, "timeout=5, for five seconds"))?);
+            }
+            _ => return Err(unknown(&key, "framing, mode, integrity, object_size, receivers and timeout")),
         }
     }
     Ok(publish)
@@ -221,6 +238,12 @@ pub(crate) fn parse_object_size(text: &str) -> Result<usize, String> {
     })
 }
 
+/// A number of receivers, from 1 to as many as a table has rows.
+pub(crate) fn parse_receivers(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|count| (1..=RECEIVERS_MAX).contains(count));
+    count.ok_or_else(|| format!("{} is no number of receivers: it is 1 to {RECEIVERS_MAX}", quoted(text)))
+}
+
 /// A time of more than 0: `5` (seconds), `10s`, `500ms`, `2m`.
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIMEOUT_MAX);
@@ -255,7 +278,8 @@ mod tests {
     #[test]
     fn arguments_have_defaults() {
         let (mode, integrity) = (Mode::Live, Integrity::None);
-        let expected = Publish { framing: Framing::Bytes, mode, integrity, object_bytes: None };
+        let expected =
+            Publish { framing: Framing::Bytes, mode, integrity, object_bytes: None, receivers: None, timeout: None };
         assert_eq!(publish(&"/v1/tracks/a/publish".parse().expect("it is a URI")), Ok(expected));
         let expected = Subscribe { from: From::Latest, framing: Framing::Bytes, timeout: None };
         assert_eq!(subscribe(&uri("")), Ok(expected));
@@ -264,7 +288,8 @@ mod tests {
     #[test]
     fn arguments_are_understood() {
         let (mode, integrity) = (Mode::Reliable, Integrity::Signed);
-        let expected = Publish { framing: Framing::Lines, mode, integrity, object_bytes: Some(1) };
+        let expected =
+            Publish { framing: Framing::Lines, mode, integrity, object_bytes: Some(1), receivers: None, timeout: None };
         assert_eq!(publish(&uri("framing=lines&mode=reliable&integrity=signed&object_size=1")), Ok(expected));
         let expected =
             Subscribe { from: From::Id(7), framing: Framing::Length, timeout: Some(Duration::from_millis(1500)) };
@@ -285,6 +310,8 @@ mod tests {
             "object_size=16777217",
             "object_size=-1",
             "frming=x",
+            "receivers=0",
+            "receivers=4097",
         ];
         let subscribed =
             ["from=yesterday", "from=-1", "timeout=0", "timeout=NaN", "timeout=inf", "timeout=", "mode=live"];

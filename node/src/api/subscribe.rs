@@ -1,7 +1,11 @@
 //! `GET /v1/tracks/{track}/subscribe`: a track becomes a response body.
 //!
 //! How it ended is said by trailers, which only clients that send `TE: trailers` get:
-//! `banyan-end: complete | origin-lost | timeout | too-slow | shutdown` and `banyan-missing: <objects>`.
+//! `banyan-end: complete | origin-lost | timeout | too-slow | shutdown` with `banyan-missing: <objects>` and
+//! `banyan-skipped: <objects>`. For other clients an incomplete answer is [cut](super::cut).
+//!
+//! A request may have a body, whose content is ignored. The publisher is then told that the client has all only once that body has
+//! ended, so a client can first write what it got to its disk.
 //!
 //! Without a timeout the subscription ends with the track, or when a publisher that was interrupted does not come back. Of a
 //! live stream whose source has stopped it goes on if that is published again within a minute.
@@ -15,17 +19,22 @@ use axum::{
 };
 use banyan_gossip::TrackName;
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::{FutureExt, Stream, stream};
-use http_body_util::StreamBody;
-use hyper::body::Frame;
-use tokio::time::{Instant, sleep_until};
+use futures::{FutureExt, Stream, StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Body as _, Frame};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
 
 use super::{
+    cut,
     error::ApiError,
     framing::{self, Framing},
     query,
 };
-use crate::{End, From, Item, Node, SubscribeOptions, Subscriber};
+use crate::{End, From, Item, Node, SubscribeOptions, Subscriber, net::delivery::ledger::Account};
 
 /// Says how a subscription ended.
 pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
@@ -33,7 +42,9 @@ pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
 pub const INTERRUPTED: &str = "interrupted";
 /// Says how many objects were missing.
 pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing");
-/// Both, as a response announces them.
+/// Says how many objects came before a subscription from `latest` or `oldest`, if the client may have wanted them.
+pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
+/// The first two, as a response announces them.
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
 /// Objects that are there already are collected into one chunk up to this size, in bytes.
@@ -48,12 +59,23 @@ const INTERRUPTED_PATIENCE: Duration = Duration::from_secs(10);
 /// still on its way. It waits for the next publication.
 const NEWS: Duration = Duration::from_secs(1);
 
-/// Subscribes to a track.
-pub(super) async fn subscribe(node: &Node, track: TrackName, uri: &Uri) -> Result<Response, ApiError> {
+/// Subscribes to a track. `cuts`: the client learns of a loss only by an answer that is cut.
+pub(super) async fn subscribe(
+    node: &Node,
+    track: TrackName,
+    uri: &Uri,
+    cuts: bool,
+    request: Body,
+) -> Result<Response, ApiError> {
     let query::Subscribe { from, framing, timeout } = query::subscribe(uri)?;
-    let subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
+    let mut subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
+    subscriber.need_confirmation();
+    let (gone, (ended, account)) = (CancellationToken::new(), oneshot::channel());
+    tokio::spawn(confirm(request, account, gone.clone()));
     let feed = Feed {
         subscriber,
+        from,
+        ended,
         framing,
         timeout,
         since: Instant::now(),
@@ -67,14 +89,48 @@ pub(super) async fn subscribe(node: &Node, track: TrackName, uri: &Uri) -> Resul
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        (header::TRAILER, HeaderValue::from_static(TRAILERS)),
+        (header::TRAILER, HeaderValue::from_static("banyan-end, banyan-missing, banyan-skipped")),
     ];
-    Ok((headers, Body::new(StreamBody::new(feed.into_stream()))).into_response())
+    let parts = feed.into_stream().take_until(gone.cancelled_owned());
+    let body = if cuts { cut::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
+    Ok((headers, body).into_response())
+}
+
+/// Confirms the account once both the subscription and the body of the request have ended.
+async fn confirm(mut request: Body, account: oneshot::Receiver<Account>, gone: CancellationToken) {
+    while !request.is_end_stream() {
+        match request.frame().await {
+            Some(Ok(_)) => {}
+            Some(Err(_)) => return gone.cancel(),
+            None => break,
+        }
+    }
+    if let Ok(account) = account.await {
+        account.confirm();
+    }
+}
+
+/// A part of the answer.
+pub(super) enum Part {
+    Data(Bytes),
+    End { trailers: HeaderMap, is_whole: bool },
+}
+
+impl Part {
+    fn into_frame(self) -> Result<Frame<Bytes>, Infallible> {
+        Ok(match self {
+            Self::Data(chunk) => Frame::data(chunk),
+            Self::End { trailers, .. } => Frame::trailers(trailers),
+        })
+    }
 }
 
 /// A subscription on its way into a body.
 struct Feed {
     subscriber: Subscriber,
+    from: From,
+    /// Takes the account at the end.
+    ended: oneshot::Sender<Account>,
     framing: Framing,
     timeout: Option<Duration>,
     /// When the last object came, or the start.
@@ -92,12 +148,12 @@ struct Feed {
 }
 
 impl Feed {
-    fn into_stream(self) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
+    fn into_stream(self) -> impl Stream<Item = Part> {
         stream::unfold(Some(self), |feed| async move {
             let mut feed = feed?;
             match feed.next_chunk().await {
-                Some(chunk) => Some((Ok(Frame::data(chunk)), Some(feed))),
-                None => Some((Ok(Frame::trailers(feed.trailers())), None)),
+                Some(chunk) => Some((Part::Data(chunk), Some(feed))),
+                None => Some((feed.finish(), None)),
             }
         })
     }
@@ -177,10 +233,27 @@ impl Feed {
         }
     }
 
-    fn trailers(&self) -> HeaderMap {
-        let end = HeaderValue::from_static(self.end.unwrap_or("shutdown"));
-        let missing = self.missing.saturating_add(self.subscriber.cut_short());
-        HeaderMap::from_iter([(END_TRAILER, end), (MISSING_TRAILER, HeaderValue::from(missing))])
+    fn finish(self) -> Part {
+        let (end, subscriber) = (self.end.unwrap_or("shutdown"), self.subscriber);
+        let (is_bytes, is_reliable) = (self.framing == Framing::Bytes, subscriber.is_reliable());
+        // Bytes without borders, of which none may be lost: the rest is of no use without the beginning.
+        let is_file = is_bytes && is_reliable && self.from != From::Newest;
+        let may_be_file = is_reliable || is_bytes && !subscriber.has_start_points();
+        let skipped = if matches!(self.from, From::Latest | From::Oldest) && end == "complete" && may_be_file {
+            subscriber.skipped()
+        } else {
+            0
+        };
+        let missing =
+            self.missing.saturating_add(subscriber.cut_short()).saturating_add(if is_file { skipped } else { 0 });
+        // A timeout is the client's own way to end a stream.
+        let is_whole = missing == 0 && (end == "complete" || end == "timeout" && !is_file);
+        let mut trailers =
+            HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end)), (MISSING_TRAILER, missing.into())]);
+        trailers.extend((skipped > 0).then(|| (SKIPPED_TRAILER, HeaderValue::from(skipped))));
+        // An error means that the client has gone.
+        let _ = self.ended.send(subscriber.into_account());
+        Part::End { trailers, is_whole }
     }
 }
 

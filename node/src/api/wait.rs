@@ -16,14 +16,19 @@ use crate::{NodeError, TrackName, net::wait::Condition, views::checkup::Waited};
 /// How long a client waits unless it says so.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// `ready`, `peers=N` or `track=T`.
+/// `ready`, `peers=N`, `track=T` or `receivers=N@T`.
 pub(crate) fn parse_condition(text: &str) -> Result<Condition, String> {
     match text.split_once('=') {
         None if text == "ready" => Ok(Condition::Ready),
         Some(("peers", count)) => count.parse().map(Condition::Peers).map_err(|_| "peers=N takes a number".to_owned()),
         Some(("track", track)) => TrackName::new(track).map(Condition::Track).map_err(|error| error.to_string()),
+        Some(("receivers", wanted)) => {
+            let (count, track) = wanted.split_once('@').ok_or("receivers=N@T takes a number and a track")?;
+            let track = TrackName::new(track).map_err(|error| error.to_string())?;
+            Ok(Condition::Receivers(track, query::parse_receivers(count)?))
+        }
         _ => Err(format!(
-            "{:?} is no condition: it is ready, peers=N or track=T",
+            "{:?} is no condition: it is ready, peers=N, track=T or receivers=N@T",
             text.chars().take(64).collect::<String>()
         )),
     }
@@ -56,7 +61,18 @@ mod tests {
         assert_eq!(parse_condition("ready"), Ok(Condition::Ready));
         assert_eq!(parse_condition("peers=3"), Ok(Condition::Peers(3)));
         assert_eq!(parse_condition("track=cam/1"), Ok(Condition::Track("cam/1".parse().expect("a name"))));
-        for text in ["", "read", "peers", "peers=", "peers=-1", "track=", "track=a..b", "ready=1"] {
+        for text in [
+            "",
+            "read",
+            "peers",
+            "peers=",
+            "peers=-1",
+            "track=",
+            "track=a..b",
+            "ready=1",
+            "receivers=2",
+            "receivers=0@a",
+        ] {
             assert!(parse_condition(text).is_err(), "{text}");
         }
     }

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use futures::stream;
+use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, Empty, Full, LengthLimitError, Limited, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
     Method, Request, Response,
@@ -14,7 +14,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, oneshot},
     task::{JoinHandle, yield_now},
     time::timeout,
 };
@@ -23,17 +23,20 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::exit::{Exit, Failure, Outcome};
 use crate::{
     api::{
+        receivers::{PREFER, PREFER_RECEIVERS},
         socket,
         subscribe::{END_TRAILER, INTERRUPTED},
     },
     platform::local,
-    views::{Envelope, ErrorView, Published, View},
+    views::{Envelope, ErrorView, Published, View, delivery::Delivered},
 };
 
 /// Largest answer that is a view: a table of 4,096 full rows, in bytes.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Time that a node may take to answer.
 const ANSWER: Duration = Duration::from_secs(30);
+/// Time to send the confirmation of a stream.
+const CONFIRMED: Duration = Duration::from_secs(1);
 /// Most bytes that are read ahead of a stream.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
@@ -49,20 +52,27 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Streamed {
     pub(crate) body: Incoming,
-    _connection: AbortOnDropHandle<()>,
+    connection: AbortOnDropHandle<()>,
+}
+
+impl Streamed {
+    /// Returns when the rest of the request is sent.
+    pub(crate) async fn closed(self) {
+        let _ = timeout(CONFIRMED, self.connection).await;
+    }
 }
 
 /// A publication that is under way.
 #[derive(Debug)]
-pub(crate) struct Publication {
+pub(crate) struct Publication<T = Published> {
     /// Cancelled as soon as the node publishes the track.
     pub(crate) accepted: CancellationToken,
     interrupted: CancellationToken,
     failed: CancellationToken,
-    answer: JoinHandle<Outcome<Published>>,
+    answer: JoinHandle<Outcome<T>>,
 }
 
-impl Publication {
+impl<T> Publication<T> {
     /// Lets the stream break off where its chunks end, so that the node does not take that for the end of the track. Call it
     /// before the sender of chunks is dropped.
     pub(crate) fn interrupt(&self) {
@@ -77,7 +87,7 @@ impl Publication {
 
     /// The answer, which comes when the stream of chunks has ended or the node refused it.
     /// Cancel-safe.
-    pub(crate) async fn answer(&mut self) -> Outcome<Published> {
+    pub(crate) async fn answer(&mut self) -> Outcome<T> {
         (&mut self.answer).await.unwrap_or_else(|error| {
             Err(Failure::internal(format!("the publication failed: {error}"), "this is a bug; please report it"))
         })
@@ -141,15 +151,39 @@ impl Client {
 
     /// Asks for a stream.
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Streamed> {
-        let (response, connection) = self.request(request(Method::GET, path, empty())).await?;
+        self.open_stream(request(Method::GET, path, empty())).await
+    }
+
+    /// Subscribes to a track. The publisher is told that this client has all only after the `confirmation`.
+    pub(crate) async fn stream_confirmed(&self, path: &str, confirmation: oneshot::Receiver<()>) -> Outcome<Streamed> {
+        let broken = stream::once(confirmation).filter_map(async |sent| Some(Err(io::Error::other(sent.err()?))));
+        let mut request = request(Method::GET, path, StreamBody::new(broken).boxed_unsync());
+        request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        self.open_stream(request).await
+    }
+
+    async fn open_stream(&self, request: Request<RequestBody>) -> Outcome<Streamed> {
+        let (response, connection) = self.request(request).await?;
         if !response.status().is_success() {
             return Err(self.read_error(response).await);
         }
-        Ok(Streamed { body: response.into_body(), _connection: connection })
+        Ok(Streamed { body: response.into_body(), connection })
     }
 
     /// Publishes what comes out of `chunks`; nothing is taken before the node has accepted.
     pub(crate) fn publish(&self, path: String, chunks: mpsc::Receiver<Bytes>) -> Publication {
+        self.publish_with(&path, chunks, HeaderMap::new())
+    }
+
+    /// The same, and the answer lists the receivers if the node can.
+    pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
+        self.publish_with(path, chunks, HeaderMap::from_iter([(PREFER, HeaderValue::from_static(PREFER_RECEIVERS))]))
+    }
+
+    fn publish_with<T>(&self, path: &str, chunks: mpsc::Receiver<Bytes>, headers: HeaderMap) -> Publication<T>
+    where
+        T: View + DeserializeOwned + Send + 'static,
+    {
         let tokens = [(); 3].map(|()| CancellationToken::new());
         let [accepted, interrupted, failed] = tokens.clone();
         let frames = stream::unfold((tokens, chunks), |(tokens, mut chunks)| async move {
@@ -170,7 +204,8 @@ impl Client {
             };
             Some((frame, (tokens, chunks)))
         });
-        let mut request = request(Method::PUT, &path, StreamBody::new(frames).boxed_unsync());
+        let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
+        request.headers_mut().extend(headers);
         request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
         request.headers_mut().insert(header::TRAILER, HeaderValue::from(END_TRAILER));
         let gate = accepted.clone();

@@ -1,13 +1,25 @@
 //! How a track ended that was followed, as the exit code says it.
 
-use hyper::HeaderMap;
+use hyper::{HeaderMap, header::HeaderName};
 
 use super::exit::{Exit, Failure, Outcome};
-use crate::api::subscribe::{END_TRAILER, MISSING_TRAILER};
+use crate::api::subscribe::{END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 
 /// How many objects were missing, as the trailers say.
 pub(super) fn missing(trailers: &HeaderMap) -> u64 {
-    trailers.get(MISSING_TRAILER).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
+    count(trailers, MISSING_TRAILER)
+}
+
+fn count(trailers: &HeaderMap, name: HeaderName) -> u64 {
+    trailers.get(name).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
+}
+
+/// Warns if the subscription began after the track, where that is no failure.
+pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
+    let skipped = count(trailers, SKIPPED_TRAILER);
+    if skipped > 0 && missing(trailers) == 0 {
+        eprintln!("warning: the track began before this subscription, which lacks its first {skipped} objects");
+    }
 }
 
 /// What the trailers say about how a subscription ended.
@@ -22,6 +34,10 @@ pub(super) fn ended(trailers: &HeaderMap) -> Outcome {
     let partial = |message: &str, hint: &str| Err(Failure::new(Exit::Partial, format!("{message}{and_missing}"), hint));
     match end {
         "complete" if missing == 0 => Ok(()),
+        "complete" if count(trailers, SKIPPED_TRAILER) > 0 => partial(
+            "the track began before this subscription, which lacks its beginning",
+            "subscribe first; `banyan publish --receivers N` waits for that",
+        ),
         "complete" => {
             partial("the track is incomplete", "subscribe before it begins, and publish with --mode reliable")
         }

@@ -112,7 +112,7 @@ impl From<ErrorView> for Failure {
             "forbidden" => Exit::Denied,
             "timeout" => Exit::Timeout,
             "truncated" | "bad_package" => Exit::Integrity,
-            "disk_full" | "cancelled" | "push_failed" | "pusher_gone" => Exit::Partial,
+            "partial" | "disk_full" | "cancelled" | "push_failed" | "pusher_gone" => Exit::Partial,
             _ => Exit::Internal,
         };
         Self { exit, view }

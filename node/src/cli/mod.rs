@@ -25,6 +25,7 @@ mod peers;
 mod pipe;
 mod program;
 mod publish;
+mod receivers;
 mod render;
 mod repairs;
 mod run;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use clap::Args;
+use clap::{Args, builder::ArgPredicate};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -17,6 +17,7 @@ use super::{
     args::At,
     client::Client,
     exit::{Exit, Failure, Outcome},
+    receivers::Receivers,
     render,
     signals::Signals,
     source::{Source, is_lasting},
@@ -26,7 +27,7 @@ use crate::{
     api::{framing::Framing, query},
     logs,
     relay::{Integrity, Mode},
-    views::Published,
+    views::{Published, delivery::Delivered},
 };
 
 #[derive(Debug, Args)]
@@ -47,7 +48,7 @@ pub(crate) struct Publish {
     #[arg(long, value_name = "bytes|lines|length", default_value = "bytes")]
     pub(crate) framing: Framing,
     /// What happens to subscribers that cannot keep up: they skip, or the publisher waits
-    #[arg(long, value_name = "live|reliable", default_value = "live", value_parser = query::parse_mode)]
+    #[arg(long, value_name = "live|reliable", default_value = "live", default_value_if("receivers", ArgPredicate::IsPresent, "reliable"), value_parser = query::parse_mode)]
     pub(crate) mode: Mode,
     /// Whether the objects are signed, so that no relay can change them unnoticed
     #[arg(long, value_name = "signed|none", default_value = "none", value_parser = query::parse_integrity)]
@@ -55,6 +56,8 @@ pub(crate) struct Publish {
     /// Largest object of bytes framing [default: 64KiB, where streams of video and sound are cut so that late viewers can begin]
     #[arg(long, value_name = "N", value_parser = query::parse_object_size)]
     pub(crate) object_size: Option<usize>,
+    #[command(flatten)]
+    pub(crate) delivery: Receivers,
 }
 
 const PUBLISH_EXAMPLES: &str = "EXAMPLES:
@@ -64,6 +67,7 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish cam/front -- ffmpeg -f v4l2 -i /dev/video0 -c:v libx264 -f mpegts -
   tail -f app.log | banyan publish logs/app --framing lines
   banyan publish models/new --mode reliable < model.bin
+  banyan publish images/new disk.img --receivers 20
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
 
 /// What follows from a publication without an end.
@@ -101,21 +105,27 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     let integrity = if args.integrity == Integrity::Signed { "signed" } else { "none" };
     let object_size = object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
     let query = format!("framing={framing}&mode={mode}&integrity={integrity}{object_size}");
-    let path = format!("/v1/tracks/{track}/publish?{query}");
+    let path = format!("/v1/tracks/{track}/publish?{query}{}", args.delivery.query());
+    args.delivery.wait(&client, track).await?;
     tokio::select! {
-        outcome = run_until_ended(&client, path, &source) => outcome,
+        delivered = run_until_ended(&client, path, &source) => {
+            let delivered = delivered?;
+            say(&delivered.published);
+            args.delivery.report(&delivered)
+        }
         never = uplink::warn_of_too_much(&client, track) => match never {},
     }
 }
 
 /// Publishes a source, anew each time that it comes back.
-async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outcome {
+async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outcome<Delivered> {
     let (mut signals, mut pauses) = (Signals::listen()?, source.pauses());
     let (mut has_run, mut said) = (false, String::new());
     loop {
         let begun = Instant::now();
-        let Some(Broken { error, had_begun }) = run(client, path.clone(), source, &mut signals).await? else {
-            return Ok(());
+        let Broken { error, had_begun } = match run(client, &path, source, &mut signals).await? {
+            Ok(delivered) => return Ok(delivered),
+            Err(broken) => broken,
         };
         has_run |= had_begun;
         if !has_run && is_lasting(&error) {
@@ -149,8 +159,13 @@ fn cannot_read(error: &io::Error) -> Failure {
     Failure::new(exit, error.to_string(), hint)
 }
 
-/// Publishes a source once. Answers why it is to be started again.
-async fn run(client: &Client, path: String, source: &Source, signals: &mut Signals) -> Outcome<Option<Broken>> {
+/// Publishes a source once. The inner error says why it is to be started again.
+async fn run(
+    client: &Client,
+    path: &str,
+    source: &Source,
+    signals: &mut Signals,
+) -> Outcome<Result<Delivered, Broken>> {
     let comes_back = source.comes_back();
     let (mut input, mut failed) = source.open(|text| eprintln!("{text}")).await?;
     let mut first = None;
@@ -161,11 +176,11 @@ async fn run(client: &Client, path: String, source: &Source, signals: &mut Signa
             () = signals.next() => return Err(interrupted()),
         };
         if let (None, Ok(error)) = (&first, failed.try_recv()) {
-            return Ok(Some(Broken { error, had_begun: false }));
+            return Ok(Err(Broken { error, had_begun: false }));
         }
     }
     let (begun, (chunks, queue)) = (Instant::now(), mpsc::channel(1));
-    let mut publication = client.publish(path, queue);
+    let mut publication = client.deliver(path, queue);
     let forwarded = async {
         let mut next = first;
         loop {
@@ -182,7 +197,7 @@ async fn run(client: &Client, path: String, source: &Source, signals: &mut Signa
         }
     };
     let stop = tokio::select! {
-        answer = publication.answer() => return answer.map(|published| { say(&published); None }),
+        answer = publication.answer() => return answer.map(Ok),
         () = signals.next() => Stop::Interrupted,
         stop = forwarded => stop,
     };
@@ -198,12 +213,9 @@ async fn run(client: &Client, path: String, source: &Source, signals: &mut Signa
         () = signals.next() => return Err(interrupted()),
     };
     match stop {
-        Stop::Ended | Stop::Refused => answer.map(|published| {
-            say(&published);
-            None
-        }),
+        Stop::Ended | Stop::Refused => answer.map(Ok),
         Stop::Interrupted => Err(interrupted()),
-        Stop::Failed(error) if comes_back => Ok(Some(Broken { error, had_begun: true })),
+        Stop::Failed(error) if comes_back => Ok(Err(Broken { error, had_begun: true })),
         Stop::Failed(error) => Err(Failure::internal(format!("cannot read the source: {error}"), INCOMPLETE)),
     }
 }

@@ -5,12 +5,13 @@ use std::{fmt::Write as _, io, time::Duration};
 use banyan_gossip::TrackName;
 use clap::Args;
 use http_body_util::BodyExt;
+use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     args::At,
     client::Client,
-    ending::ended,
+    ending::{ended, warn_of_late_start},
     exit::{Failure, Outcome},
     pipe::Stdout,
     waiting,
@@ -52,8 +53,9 @@ const SUBSCRIBE_EXAMPLES: &str = "EXAMPLES:
 
 EXIT CODES:
   0 the publisher came to the end of the track and all was delivered,
-  6 no object came within --timeout, 9 objects are missing, or the publisher
-  was interrupted and did not come back";
+  6 no object came within --timeout, 9 objects are missing (of a reliable
+  track in bytes framing, also its beginning), or the publisher was
+  interrupted and did not come back";
 
 /// Writes a track to standard output until it ends.
 pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
@@ -63,7 +65,8 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     }
     let client = Client::new(args.at.path())?;
     let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::tell(client.clone(), args.track.to_string())));
-    let mut stream = client.stream(&path(&args)).await?;
+    let (written, confirmation) = oneshot::channel();
+    let mut stream = client.stream_confirmed(&path(&args), confirmation).await?;
     let stdout = Stdout::new();
     let mut trailers = None;
     while let Some(frame) = stream.body.frame().await {
@@ -78,7 +81,13 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         }
     }
     match stdout.finish().await {
-        Ok(()) => ended(&trailers.unwrap_or_default()),
+        Ok(()) => {
+            let _ = written.send(());
+            stream.closed().await;
+            let trailers = trailers.unwrap_or_default();
+            warn_of_late_start(&trailers);
+            ended(&trailers)
+        }
         // Whoever read has seen enough.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(Failure::internal(

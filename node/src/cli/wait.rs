@@ -18,8 +18,9 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The node listens; so many other live peers are known; a track is published, and fed here if it is followed here
-    #[arg(value_name = "ready|peers=N|track=T", value_parser = check)]
+    /// The node listens; so many other live peers are known; a track is published, and fed here if it is followed here; so many
+    /// nodes have a subscriber of a track
+    #[arg(value_name = "ready|peers=N|track=T|receivers=N@T", value_parser = check)]
     condition: String,
     /// Give up after so long: 10s, 500ms, 2m [default: wait for ever]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]

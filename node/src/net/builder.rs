@@ -333,6 +333,7 @@ impl Builder {
             meters,
             heartbeat: self.heartbeat,
             book_keeper,
+            undelivered: Arc::clone(&node.undelivered),
         }));
         Ok(node)
     }

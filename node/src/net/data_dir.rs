@@ -1,4 +1,4 @@
-//! What a node keeps on disk: its identity, its incarnation, and the addresses of peers.
+//! What a node keeps on disk: its identity, its incarnation, the addresses of peers, and the ids of user events.
 
 use std::{
     fs::{self, File},
@@ -19,6 +19,8 @@ use crate::{
 
 /// Longest address book that is read, in bytes: one at all its bounds has 45 KiB.
 const BOOK_BYTES_MAX: u64 = 64 * 1024;
+/// Longest history of events that is read, in bytes: one at its bound has 32 KiB.
+const HISTORY_BYTES_MAX: u64 = 64 * 1024;
 /// First word of an identity file; the hexadecimal seed follows.
 const IDENTITY_KIND: &str = "banyan-ed25519-v1";
 
@@ -94,6 +96,19 @@ impl DataDir {
             _ => {}
         }
         AddressBook::parse(&String::from_utf8_lossy(&bytes), mesh)
+    }
+
+    /// Where the history of user events is.
+    pub(crate) fn event_history_path(&self) -> PathBuf {
+        self.path.join("events")
+    }
+
+    /// The text of that history. Without it a few events may be shown twice, so an error gives an empty text.
+    pub(crate) fn event_history(&self) -> String {
+        let mut text = String::new();
+        let _ = File::open(self.event_history_path())
+            .and_then(|file| file.take(HISTORY_BYTES_MAX).read_to_string(&mut text));
+        text
     }
 
     fn incarnation_path(&self) -> PathBuf {

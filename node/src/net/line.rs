@@ -11,7 +11,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use banyan_gossip::TrackName;
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::relay::{
     Epochs, Start, Track,
-    epochs::{Late, PlaceId},
+    epochs::{Late, PlaceId, Publication},
     track::{ReaderId, ReaderKind},
 };
 
@@ -42,6 +42,7 @@ pub(crate) struct Line {
     track: Mutex<Track>,
     taken_over: AtomicBool,
     shut: AtomicBool,
+    delivered: AtomicBool,
     /// In tests: what is sent to children is changed.
     #[cfg(test)]
     pub(crate) lies: AtomicBool,
@@ -62,6 +63,7 @@ impl Line {
             track: Mutex::new(track),
             taken_over: AtomicBool::new(false),
             shut: AtomicBool::new(false),
+            delivered: AtomicBool::new(false),
             #[cfg(test)]
             lies: AtomicBool::new(false),
             data: Bell::default(),
@@ -116,6 +118,15 @@ impl Line {
     pub(crate) fn shut(&self) {
         self.shut.store(true, Ordering::Relaxed);
         self.acks.ring();
+    }
+
+    /// No receiver waits for this publication any more: a node that stops has nothing of it to hand over.
+    pub(crate) fn set_delivered(&self) {
+        self.delivered.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_delivered(&self) -> bool {
+        self.delivered.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_shut(&self) -> bool {
@@ -226,6 +237,15 @@ impl SharedTrack {
     pub(crate) fn begin(&self, now: Instant, line: &Arc<Line>) {
         let mut state = self.lock();
         state.epochs.begin(now, Arc::clone(line));
+        self.on_begun(state);
+    }
+
+    /// Holds an own publication again that began `age` ago and has ended.
+    pub(crate) fn hold_again(&self, now: Instant, line: &Arc<Line>, age: Duration) {
+        let end = line.lock().newest();
+        let mut state = self.lock();
+        state.epochs.follow(now, Publication { epoch: line.epoch, age: Some(age), ended: true });
+        state.epochs.line_of(now, line.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(line));
         self.on_begun(state);
     }
 

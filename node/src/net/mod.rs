@@ -11,6 +11,7 @@ pub(crate) mod control;
 pub(crate) mod core;
 mod data;
 mod data_dir;
+pub(crate) mod delivery;
 pub(crate) mod event_log;
 mod feed;
 mod feeder;

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     path::Path,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, Instant},
 };
 
@@ -58,10 +58,12 @@ pub struct Node {
     library: Library,
     admission: Admission,
     meters: Arc<Meters>,
+    /// Set by a handover that has failed.
+    pub(super) undelivered: Arc<OnceLock<NodeError>>,
 }
 
 impl Node {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         me: PeerId,
         requests: mpsc::Sender<Request>,
         events: Weak<EventLog>,
@@ -70,7 +72,7 @@ impl Node {
         admission: Admission,
         meters: Arc<Meters>,
     ) -> Self {
-        Self { me, requests, events, incoming, library, admission, meters }
+        Self { me, requests, events, incoming, library, admission, meters, undelivered: Arc::default() }
     }
 
     /// This node's id.
@@ -237,6 +239,21 @@ impl Node {
         self.ask(|reply| Request::Publish(track, options.terms(), reply)).await?
     }
 
+    /// Waits until at least `receivers` nodes have a subscriber of the track, and then publishes it as [`Node::publish`] does.
+    /// From then on the node notes who receives it, for [`Publisher::deliver`]. Cancel-safe: put a timeout around it.
+    ///
+    /// # Errors
+    /// As [`Node::publish`].
+    pub async fn publish_to(
+        &self,
+        track: TrackName,
+        options: PublishOptions,
+        receivers: usize,
+    ) -> Result<Publisher, NodeError> {
+        let waiting = self.wait_for_receivers(&track, receivers).await?;
+        Ok(self.publish(track, options).await?.observe(waiting))
+    }
+
     /// Subscribes to a track, which need not be published yet.
     ///
     /// # Errors
@@ -291,9 +308,19 @@ impl Node {
         self.requests.closed().await;
     }
 
-    /// Leaves the mesh: says goodbye, hands the children over, closes everything. At most 3 s.
+    /// Leaves the mesh: hands over what was published, says goodbye, hands the children over, closes everything and unlocks the
+    /// data directory. That takes 3 s at most, and up to 20 s more while receivers are still getting a publication.
     pub async fn shutdown(&self) {
         let _ = self.ask(Request::Shutdown).await;
+    }
+
+    /// The same, and says whether everything was handed over; also if the node has left before.
+    ///
+    /// # Errors
+    /// [`NodeError::NotHandedOver`]. The node has left all the same.
+    pub async fn leave(&self) -> Result<(), NodeError> {
+        self.shutdown().await;
+        self.undelivered.get().cloned().map_or(Ok(()), Err)
     }
 }
 

@@ -8,12 +8,26 @@ use std::{
 use banyan_gossip::TrackName;
 use bytes::Bytes;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::{line::Line, sealer::Sealer, types::NodeError};
-use crate::relay::{Mark, OBJECT_BYTES_MAX, Track};
+use super::{
+    delivery::canvass::{Canvasser, RIVAL_PATIENCE, Wait, Watch},
+    line::Line,
+    sealer::Sealer,
+    types::NodeError,
+};
+use crate::{
+    mesh::unstable::{Goal, Tally},
+    relay::{Mark, OBJECT_BYTES_MAX, Track},
+    views::delivery::Delivery,
+};
 
 /// A publisher that waits looks again after this time.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// How long [`Publisher::deliver`] waits while no receiver makes progress: as long as a reliable track waits for a subscriber.
+pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
+/// A publication that has lasted longer would have heard of a rival by gossip.
+const RIVAL_HEARD: Duration = Duration::from_secs(2);
 
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, unless it was told otherwise with
 /// [`Publisher::interrupt_on_drop`], or a panic drops it.
@@ -25,6 +39,10 @@ pub struct Publisher {
     sealer: Option<Arc<Sealer>>,
     interrupt_on_drop: bool,
     ended: bool,
+    begun: Instant,
+    canvasser: Canvasser,
+    /// The receivers so far, and the task that notes them.
+    observed: Option<(Arc<Watch>, AbortOnDropHandle<()>)>,
 }
 
 /// How a publication ends.
@@ -49,8 +67,25 @@ impl Drop for Held<'_> {
 }
 
 impl Publisher {
-    pub(crate) const fn new(track: TrackName, line: Arc<Line>, sealer: Option<Arc<Sealer>>) -> Self {
-        Self { line, track, sealer, interrupt_on_drop: false, ended: false }
+    pub(crate) fn new(track: TrackName, line: Arc<Line>, sealer: Option<Arc<Sealer>>, canvasser: Canvasser) -> Self {
+        Self {
+            line,
+            track,
+            sealer,
+            interrupt_on_drop: false,
+            ended: false,
+            begun: Instant::now(),
+            canvasser,
+            observed: None,
+        }
+    }
+
+    /// Notes the receivers from now on, beside those that were waited for.
+    pub(crate) fn observe(mut self, waiting: Option<Tally>) -> Self {
+        let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
+        let task = tokio::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
+        self.observed = Some((watch, AbortOnDropHandle::new(task)));
+        self
     }
 
     /// The publishing epoch.
@@ -114,7 +149,7 @@ impl Publisher {
         Some(id)
     }
 
-    /// Ends the track; subscribers still get what was sent.
+    /// Ends the track; subscribers still get what was sent. [`Publisher::deliver`] also waits for them.
     ///
     /// # Errors
     /// As [`Publisher::send`].
@@ -122,6 +157,54 @@ impl Publisher {
         let result = self.check();
         self.end(if result.is_err() { How::Interrupted } else { How::Complete });
         result
+    }
+
+    /// Ends the track, waits until its receivers are done, and says which of them have all. The wait also ends when none has
+    /// made progress for 30 s. Receivers that died on the way are named only after [`Node::publish_to`](crate::Node::publish_to).
+    ///
+    /// # Errors
+    /// As [`Publisher::send`]; [`NodeError::TakenOver`] also if receivers may have got another node's publication instead.
+    pub async fn deliver(self) -> Result<Delivery, NodeError> {
+        self.deliver_within(DELIVERY_PATIENCE, false).await
+    }
+
+    /// The same with another patience. `pauses`: the source may come back.
+    pub(crate) async fn deliver_within(mut self, patience: Duration, pauses: bool) -> Result<Delivery, NodeError> {
+        let wait = Wait { goal: Goal::Consumed, patience, limit: Duration::MAX };
+        let watch = self.end_and_wait(if pauses { How::Paused } else { How::Complete }, wait).await?;
+        let delivery = watch.tally().delivery();
+        if watch.is_overtaken() && (delivery.receivers.is_empty() || !delivery.is_complete()) {
+            return Err(NodeError::TakenOver(self.track.clone()));
+        }
+        if watch.tally().is_settled(Instant::now(), wait.goal) {
+            self.line.set_delivered();
+        }
+        Ok(delivery)
+    }
+
+    /// As [`Publisher::finish`]; a short publication also makes sure that none of another node has taken its receivers.
+    pub(crate) async fn finish_unrivalled(mut self) -> Result<(), NodeError> {
+        if self.begun.elapsed() >= RIVAL_HEARD {
+            return self.finish().await;
+        }
+        let wait = Wait { goal: Goal::Begun, patience: RIVAL_PATIENCE, limit: RIVAL_PATIENCE };
+        let watch = self.end_and_wait(How::Complete, wait).await?;
+        if watch.is_overtaken() && !watch.tally().is_followed() {
+            return Err(NodeError::TakenOver(self.track.clone()));
+        }
+        Ok(())
+    }
+
+    async fn end_and_wait(&mut self, how: How, wait: Wait) -> Result<Arc<Watch>, NodeError> {
+        let result = self.check();
+        self.end(if result.is_err() { How::Interrupted } else { how });
+        result?;
+        let observed = self.observed.take().map(|(watch, _)| watch);
+        let follows_up = wait.goal == Goal::Consumed;
+        let watch =
+            observed.unwrap_or_else(|| Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), None, follows_up));
+        self.canvasser.wait(vec![Arc::clone(&watch)], wait).await?;
+        Ok(watch)
     }
 
     /// Ends the publication as [`Publisher::finish`] does, and says that the source may come back: subscribers get

@@ -11,6 +11,7 @@ use futures::{Stream, stream};
 use tokio::{runtime::Handle, time::sleep_until};
 
 use super::{
+    delivery::ledger::{Account, Ledger},
     line::{Line, SharedTrack},
     types::{End, Item},
 };
@@ -33,8 +34,8 @@ const PAUSED_PATIENCE: Duration = Duration::from_secs(60);
 /// Receives the objects of a track. Dropping it unsubscribes.
 #[derive(Debug)]
 pub struct Subscriber {
-    shared: Arc<SharedTrack>,
-    place: PlaceId,
+    account: Account,
+    place: Place,
     /// Whether an epoch was read before.
     started: bool,
     told_lost: bool,
@@ -55,12 +56,19 @@ pub struct Subscriber {
     ended: Option<End>,
 }
 
+/// A subscriber's place in a track, until this is dropped.
+#[derive(Debug)]
+struct Place {
+    shared: Arc<SharedTrack>,
+    id: PlaceId,
+}
+
 impl Subscriber {
     /// To be called in a task of the node.
-    pub(crate) fn new(shared: Arc<SharedTrack>, place: PlaceId) -> Self {
+    pub(crate) fn new(shared: Arc<SharedTrack>, place: PlaceId, ledger: &Arc<Ledger>) -> Self {
         Self {
-            shared,
-            place,
+            account: ledger.open(Arc::clone(&shared), place),
+            place: Place { shared, id: place },
             started: false,
             told_lost: false,
             runtime: Handle::current(),
@@ -78,18 +86,45 @@ impl Subscriber {
     /// What it reads from, and others are fed from.
     #[cfg(test)]
     pub(crate) fn line(&self) -> Option<Arc<Line>> {
-        self.shared.line()
+        self.place.shared.line()
     }
 
     /// Publications that were given up for a newer one before their end had come. At least one object of each is missing.
     pub(crate) fn cut_short(&self) -> u64 {
-        self.shared.lock().epochs.cut_short(self.place)
+        self.place.shared.lock().epochs.cut_short(self.place.id)
     }
 
     /// Goes on after an end, with the next publication.
     pub(crate) fn await_next(&mut self) {
         self.leave_line();
+        self.account.resume();
         self.ended = None;
+    }
+
+    /// See [`Account::need_confirmation`].
+    pub(crate) const fn need_confirmation(&mut self) {
+        self.account.need_confirmation();
+    }
+
+    /// Unsubscribes. The account stays open until it is confirmed or dropped.
+    pub(crate) fn into_account(self) -> Account {
+        self.account.end();
+        self.account
+    }
+
+    /// See [`Account::skipped`].
+    pub(crate) const fn skipped(&self) -> u64 {
+        self.account.skipped()
+    }
+
+    /// Whether the publication that is read is reliable.
+    pub(crate) fn is_reliable(&self) -> bool {
+        self.current.as_ref().is_some_and(|(line, _)| line.lock().mode() == Mode::Reliable)
+    }
+
+    /// Whether the publication that is read is made for late readers.
+    pub(crate) fn has_start_points(&self) -> bool {
+        self.current.as_ref().is_some_and(|(line, _)| !line.lock().marks().is_empty())
     }
 
     /// All items up to [`Item::End`], as a stream.
@@ -115,7 +150,7 @@ impl Subscriber {
             if let Some(end) = self.ended {
                 return Item::End(end);
             }
-            let changed = self.shared.changed.times();
+            let changed = self.place.shared.changed.times();
             let data = self.current.as_ref().map(|(line, _)| line.data.times());
             if let Some(item) = self.step() {
                 return item;
@@ -123,12 +158,12 @@ impl Subscriber {
             match (&self.current, data) {
                 (Some((line, _)), Some(data)) => tokio::select! {
                     () = line.data.rung_since(data) => {}
-                    () = self.shared.changed.rung_since(changed) => {}
+                    () = self.place.shared.changed.rung_since(changed) => {}
                     () = self.patience() => {}
                 },
                 // The line has just begun: look again, now that its bell is heard.
                 (Some(_), None) => {}
-                (None, _) => self.shared.changed.rung_since(changed).await,
+                (None, _) => self.place.shared.changed.rung_since(changed).await,
             }
         }
     }
@@ -160,8 +195,14 @@ impl Subscriber {
     fn hand_out(&mut self) -> Option<Item> {
         let item = self.ahead.pop_front()?;
         self.handed_out = match &item {
-            Item::Object { id, .. } => Some(*id),
-            Item::Gap { to, .. } => Some(to - 1),
+            Item::Object { id, .. } => {
+                self.account.take(*id);
+                Some(*id)
+            }
+            Item::Gap { from, to } => {
+                self.account.pass(*from, *to);
+                Some(to - 1)
+            }
             _ => None,
         };
         Some(item)
@@ -184,7 +225,10 @@ impl Subscriber {
                 self.step()
             }
             Some(Read::Ended) if !self.is_interrupted() && !self.may_come_back() => Some(self.end(End::Complete)),
-            Some(Read::Ended) => self.status_change(true),
+            Some(Read::Ended) => {
+                self.account.close();
+                self.status_change(true)
+            }
             Some(Read::Wait) => self.status_change(false),
         }
     }
@@ -220,6 +264,11 @@ impl Subscriber {
     }
 
     fn end(&mut self, end: End) -> Item {
+        let last = self.current.as_ref().filter(|_| end == End::Complete).and_then(|(line, _)| line.lock().end());
+        if let Some(last) = last {
+            self.account.pass(last, last);
+        }
+        self.account.end();
         self.ended = Some(end);
         Item::End(end)
     }
@@ -241,25 +290,27 @@ impl Subscriber {
     }
 
     fn is_last_line(&self) -> bool {
-        !self.shared.lock().epochs.has_newer(self.place)
+        !self.place.shared.lock().epochs.has_newer(self.place.id)
     }
 
     fn leave_line(&mut self) {
         self.gives_up = None;
         if self.current.take().is_some() {
-            self.shared.lock().epochs.leave(Instant::now(), self.place);
+            self.account.close();
+            self.place.shared.lock().epochs.leave(Instant::now(), self.place.id);
         }
     }
 
     /// Goes to the next epoch, if there is one. Says so unless it is the first.
     fn next_line(&mut self) -> Option<Item> {
-        let (line, reader) = self.shared.lock().epochs.current(self.place).cloned()?;
+        let (line, reader) = self.place.shared.lock().epochs.current(self.place.id).cloned()?;
         // The track goes on. That its origin is lost again is said again.
         if std::mem::take(&mut self.told_lost) {
             return Some(Item::OriginLost(false));
         }
         let first = !std::mem::replace(&mut self.started, true);
         let epoch = line.epoch;
+        self.account.begin(epoch);
         self.current = Some((line, reader));
         (!first).then_some(Item::Epoch { epoch })
     }
@@ -268,7 +319,7 @@ impl Subscriber {
     /// that was interrupted; that it was is known before its last objects are here.
     fn status_change(&mut self, stopped: bool) -> Option<Item> {
         let (lost, closed) = {
-            let state = self.shared.lock();
+            let state = self.place.shared.lock();
             (state.origin_lost, state.closed)
         };
         let lost = lost || stopped;
@@ -279,9 +330,9 @@ impl Subscriber {
     }
 }
 
-impl Drop for Subscriber {
+impl Drop for Place {
     fn drop(&mut self) {
-        self.shared.lock().epochs.part(Instant::now(), self.place);
+        self.shared.lock().epochs.part(Instant::now(), self.id);
         self.shared.changed.ring();
     }
 }
@@ -307,7 +358,7 @@ mod tests {
             line.lock().publish(Instant::now(), &vec![7; length]);
         }
         line.lock().finish();
-        let (mut subscriber, mut lengths) = (Subscriber::new(shared, place), Vec::new());
+        let (mut subscriber, mut lengths) = (Subscriber::new(shared, place, &Arc::default()), Vec::new());
         let taking = async {
             while let Item::Object { payload, .. } = subscriber.next().await {
                 lengths.push(payload.len());

@@ -82,7 +82,7 @@ pub enum Item {
 /// Why a subscription ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The publisher ended the track and everything was delivered. One that was interrupted has not ended it.
+    /// The publisher ended the track, and everything from the subscription's start on was delivered. One that was interrupted has not ended it.
     Complete,
     /// This subscriber held up a reliable track for too long and was cut off.
     TooSlow,
@@ -270,4 +270,7 @@ pub enum NodeError {
     /// The node is shutting down.
     #[error("the node is shutting down")]
     Shutdown,
+    /// The node has left before some receivers had all that it had accepted. The text names the tracks and the receivers.
+    #[error("the node has left, and could not hand over {0}")]
+    NotHandedOver(String),
 }

@@ -1,11 +1,17 @@
 //! Waits for a condition of the node, such as a number of peers or a track.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
 use tokio::time::sleep;
 
-use super::{node::Node, types::NodeError};
+use super::{
+    core::Request,
+    delivery::canvass::{Round, Watch},
+    node::Node,
+    types::NodeError,
+};
+use crate::mesh::unstable::Tally;
 
 /// How often the node is looked at.
 const LOOK: Duration = Duration::from_millis(50);
@@ -20,6 +26,8 @@ pub enum Condition {
     Peers(usize),
     /// A live peer publishes the track and this node, if it follows it, is fed.
     Track(TrackName),
+    /// So many nodes have a subscriber that waits for the track.
+    Receivers(TrackName, usize),
 }
 
 impl Node {
@@ -28,10 +36,40 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn wait(&self, condition: &Condition) -> Result<(), NodeError> {
+        if let Condition::Receivers(track, wanted) = condition {
+            return self.wait_for_receivers(track, *wanted).await.map(drop);
+        }
         while self.missing(condition).await?.is_some() {
             sleep(LOOK).await;
         }
         Ok(())
+    }
+
+    /// Returns the receivers, unless none is wanted.
+    pub(crate) async fn wait_for_receivers(
+        &self,
+        track: &TrackName,
+        wanted: usize,
+    ) -> Result<Option<Tally>, NodeError> {
+        if wanted == 0 {
+            return Ok(None);
+        }
+        loop {
+            let (count, tally, pause) = self.receivers(track).await?;
+            if count >= wanted {
+                return Ok(Some(tally));
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// The number of receivers that wait for a track, their list, and the pause before the next inquiry.
+    async fn receivers(&self, track: &TrackName) -> Result<(usize, Tally, Duration), NodeError> {
+        let watch = Watch::new(track.clone(), None, None, true);
+        let watches = vec![Arc::clone(&watch)];
+        let pause = self.ask(|reply| Request::Canvass(Round { watches, spares_crowd: false, reply })).await?;
+        let mut tally = watch.tally().clone();
+        Ok((tally.keep_waiting(), tally, pause.unwrap_or(LOOK)))
     }
 
     /// Where others reach this node, as soon as it listens.
@@ -53,6 +91,10 @@ impl Node {
             Condition::Peers(wanted) => {
                 let known = self.status().await?.peers;
                 (known < *wanted).then(|| format!("{known} of {wanted} peers are known"))
+            }
+            Condition::Receivers(track, wanted) => {
+                let (count, ..) = self.receivers(track).await?;
+                (count < *wanted).then(|| format!("{count} of {wanted} receivers wait for {track}"))
             }
             Condition::Track(name) => {
                 self.look_for(name).await?;

@@ -12,12 +12,6 @@ async fn start(data_dir: &Path, library: Option<&Path>) -> Result<Shared, banyan
     Ok(Shared { node, folder: data_dir.to_owned() })
 }
 
-/// Returns when the data directory is free again.
-async fn stop(node: Shared) {
-    node.node.shutdown().await;
-    node.node.closed().await;
-}
-
 async fn roots(node: &Shared) -> Vec<RootView> {
     node.library().view().await.expect("it runs").roots
 }
@@ -31,7 +25,7 @@ async fn added_folder_is_shared_after_a_restart_until_it_is_removed() {
     for _ in 0..2 {
         node.node.share(&games).await.expect("it is shared");
     }
-    stop(node).await;
+    node.node.shutdown().await;
 
     fs::rename(&games, &away).expect("moves");
     let node = start(state.path(), None).await.expect("it starts without the folder");
@@ -39,7 +33,7 @@ async fn added_folder_is_shared_after_a_restart_until_it_is_removed() {
     fs::rename(&away, &games).expect("moves");
     node.has("game", "1", Some("complete")).await;
     node.library().remove_root(&games).await.expect("it is shared");
-    stop(node).await;
+    node.node.shutdown().await;
     assert!(start(state.path(), None).await.expect("it starts").node.library().is_none());
 }
 
@@ -49,7 +43,7 @@ async fn folder_of_the_settings_may_come_late_if_it_has_been_there_before() {
     let games = media.path().join("disk/games");
     assert!(start(state.path(), Some(&games)).await.is_err(), "the path may be mistyped");
     fs::create_dir_all(&games).expect("makes");
-    stop(start(state.path(), Some(&games)).await.expect("it starts")).await;
+    start(state.path(), Some(&games)).await.expect("it starts").node.shutdown().await;
     fs::remove_dir_all(media.path().join("disk")).expect("removes");
     Node::builder().data_dir(state.path()).library(&games).check().expect("a node can start");
     let node = start(state.path(), Some(&games)).await.expect("it starts without the folder");

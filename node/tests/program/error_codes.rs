@@ -32,6 +32,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("socket_only", "tests/program/http.rs"),
     ("timeout", "tests/program/insight.rs"),
     ("taken_over", "tests/program/error_codes.rs"),
+    ("partial", "tests/program/delivery.rs"),
     ("busy", "tests/library/fetching.rs"),
     ("changed", "tests/library/fetching.rs"),
     ("cancelled", "tests/library/fetching.rs"),

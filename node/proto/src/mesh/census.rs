@@ -2,18 +2,24 @@
 //!
 //! It is the echo algorithm (Chang, 1982). The question floods over the links that exist, and each node remembers the link that
 //! brought it first. Returns flow back along those links and are merged on the way. A link carries one question and one answer at
-//! most, and nobody is dialled. Returns are hearsay: they are shown to people, and no choice of the node depends on them.
+//! most, and nobody is dialled. Returns are hearsay: they are shown to people, and no tree depends on them.
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName, table::PeerTable};
 use serde::{Deserialize, Serialize};
 
-use super::{Mesh, extension::Extension, parts::MESSAGE_TRACKS, search::has_digest};
+use super::{
+    Mesh,
+    extension::Extension,
+    inquiry::{Inquiry, Statement, Statements},
+    parts::MESSAGE_TRACKS,
+    search::has_digest,
+};
 
 /// How long a node gathers returns before it passes them on as they come: a frozen peer must not hold back the others.
 const GATHER: Duration = Duration::from_millis(300);
@@ -22,6 +28,11 @@ const WAIT: Duration = Duration::from_millis(1_500);
 const REMEMBERED: Duration = Duration::from_secs(3);
 /// Most censuses that a node takes part in at a time, and most results that it keeps.
 pub(super) const CENSUSES_MAX: usize = 64;
+/// Most inquiries beside those.
+pub(super) const INQUIRIES_MAX: usize = 256;
+/// Most statements in the returns of one inquiry, and in one message. A statement has 2 KiB at most.
+const STATEMENTS_MAX: usize = 4_096;
+const MESSAGE_STATEMENTS: usize = 128;
 /// Most items in the returns of one census: about 12 MiB. Further ones are left out.
 pub(super) const RETURNS_MAX: usize = 65_536;
 /// A result answers the same question again for this long for each live peer, within [`REUSE`], and as long again for
@@ -46,6 +57,9 @@ pub enum Question {
     /// Everybody's free slots.
     #[serde(rename = "s")]
     Slots,
+    /// A question to the nodes' drivers.
+    #[serde(rename = "i")]
+    Inquiry(Inquiry),
 }
 
 /// What a part of the mesh answers.
@@ -59,11 +73,13 @@ pub struct Returns {
     /// Free slots of the peers whose rows say another number.
     #[serde(rename = "s")]
     slots: BTreeMap<PeerId, u16>,
+    #[serde(rename = "i", default, skip_serializing_if = "BTreeMap::is_empty")]
+    statements: Statements,
 }
 
 impl Returns {
     fn len(&self) -> usize {
-        self.places.len() + self.members.len() + self.slots.len()
+        self.places.len() + self.members.len() + self.slots.len() + self.statements.len()
     }
 
     fn merge(&mut self, other: Self) {
@@ -72,6 +88,8 @@ impl Returns {
         }
         self.places.extend(other.places);
         self.slots.extend(other.slots);
+        let room = STATEMENTS_MAX.saturating_sub(self.statements.len());
+        self.statements.extend(other.statements.into_iter().filter(|(_, it)| it.is_bounded()).take(room));
         for (track, count) in other.members {
             let sum = self.members.entry(track).or_default();
             *sum = sum.saturating_add(count);
@@ -83,7 +101,8 @@ impl Returns {
         let places = self.places.split_off(self.places.len().saturating_sub(MESSAGE_TRACKS));
         let members = std::iter::from_fn(|| self.members.pop_first()).take(MESSAGE_TRACKS - places.len()).collect();
         let slots = std::iter::from_fn(|| self.slots.pop_first()).take(MESSAGE_TRACKS).collect();
-        Self { places, members, slots }
+        let statements = std::iter::from_fn(|| self.statements.pop_first()).take(MESSAGE_STATEMENTS).collect();
+        Self { places, members, slots, statements }
     }
 }
 
@@ -103,6 +122,10 @@ struct Wave {
 }
 
 impl Wave {
+    const fn is_inquiry(&self) -> bool {
+        matches!(self.question, Question::Inquiry(_))
+    }
+
     fn deadline(&self) -> Instant {
         self.began
             + match self.upstream {
@@ -125,9 +148,24 @@ struct Count {
 pub(super) struct Census {
     waves: BTreeMap<u64, Wave>,
     counts: BTreeMap<Question, Count>,
+    /// Results of own inquiries, until the driver takes them.
+    pub(super) answered: VecDeque<(u64, Statements)>,
 }
 
 impl Census {
+    /// Whether a census is new here, and there is room for one more of its kind.
+    pub(super) fn admits(&self, id: u64, question: &Question) -> bool {
+        !self.waves.contains_key(&id) && self.has_room(question)
+    }
+
+    fn has_room(&self, question: &Question) -> bool {
+        let inquiries = self.waves.values().filter(|wave| wave.is_inquiry()).count();
+        match question {
+            Question::Inquiry(inquiry) => inquiry.is_bounded() && inquiries < INQUIRIES_MAX,
+            _ => self.waves.len() - inquiries < CENSUSES_MAX,
+        }
+    }
+
     pub(super) fn deadline(&self) -> Option<Instant> {
         let counts = self.counts.values().map(|count| count.fresh_until + SHOWN);
         self.waves.values().map(Wave::deadline).chain(counts).min()
@@ -150,9 +188,10 @@ impl Mesh {
             Question::Peer(peer) => partial().any(|row| row.peer == *peer),
             // Without a publication all slots are free.
             Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
+            Question::Inquiry(_) => false,
         };
         let is_known = self.census.counts.get(question).is_some_and(|count| now < count.fresh_until);
-        if is_needed && !is_known && !self.is_counting(question) && self.census.waves.len() < CENSUSES_MAX {
+        if is_needed && !is_known && !self.is_counting(question) && self.census.has_room(question) {
             let id = self.rng.u64(..);
             self.join_wave(now, None, id, question.clone(), Returns::default());
         }
@@ -165,12 +204,33 @@ impl Mesh {
         self.census.waves.values().any(|wave| wave.upstream.is_none() && !wave.done && wave.question == *question)
     }
 
-    pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question) {
+    /// Whether another node has asked for the newest object of a track within the last 3 s.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_newest_sought(&self, track: &TrackName) -> bool {
+        let mut others = self.census.waves.values().filter(|wave| wave.upstream.is_some());
+        others.any(|wave| matches!(&wave.question, Question::Inquiry(Inquiry::Newest(of)) if of.contains(track)))
+    }
+
+    pub(super) fn begin_inquiry(&mut self, now: Instant, id: u64, inquiry: Inquiry, own: Statement) {
+        let (question, statements) = (Question::Inquiry(inquiry), Statements::from([(self.me, own)]));
+        if self.census.admits(id, &question) {
+            self.join_wave(now, None, id, question, Returns { statements, ..Returns::default() });
+        } else {
+            self.census.answered.push_back((id, statements));
+        }
+    }
+
+    /// `statement` is this node's answer if the question is an inquiry.
+    pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question, statement: Statement) {
         match self.census.waves.get(&id) {
             // The two questions have crossed, and each answers the other.
             Some(wave) if wave.awaited.contains(&from) => self.on_returns(now, from, id, Returns::default(), true),
-            None if self.census.waves.len() < CENSUSES_MAX => {
-                let own = self.own_returns(&question);
+            None if self.census.has_room(&question) => {
+                let mut own = self.own_returns(&question);
+                if let Question::Inquiry(_) = question {
+                    own.statements.insert(self.me, statement);
+                }
                 self.join_wave(now, Some(from), id, question, own);
             }
             _ => self.send_extension(from, Extension::Returns(id, Returns::default(), true)),
@@ -228,6 +288,9 @@ impl Mesh {
         let mut returns = std::mem::take(&mut wave.returns);
         wave.done = complete || wave.upstream.is_none();
         let Some(upstream) = wave.upstream else {
+            if wave.is_inquiry() {
+                return self.census.answered.push_back((id, returns.statements));
+            }
             let question = wave.question.clone();
             return self.keep_count(now, question, returns);
         };
@@ -244,7 +307,8 @@ impl Mesh {
     }
 
     fn keep_count(&mut self, now: Instant, question: Question, returns: Returns) {
-        let others = self.census.waves.values().filter(|wave| wave.upstream.is_some()).count() as u32;
+        let others =
+            self.census.waves.values().filter(|wave| wave.upstream.is_some() && !wave.is_inquiry()).count() as u32;
         let peers = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
         let reuse = (REUSE_FOR_PEER.saturating_mul(peers).max(REUSE.0) * (1 + others)).min(REUSE.1);
         if self.census.counts.len() >= CENSUSES_MAX {
@@ -268,7 +332,7 @@ impl Mesh {
             }
             Question::Track(track) => returns.places.extend(place(track)),
             Question::Peer(peer) if *peer == me => returns.places = places().collect(),
-            Question::Peer(_) | Question::Slots => {}
+            Question::Peer(_) | Question::Slots | Question::Inquiry(_) => {}
         }
         if row.free != self.slots.free() && [Question::Slots, Question::Peer(me)].contains(question) {
             returns.slots.insert(me, self.slots.free());

@@ -30,10 +30,10 @@ impl Known {
 }
 
 impl Mesh {
-    /// This node is about to publish.
-    pub(super) fn sign_deed(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms) {
+    /// This node is about to serve its publication, which began `age` ago.
+    pub(super) fn sign_deed(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) {
         let deed = Deed::sign(&*self.keys, &self.config.mesh, track, epoch, terms.bits());
-        let known = Known { deed, age: Some((Duration::ZERO, now)) };
+        let known = Known { deed, age: Some((age, now)) };
         self.deeds.insert(track.clone(), [(Source { epoch, origin: self.me }, known)].into());
     }
 

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     Mesh,
     census::{Question, Returns},
+    history::Ages,
+    inquiry::Statement,
     message::{self, ControlError},
 };
 
@@ -32,6 +34,9 @@ pub enum Extension {
     /// To a child: get your tracks from your other parents if you can.
     #[serde(rename = "v")]
     Vacate,
+    /// User events that the sender knows of. The driver compares them with its [`History`](super::history::History).
+    #[serde(rename = "h")]
+    History(Ages),
 }
 
 impl Extension {
@@ -54,15 +59,22 @@ impl Mesh {
     /// Takes a message that came over the link to `from`.
     #[doc(hidden)]
     pub fn handle_extension(&mut self, now: Instant, from: PeerId, message: Extension) {
+        self.answer_inquiry(now, from, message, Statement::default());
+    }
+
+    /// The same for a message with a [new inquiry](Mesh::new_inquiry), to which `own` is this node's answer.
+    #[doc(hidden)]
+    pub fn answer_inquiry(&mut self, now: Instant, from: PeerId, message: Extension, own: Statement) {
         if self.links.link(&from).is_none() {
             return;
         }
         self.on_heard(now, from);
         match message {
-            Extension::Census(id, question) => self.on_census(now, from, id, question),
+            Extension::Census(id, question) => self.on_census(now, from, id, question, own),
             Extension::Returns(id, returns, last) => self.on_returns(now, from, id, returns, last),
             Extension::Starving(track) => self.on_starving(now, from, &track),
             Extension::Vacate => self.on_vacate(now, from),
+            Extension::History(_) => {}
         }
         self.settle(now);
     }

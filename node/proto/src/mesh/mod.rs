@@ -18,7 +18,9 @@ mod connector;
 mod deeds;
 mod extension;
 mod fairness;
+mod history;
 mod inputs;
+mod inquiry;
 pub mod inspect;
 mod io;
 mod links;
@@ -33,6 +35,7 @@ mod seek;
 pub mod select;
 mod session;
 mod settle;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod trees;
@@ -78,6 +81,9 @@ pub mod unstable {
     pub use super::{
         census::{Question, Returns},
         extension::Extension,
+        history::{Ages, History},
+        inquiry::{Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
+        tally::{Goal, RECEIVERS_MAX, Tally},
     };
 }
 

@@ -1,6 +1,10 @@
 //! What the node's own user asks for: publish, subscribe, offer slots, leave.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{
     LibraryDigest, PeerId, Role, TrackEntry, TrackName,
@@ -44,11 +48,25 @@ impl Mesh {
         let epoch = self.incarnation().max(above).max(self.last_epoch + 1);
         self.open_tree(now, track)?;
         self.last_epoch = epoch;
-        self.sign_deed(now, track, epoch, terms);
+        self.sign_deed(now, track, epoch, terms, Duration::ZERO);
         self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
         self.settle(now);
         Ok(epoch)
+    }
+
+    /// Serves a publication of this node again that began `age` ago, has ended and was withdrawn. Returns whether it does: not
+    /// if the track has another origin.
+    #[doc(hidden)]
+    pub fn serve_again(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) -> bool {
+        let may = self.leaving.is_none() && self.check_right(Right::Publish, track).is_ok();
+        if !may || super::inspect::has_origin(self, track) || self.open_tree(now, track).is_err() {
+            return false;
+        }
+        self.sign_deed(now, track, epoch, terms, age);
+        self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
+        self.end_publish(now, track);
+        true
     }
 
     /// Whether another live peer publishes the track as well, and everyone follows that one. Once this node's own publication

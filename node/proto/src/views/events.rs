@@ -231,7 +231,8 @@ pub enum Event {
         /// Anything more.
         payload: String,
     },
-    /// Events are missing here: the reader was too slow, or asked for some that are not kept any more.
+    /// Events are missing here: the reader was too slow or asked for some that are not kept any more, or user events were sent
+    /// while this node was away.
     Missed {
         /// How many; at most, where the reader asked for a time.
         events: u64,

@@ -5,6 +5,7 @@
 
 pub mod checkup;
 pub mod control;
+pub mod delivery;
 mod events;
 mod health;
 pub mod keys;

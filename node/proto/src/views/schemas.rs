@@ -4,10 +4,11 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use super::{
-    ErrorView, EventView, Health, OffloadPeer, OffloadView, Peer, Peers, Published, Status, Track, Tracks, TreeNode,
-    TreeView, View,
+    ErrorView, EventView, Health, OffloadPeer, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView,
+    View,
     checkup::{Checkup, Finding, Ping, Waited},
     control::{Capacity, Config, Joined, Left, Log, Setting, Tags, Told, Version},
+    delivery::Delivered,
     keys::{InviteView, KeysView},
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView, TitleView},
     log::LogLines,
@@ -33,7 +34,7 @@ pub const ALL: &[Named] = &[
     view::<TreeView>(),
     view::<OffloadView>(),
     view::<EventView>(),
-    view::<Published>(),
+    view::<Delivered>(),
     view::<ErrorView>(),
     view::<Capacity>(),
     view::<Config>(),

@@ -33,7 +33,6 @@ pub(crate) type Line = Vec<(Paint, String)>;
 
 impl Style {
     /// Without colours, in lines of any length: for pipes and files.
-    #[cfg(test)]
     pub(crate) const PLAIN: Self = Self { colours: false, width: None };
 
     /// What standard output can show, as `NO_COLOR`, `TERM` and `COLUMNS` have it.

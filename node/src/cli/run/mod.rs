@@ -106,11 +106,11 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     supervisor.tell("STOPPING=1");
     tracing::info!("leaving the mesh; once more to leave at once");
     tokio::select! {
-        () = async {
+        left = async {
             feeding.cancel();
             #[cfg(feature = "video")]
             let _ = feeds.await;
-            node.shutdown().await;
+            let left = node.leave().await;
             stop.cancel();
             let _ = server.await;
             if let Some(http) = http {
@@ -120,7 +120,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             if let Some(rtmp) = rtmp {
                 let _ = rtmp.await;
             }
-        } => Ok(()),
+            left
+        } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")),
         // The socket file stays behind; the next node replaces it.
         () = async { while signals.next_kind().await == Signal::Hangup {} } => process::exit(Exit::Internal as i32),
     }

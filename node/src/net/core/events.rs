@@ -16,15 +16,14 @@ impl Core {
         match event {
             mesh::Event::Gossip(banyan_gossip::Event::Doubled) => self.on_doubled(),
             mesh::Event::Gossip(event) => {
+                if let banyan_gossip::Event::Joined { peer, .. } = event {
+                    self.on_returned(peer);
+                }
                 if let Some(event) = self.gossip_event(&event) {
                     self.emit(event);
                 }
             }
-            mesh::Event::User(event) => {
-                let id = event_id(&event.id);
-                let from = event.id.author.to_string();
-                self.emit(Event::User { id, from, name: event.name, payload: event.payload });
-            }
+            mesh::Event::User(event) => self.on_user_event(event),
             mesh::Event::Tree(track, event) => {
                 self.wake_track(&track);
                 self.on_tree_event(&track, event);
@@ -39,7 +38,10 @@ impl Core {
             mesh::Event::TooMuch(track, bytes_per_s, fits_bytes_per_s) => {
                 self.emit(Event::TooMuch { track: track.to_string(), bytes_per_s, fits_bytes_per_s });
             }
-            mesh::Event::LinkUp(peer) => self.emit(Event::LinkUp { peer_id: peer.to_string() }),
+            mesh::Event::LinkUp(peer) => {
+                self.offer_history(peer);
+                self.emit(Event::LinkUp { peer_id: peer.to_string() });
+            }
             mesh::Event::LinkDown(peer, reason) => {
                 self.emit(Event::LinkDown { peer_id: peer.to_string(), reason: reason.to_owned() });
             }

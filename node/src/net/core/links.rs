@@ -310,7 +310,7 @@ impl Core {
         let current = self.links.get(&from.peer).is_some_and(|link| link.connection == from.connection);
         match from.message {
             // What a superseded connection still says was meant for this node all the same.
-            Some(LinkMessage::Extension(message)) => self.mesh.handle_extension(Instant::now(), from.peer, message),
+            Some(LinkMessage::Extension(message)) => self.on_extension(from.peer, message),
             Some(LinkMessage::Control(message)) if self.links.contains_key(&from.peer) => {
                 match &message {
                     Control::Probe(probe) => self.on_probe(from.peer, probe.clone()),

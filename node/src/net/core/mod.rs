@@ -11,7 +11,9 @@ mod census;
 mod change;
 mod events;
 pub(crate) mod figures;
+mod handover;
 mod heartbeat;
+mod inquiries;
 pub(crate) mod insight;
 mod library;
 mod links;
@@ -22,10 +24,11 @@ mod spares;
 mod streams;
 mod tracks;
 mod unreached;
+mod user_events;
 
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -39,6 +42,7 @@ use tokio::{
 use super::{
     control::{FromLink, Hello, LinkMessage},
     data_dir::DataDir,
+    delivery::{canvass::Round, ledger::Ledger},
     event_log::EventLog,
     host::{Host, HostEvent, Multiaddr, Stream},
     library::port::{Inbox, LibraryRequest},
@@ -72,8 +76,9 @@ use probes::{Probes, Reply};
 use spares::Spares;
 use streams::{SessionReply, Sessions};
 pub(super) use tracks::THROUGH_MAX;
-use tracks::{LocalTrack, Publication};
+use tracks::{LocalTrack, Publication, Retained};
 use unreached::Unreached;
+use user_events::UserEvents;
 
 /// What a user of the node asks for.
 #[derive(Debug)]
@@ -87,6 +92,8 @@ pub(crate) enum Request {
     Peers(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
     LookFor(TrackName),
+    /// Asks the mesh for receipts.
+    Canvass(Round),
     /// Answered when the views of the subject are complete.
     Census(Subject, oneshot::Sender<()>),
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
@@ -137,6 +144,10 @@ pub(crate) enum FromTask {
     DialBackDue(PeerId),
     /// Objects are missing.
     Gap { track: TrackName, from: u64, to: u64 },
+    /// A publisher or the handover asks the mesh for receipts.
+    Canvass(Round),
+    /// The handover has ended: the node may leave.
+    HandedOver,
 }
 
 /// What a core starts with.
@@ -162,6 +173,8 @@ pub(crate) struct Parts {
     pub(crate) meters: Arc<Meters>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
+    /// Gets the error of a handover that fails.
+    pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
 
 /// Messages from links that wait to be handled; beyond it their readers wait, and so do the peers.
@@ -219,6 +232,11 @@ pub(crate) struct Core {
     probes: Probes,
     /// Views that wait for a census.
     counting: Vec<(Question, oneshot::Sender<()>)>,
+    /// Own inquiries under way, by id.
+    inquiries: BTreeMap<u64, inquiries::Purpose>,
+    ledger: Arc<Ledger>,
+    retained: Retained,
+    user_events: UserEvents,
     mismatches: Mismatches,
     unreached: Unreached,
     heartbeat: Option<Heartbeat>,
@@ -226,6 +244,9 @@ pub(crate) struct Core {
     inbox: mpsc::Sender<FromLink>,
     tasks: mpsc::Sender<FromTask>,
     shutdown: Vec<oneshot::Sender<()>>,
+    /// Whether the handover has begun.
+    stopping: bool,
+    undelivered: Arc<OnceLock<NodeError>>,
     left: bool,
 }
 
@@ -251,9 +272,11 @@ pub(crate) async fn run(parts: Parts) {
         meters,
         heartbeat,
         book_keeper,
+        undelivered,
     } = parts;
     let (inbox, mut from_links) = mpsc::channel(INBOX_MESSAGES);
     let (tasks, mut from_tasks) = mpsc::channel(INBOX_MESSAGES);
+    let user_events = UserEvents::load(data_dir.as_ref());
     let mut core = Core {
         mesh,
         host,
@@ -286,11 +309,17 @@ pub(crate) async fn run(parts: Parts) {
         silences: BTreeMap::new(),
         probes: Probes::default(),
         counting: Vec::new(),
+        inquiries: BTreeMap::new(),
+        ledger: Arc::default(),
+        retained: Retained::default(),
+        user_events,
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),
         inbox,
         tasks,
         shutdown: Vec::new(),
+        stopping: false,
+        undelivered,
         left: false,
     };
     let mut requests_open = true;
@@ -346,7 +375,7 @@ pub(crate) async fn run(parts: Parts) {
                     None => {
                         // Every handle is gone.
                         requests_open = false;
-                        core.mesh.leave(Instant::now());
+                        core.stop();
                     }
                 }
             }
@@ -367,7 +396,8 @@ impl Core {
         let far = Instant::now() + Duration::from_secs(3600);
         let beat = self.heartbeat.as_ref().map(Heartbeat::due);
         let book = self.book_keeper.as_ref().map(BookKeeper::due);
-        let timers = [self.mesh.poll_timeout(), self.next_tick, self.sessions.next_tick, beat, book];
+        let timers =
+            [self.mesh.poll_timeout(), self.next_tick, self.sessions.next_tick, beat, book, self.user_events.due];
         timers.into_iter().flatten().min().unwrap_or(far)
     }
 
@@ -392,6 +422,9 @@ impl Core {
         if self.book_keeper.as_ref().is_some_and(|keeper| keeper.due() <= now) {
             self.keep_book(now);
         }
+        if is_due(self.user_events.due) {
+            self.report_missed_events();
+        }
     }
 
     fn on_request(&mut self, request: Request) {
@@ -408,6 +441,7 @@ impl Core {
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
+            Request::Canvass(round) => self.canvass(round),
             Request::Census(subject, reply) => self.take_census(subject, reply),
             Request::Tree(track, reply) => {
                 self.mesh.look_for(Instant::now(), track.clone());
@@ -428,8 +462,7 @@ impl Core {
             Request::Session(peer, reply) => self.on_session_request(peer, reply),
             Request::Shutdown(reply) => {
                 self.shutdown.push(reply);
-                self.close_tracks();
-                self.mesh.leave(Instant::now());
+                self.stop();
             }
         }
     }
@@ -463,6 +496,8 @@ impl Core {
             FromTask::SessionEnded { peer, id, reason } => self.on_session_ended(peer, id, &reason),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.ping(&peer.to_string(), true, oneshot::channel().0),
+            FromTask::Canvass(round) => self.canvass(round),
+            FromTask::HandedOver => self.leave(),
             FromTask::Gap { track, from, to } => {
                 self.repairs.missing(Instant::now(), &track, to.saturating_sub(from));
                 self.emit(Event::Gap { track: track.to_string(), from, to });
@@ -472,6 +507,13 @@ impl Core {
 
     /// Carries out everything that the mesh wants.
     fn carry_out(&mut self) {
+        self.obey();
+        while self.take_statements() {
+            self.obey();
+        }
+    }
+
+    fn obey(&mut self) {
         while let Some(output) = self.mesh.poll_output() {
             match output {
                 mesh::Output::Send { to, message } => self.send(to, &LinkMessage::Control(message)),
@@ -523,10 +565,13 @@ impl Core {
         self.close_tracks();
         self.library.stop().await;
         self.close_book().await;
+        self.user_events.close().await;
         self.links.clear();
         tokio::time::sleep(GOODBYE).await;
         self.close_sessions();
         self.host.shutdown().await;
+        // Before the answer, on which a restart may follow at once.
+        self.data_dir = None;
         for reply in self.shutdown.drain(..) {
             let _ = reply.send(());
         }

@@ -200,7 +200,7 @@ fn members_list_their_places_for_a_node_of_the_former_version() {
 }
 
 /// The first row of a node that knows no extension.
-fn former_row(world: &mut World, body: RowBody) -> Control {
+pub(super) fn former_row(world: &mut World, body: RowBody) -> Control {
     use banyan_gossip::{Ed25519Keys, Gossip, LocalPeer};
     let (keys, config) = (Ed25519Keys::from_seed(&[255; 32]), world.mesh(0).config().gossip.clone());
     let me = LocalPeer { peer: keys.peer_id(), incarnation: 1 };

@@ -4,6 +4,7 @@ mod bounds;
 mod crowd;
 mod many_tracks;
 mod power_cut;
+mod receipts;
 mod volunteers;
 mod whereabouts;
 
@@ -15,7 +16,10 @@ use std::{
 
 use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 
-use super::{Config, Control, Event, Input, Mesh, Output, unstable::Extension};
+use super::{
+    Config, Control, Event, Input, Mesh, Output,
+    unstable::{Extension, Statement},
+};
 use crate::relay::Terms;
 
 const LATENCY: Duration = Duration::from_millis(1);
@@ -63,6 +67,8 @@ struct World {
     sent_bytes: usize,
     events: Vec<(PeerId, Event)>,
     left: BTreeSet<PeerId>,
+    /// The answers of the nodes to any inquiry.
+    statements: BTreeMap<PeerId, Statement>,
 }
 
 fn track() -> TrackName {
@@ -110,6 +116,7 @@ impl World {
             sent_bytes: 0,
             events: Vec::new(),
             left: BTreeSet::new(),
+            statements: BTreeMap::new(),
         };
         for index in 0..count {
             world.start(index, 1, &configure);
@@ -300,7 +307,8 @@ impl World {
                     Do::Input(peer, input) => self.input(peer, *input),
                     Do::Extension { from, to, message } => {
                         if let Some(mesh) = self.nodes.get_mut(&to) {
-                            mesh.handle_extension(self.now, from, message);
+                            let own = self.statements.get(&to).cloned().unwrap_or_default();
+                            mesh.answer_inquiry(self.now, from, message, own);
                         }
                         self.collect();
                     }

@@ -2,6 +2,7 @@
 
 mod loans;
 mod rest;
+mod retained;
 mod routes;
 mod tending;
 mod traffic;
@@ -15,15 +16,16 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use tokio::task::AbortHandle;
 
-pub(super) use self::routes::Publication;
 use self::{
     rest::Rest,
     routes::{Feeding, Pulling},
 };
+pub(super) use self::{retained::Retained, routes::Publication};
 use super::{Core, TRACK_TICK};
 use crate::{
     mesh::{RequestError, Whereabouts, inspect, offload::Volume},
     net::{
+        delivery::canvass::{Canvasser, Watch},
         feeder::Sent,
         host::Stream,
         line::{Line, SharedTrack},
@@ -32,7 +34,7 @@ use crate::{
         subscriber::Subscriber,
         types::{End, From, NodeError},
     },
-    relay::{Integrity, Mode, Opening, Terms, Track, pull::Begin, seal::Scope, track::Switch},
+    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
     views::Tracks,
 };
 
@@ -41,6 +43,9 @@ const HEARD: Duration = Duration::from_millis(500);
 
 /// How long a publication that has ended may hold up the next one of the track.
 pub(in crate::net) const THROUGH_MAX: Duration = Duration::from_secs(2);
+
+/// How long an ended track is served to latecomers.
+const ENDED_LINGER: Duration = Duration::from_secs(60);
 
 /// Names a data stream: the peer at the other end and the parent's ticket.
 pub(super) type StreamKey = (PeerId, u64);
@@ -53,6 +58,10 @@ pub(super) struct LocalTrack {
     published: Option<Arc<Line>>,
     /// When this node's publication ended.
     ended: Option<Instant>,
+    /// How long it is served after that.
+    served_for: Duration,
+    /// While a subscriber waits for the newest object: when to look for its holder, and the pause after that.
+    seeks_newest: Option<(Instant, Duration)>,
     whereabouts: Whereabouts,
     pulls: BTreeMap<StreamKey, Pulling>,
     feeds: BTreeMap<StreamKey, Feeding>,
@@ -101,6 +110,8 @@ impl LocalTrack {
             shared: Arc::new(SharedTrack::new(name)),
             published: None,
             ended: None,
+            served_for: ENDED_LINGER,
+            seeks_newest: None,
             whereabouts: Whereabouts::default(),
             pulls: BTreeMap::new(),
             feeds: BTreeMap::new(),
@@ -183,6 +194,9 @@ impl Core {
     }
 
     pub(super) fn publish(&mut self, track: TrackName, terms: Terms) -> Result<Publisher, NodeError> {
+        if self.stopping {
+            return Err(NodeError::Shutdown);
+        }
         let now = Instant::now();
         let former = self.tracks.get(&track).and_then(|local| local.published.as_ref());
         if former.is_some_and(|line| line.lock().end().is_some()) {
@@ -203,9 +217,40 @@ impl Core {
         let local = self.local_track(&track);
         local.shared.begin(now, &line);
         local.published = Some(Arc::clone(&line));
-        (local.ended, local.leaving) = (None, false);
+        (local.ended, local.served_for, local.leaving) = (None, ENDED_LINGER, false);
+        self.retained.forget(&track);
         self.next_tick = Some(now + TRACK_TICK);
-        Ok(Publisher::new(track, line, sealer))
+        Ok(Publisher::new(track, line, sealer, Canvasser(self.tasks.clone())))
+    }
+
+    /// The epoch of the publication that this node serves as the origin of a track.
+    pub(super) fn published_epoch(&self, track: &TrackName) -> Option<u64> {
+        Some(self.tracks.get(track)?.published.as_ref()?.epoch)
+    }
+
+    /// Takes no more objects from publishers. Returns the publications of which receivers may still lack a part.
+    pub(super) fn shut_publications(&self) -> Vec<Arc<Watch>> {
+        let in_transit = |(track, local): (&TrackName, &LocalTrack)| {
+            let line = local.published.as_ref()?;
+            line.shut();
+            let state = line.lock();
+            let has_ended = state.end().is_some();
+            // A receiver may not have found a parent yet, and the end follows the last acknowledgement.
+            let is_fresh = has_ended && local.ended.is_none_or(|at| at.elapsed() < YOUNG);
+            let is_owed = match state.mode() {
+                Mode::Reliable => state.stable() < state.ring().newest() || state.is_awaited(),
+                Mode::Live => has_ended && !local.feeds.is_empty(),
+            };
+            if line.is_delivered() || !is_fresh && !is_owed {
+                return None;
+            }
+            let watch = Watch::new(track.clone(), Some(Arc::clone(line)), None, false);
+            if let Some(ended) = local.ended {
+                watch.ended.get_or_init(|| ended);
+            }
+            Some(watch)
+        };
+        self.tracks.iter().filter_map(in_transit).collect()
     }
 
     /// Whether a publication that has just ended here has reached everyone who waited for it: if the next one began before,
@@ -223,6 +268,9 @@ impl Core {
     }
 
     pub(super) fn subscribe(&mut self, track: TrackName, from: From) -> Result<Subscriber, NodeError> {
+        if self.stopping {
+            return Err(NodeError::Shutdown);
+        }
         let now = Instant::now();
         // The place first: the tree may find a parent at once, and where the pull starts depends on it.
         let known = self.tracks.contains_key(&track);
@@ -238,7 +286,10 @@ impl Core {
         }
         let local = self.local_track(&track);
         (local.unused, local.leaving) = (None, false);
-        Ok(Subscriber::new(shared, place))
+        if from == From::Newest {
+            local.seeks_newest = Some((now, retained::SEARCH_PAUSE));
+        }
+        Ok(Subscriber::new(shared, place, &self.ledger))
     }
 
     pub(super) fn close_tracks(&mut self) {

@@ -27,8 +27,6 @@ use crate::{
 
 /// How long a node whose subscribers are done goes on feeding children that are not.
 const LINGER: Duration = Duration::from_secs(5);
-/// How long an ended track is served to latecomers.
-const ENDED_LINGER: Duration = Duration::from_secs(60);
 
 /// Between two questions to Kademlia for a track of which no origin is known; doubled each time, up to 64 times.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
@@ -79,6 +77,7 @@ impl Core {
             }
         }
         self.sample_traffic(now, all_slow);
+        self.seek_newest(now);
         self.tend_spares(now);
         self.next_tick =
             (!self.tracks.is_empty()).then(|| now + if most < Need::Soon { QUIET_TICK } else { TRACK_TICK });
@@ -249,6 +248,7 @@ impl Core {
             line.take_over();
         }
         local.leaving = true;
+        self.retained.forget(track);
         self.stop_providing(track);
         self.mesh.end_publish(now, track);
         self.mesh.unsubscribe(now, track);
@@ -264,8 +264,7 @@ impl Core {
                 local.ended = Some(now);
                 self.mesh.end_publish(now, track);
             }
-            let served = |at: Instant| now.saturating_duration_since(at) >= ENDED_LINGER;
-            self.tracks.get(track).and_then(|local| local.ended).is_some_and(served) && !fed
+            local.ended.is_some_and(|at| now.saturating_duration_since(at) >= local.served_for) && !fed
         } else if self.mesh.is_volunteer(track) {
             // The tree knows when nobody needs it.
             false
@@ -279,7 +278,7 @@ impl Core {
         };
         if done && let Some(local) = self.tracks.get_mut(track) {
             local.leaving = true;
-            local.published = None;
+            self.withdraw(now, track);
             self.stop_providing(track);
             self.mesh.unsubscribe(now, track);
         }
@@ -287,6 +286,10 @@ impl Core {
 
     /// The tree has let go of a track.
     pub(in crate::net::core) fn on_track_closed(&mut self, track: &TrackName) {
+        // An ended publication may have made room for another track.
+        if self.mesh.tree(track).is_none() {
+            self.withdraw(Instant::now(), track);
+        }
         let Some(local) = self.tracks.get(track) else {
             return;
         };

@@ -1,0 +1,137 @@
+//! Inquiries: censuses about what only the nodes' drivers know, such as how much their subscribers have got.
+//!
+//! An inquiry floods as [any census](super::census) does, and every node answers with one [`Statement`], also if it has nothing to
+//! say. So the asker can tell a node without a subscriber from a node that was not reached.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use banyan_gossip::{PeerId, TrackName};
+use serde::{Deserialize, Serialize};
+
+use super::{Mesh, census::Question, extension::Extension};
+
+/// Most publications or tracks in one inquiry.
+pub const SUBJECTS_MAX: usize = 32;
+
+/// The question of an inquiry.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Inquiry {
+    /// How much have your subscribers got of these publications?
+    #[serde(rename = "r")]
+    Receipts(Vec<Subject>),
+    /// How old is the newest object of each of these tracks that you have published and still hold?
+    #[serde(rename = "n")]
+    Newest(Vec<TrackName>),
+    /// These peers are to serve those objects again.
+    #[serde(rename = "s")]
+    Serve(Vec<(TrackName, PeerId)>),
+}
+
+/// A publication whose origin asks for receipts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Subject {
+    /// The track.
+    #[serde(rename = "t")]
+    pub track: TrackName,
+    /// `None`: the publication has not begun.
+    #[serde(rename = "e")]
+    pub epoch: Option<u64>,
+    /// Objects published so far.
+    #[serde(rename = "o")]
+    pub objects: u64,
+    /// Time since the end of the publication.
+    #[serde(rename = "d")]
+    pub ended_ms: Option<u64>,
+    /// Whether the origin will go on asking until the subscribers are done.
+    #[serde(rename = "f")]
+    pub follows_up: bool,
+}
+
+/// The state of a publication at one receiver. Of several subscribers there, the one that has least counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Whether a subscriber still reads the publication, or waits for it.
+    #[serde(rename = "o")]
+    pub open: bool,
+    /// Objects consumed from the first on, up to the first hole; `None` if the subscriber has failed or was passed over.
+    #[serde(rename = "c")]
+    pub consumed: Option<u64>,
+    /// Whether the node needs nothing more from its parent.
+    #[serde(rename = "h")]
+    pub held: bool,
+    /// A number that grows while anything arrives or is consumed.
+    #[serde(rename = "p")]
+    pub progress: u64,
+}
+
+/// The answer of one node. Subjects are named by their index in the question.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Statement {
+    /// Receipts of the subjects of which this node has or had a subscriber.
+    #[serde(rename = "r", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub receipts: BTreeMap<u8, Receipt>,
+    /// Subjects whose tracks this node publishes too, with an epoch that is no smaller.
+    #[serde(rename = "v", default, skip_serializing_if = "Vec::is_empty")]
+    pub rival_of: Vec<u8>,
+    /// The answers to [`Inquiry::Newest`]; 0 while the node serves the track.
+    #[serde(rename = "a", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub newest_ages_ms: BTreeMap<u8, u64>,
+}
+
+/// The statements of all nodes that an inquiry has reached.
+pub type Statements = BTreeMap<PeerId, Statement>;
+
+impl Inquiry {
+    pub(super) const fn is_bounded(&self) -> bool {
+        let subjects = match self {
+            Self::Receipts(subjects) => subjects.len(),
+            Self::Newest(tracks) => tracks.len(),
+            Self::Serve(holders) => holders.len(),
+        };
+        subjects <= SUBJECTS_MAX
+    }
+}
+
+impl Statement {
+    pub(super) fn is_bounded(&self) -> bool {
+        self.receipts.len().max(self.rival_of.len()).max(self.newest_ages_ms.len()) <= SUBJECTS_MAX
+    }
+}
+
+impl Mesh {
+    /// Starts an inquiry, and returns its id. [`Mesh::poll_statements`] has the result within 1.5 s.
+    #[doc(hidden)]
+    pub fn inquire(&mut self, now: Instant, inquiry: Inquiry, own: Statement) -> u64 {
+        let id = self.rng.u64(..);
+        self.begin_inquiry(now, id, inquiry, own);
+        id
+    }
+
+    /// The id and the result of an own inquiry that has ended.
+    #[doc(hidden)]
+    pub fn poll_statements(&mut self) -> Option<(u64, Statements)> {
+        self.census.answered.pop_front()
+    }
+
+    /// The inquiry in a message, if this node has yet to answer it: by [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_inquiry<'a>(&self, message: &'a Extension) -> Option<&'a Inquiry> {
+        match message {
+            Extension::Census(id, question @ Question::Inquiry(inquiry)) if self.census.admits(*id, question) => {
+                Some(inquiry)
+            }
+            _ => None,
+        }
+    }
+
+    /// Dials a live peer without a link, so that the next inquiry reaches it.
+    #[doc(hidden)]
+    pub fn reach_for(&mut self, now: Instant, peer: PeerId) {
+        let was_held = self.held.contains(&peer);
+        self.hold_link(now, peer);
+        if !was_held {
+            self.let_go(&peer);
+        }
+    }
+}

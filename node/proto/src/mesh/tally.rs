@@ -1,0 +1,221 @@
+//! The origin's list of the receivers of one publication, from the table and from [receipts](super::inquiry).
+//!
+//! A *receiver* is a node with a subscriber of the track. The list keeps receivers that are gone, so that they can be named.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, table::Status};
+use banyan_tree::Right;
+
+use super::{
+    Mesh,
+    inquiry::{Receipt, Statements, Subject},
+};
+use crate::views::delivery::{Delivery, Receiver, ReceiverState};
+
+/// Most receivers in a list: as many as a table has rows. About 150 bytes each.
+pub const RECEIVERS_MAX: usize = 4_096;
+/// Time for the end of a track to follow its last object down the tree, to receivers that give no receipts.
+const END_FOLLOWS: Duration = Duration::from_millis(300);
+
+/// The stage that the origin wants every receiver to reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Goal {
+    /// The receiver follows this publication, and not a rival's.
+    Begun,
+    /// The receiver's node holds everything: the origin may leave.
+    Held,
+    /// The receiver's subscribers are done.
+    Consumed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Answers,
+    Silent,
+    Dead,
+    Left,
+    /// A node of version 0.1.0, and whether its row still lists the track.
+    Legacy(bool),
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    label: Option<String>,
+    presence: Presence,
+    /// `None`: only the table names this receiver.
+    receipt: Option<Receipt>,
+}
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Tally {
+    entries: BTreeMap<PeerId, Entry>,
+    /// The number of objects, once the publication has ended.
+    end: Option<u64>,
+    overtaken: bool,
+    /// When a receiver last made progress.
+    moved: Instant,
+    /// The stable mark, and since when the tree has taken everything.
+    stable: u64,
+    relayed: Option<Instant>,
+}
+
+impl Entry {
+    fn has_all(&self, end: Option<u64>) -> bool {
+        self.receipt.is_some_and(|receipt| !receipt.open && end.is_some() && receipt.consumed >= end)
+    }
+
+    fn has_reached(&self, goal: Goal) -> bool {
+        self.receipt.is_some_and(|receipt| match goal {
+            _ if !receipt.open => true,
+            Goal::Begun => receipt.progress > 0,
+            Goal::Held => receipt.held,
+            Goal::Consumed => false,
+        })
+    }
+
+    fn state(&self, end: Option<u64>) -> ReceiverState {
+        match self.presence {
+            _ if self.has_all(end) => ReceiverState::Complete,
+            _ if self.has_reached(Goal::Consumed) => ReceiverState::Incomplete,
+            Presence::Answers => ReceiverState::Stalled,
+            Presence::Silent => ReceiverState::Silent,
+            Presence::Dead | Presence::Left => ReceiverState::Gone,
+            Presence::Legacy(_) => ReceiverState::Unconfirmed,
+        }
+    }
+}
+
+impl Tally {
+    /// An empty list.
+    #[must_use]
+    pub const fn new(now: Instant) -> Self {
+        Self { entries: BTreeMap::new(), end: None, overtaken: false, moved: now, stable: 0, relayed: None }
+    }
+
+    /// Takes the table and the result of an inquiry, in which `subject` had this index.
+    pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), statements: &Statements) {
+        let (table, track) = (mesh.table(), &subject.track);
+        self.end = subject.ended_ms.map(|_| subject.objects);
+        let is_rival = |peer: &PeerId| *peer != mesh.me && mesh.allows(Right::Publish, track, peer);
+        self.overtaken |= statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(peer));
+
+        let place = |row: &Row| {
+            row.tracks
+                .get(track)
+                .filter(|entry| entry.role == Role::Member && !entry.volunteer)
+                .map(|entry| entry.epoch)
+        };
+        let listed = table.iter().filter(|(status, row)| match status {
+            Status::Dead => self.end.is_some() && place(row) == subject.epoch,
+            status => status.is_live() && place(row).is_some(),
+        });
+        let stated = statements.iter().filter(|(_, of)| of.receipts.contains_key(&index)).map(|(peer, _)| *peer);
+        let found: Vec<PeerId> = stated.chain(listed.map(|(_, row)| row.peer)).collect();
+        for peer in found.into_iter().filter(|peer| mesh.allows(Right::Subscribe, track, peer)) {
+            if self.entries.len() < RECEIVERS_MAX {
+                self.entries.entry(peer).or_insert(Entry { label: None, presence: Presence::Silent, receipt: None });
+            }
+        }
+
+        self.entries.retain(|peer, entry| {
+            entry.label = super::inspect::name(mesh, peer).label.or(entry.label.take());
+            let statement = statements.get(peer);
+            entry.presence = match table.status(peer) {
+                _ if statement.is_some() => Presence::Answers,
+                Some(Status::Left) => Presence::Left,
+                Some(Status::Dead) | None => Presence::Dead,
+                Some(_) if table.extension(peer).is_some() => Presence::Silent,
+                Some(_) => Presence::Legacy(table.row(peer).and_then(place).is_some()),
+            };
+            let Some(statement) = statement.filter(|_| !entry.has_all(self.end)) else { return true };
+            let receipt = match (statement.receipts.get(&index), entry.receipt) {
+                (Some(receipt), _) => *receipt,
+                (None, Some(last)) if !last.open => last,
+                // The subscriber has gone before it got anything, or its node has restarted.
+                (None, Some(last)) => Receipt { open: false, consumed: None, ..last },
+                // The row was out of date.
+                (None, None) => return false,
+            };
+            if entry.receipt.replace(receipt) != Some(receipt) {
+                self.moved = now;
+            }
+            true
+        });
+    }
+
+    /// Takes what the origin's ring knows: the stable mark, and whether the children have taken everything.
+    pub fn note_ring(&mut self, now: Instant, stable: u64, is_relayed: bool) {
+        if std::mem::replace(&mut self.stable, stable) != stable {
+            self.moved = now;
+        }
+        self.relayed = is_relayed.then(|| self.relayed.unwrap_or(now));
+    }
+
+    /// Keeps the receivers that are known to wait for a publication that has not begun. Returns their number.
+    pub fn keep_waiting(&mut self) -> usize {
+        self.entries.retain(|_, entry| matches!(entry.presence, Presence::Answers | Presence::Legacy(true)));
+        self.entries.len()
+    }
+
+    /// Live receivers that the last inquiry has not reached.
+    pub fn silent(&self) -> impl Iterator<Item = PeerId> {
+        self.entries.iter().filter(|(_, entry)| entry.presence == Presence::Silent).map(|(peer, _)| *peer)
+    }
+
+    /// When a receiver last made progress.
+    #[must_use]
+    pub const fn moved(&self) -> Instant {
+        self.moved
+    }
+
+    /// Whether another origin has a publication that receivers prefer.
+    #[must_use]
+    pub const fn is_overtaken(&self) -> bool {
+        self.overtaken
+    }
+
+    fn is_done(&self, now: Instant, entry: &Entry, goal: Goal) -> bool {
+        match entry.presence {
+            Presence::Left | Presence::Legacy(false) => true,
+            Presence::Legacy(true) => goal == Goal::Begun || self.relayed.is_some_and(|at| now >= at + END_FOLLOWS),
+            _ => entry.has_reached(goal),
+        }
+    }
+
+    /// Whether no receiver is left for which waiting could help.
+    #[must_use]
+    pub fn is_settled(&self, now: Instant, goal: Goal) -> bool {
+        self.entries.values().all(|entry| entry.presence == Presence::Dead || self.is_done(now, entry, goal))
+    }
+
+    /// The receivers that have not reached `goal`, and have not given up by themselves.
+    #[must_use]
+    pub fn short_of(&self, now: Instant, goal: Goal) -> Vec<Receiver> {
+        self.entries.iter().filter(|(_, entry)| !self.is_done(now, entry, goal)).map(|it| self.view(it)).collect()
+    }
+
+    /// Whether there are receivers, and each has consumed the first object or is being fed.
+    #[must_use]
+    pub fn is_followed(&self) -> bool {
+        let follows = |receipt: Receipt| receipt.consumed > Some(0) || receipt.open && receipt.progress > 0;
+        !self.entries.is_empty() && self.entries.values().all(|entry| entry.receipt.is_some_and(follows))
+    }
+
+    /// The list, by label.
+    #[must_use]
+    pub fn delivery(&self) -> Delivery {
+        let mut receivers: Vec<Receiver> = self.entries.iter().map(|it| self.view(it)).collect();
+        receivers.sort_by(|a, b| a.label.cmp(&b.label));
+        Delivery { receivers }
+    }
+
+    fn view(&self, (peer, entry): (&PeerId, &Entry)) -> Receiver {
+        let objects = entry.receipt.and_then(|receipt| receipt.consumed).unwrap_or(0);
+        Receiver { peer_id: peer.to_string(), label: entry.label.clone(), state: entry.state(self.end), objects }
+    }
+}

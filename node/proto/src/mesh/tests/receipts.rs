@@ -1,0 +1,114 @@
+//! Inquiries for receipts, and the origin's list of receivers.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use banyan_gossip::RowBody;
+
+use super::{World, crowd::former_row, drawn_seeds, track};
+use crate::{
+    mesh::{
+        Input,
+        budget::ENTRIES_MAX,
+        census::{INQUIRIES_MAX, Question},
+        unstable::{Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
+    },
+    relay::Terms,
+    views::delivery::ReceiverState,
+};
+
+const OBJECTS: u64 = 10;
+
+fn subject(epoch: Option<u64>) -> Subject {
+    Subject { track: track(), epoch, objects: OBJECTS, ended_ms: epoch.map(|_| 0), follows_up: true }
+}
+
+impl World {
+    /// One round of node 0.
+    fn canvass(&mut self, tally: &mut Tally, subject: &Subject) {
+        let now = self.now;
+        self.mesh(0).inquire(now, Inquiry::Receipts(vec![subject.clone()]), Statement::default());
+        self.collect();
+        self.run(Duration::from_millis(1_600));
+        let (now, mesh) = (self.now, self.mesh(0));
+        let (_, statements) = mesh.poll_statements().expect("an inquiry ends in time");
+        tally.update(now, mesh, (0, subject), &statements);
+    }
+
+    fn state(&mut self, node: usize, open: bool, consumed: u64) {
+        let receipts =
+            BTreeMap::from([(0, Receipt { open, consumed: Some(consumed), held: !open, progress: consumed })]);
+        self.statements.insert(self.order[node], Statement { receipts, ..Statement::default() });
+    }
+}
+
+#[test]
+fn the_origin_names_the_fate_of_every_receiver_in_small_meshes_and_in_crowds() {
+    for (seed, nodes) in drawn_seeds(2).zip([12, ENTRIES_MAX + 12].into_iter().cycle()) {
+        let (mut rng, mut world) = (fastrand::Rng::with_seed(seed), World::seeded(seed, nodes, |_| {}));
+        world.run(Duration::from_secs(10));
+        let (now, receivers): (_, Vec<usize>) = (world.now, (1..nodes).filter(|_| rng.u8(..4) > 0).collect());
+        for node in &receivers {
+            world.mesh(*node).subscribe(now, &track()).expect("subscribes");
+            world.state(*node, true, 0);
+        }
+        let mut tally = Tally::new(now);
+        world.canvass(&mut tally, &subject(None));
+        assert_eq!(tally.keep_waiting(), receivers.len(), "seed {seed}");
+
+        let now = world.now;
+        let epoch = world.mesh(0).publish(now, &track(), Terms::default()).expect("publishes");
+        let mut expected = BTreeMap::new();
+        for node in receivers {
+            let peer = world.order[node];
+            let (fate, ()) = match rng.u8(..8) {
+                0 => (ReceiverState::Gone, world.crash(node)),
+                1 => (ReceiverState::Incomplete, world.state(node, false, rng.u64(..OBJECTS))),
+                2 => (ReceiverState::Incomplete, drop(world.statements.remove(&peer))),
+                3 => (ReceiverState::Stalled, world.state(node, true, rng.u64(..=OBJECTS))),
+                _ => (ReceiverState::Complete, world.state(node, false, OBJECTS)),
+            };
+            expected.insert(peer.to_string(), fate);
+        }
+        world.run(Duration::from_secs(20));
+        world.canvass(&mut tally, &subject(Some(epoch)));
+        let found: BTreeMap<_, _> = tally.delivery().receivers.into_iter().map(|it| (it.peer_id, it.state)).collect();
+        assert_eq!(found, expected, "seed {seed}");
+        let has_stalled = expected.values().any(|fate| *fate == ReceiverState::Stalled);
+        assert_eq!(tally.is_settled(world.now, Goal::Consumed), !has_stalled, "seed {seed}");
+    }
+}
+
+#[test]
+fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
+    let mut world = World::new(3, |_| {});
+    world.run(Duration::from_secs(10));
+    let (from, now) = (world.order[1], world.now);
+    let mesh = world.mesh(0);
+    let mut is_passed_on = |id: usize, question: Question| {
+        mesh.handle_extension(now, from, Extension::Census(id as u64, question));
+        std::iter::from_fn(|| mesh.poll_extension()).filter(|(to, _)| *to != from).count() > 0
+    };
+    let receipts = |subjects| Question::Inquiry(Inquiry::Receipts(vec![subject(None); subjects]));
+    assert!(!is_passed_on(0, receipts(SUBJECTS_MAX + 1)));
+    assert_eq!((0..=INQUIRIES_MAX).filter(|id| is_passed_on(*id, receipts(SUBJECTS_MAX))).count(), INQUIRIES_MAX);
+    assert!(is_passed_on(INQUIRIES_MAX, Question::Tracks));
+}
+
+#[test]
+fn a_receiver_of_the_former_version_counts_is_waited_for_and_never_has_all() {
+    let mut world = World::new(2, |_| {});
+    world.run(Duration::from_secs(10));
+    let now = world.now;
+    world.mesh(1).subscribe(now, &track()).expect("subscribes");
+    let entry = world.mesh(1).tree(&track()).and_then(banyan_tree::Tree::entry).expect("it follows");
+    let message = former_row(&mut world, RowBody { tracks: [(track(), entry)].into(), ..RowBody::default() });
+    world.input(world.order[0], Input::Message { from: world.order[1], message });
+    let mut tally = Tally::new(now);
+    world.canvass(&mut tally, &subject(Some(1)));
+    let states: Vec<_> = tally.delivery().receivers.iter().map(|receiver| receiver.state).collect();
+    assert_eq!((states, tally.keep_waiting()), (vec![ReceiverState::Unconfirmed], 1));
+    let later = world.now + Duration::from_secs(1);
+    assert!(!tally.is_settled(later, Goal::Held));
+    tally.note_ring(world.now, OBJECTS, true);
+    assert!(tally.is_settled(later, Goal::Held) && !tally.delivery().is_complete());
+}

@@ -1,0 +1,104 @@
+//! The receivers of a publication, and how much each has got.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Published, View};
+
+/// The outcome of a publication at its receivers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Delivery {
+    /// Every node that was seen with a subscriber of the publication.
+    pub receivers: Vec<Receiver>,
+}
+
+impl Delivery {
+    /// Whether every receiver has confirmed all objects.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.receivers.iter().all(|receiver| receiver.state == ReceiverState::Complete)
+    }
+}
+
+/// A node with a subscriber. Of several subscribers there, the one that has least counts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Receiver {
+    /// The node's id.
+    pub peer_id: String,
+    /// The node's label.
+    pub label: Option<String>,
+    /// The outcome.
+    pub state: ReceiverState,
+    /// Objects that the node has confirmed, from the first on and without a hole.
+    pub objects: u64,
+}
+
+/// The outcome of a publication at one receiver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ReceiverState {
+    /// Its subscribers have consumed every object.
+    Complete,
+    /// A subscriber came late, missed objects, failed or ended early.
+    Incomplete,
+    /// A subscriber is not done, and makes no progress.
+    Stalled,
+    /// The node counts as alive, and does not answer.
+    Silent,
+    /// The node is dead, or has left the mesh.
+    Gone,
+    /// The node runs version 0.1.0, which gives no receipts.
+    Unconfirmed,
+}
+
+impl Receiver {
+    /// The label, or else the id.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.label.as_deref().unwrap_or(&self.peer_id)
+    }
+}
+
+/// A predicate for people, to follow the receiver's name.
+impl fmt::Display for ReceiverState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Complete => "has all",
+            Self::Incomplete => "lacks a part",
+            Self::Stalled => "has stalled",
+            Self::Silent => "does not answer",
+            Self::Gone => "is gone",
+            Self::Unconfirmed => "runs version 0.1.0, which cannot confirm",
+        })
+    }
+}
+
+/// The answer to a finished publication.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Published")]
+#[non_exhaustive]
+pub struct Delivered {
+    /// The publication.
+    #[serde(flatten)]
+    pub published: Published,
+    /// Its receivers, if the request has asked for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receivers: Option<Vec<Receiver>>,
+}
+
+impl Delivered {
+    /// The answer for a publication, with or without its receivers.
+    #[must_use]
+    pub fn new(published: Published, delivery: Option<Delivery>) -> Self {
+        Self { published, receivers: delivery.map(|delivery| delivery.receivers) }
+    }
+}
+
+impl View for Delivered {
+    const SCHEMA: &'static str = Published::SCHEMA;
+}

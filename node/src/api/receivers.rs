@@ -1,0 +1,98 @@
+//! The receivers of a published body: waiting for them before it, and reporting on them after it.
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName, StatusCode};
+use banyan_gossip::TrackName;
+use tokio::time::timeout;
+
+use super::{error::ApiError, query};
+use crate::{
+    Condition, Mode, Node, PublishOptions, Publisher,
+    net::publisher::DELIVERY_PATIENCE,
+    views::delivery::{Delivery, Receiver, ReceiverState},
+};
+
+/// With this header (RFC 7240) a client asks for the list of receivers, and judges it by itself. A node of version 0.1.0 ignores it.
+pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
+/// See [`PREFER`].
+pub(crate) const PREFER_RECEIVERS: &str = "receivers";
+
+/// How long receivers may take to come, unless the client says so. The server may not notice a client that gives up meanwhile.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long receivers may make no progress if the client has not demanded any.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(5);
+/// Most receivers that a message names.
+const NAMES_MAX: usize = 10;
+
+/// The client's interest in the receivers.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Report {
+    None,
+    /// The answer lists them, after so much patience.
+    List(Duration),
+    /// The same, and it is an error if one has not all.
+    Verdict,
+}
+
+impl Report {
+    pub(super) fn new(arguments: &query::Publish, headers: &HeaderMap) -> Self {
+        match (arguments.receivers, super::lists(headers, PREFER, PREFER_RECEIVERS)) {
+            (Some(_), false) => Self::Verdict,
+            (Some(_), true) => Self::List(DELIVERY_PATIENCE),
+            (None, true) if arguments.mode == Mode::Reliable => Self::List(BRIEF_PATIENCE),
+            (None, _) => Self::None,
+        }
+    }
+
+    pub(super) async fn begin(
+        self,
+        node: &Node,
+        track: &TrackName,
+        arguments: &query::Publish,
+    ) -> Result<Publisher, ApiError> {
+        let options = PublishOptions { mode: arguments.mode, integrity: arguments.integrity };
+        let wanted = arguments.receivers.unwrap_or(0);
+        let Ok(waiting) = timeout(arguments.timeout.unwrap_or(TIMEOUT), node.wait_for_receivers(track, wanted)).await
+        else {
+            let missing = node.missing(&Condition::Receivers(track.clone(), wanted)).await?;
+            let message = missing.unwrap_or_else(|| "the receivers came too late".to_owned());
+            return Err(ApiError::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "timeout",
+                message,
+                "nothing was published; wait longer",
+            ));
+        };
+        let waiting = waiting?;
+        let publisher = node.publish(track.clone(), options).await?;
+        Ok(if matches!(self, Self::None) { publisher } else { publisher.observe(waiting) })
+    }
+
+    /// Ends the publication. `pauses`: its source may come back.
+    pub(super) async fn end(self, publisher: Publisher, pauses: bool) -> Result<Option<Delivery>, ApiError> {
+        let patience = match self {
+            Self::None if pauses => return Ok(publisher.pause().await.map(|()| None)?),
+            Self::None => return Ok(publisher.finish_unrivalled().await.map(|()| None)?),
+            Self::List(patience) => patience,
+            Self::Verdict => DELIVERY_PATIENCE,
+        };
+        let delivery = publisher.deliver_within(patience, pauses).await?;
+        match shortfall(&delivery.receivers).filter(|_| matches!(self, Self::Verdict)) {
+            Some(message) => {
+                let hint = "publish it again; with the header `Prefer: receivers` the answer lists all receivers";
+                Err(ApiError::new(StatusCode::BAD_GATEWAY, "partial", message, hint))
+            }
+            None => Ok(Some(delivery)),
+        }
+    }
+}
+
+/// One line on the receivers that have not confirmed everything, if there are any.
+pub(crate) fn shortfall(receivers: &[Receiver]) -> Option<String> {
+    let short: Vec<&Receiver> = receivers.iter().filter(|receiver| receiver.state != ReceiverState::Complete).collect();
+    let mut named: Vec<String> = short.iter().take(NAMES_MAX).map(|it| format!("{} {}", it.name(), it.state)).collect();
+    named.extend((short.len() > NAMES_MAX).then(|| format!("and {} more", short.len() - NAMES_MAX)));
+    let (all, complete) = (receivers.len(), receivers.len() - short.len());
+    (!short.is_empty()).then(|| format!("{complete} of {all} receivers have confirmed all: {}", named.join("; ")))
+}

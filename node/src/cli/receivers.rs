@@ -1,0 +1,82 @@
+//! `banyan publish --receivers`: waiting for receivers, and saying who has all.
+
+use std::time::Duration;
+
+use banyan_gossip::TrackName;
+use clap::Args;
+use tokio::time::Instant;
+
+use super::{
+    client::Client,
+    exit::{Exit, Failure, Outcome, one_line},
+    render::{style::Style, table::table},
+};
+use crate::{
+    api::{query, receivers::shortfall},
+    views::{
+        checkup::Waited,
+        delivery::{Delivered, Receiver},
+    },
+};
+
+/// Interval between two looks at how many receivers there are.
+const ROUND: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct Receivers {
+    /// Wait until so many nodes have a subscriber, and in the end until they are done: list them, and exit with 9 if one has not
+    /// all. Makes the mode reliable by default
+    #[arg(long, value_name = "N", value_parser = query::parse_receivers)]
+    receivers: Option<usize>,
+    /// Exit with 6 if the receivers have not come after so long: 10s, 2m [default: wait for ever]
+    #[arg(long, value_name = "TIME", requires = "receivers", value_parser = query::parse_timeout)]
+    timeout: Option<Duration>,
+}
+
+impl Receivers {
+    /// The end of the query of the publication.
+    pub(super) fn query(&self) -> String {
+        self.receivers.map_or_else(String::new, |wanted| format!("&receivers={wanted}"))
+    }
+
+    /// Waits before the source is opened, and says how many receivers there are meanwhile.
+    pub(super) async fn wait(&self, client: &Client, track: &TrackName) -> Outcome {
+        let Some(wanted) = self.receivers else { return Ok(()) };
+        let (deadline, mut said) = (self.timeout.map(|timeout| Instant::now() + timeout), String::new());
+        loop {
+            let left = deadline.map_or(ROUND, |at| at.saturating_duration_since(Instant::now()).min(ROUND));
+            let path = format!("/v1/wait/receivers={wanted}@{track}?timeout={}", left.as_secs_f64().max(0.001));
+            let Some(missing) = client.view::<Waited>(&path).await?.missing else { return Ok(()) };
+            if deadline.is_some_and(|at| at <= Instant::now()) {
+                return Err(Failure::new(
+                    Exit::Timeout,
+                    missing,
+                    "nothing was published; see who waits with `banyan tree`",
+                ));
+            }
+            if missing != said {
+                eprintln!("{}", one_line(&missing));
+                said = missing;
+            }
+        }
+    }
+
+    /// With the flag, lists the receivers and fails unless all have all. Without it, warns of those that have not.
+    pub(super) fn report(&self, delivered: &Delivered) -> Outcome {
+        let receivers = delivered.receivers.as_deref().unwrap_or_default();
+        let shortfall = shortfall(receivers);
+        if self.receivers.is_none() {
+            shortfall.inspect(|shortfall| eprintln!("warning: {}", one_line(shortfall)));
+            return Ok(());
+        }
+        let objects = delivered.published.objects;
+        let row =
+            |it: &Receiver| vec![it.name().to_owned(), format!("{} of {objects}", it.objects), it.state.to_string()];
+        let rows: Vec<_> = receivers.iter().map(row).collect();
+        eprint!("{}", table(Style::PLAIN, &["RECEIVER", "CONFIRMED OBJECTS", "STATE"], &rows));
+        shortfall.map_or(Ok(()), |message| {
+            Err(Failure::new(Exit::Partial, message, "publish it again for those that lack it"))
+        })
+    }
+}

@@ -1,0 +1,68 @@
+//! A node that is stopped first hands over what its publishers have given it, and its receipts.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::time::sleep;
+
+use super::{Core, FromTask};
+use crate::{
+    mesh::unstable::Goal,
+    net::{
+        delivery::canvass::{Canvasser, Wait, Watch},
+        types::NodeError,
+    },
+};
+
+const HANDOVER: Wait = Wait { goal: Goal::Held, patience: Duration::from_secs(3), limit: Duration::from_secs(20) };
+/// Interval between two looks at whether an origin still wants a receipt.
+const LOOK: Duration = Duration::from_millis(25);
+/// Most receivers that the error names.
+const NAMES_MAX: usize = 10;
+
+impl Core {
+    /// Takes no more objects, and leaves the mesh after the handover.
+    pub(super) fn stop(&mut self) {
+        if std::mem::replace(&mut self.stopping, true) {
+            return;
+        }
+        let (watches, ledger) = (self.shut_publications(), Arc::clone(&self.ledger));
+        if watches.is_empty() && !ledger.is_wanted(Instant::now()) {
+            return self.leave();
+        }
+        let (tasks, outcome) = (self.tasks.clone(), Arc::clone(&self.undelivered));
+        tokio::spawn(async move {
+            let begun = Instant::now();
+            // Its only error is that the core has gone.
+            let _ = Canvasser(tasks.clone()).wait(watches.clone(), HANDOVER).await;
+            if let Some(error) = shortfall(&watches) {
+                tracing::warn!("{error}");
+                outcome.get_or_init(|| error);
+            }
+            while ledger.is_wanted(Instant::now()) && begun.elapsed() < HANDOVER.patience {
+                sleep(LOOK).await;
+            }
+            let _ = tasks.send(FromTask::HandedOver).await;
+        });
+    }
+
+    pub(super) fn leave(&mut self) {
+        self.close_tracks();
+        self.mesh.leave(Instant::now());
+    }
+}
+
+fn shortfall(watches: &[Arc<Watch>]) -> Option<NodeError> {
+    let mut names = Vec::new();
+    for watch in watches {
+        let short = watch.tally().short_of(Instant::now(), HANDOVER.goal);
+        names.extend(short.iter().map(|receiver| format!("{} to {}", watch.track, receiver.name())));
+    }
+    if names.len() > NAMES_MAX {
+        let more = names.split_off(NAMES_MAX).len();
+        names.push(format!("and {more} more"));
+    }
+    (!names.is_empty()).then(|| NodeError::NotHandedOver(names.join(", ")))
+}

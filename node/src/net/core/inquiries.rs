@@ -1,0 +1,105 @@
+//! Inquiries of this node, and its answers to those of others.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::{PeerId, TrackName};
+
+use super::Core;
+use crate::{
+    mesh::unstable::{Extension, Inquiry, Statement, Statements, Subject},
+    net::delivery::canvass::Round,
+};
+
+/// The longest pause between two rounds of a canvass is this much for each live peer, within [`PAUSE`].
+const PAUSE_FOR_PEER: Duration = Duration::from_millis(10);
+const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// Most silent receivers of a publication that are dialled after a round. Nodes of version 0.1.0 pass no inquiry on.
+const DIALS_MAX: usize = 4;
+
+/// The purpose of an own inquiry.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    Canvass(Round, Vec<Subject>),
+    Newest(Vec<TrackName>),
+}
+
+impl Core {
+    pub(super) fn on_extension(&mut self, from: PeerId, message: Extension) {
+        let now = Instant::now();
+        if let Extension::History(ages) = &message {
+            self.compare_history(ages);
+        }
+        let own = self.mesh.new_inquiry(&message).map(|inquiry| self.answer(now, inquiry));
+        self.mesh.answer_inquiry(now, from, message, own.unwrap_or_default());
+    }
+
+    fn answer(&mut self, now: Instant, inquiry: &Inquiry) -> Statement {
+        let mut statement = Statement::default();
+        match inquiry {
+            Inquiry::Receipts(subjects) => {
+                for (index, subject) in (0..).zip(subjects) {
+                    statement.receipts.extend(self.ledger.receipt(now, subject).map(|receipt| (index, receipt)));
+                    if subject.epoch.is_some() && self.published_epoch(&subject.track) >= subject.epoch {
+                        statement.rival_of.push(index);
+                    }
+                }
+            }
+            Inquiry::Newest(tracks) => {
+                let ages =
+                    (0..).zip(tracks).filter_map(|(index, track)| Some((index, self.newest_age_ms(now, track)?)));
+                statement.newest_ages_ms = ages.collect();
+            }
+            Inquiry::Serve(holders) => {
+                let me = self.mesh.me();
+                holders.iter().filter(|(_, peer)| *peer == me).for_each(|(track, _)| self.serve_retained(now, track));
+            }
+        }
+        statement
+    }
+
+    /// Without a purpose the result is dropped.
+    pub(super) fn inquire(&mut self, now: Instant, inquiry: Inquiry, purpose: Option<Purpose>) {
+        let own = self.answer(now, &inquiry);
+        let id = self.mesh.inquire(now, inquiry, own);
+        self.inquiries.extend(purpose.map(|purpose| (id, purpose)));
+    }
+
+    pub(super) fn canvass(&mut self, round: Round) {
+        let now = Instant::now();
+        let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();
+        if round.spares_crowd && self.mesh.table().sparse_len() > 0 {
+            self.tally(now, &round, &subjects, &Statements::new());
+            let _ = round.reply.send(None);
+        } else {
+            self.inquire(now, Inquiry::Receipts(subjects.clone()), Some(Purpose::Canvass(round, subjects)));
+        }
+    }
+
+    fn tally(&self, now: Instant, round: &Round, subjects: &[Subject], statements: &Statements) {
+        for (watch, subject) in round.watches.iter().zip((0..).zip(subjects)) {
+            watch.tally().update(now, &self.mesh, subject, statements);
+        }
+    }
+
+    /// Acts on one own inquiry that has ended. Returns whether there was one.
+    pub(super) fn take_statements(&mut self) -> bool {
+        let Some((id, statements)) = self.mesh.poll_statements() else { return false };
+        let now = Instant::now();
+        match self.inquiries.remove(&id) {
+            // A round that nobody waits for may be older than one that was taken already.
+            Some(Purpose::Canvass(round, subjects)) if !round.reply.is_closed() => {
+                self.tally(now, &round, &subjects, &statements);
+                for watch in &round.watches {
+                    let tally = watch.tally();
+                    let unlinked = tally.silent().filter(|peer| !self.links.contains_key(peer));
+                    unlinked.take(DIALS_MAX).for_each(|peer| self.mesh.reach_for(now, peer));
+                }
+                let peers = u32::try_from(self.mesh.table().live_len()).unwrap_or(u32::MAX);
+                let _ = round.reply.send(Some(PAUSE_FOR_PEER.saturating_mul(peers).clamp(PAUSE.0, PAUSE.1)));
+            }
+            Some(Purpose::Newest(tracks)) => self.on_newest_found(now, tracks, &statements),
+            Some(Purpose::Canvass(..)) | None => {}
+        }
+        true
+    }
+}

@@ -1,0 +1,176 @@
+//! The newest object of a track outlasts its publication, as a retained message of MQTT does.
+//!
+//! An ended publication is withdrawn after a minute, so that it costs the mesh nothing and later subscribers wait for the next one.
+//! Its origin keeps the newest object. A subscriber that wants that object finds the youngest holder by an inquiry, and has that
+//! node serve the publication again for a moment.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+
+use crate::{
+    mesh::{
+        inspect,
+        unstable::{Inquiry, SUBJECTS_MAX, Statements},
+    },
+    net::{
+        core::{Core, inquiries::Purpose},
+        line::Line,
+    },
+    relay::{Terms, track::ReaderKind},
+};
+
+/// Most tracks, and most bytes, that a node retains. The oldest gives way.
+const TRACKS_MAX: usize = 4_096;
+const BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes kept beside the newest object: a ring evicts whole runs.
+const RUN_BYTES: usize = 128 * 1024;
+/// How long a retained publication is served for each request.
+const SERVED_FOR: Duration = Duration::from_secs(10);
+/// Pause before the second search for a holder. Each further pause is twice as long.
+pub(super) const SEARCH_PAUSE: Duration = Duration::from_millis(500);
+
+/// The withdrawn publications of this node.
+#[derive(Debug, Default)]
+pub(in crate::net::core) struct Retained(BTreeMap<TrackName, Kept>);
+
+#[derive(Debug)]
+struct Kept {
+    line: Arc<Line>,
+    /// The age of the publication at `ended`.
+    lasted: Duration,
+    ended: Instant,
+    bytes: usize,
+}
+
+impl Retained {
+    pub(super) fn forget(&mut self, track: &TrackName) {
+        self.0.remove(track);
+    }
+
+    /// Keeps the newest object of a complete publication. A video has no use for it.
+    fn keep(&mut self, now: Instant, track: &TrackName, line: Arc<Line>, lasted: Duration, ended: Instant) {
+        let mut state = line.lock();
+        let newest = state.end().and_then(|end| end.checked_sub(1));
+        let Some(newest) = newest.filter(|_| !state.is_interrupted() && state.marks().is_empty()) else { return };
+        if state.readers(ReaderKind::Local) == 0 {
+            let (_, first) = state.ring().group_cursor(newest, false);
+            let share = state.ring().bytes_from(first) + RUN_BYTES;
+            state.set_share(share);
+            state.handle_timeout(now);
+        }
+        let bytes = state.ring().bytes();
+        drop(state);
+        self.0.entry(track.clone()).or_insert(Kept { line, lasted, ended, bytes });
+        while self.0.len() > TRACKS_MAX || self.0.values().map(|kept| kept.bytes).sum::<usize>() > BYTES_MAX {
+            let oldest = self.0.iter().min_by_key(|(_, kept)| kept.ended).map(|(track, _)| track.clone());
+            self.0.retain(|track, _| Some(track) != oldest.as_ref());
+        }
+    }
+}
+
+impl Core {
+    /// The publication of a track is no longer served.
+    pub(super) fn withdraw(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        if let Some(line) = local.published.take() {
+            let ended = local.ended.unwrap_or(now);
+            let lasted = local.shared.lock().epochs.age(ended).unwrap_or_default();
+            self.retained.keep(now, track, line, lasted, ended);
+        }
+    }
+
+    pub(in crate::net::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
+        let age = |kept: &Kept| now.saturating_duration_since(kept.ended).as_millis().try_into().unwrap_or(u64::MAX);
+        self.published_epoch(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
+    }
+
+    /// Looks for holders of newest objects that subscribers want and no known origin serves. One inquiry is under way at a time.
+    pub(super) fn seek_newest(&mut self, now: Instant) {
+        if self.inquiries.values().any(|purpose| matches!(purpose, Purpose::Newest(_))) {
+            return;
+        }
+        let mut sought = Vec::new();
+        for (track, local) in &mut self.tracks {
+            local.seeks_newest.take_if(|_| local.shared.line().is_some());
+            let Some((_, pause)) = local.seeks_newest.filter(|(due, _)| *due <= now) else { continue };
+            if sought.len() < SUBJECTS_MAX && !inspect::has_origin(&self.mesh, track) {
+                local.seeks_newest = Some((now + pause, 2 * pause));
+                sought.extend((!self.mesh.is_newest_sought(track)).then(|| track.clone()));
+            }
+        }
+        if !sought.is_empty() {
+            self.inquire(now, Inquiry::Newest(sought.clone()), Some(Purpose::Newest(sought)));
+        }
+    }
+
+    pub(in crate::net::core) fn on_newest_found(
+        &mut self,
+        now: Instant,
+        tracks: Vec<TrackName>,
+        statements: &Statements,
+    ) {
+        let holder = |(index, track)| {
+            let ages = statements.iter().filter_map(|(peer, of)| Some((*of.newest_ages_ms.get(&index)?, *peer)));
+            ages.min().filter(|(age_ms, _)| *age_ms > 0).map(|(_, peer)| (track, peer))
+        };
+        let holders: Vec<_> = (0_u8..).zip(tracks).filter_map(holder).collect();
+        if !holders.is_empty() {
+            self.inquire(now, Inquiry::Serve(holders), None);
+        }
+    }
+
+    pub(in crate::net::core) fn serve_retained(&mut self, now: Instant, track: &TrackName) {
+        let Some(kept) = self.retained.0.get(track).filter(|_| !self.stopping) else { return };
+        let (line, age) = (Arc::clone(&kept.line), kept.lasted + now.saturating_duration_since(kept.ended));
+        let terms = {
+            let state = line.lock();
+            Terms { mode: state.mode(), integrity: state.integrity() }
+        };
+        if self.mesh.serve_again(now, track, line.epoch, terms, age) {
+            line.set_delivered();
+            let local = self.local_track(track);
+            local.shared.hold_again(now, &line, age);
+            (local.published, local.ended, local.leaving) = (Some(line), Some(now), false);
+            local.served_for = SERVED_FOR;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::relay::{Mode, Track, TrackConfig};
+
+    fn ended(now: Instant, mode: Mode, lengths: impl Iterator<Item = usize>) -> Arc<Line> {
+        let mut track = Track::new_origin(TrackConfig::default(), mode);
+        for length in lengths {
+            track.publish(now, &vec![7; length]);
+        }
+        track.finish();
+        Arc::new(Line::new(1, track))
+    }
+
+    #[test]
+    fn the_newest_object_is_kept_with_little_else_and_all_tracks_within_a_bound() {
+        let (now, seed, mut retained) = (Instant::now(), fastrand::u64(..), Retained::default());
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let name = |number: u64| TrackName::new(&format!("t/{number}")).expect("valid");
+        for number in 0..24 {
+            let mode = if rng.bool() { Mode::Live } else { Mode::Reliable };
+            let last = if number % 2 == 0 { 3 << 20 } else { rng.usize(..100) };
+            let lengths: Vec<usize> = (0..100).map(|_| 1 << rng.usize(..17)).chain([last]).collect();
+            let line = ended(now, mode, lengths.into_iter());
+            retained.keep(now, &name(number), Arc::clone(&line), Duration::ZERO, now + Duration::from_secs(number));
+            let state = line.lock();
+            assert!(state.ring().oldest() <= 100, "seed {seed}");
+            assert!(state.ring().bytes() <= last + 2 * RUN_BYTES, "seed {seed}");
+        }
+        assert!(!retained.0.contains_key(&name(0)) && retained.0.contains_key(&name(23)));
+        assert!(retained.0.values().map(|kept| kept.bytes).sum::<usize>() <= BYTES_MAX);
+    }
+}

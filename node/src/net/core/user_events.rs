@@ -1,0 +1,134 @@
+//! User events at this node: each is shown once, also over a restart, and those that were missed are counted.
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, op::UserEvent};
+use tokio::{
+    sync::watch,
+    task::{JoinHandle, spawn_blocking},
+};
+
+use super::{Core, events::event_id};
+use crate::{
+    mesh::unstable::{Ages, Extension, History},
+    net::{control::LinkMessage, data_dir::DataDir, system::now_ms},
+    platform::files::write_private,
+    views::Event,
+};
+
+/// A peer that has come back gets the history if a link to it comes up within this time.
+const RETURNED_FOR: Duration = Duration::from_secs(10);
+
+/// The history of user events, and its file.
+#[derive(Debug)]
+pub(super) struct UserEvents {
+    history: History,
+    /// When awaited events count as missed.
+    pub(super) due: Option<Instant>,
+    /// Peers that have joined or come back, and when.
+    returned: BTreeMap<PeerId, Instant>,
+    writer: Option<(watch::Sender<String>, JoinHandle<()>)>,
+}
+
+impl UserEvents {
+    pub(super) fn load(data_dir: Option<&DataDir>) -> Self {
+        let text = data_dir.map(DataDir::event_history).unwrap_or_default();
+        let writer = data_dir.map(|dir| {
+            let (texts, latest) = watch::channel(text.clone());
+            (texts, tokio::spawn(write(dir.event_history_path(), latest)))
+        });
+        let events = Self { history: History::parse(&text, now_ms()), due: None, returned: BTreeMap::new(), writer };
+        events.store();
+        events
+    }
+
+    fn store(&self) {
+        if let Some((texts, _)) = &self.writer {
+            let text = self.history.to_text();
+            if *texts.borrow() != text {
+                texts.send_replace(text);
+            }
+        }
+    }
+
+    fn plan(&mut self) {
+        self.due =
+            self.history.due_ms().map(|due| Instant::now() + Duration::from_millis(due.saturating_sub(now_ms())));
+    }
+
+    /// Returns when the file is written.
+    pub(super) async fn close(&mut self) {
+        if let Some((texts, writer)) = self.writer.take() {
+            drop(texts);
+            let _ = writer.await;
+        }
+    }
+}
+
+/// Writes the latest text, one write at a time.
+async fn write(path: PathBuf, mut latest: watch::Receiver<String>) {
+    while latest.changed().await.is_ok() {
+        let (path, text) = (path.clone(), latest.borrow_and_update().clone());
+        if let Ok(Err(error)) = spawn_blocking(move || write_private(&path, text.as_bytes())).await {
+            tracing::warn!(%error, "cannot store which events were shown; is the disk full?");
+        }
+    }
+}
+
+impl Core {
+    pub(super) fn on_user_event(&mut self, event: UserEvent) {
+        if self.user_events.history.show(now_ms(), event.id) {
+            self.user_events.store();
+            let (id, from) = (event_id(&event.id), event.id.author.to_string());
+            self.emit(Event::User { id, from, name: event.name, payload: event.payload });
+        }
+    }
+
+    /// A peer is new, or alive again.
+    pub(super) fn on_returned(&mut self, peer: PeerId) {
+        let now = Instant::now();
+        if !self.user_events.history.is_empty() {
+            self.user_events.returned.retain(|_, since| now < *since + RETURNED_FOR);
+            self.user_events.returned.insert(peer, now);
+            self.offer_history(peer);
+        }
+    }
+
+    /// Sends the history to a peer that has just come back, if it is linked.
+    pub(super) fn offer_history(&mut self, peer: PeerId) {
+        if self.links.contains_key(&peer)
+            && self.user_events.returned.remove(&peer).is_some_and(|since| since.elapsed() < RETURNED_FOR)
+        {
+            self.send_history(peer, self.user_events.history.ages(now_ms()));
+        }
+    }
+
+    fn send_history(&mut self, peer: PeerId, ages: Ages) {
+        if self.mesh.table().extension(&peer).is_some() {
+            self.send(peer, &LinkMessage::Extension(Extension::History(ages)));
+        }
+    }
+
+    pub(super) fn compare_history(&mut self, ages: &Ages) {
+        self.user_events.history.compare(now_ms(), ages);
+        self.user_events.plan();
+    }
+
+    /// Says how many events were missed, also to the linked peers: they may have been cut off together with this node.
+    pub(super) fn report_missed_events(&mut self) {
+        let missed = self.user_events.history.take_missed(now_ms());
+        self.user_events.plan();
+        if !missed.is_empty() {
+            self.user_events.store();
+            tracing::warn!(events = missed.len(), "user events were sent while this node was away");
+            self.emit(Event::Missed { events: missed.len() as u64 });
+            for peer in self.links.keys().copied().collect::<Vec<_>>() {
+                self.send_history(peer, missed.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The origin's side: rounds of inquiries, until the receivers of a publication have reached a goal or stopped making progress.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+use futures::future::try_join_all;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
+
+use crate::{
+    mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
+    net::{core::FromTask, line::Line, system::lock, types::NodeError},
+    relay::Mode,
+};
+
+/// Pause before the second look at a publication that goes on. Each further pause is twice as long.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// Receivers that prefer a rival's publication are waited for no longer than this.
+pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
+/// The first pause between two rounds is this fraction of the longest.
+const PAUSE_STEPS: u32 = 16;
+
+/// A publication of this node, with the list of its receivers.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    pub(crate) track: TrackName,
+    /// `None`: the publication has not begun.
+    pub(crate) line: Option<Arc<Line>>,
+    pub(crate) ended: OnceLock<Instant>,
+    /// See [`Subject::follows_up`].
+    follows_up: bool,
+    tally: Mutex<Tally>,
+}
+
+/// One inquiry, for the core to make. The reply is the longest sensible pause until the next, or `None` if the inquiry was left out.
+#[derive(Debug)]
+pub(crate) struct Round {
+    /// At most [`SUBJECTS_MAX`].
+    pub(crate) watches: Vec<Arc<Watch>>,
+    /// Whether to go by the table alone in a crowd, where an inquiry costs more than this one is worth.
+    pub(crate) spares_crowd: bool,
+    pub(crate) reply: oneshot::Sender<Option<Duration>>,
+}
+
+/// How long to wait, and for what.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wait {
+    pub(crate) goal: Goal,
+    /// Time without progress at any receiver after which the wait ends.
+    pub(crate) patience: Duration,
+    pub(crate) limit: Duration,
+}
+
+/// Has the core make inquiries.
+#[derive(Debug, Clone)]
+pub(crate) struct Canvasser(pub(crate) mpsc::Sender<FromTask>);
+
+impl Watch {
+    pub(crate) fn new(track: TrackName, line: Option<Arc<Line>>, tally: Option<Tally>, follows_up: bool) -> Arc<Self> {
+        let tally = Mutex::new(tally.unwrap_or_else(|| Tally::new(Instant::now())));
+        Arc::new(Self { track, line, ended: OnceLock::new(), follows_up, tally })
+    }
+
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
+        lock(&self.tally)
+    }
+
+    /// The question for the next round. Also tells the list what the ring knows.
+    pub(crate) fn subject(&self, now: Instant) -> Subject {
+        let (track, follows_up) = (self.track.clone(), self.follows_up);
+        let Some(line) = &self.line else {
+            return Subject { track, epoch: None, objects: 0, ended_ms: None, follows_up };
+        };
+        let state = line.lock();
+        let objects = state.ring().newest();
+        let is_taken = if state.mode() == Mode::Live { state.is_read() } else { state.stable() >= objects };
+        let stable = if state.mode() == Mode::Live { 0 } else { state.stable() };
+        self.tally().note_ring(now, stable, is_taken && !state.is_awaited());
+        let ended = state.end().map(|_| now.saturating_duration_since(*self.ended.get_or_init(|| now)));
+        let ended_ms = ended.map(|ended| u64::try_from(ended.as_millis()).unwrap_or(u64::MAX));
+        Subject { track, epoch: Some(line.epoch), objects, ended_ms, follows_up }
+    }
+
+    /// Whether another origin's publication has taken the place of this one.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        self.tally().is_overtaken() || self.line.as_ref().is_some_and(|line| line.is_taken_over())
+    }
+
+    fn is_over(&self, now: Instant, begun: Instant, wait: Wait) -> bool {
+        let patience = if self.is_overtaken() { wait.patience.min(RIVAL_PATIENCE) } else { wait.patience };
+        let tally = self.tally();
+        tally.is_settled(now, wait.goal) || now.saturating_duration_since(tally.moved().max(begun)) >= patience
+    }
+}
+
+impl Canvasser {
+    async fn round(&self, watches: &[Arc<Watch>], spares_crowd: bool) -> Result<Option<Duration>, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        let round = Round { watches: watches.to_vec(), spares_crowd, reply };
+        self.0.send(FromTask::Canvass(round)).await.map_err(|_| NodeError::Shutdown)?;
+        answer.await.map_err(|_| NodeError::Shutdown)
+    }
+
+    /// Notes the receivers of a publication while it goes on, so that those that are gone at its end can be named.
+    pub(crate) async fn observe(self, watch: Arc<Watch>) {
+        let mut pause = FIRST_PAUSE;
+        while self.round(std::slice::from_ref(&watch), pause == FIRST_PAUSE).await.is_ok() {
+            sleep(pause).await;
+            pause *= 2;
+        }
+    }
+
+    /// Asks until the wait is over for each publication. The lists then say how far the receivers have come.
+    pub(crate) async fn wait(&self, mut watches: Vec<Arc<Watch>>, wait: Wait) -> Result<(), NodeError> {
+        let (begun, mut pause) = (Instant::now(), Duration::ZERO);
+        loop {
+            let rounds = watches.chunks(SUBJECTS_MAX).map(|chunk| self.round(chunk, wait.goal == Goal::Begun));
+            let Some(longest) = try_join_all(rounds).await?.into_iter().max().flatten() else { return Ok(()) };
+            let now = Instant::now();
+            watches.retain(|watch| !watch.is_over(now, begun, wait));
+            if watches.is_empty() || now.saturating_duration_since(begun) >= wait.limit {
+                return Ok(());
+            }
+            pause = (2 * pause).clamp(longest / PAUSE_STEPS, longest);
+            sleep(pause).await;
+        }
+    }
+}

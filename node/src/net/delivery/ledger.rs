@@ -1,0 +1,314 @@
+//! The receiver's side: how much each local subscriber has got of each publication, also after the subscriber has gone.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+
+use crate::{
+    mesh::unstable::{Receipt, Subject},
+    net::{
+        line::{Line, SharedTrack},
+        system::lock,
+    },
+    relay::epochs::PlaceId,
+};
+
+/// Most records of readings that are over, of about 100 bytes each. The oldest gives way.
+const RECORDS_MAX: usize = 4_096;
+/// How long a node that is stopped waits for an origin to ask for a receipt, and then for the answer to be on its way.
+const ASKED_WITHIN: Duration = Duration::from_secs(3);
+const ANSWERED_WITHIN: Duration = Duration::from_millis(400);
+
+/// The accounts of all subscribers of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger(Mutex<Books>);
+
+#[derive(Debug, Default)]
+struct Books {
+    next_id: u64,
+    open: BTreeMap<u64, Reading>,
+    records: VecDeque<Record>,
+}
+
+/// A subscriber that reads a publication, or waits for one.
+#[derive(Debug)]
+struct Reading {
+    shared: Arc<SharedTrack>,
+    place: PlaceId,
+    joined: Instant,
+    counts: Arc<Counts>,
+    epoch: Option<u64>,
+    /// The subscription is over, and only the confirmation is outstanding.
+    is_ending: bool,
+    /// An origin will ask for the outcome.
+    is_watched: bool,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    /// Objects handed out from the first on, without a hole.
+    consumed: AtomicU64,
+    /// The id after the last object or gap.
+    next: AtomicU64,
+}
+
+/// A reading that is over.
+#[derive(Debug)]
+struct Record {
+    account: u64,
+    track: TrackName,
+    epoch: u64,
+    joined: Instant,
+    closed: Instant,
+    consumed: Option<u64>,
+    /// Until then the node should stay, so that the origin gets this record.
+    wanted_until: Instant,
+}
+
+impl Ledger {
+    /// Opens the account of a new subscriber.
+    pub(crate) fn open(self: &Arc<Self>, shared: Arc<SharedTrack>, place: PlaceId) -> Account {
+        let (mut books, counts) = (lock(&self.0), Arc::<Counts>::default());
+        books.next_id += 1;
+        let (id, joined) = (books.next_id, Instant::now());
+        let reading = Reading {
+            shared,
+            place,
+            joined,
+            counts: Arc::clone(&counts),
+            epoch: None,
+            is_ending: false,
+            is_watched: false,
+        };
+        books.open.insert(id, reading);
+        Account { ledger: Arc::clone(self), id, counts, skipped: 0, needs_confirmation: false }
+    }
+
+    /// This node's receipt for a publication; `None` if it has no subscriber of it.
+    pub(crate) fn receipt(&self, now: Instant, subject: &Subject) -> Option<Receipt> {
+        let books = &mut *lock(&self.0);
+        let (mut found, mut accounts, mut first_closed) = (Vec::new(), Vec::new(), None);
+        for record in books.records.iter_mut().filter(|it| Some(it.epoch) == subject.epoch && it.track == subject.track)
+        {
+            if subject.ended_ms.is_some() {
+                record.wanted_until = record.wanted_until.min(now + ANSWERED_WITHIN);
+            }
+            first_closed.get_or_insert(record.closed);
+            accounts.push(record.account);
+            found.push((record.joined, Receipt { open: false, consumed: record.consumed, held: true, progress: 0 }));
+        }
+        let open = books.open.iter_mut().filter(|(id, it)| it.shared.name == subject.track && !accounts.contains(id));
+        for (_, reading) in open {
+            reading.is_watched |= subject.follows_up;
+            found.extend(reading.receipt(subject).map(|receipt| (reading.joined, receipt)));
+        }
+        // A subscriber that comes after the end, as the next turn of a script's loop does, wants the next publication.
+        let ended = subject.ended_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
+        let is_in_time = |joined: Instant| ended.into_iter().chain(first_closed).all(|at| joined <= at);
+        let counted = found.into_iter().filter(|(joined, receipt)| is_in_time(*joined) || receipt.consumed > Some(0));
+        counted.map(|(_, receipt)| receipt).reduce(|a, b| Receipt {
+            open: a.open || b.open,
+            consumed: a.consumed.min(b.consumed),
+            held: a.held && b.held,
+            progress: a.progress.wrapping_add(b.progress),
+        })
+    }
+
+    /// Whether an origin is about to ask for a receipt.
+    pub(crate) fn is_wanted(&self, now: Instant) -> bool {
+        lock(&self.0).records.iter().any(|record| now < record.wanted_until)
+    }
+}
+
+impl Reading {
+    fn receipt(&self, subject: &Subject) -> Option<Receipt> {
+        let (current, newest) = {
+            let state = self.shared.lock();
+            (state.epochs.current(self.place).map(|(line, _)| Arc::clone(line)), state.epochs.line().cloned())
+        };
+        let is_it = |line: &&Arc<Line>| Some(line.epoch) == subject.epoch;
+        let line = current.iter().chain(&newest).find(is_it);
+        let is_read = self.epoch.is_some() && self.epoch == subject.epoch;
+        let ends_subscription = |line: &Arc<Line>| {
+            let track = line.lock();
+            track.end().is_some() && !track.is_interrupted() && !track.is_paused()
+        };
+        if !is_read && (self.is_ending || line.is_none() && current.as_ref().is_some_and(ends_subscription)) {
+            return None;
+        }
+        if !is_read && line.is_some() && current.is_none() {
+            // The publication had ended when this node found it, and the subscriber waits for the next one.
+            return Some(Receipt { open: false, consumed: None, held: true, progress: 0 });
+        }
+        let (held, bytes) = line.map_or((self.is_ending, 0), |line| {
+            let track = line.lock();
+            let has_end = subject.ended_ms.is_none() || track.end().is_some();
+            (has_end && track.ring().verified().id >= subject.objects, track.counters().bytes)
+        });
+        let count = |count: &AtomicU64| if is_read { count.load(Relaxed) } else { 0 };
+        let progress = bytes.wrapping_add(count(&self.counts.next));
+        Some(Receipt { open: true, consumed: Some(count(&self.counts.consumed)), held, progress })
+    }
+}
+
+/// One subscriber's entry in the [`Ledger`].
+#[derive(Debug)]
+pub(crate) struct Account {
+    ledger: Arc<Ledger>,
+    id: u64,
+    counts: Arc<Counts>,
+    skipped: u64,
+    needs_confirmation: bool,
+}
+
+impl Account {
+    /// From now on the last publication counts as failed unless [`Account::confirm`] is called: the objects have further to go.
+    pub(crate) const fn need_confirmation(&mut self) {
+        self.needs_confirmation = true;
+    }
+
+    /// Everything that was handed out has reached its destination.
+    pub(crate) fn confirm(mut self) {
+        self.needs_confirmation = false;
+    }
+
+    /// The subscriber begins to read a publication.
+    pub(crate) fn begin(&self, epoch: u64) {
+        if let Some(reading) = lock(&self.ledger.0).open.get_mut(&self.id) {
+            reading.epoch = Some(epoch);
+            self.counts.consumed.store(0, Relaxed);
+            self.counts.next.store(0, Relaxed);
+        }
+    }
+
+    /// An object is handed out.
+    pub(crate) fn take(&mut self, id: u64) {
+        if self.counts.consumed.load(Relaxed) == id {
+            self.counts.consumed.store(id + 1, Relaxed);
+        }
+        self.pass(id, id.saturating_add(1));
+    }
+
+    /// The subscriber hears of the objects `from..to`. Those before them of which it has not heard were skipped.
+    pub(crate) fn pass(&mut self, from: u64, to: u64) {
+        let next = self.counts.next.load(Relaxed);
+        self.skipped = self.skipped.saturating_add(from.saturating_sub(next));
+        self.counts.next.store(next.max(to), Relaxed);
+    }
+
+    /// Objects that were neither handed out nor reported as a gap, since the subscriber began after them.
+    pub(crate) const fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    /// The subscriber is done with its publication, and may go on with another.
+    pub(crate) fn close(&self) {
+        self.record(&mut lock(&self.ledger.0), true);
+    }
+
+    /// The subscription is over.
+    pub(crate) fn end(&self) {
+        let books = &mut *lock(&self.ledger.0);
+        if !self.needs_confirmation {
+            self.record(books, true);
+        }
+        books.open.entry(self.id).and_modify(|reading| reading.is_ending = true);
+    }
+
+    /// The subscription goes on after its end, as if it were new.
+    pub(crate) fn resume(&mut self) {
+        self.skipped = 0;
+        let joined = Instant::now();
+        lock(&self.ledger.0).open.entry(self.id).and_modify(|it| (it.joined, it.is_ending) = (joined, false));
+    }
+
+    fn record(&self, books: &mut Books, is_sound: bool) {
+        let Some(reading) = books.open.get_mut(&self.id) else { return };
+        let Some(epoch) = reading.epoch.take() else { return };
+        let closed = Instant::now();
+        let is_wanted = std::mem::take(&mut reading.is_watched) && is_sound;
+        if books.records.len() == RECORDS_MAX {
+            books.records.pop_front();
+        }
+        books.records.push_back(Record {
+            account: self.id,
+            track: reading.shared.name.clone(),
+            epoch,
+            joined: reading.joined,
+            closed,
+            consumed: is_sound.then(|| self.counts.consumed.load(Relaxed)),
+            wanted_until: if is_wanted { closed + ASKED_WITHIN } else { closed },
+        });
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let books = &mut *lock(&self.ledger.0);
+        self.record(books, !self.needs_confirmation);
+        books.open.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::From;
+
+    fn open(ledger: &Arc<Ledger>) -> Account {
+        let shared = Arc::new(SharedTrack::new(subject(0).track));
+        let place = shared.join(Instant::now(), From::Latest, false);
+        ledger.open(shared, place)
+    }
+
+    fn subject(epoch: u64) -> Subject {
+        let track = TrackName::new("file").expect("valid");
+        Subject { track, epoch: Some(epoch), objects: 3, ended_ms: Some(0), follows_up: false }
+    }
+
+    fn read(ledger: &Arc<Ledger>, epoch: u64, ids: &[u64]) -> Account {
+        let mut account = open(ledger);
+        account.begin(epoch);
+        ids.iter().for_each(|id| account.take(*id));
+        account
+    }
+
+    fn state(ledger: &Ledger, epoch: u64) -> Option<(bool, Option<u64>)> {
+        ledger.receipt(Instant::now(), &subject(epoch)).map(|receipt| (receipt.open, receipt.consumed))
+    }
+
+    #[test]
+    fn a_receipt_counts_up_to_the_first_hole_of_the_subscriber_that_has_least() {
+        let ledger = Arc::default();
+        let (whole, holed) = (read(&ledger, 1, &[0, 1, 2]), read(&ledger, 1, &[0, 2]));
+        assert_eq!((whole.skipped(), holed.skipped()), (0, 1));
+        drop(whole);
+        assert_eq!(state(&ledger, 1), Some((true, Some(1))));
+        drop(holed);
+        assert_eq!((state(&ledger, 1), state(&ledger, 2)), (Some((false, Some(1))), None));
+    }
+
+    #[test]
+    fn the_next_turn_of_a_loop_is_no_receiver_of_what_the_last_one_got() {
+        let ledger = Arc::default();
+        drop(read(&ledger, 1, &[0, 1, 2]));
+        let closed = Instant::now();
+        while Instant::now() == closed {}
+        let _next = open(&ledger);
+        assert_eq!((state(&ledger, 1), state(&ledger, 2)), (Some((false, Some(3))), Some((true, Some(0)))));
+    }
+
+    #[test]
+    fn records_are_bounded() {
+        let ledger = Arc::default();
+        (0..=RECORDS_MAX as u64).for_each(|epoch| drop(read(&ledger, epoch, &[0])));
+        assert_eq!((state(&ledger, 0), state(&ledger, 1)), (None, Some((false, Some(1)))));
+    }
+}
