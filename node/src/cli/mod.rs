@@ -26,6 +26,7 @@ mod pipe;
 mod play;
 mod program;
 mod publish;
+mod receivers;
 mod render;
 mod repairs;
 mod run;
