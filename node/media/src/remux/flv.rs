@@ -207,9 +207,12 @@ impl FlvReader {
     }
 }
 
-/// The codec, packet type and data of track 0 in an enhanced message: `Some(None)` if it has other tracks alone, `None` if
+/// A codec's four letters, a packet type, and data.
+type Packet<'a> = ([u8; 4], u8, &'a [u8]);
+
+/// The packet of track 0 in an enhanced message: `Some(None)` if it has other tracks alone, `None` if
 /// it is broken. `multitrack` is the packet type that says that tracks follow.
-fn enhanced(mut packet: u8, multitrack: u8, mut rest: &[u8]) -> Option<Option<([u8; 4], u8, &[u8])>> {
+fn enhanced(mut packet: u8, multitrack: u8, mut rest: &[u8]) -> Option<Option<Packet<'_>>> {
     // Modifiers stand before the true packet type.
     while packet == 7 {
         let (length, behind) = match rest {

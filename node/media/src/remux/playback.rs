@@ -61,7 +61,7 @@ pub struct Playback<R> {
 
 #[derive(Debug)]
 enum Source {
-    Mp4(Mp4Reader, Indexed),
+    Mp4(Box<Mp4Reader>, Indexed),
     Flv(Box<FlvReader>),
     AsItIs(Pacer),
     Ended,
@@ -183,7 +183,7 @@ impl Source {
                 let indexed = if child(&moov, b"mvex").is_some() { Indexed::Before(end) } else { Indexed::Alone };
                 let mut reader = Mp4Reader::default();
                 reader.header(&moov.into());
-                return Ok(Self::Mp4(reader, indexed));
+                return Ok(Self::Mp4(Box::new(reader), indexed));
             }
             offset = end;
         }

@@ -182,20 +182,19 @@ impl Elementary {
         if bytes[3] & 0xC0 != 0 {
             return gather.leave_out("scrambled packets");
         }
+        // Joined files count anew where a PES packet begins. One without a length may have ended with a full packet.
+        let may_count_anew = packet.begins && (self.is_at_end || self.missing.is_none());
         match self.last.replace(*bytes) {
             None if !packet.begins => {
                 self.last = None;
                 return;
             }
             Some(last) if last[..4] == bytes[..4] && last.ends_with(packet.payload) => return, // Sent twice.
-            // Some muxers do not count at all, and joined files count anew where a PES packet begins.
-            Some(last) if bytes[3].wrapping_sub(last[3]) & 0xF > 1 && !(packet.begins && self.is_at_end) => {
-                // A PES packet without a length may end with a full packet.
-                if !packet.begins || self.missing.is_some() {
-                    gather.leave_out("frames with lost packets");
-                    self.coding.drop_frame();
-                    (self.header, self.missing) = (None, None);
-                }
+            // Some muxers do not count at all.
+            Some(last) if bytes[3].wrapping_sub(last[3]) & 0xF > 1 && !may_count_anew => {
+                gather.leave_out("frames with lost packets");
+                self.coding.drop_frame();
+                (self.header, self.missing) = (None, None);
             }
             _ => {}
         }
