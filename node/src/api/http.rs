@@ -2,7 +2,7 @@
 //!
 //! Anybody who reaches the port may read, and a browser reaches it on behalf of every page that its user
 //! visits. So a request must call this machine by an address or a name of its own (a foreign
-//! name that resolves to it is an attack), must not come from another site (but for the players of [`Sites`]), and changes nothing. What
+//! name that resolves to it is an attack), must not come from another site (except the players of [admitted ones](Http::origins)), and changes nothing. What
 //! only the node's own user should read, its log for example, stays with the unix socket.
 
 use std::{

@@ -2,7 +2,7 @@
 //!
 //! How it ended is said by trailers, which only clients that send `TE: trailers` get:
 //! `banyan-end: complete | origin-lost | timeout | too-slow | shutdown` with `banyan-missing: <objects>` and
-//! `banyan-skipped: <objects>`. For other clients an incomplete answer is [cut](super::cut).
+//! `banyan-skipped: <objects>`. For other clients an incomplete answer is cut before its last chunk.
 //!
 //! A request may have a body, whose content is ignored. The publisher is then told that the client has all only once that body has
 //! ended, so a client can first write what it got to its disk.

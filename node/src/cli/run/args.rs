@@ -97,7 +97,7 @@ pub(crate) struct Run {
     /// A name by which browsers and Prometheus call that address, beside those of this machine; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) http_host: Vec<String>,
-    /// Another site whose pages may play tracks from that address: https://intranet.example, or * for all; may be repeated
+    /// Another site whose pages may play tracks from that address, as `https://intranet.example`, or * for all; may be repeated
     #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = crate::api::sites::parse_origin)]
     pub(crate) http_origin: Vec<String>,
     /// The password of those who ask at that address: by HTTP Basic with any user, or as ?key=PASSWORD in the address; best from
