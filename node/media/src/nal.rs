@@ -42,7 +42,7 @@ impl Codec {
         }
     }
 
-    /// What a unit of the base layer is. Units of other layers, and empty ones, are [`Unit::Other`].
+    /// The kind of a unit of the base layer. Units of other layers, and empty ones, are [`Unit::Other`].
     pub(super) fn base_unit(self, unit: &[u8]) -> Unit {
         match (self, unit) {
             (Self::H264, [head, ..]) => self.unit(*head),

@@ -6,7 +6,7 @@ use super::ts::{PACKET_BYTES, SYNC};
 
 /// Distances of packets, in bytes: plain, with the time stamp of camcorders and discs, with the error correction of DVB.
 const STRIDES: [usize; 3] = [PACKET_BYTES, 192, 204];
-/// So many bytes of a stream that does not begin with a packet tell whether it is MPEG-TS.
+/// Bytes examined to recognise MPEG-TS in a stream that does not begin with a packet.
 pub(super) const PROBE_BYTES: usize = 2048;
 /// Sync bytes in a row that are no chance.
 const RUN: usize = 7;

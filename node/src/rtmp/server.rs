@@ -28,7 +28,7 @@ use crate::{
 
 /// Encoders served at once; each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
-/// So much is read at once, in bytes.
+/// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 /// An encoder may send so much a second, in bytes, and so much more at the beginning.
 const BYTES_PER_S: f64 = 25e6;

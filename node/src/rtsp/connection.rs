@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{RtspAddress, RtspError};
 
-/// So much is read at once, in bytes.
+/// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
 pub(super) struct Connection {

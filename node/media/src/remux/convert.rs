@@ -7,7 +7,7 @@ use super::{
     look::Look,
 };
 
-/// So much of a stream goes into a fragment, in ticks: 80 ms. Shorter ones cost more bytes, longer ones time.
+/// Duration of a fragment, in ticks: 80 ms. Shorter fragments cost more bytes, longer ones more delay.
 const FRAGMENT_TICKS: i64 = 7_200;
 
 /// Converter of a track's objects. Its methods are those of [`Follower`], and add their result to `out`.

@@ -9,7 +9,7 @@ use super::{Event, Kind, Sample, Stream, Streams, TICKS_PER_S};
 const WAIT: i64 = TICKS_PER_S;
 const ANNOUNCED_WAIT: i64 = 5 * TICKS_PER_S;
 const KEY_WAIT: i64 = 15 * TICKS_PER_S;
-/// So much is held back at most, in bytes and in samples.
+/// Most bytes and most samples that are held back.
 const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const HELD_MAX: usize = 8192;
 /// Most names of what is left out.

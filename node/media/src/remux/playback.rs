@@ -24,7 +24,7 @@ use super::{
     pace::Pacer,
 };
 
-/// So much is read at once, in bytes.
+/// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 /// Largest index of an MP4 file, in bytes. A film of three hours has about 10 MiB.
 const INDEX_BYTES_MAX: u64 = 128 * 1024 * 1024;
@@ -229,7 +229,7 @@ impl Source {
     }
 }
 
-/// So many bytes at an offset, or fewer at the end of the file.
+/// Reads `length` bytes at `offset`, or fewer at the end of the file.
 fn read_at(file: &mut (impl Read + Seek), offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(length.min(READ_BYTES));
     file.seek(SeekFrom::Start(offset))?;
