@@ -14,7 +14,7 @@ use super::{
     wire::{Conditions, Wire},
 };
 
-/// What goes wrong in a test.
+/// A test's error.
 pub(crate) type Failed = Box<dyn Error + Send + Sync>;
 
 /// The port that every node listens on.
@@ -31,7 +31,7 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    /// A segment with so many hosts, whose nodes are not started yet.
+    /// A segment with `hosts` hosts, whose nodes are not started yet.
     pub(crate) fn new(banyan: &Path, hosts: u8) -> Done<Self> {
         let folder = tempfile::Builder::new().prefix("banyan-e2e-").tempdir()?;
         let mut lab = Self { wire: Wire::new(), nodes: Vec::new(), folder, banyan: banyan.to_owned() };
@@ -84,7 +84,7 @@ impl Lab {
         command(&format!("ip -n {} link set eth0 {}", namespace(host.into()), if up { "up" } else { "down" }))
     }
 
-    /// What happens from now on to everything that is sent.
+    /// Sets the conditions for all frames from now on.
     pub(crate) fn conditions(&self, conditions: Conditions) {
         for host in 1..=u8::try_from(self.nodes.len()).unwrap_or(u8::MAX) {
             self.wire.set(host, conditions);

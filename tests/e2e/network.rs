@@ -13,13 +13,13 @@ pub(crate) type Done<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Set in a process that has namespaces of its own.
 const INSIDE: &str = "BANYAN_TEST_INSIDE";
-/// What a test ends with that cannot be run here.
+/// The exit code of a test that cannot run here.
 pub(crate) const SKIPPED: u8 = 77;
 /// A folder in memory that only such a process sees, and that is gone with it.
 pub(crate) const FOLDER: &str = "/run/banyan-test";
 
-/// Runs this program again in namespaces of its own for processes, mounts and the network, and answers how it ended.
-/// All that is made there is gone then, whatever ended it. `None`: this is that run.
+/// Runs this program again in new PID, mount and network namespaces, and returns its exit status. Everything created
+/// there disappears with it. Returns `None` inside that run.
 pub(crate) fn enter() -> Done<Option<ExitCode>> {
     if env::var_os(INSIDE).is_some() {
         // Names of network namespaces are files there: those of the system stay as they are.
@@ -47,9 +47,9 @@ pub(crate) struct Network {
     hosts: usize,
 }
 
-/// How long a packet waits for its turn at most.
+/// The longest queueing delay of a packet.
 const QUEUE: &str = "50ms";
-/// What may go at once: as little as a small switch holds. With 16 KiB the timers of 24 ports take half of two cores.
+/// The burst size: about the buffer of a small switch. With 16 KiB, the timers of 24 ports take half of two cores.
 const BURST: &str = "64kb";
 
 impl Network {

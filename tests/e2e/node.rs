@@ -22,7 +22,7 @@ pub(crate) struct Spec {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) socket: PathBuf,
-    /// What stands before the program on its command line.
+    /// The prefix of the node's command line.
     pub(crate) before: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
     arguments: Vec<String>,
@@ -135,7 +135,7 @@ impl Node {
 
     // --- What it says ------------------------------------------------------------------------
 
-    /// What is at a path of its API, as bytes.
+    /// The response body for an API `path`.
     pub(crate) fn text(&self, path: &str) -> Done<String> {
         let mut stream = UnixStream::connect(&self.spec.socket)?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -150,7 +150,7 @@ impl Node {
         }
     }
 
-    /// What a view says.
+    /// The data of the view at `path`.
     pub(crate) fn view(&self, path: &str) -> Done<Value> {
         Ok(serde_json::from_str::<Value>(&self.text(path)?)?["data"].take())
     }
@@ -174,7 +174,7 @@ impl Node {
         Ok(self.view("/v1/status")?["peer_id"].as_str().ok_or("no peer id")?.to_owned())
     }
 
-    /// Waits until it knows so many live peers.
+    /// Waits until the node knows `peers` live peers.
     pub(crate) fn knows(&self, peers: usize) -> Done {
         let known = || self.view("/v1/status").ok()?["peers"].as_u64().filter(|known| *known >= peers as u64);
         match eventually(PATIENCE, known) {
@@ -183,14 +183,14 @@ impl Node {
         }
     }
 
-    /// Where it stands in the tree of a track.
+    /// The node's place in the tree of `track`.
     pub(crate) fn here(&self, track: &str) -> Option<Value> {
         let mut tracks = self.view("/v1/tracks").ok()?;
         let found = tracks["tracks"].as_array_mut()?.iter_mut().find(|shown| shown["track"] == track)?;
         Some(found["here"].take()).filter(Value::is_object)
     }
 
-    /// How many it feeds.
+    /// The number of the node's children on `track`.
     pub(crate) fn children(&self, track: &str) -> usize {
         self.here(track).and_then(|here| Some(here["children"].as_array()?.len())).unwrap_or(0)
     }
@@ -227,14 +227,15 @@ impl Drop for Node {
     }
 }
 
-/// A command that is ended when this process is, however that comes, and even if it is stopped then. Its words follow.
+/// A command whose process is killed when this one ends, even if it is stopped at that time. Append the program and its
+/// arguments.
 pub(crate) fn mortal() -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]);
     command
 }
 
-/// Looks again and again until there is an answer, or the time is up.
+/// Polls `look` until it returns a value or `patience` has passed.
 pub(crate) fn eventually<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + patience;
     loop {

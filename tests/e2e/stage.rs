@@ -21,7 +21,7 @@ pub(crate) struct Stage {
     pub(crate) subscribers: Vec<(u8, Subscriber)>,
 }
 
-/// What all subscribers got together.
+/// The totals of all subscribers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcome {
     pub(crate) sent: u64,
@@ -106,7 +106,7 @@ impl Stage {
         events.filter(|event| event["reason"].as_str().is_some_and(|reason| reasons.contains(&reason))).count()
     }
 
-    /// What everyone has at this moment.
+    /// The objects that each subscriber has so far.
     pub(crate) fn got(&self) -> Vec<(u8, Got)> {
         self.subscribers.iter().map(|(host, subscriber)| (*host, subscriber.take())).collect()
     }

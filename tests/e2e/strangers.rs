@@ -1,5 +1,5 @@
-//! What those cost a node who may not get in: connections that say nothing, garbage, and TLS handshakes without the
-//! key of the mesh, a thousand a second; from one host, and from as many hosts as there are connections.
+//! The cost of unauthorised connections, a thousand a second: silent ones, garbage, and TLS handshakes without the mesh
+//! key. They come from one host, or each from a different host.
 
 use std::{
     collections::VecDeque,
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     kinds: Vec<String>,
 }
 
-/// What a stranger does once it is connected.
+/// A stranger's behaviour after connecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// Closes at once.
@@ -207,7 +207,7 @@ impl Stranger<'_> {
     }
 }
 
-/// What a node sends to another up to the first message of its TLS handshake, recorded.
+/// Records the bytes that a node sends up to the first message of its TLS handshake.
 fn first_flight(banyan: &Path, folder: &Path) -> Done<Vec<u8>> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let at = |what: &str| folder.join(format!("recorded{what}"));

@@ -14,7 +14,7 @@ use std::{
 
 use super::node::read_or_end;
 
-/// What is published.
+/// The load to publish.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) track: &'static str,
@@ -95,15 +95,15 @@ impl Publisher {
     }
 }
 
-/// What a subscriber got.
+/// The counters of one subscriber.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Got {
-    /// Times that it began, each with what came next then.
+    /// The number of times that the subscription started, each time at the live edge.
     pub(crate) lives: u64,
     pub(crate) objects: u64,
-    /// Objects that others follow and that did not come, within a life.
+    /// Objects missing from the middle of a subscription.
     pub(crate) lost: u64,
-    /// Objects that came before, within a life.
+    /// Objects received twice within a subscription.
     pub(crate) doubled: u64,
     /// Objects that are not what was published.
     pub(crate) altered: u64,
@@ -111,12 +111,12 @@ pub(crate) struct Got {
     pub(crate) next: Option<u64>,
     pub(crate) longest_pause: Duration,
     last: Option<Instant>,
-    /// How long objects took, in microseconds, since this was taken last.
+    /// The latencies since the last `take`, in microseconds.
     pub(crate) took_us: Vec<u32>,
     pub(crate) errors: Vec<String>,
 }
 
-/// What is kept of how long objects took.
+/// Maximum number of latencies kept.
 const TIMES_MAX: usize = 1_000_000;
 
 /// A subscriber, through the socket of a node. It begins anew whenever it is cut off, until it is stopped or the
@@ -153,14 +153,14 @@ impl Subscriber {
         subscriber
     }
 
-    /// What it got so far; the times are taken.
+    /// The counters so far. Clears the latencies.
     pub(crate) fn take(&self) -> Got {
         let mut got = lock(&self.got);
         let took_us = std::mem::take(&mut got.took_us);
         Got { took_us, ..got.clone() }
     }
 
-    /// What pauses there were is forgotten.
+    /// Resets the longest pause.
     pub(crate) fn forget_pauses(&self) {
         let mut got = lock(&self.got);
         (got.longest_pause, got.last) = (Duration::ZERO, None);
@@ -267,7 +267,7 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A part of the times that is not exceeded, in milliseconds.
+/// The quantile `part` of the latencies, in milliseconds.
 pub(crate) fn percentile_ms(took_us: &mut [u32], part: f64) -> f64 {
     if took_us.is_empty() {
         return 0.0;

@@ -1,4 +1,4 @@
-//! What is printed: fault, what must hold, what was measured, and whether it was kept.
+//! The table of results: the fault, the requirement, the measurement, and the verdict.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ pub(crate) struct Row {
     pub(crate) measured: String,
     /// `None`: it could not be tried here.
     pub(crate) kept: Option<bool>,
-    /// What runs it again, if that is not all there is.
+    /// The command that repeats this row, if it differs from the default.
     pub(crate) command: String,
 }
 

@@ -17,20 +17,20 @@ use tappers::{Interface, Tap};
 
 use crate::network::{self, Done};
 
-/// What happens to the frames that a host sends.
+/// The impairments of the frames that a host sends.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Conditions {
     /// Share of the frames that are lost.
     pub(crate) loss: f64,
-    /// Every frame takes so long.
+    /// The delay of every frame.
     pub(crate) delay: Duration,
-    /// And up to so much longer, each drawn anew: frames overtake one another.
+    /// The maximum random extra delay, which reorders frames.
     pub(crate) jitter: Duration,
     /// Bits per second.
     pub(crate) rate: Option<u64>,
 }
 
-/// A frame waits for its turn at most so long; then there is no room for it.
+/// The longest queueing delay. Frames beyond it are dropped.
 const QUEUE_MAX: Duration = Duration::from_millis(200);
 /// The same where many share a medium.
 const AIR_QUEUE_MAX: Duration = Duration::from_millis(50);
@@ -56,7 +56,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     ports: BTreeMap<u8, Port>,
-    /// Frames from the one do not reach the other.
+    /// The pairs (from, to) between which frames are dropped.
     cut: BTreeSet<(u8, u8)>,
     waiting: BinaryHeap<Reverse<Waiting>>,
     sent: u64,
@@ -75,7 +75,7 @@ struct Air {
 }
 
 impl Air {
-    /// When a frame of now has arrived that takes the medium so often; `None` if there is no room for it.
+    /// The arrival time of a frame that crosses the medium `times` times. `None` if the queue is full.
     fn send(&mut self, now: Instant, bytes: usize, times: usize) -> Option<Instant> {
         if times == 0 {
             return Some(now);
@@ -137,14 +137,14 @@ impl Wire {
         ports.into_keys().for_each(|host| network::remove_host(host.into()));
     }
 
-    /// What happens from now on to frames of a host.
+    /// Sets the conditions for the frames of `host`.
     pub(crate) fn set(&self, host: u8, conditions: Conditions) {
         if let Some(port) = self.lock().ports.get_mut(&host) {
             port.conditions = conditions;
         }
     }
 
-    /// Lets these hosts share a medium of so many bits per second from now on.
+    /// Makes `stations` share a medium of `rate` bits per second.
     pub(crate) fn share(&self, stations: impl IntoIterator<Item = u8>, rate: u64) {
         self.lock().air = Some(Air { stations: stations.into_iter().collect(), rate, free_at: Instant::now() });
     }

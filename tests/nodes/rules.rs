@@ -10,13 +10,13 @@ fn rules(lines: &[&str]) -> Rules {
     Rules::new(lines.iter().map(|line| line.parse().expect("it is a rule")).collect()).expect("they are few")
 }
 
-/// A node joined by the first of others, which says this of itself.
+/// A node with `tag` and `rules` that joins through the first of `others`.
 async fn tagged(others: &[Node], tag: &str, rules: Rules) -> Node {
     let builder = builder().bootstrap(address(&others[0]).await);
     builder.tags(BTreeMap::from([(tag.to_owned(), String::new())])).rules(rules).start().await.expect("starts")
 }
 
-/// Waits until the node says this of its place in the track.
+/// Waits until the node's state on the track is `state`.
 async fn stands(node: &Node, name: &str, state: &str) {
     eventually(&format!("{name}: {state}"), async || match node.why(&format!("track:{name}")).await {
         Ok(Why::Track(why)) => why.state.contains(state).then_some(()),

@@ -1,8 +1,8 @@
-//! H.264 and H.265 without a container: units behind start codes, as in annex B of both.
+//! Raw H.264 and H.265: NAL units separated by start codes (annex B of both standards).
 //!
-//! An access unit is a picture with what stands before it: a delimiter, parameter sets, further information. The header
-//! is the first access unit up to its last parameter set, and again where they change. Encoders mostly repeat them before
-//! each key frame; a decoder that gets them twice does not mind.
+//! An access unit is a picture with the delimiter, parameter sets and SEI that precede it. The header is the first
+//! access unit up to its last parameter set; a new header begins when the parameter sets change. Most encoders repeat
+//! them before each key frame, and decoders accept the duplicates.
 
 use super::{
     Format, Kind, Step,
@@ -21,18 +21,19 @@ pub(super) struct AnnexB {
     before: Before,
 }
 
-/// What has been seen of what stands before a picture.
+/// The NAL units seen before the next picture.
 #[derive(Debug, Default)]
 struct Before {
     /// How much has been looked at, in bytes. 0 within a picture.
     seen: usize,
     /// Where the first parameter set begins and the last one ends, if its end has come.
     parameters: Option<(usize, Option<usize>)>,
-    /// Which kinds there are of them, a bit each.
+    /// A bit for each kind of parameter set seen.
     kinds: u8,
 }
 
-/// The codec that a stream begins with: `None` if too little has come, or `Some(None)` if with none.
+/// Detects the codec at the beginning of a stream. `None` if more bytes are needed, `Some(None)` if it is neither
+/// codec.
 pub(super) fn codec(bytes: &[u8]) -> Option<Option<Codec>> {
     let zeros = bytes.iter().take(ZEROS_MAX).take_while(|byte| **byte == 0).count();
     match *bytes.get(zeros..)? {
@@ -55,7 +56,7 @@ impl AnnexB {
         self.before.kinds + 1 == 1 << self.codec.parameter_kinds()
     }
 
-    /// Where the parameter sets before a picture end, if they are those of a new header.
+    /// The end of the parameter sets before a picture, if they form a new header.
     fn new_header(&mut self, bytes: &[u8]) -> Option<usize> {
         let (begin, end) = self.before.parameters?;
         let parameters = &bytes[begin..end?];

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// A queue of bytes that lie together. What comes while it is empty is kept without a copy.
+/// A contiguous byte queue. Bytes pushed while it is empty are not copied.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     /// Bytes as they came. Either these or `joined` are empty.
@@ -24,12 +24,12 @@ impl Buffer {
         self.joined.extend_from_slice(&bytes);
     }
 
-    /// Takes that many bytes, at most all, from the front.
+    /// Removes up to `length` bytes from the front.
     pub(super) fn split_to(&mut self, length: usize) -> Bytes {
         if self.joined.is_empty() { self.whole.split_to(length) } else { self.joined.split_to(length).freeze() }
     }
 
-    /// Everything in it.
+    /// The queued bytes.
     pub(super) fn as_slice(&self) -> &[u8] {
         if self.joined.is_empty() { &self.whole } else { &self.joined }
     }

@@ -1,4 +1,4 @@
-//! Which container a stream is in, told from its first bytes.
+//! Detecting the container format from a stream's first bytes.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ use super::{
     wav::Wav,
 };
 
-/// What a stream is in.
+/// A container format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Container {
     /// MPEG transport stream.
@@ -40,16 +40,16 @@ pub enum Container {
     Jpeg,
 }
 
-/// What the first bytes of a stream say.
+/// The result of detecting the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guess {
-    /// Too little has come.
+    /// More bytes are needed.
     More,
     Unknown,
     Known(Container),
 }
 
-/// Every container with the test that knows it.
+/// Each container with its detection function.
 const TESTS: [(Container, Test); 10] = [
     (Container::MpegTs, ts::begins),
     (Container::Mp4, is_mp4),
@@ -67,7 +67,7 @@ const TESTS: [(Container, Test); 10] = [
 type Answer = Option<bool>;
 type Test = fn(&[u8]) -> Answer;
 
-/// Knows the container by the first bytes of a stream.
+/// Detects the container from the first bytes of a stream.
 pub(super) fn guess(bytes: &[u8]) -> Guess {
     let mut guess = Guess::Unknown;
     for (container, test) in TESTS {
@@ -105,7 +105,7 @@ fn is_wav(bytes: &[u8]) -> Answer {
 }
 
 impl Container {
-    /// Its name, as in messages.
+    /// The container's name for messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -122,7 +122,7 @@ impl Container {
         }
     }
 
-    /// The media type to serve it with. Of Motion JPEG it is that of each picture.
+    /// The MIME type. For Motion JPEG it is the type of each picture.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {
@@ -139,7 +139,7 @@ impl Container {
         }
     }
 
-    /// What finds the starts in it.
+    /// The scanner that finds start points in this container.
     pub(super) fn format(self, piece_bytes_max: usize) -> Box<dyn Format> {
         match self {
             Self::MpegTs => Box::<Ts>::default(),

@@ -22,7 +22,7 @@ pub struct Cutter {
     buffer: Buffer,
     /// The piece at the front of the buffer, which may still grow.
     open: Open,
-    /// What comes behind it.
+    /// The scanned bytes that follow the open piece.
     span: Span,
     stage: Stage,
     container: Option<Container>,
@@ -35,7 +35,7 @@ struct Open {
     kind: Kind,
 }
 
-/// Bytes of one kind that are not in the open piece yet. Some of them may not have come.
+/// A run of bytes of one kind that is not yet in the open piece. It may extend beyond the bytes received.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     bytes: u64,
@@ -44,18 +44,19 @@ struct Span {
 
 #[derive(Debug)]
 enum Stage {
-    /// Too little has come to know the container.
+    /// The container is not detected yet.
     New,
-    /// The beginning is that of no container, but MPEG-TS may have been joined anywhere. These bytes have flowed on.
+    /// No container was detected at the beginning, but the stream may be MPEG-TS joined in the middle. Holds a copy of
+    /// the bytes already passed on.
     Probing(Vec<u8>),
     Known(Box<dyn Format>),
-    /// There is nothing to find.
+    /// The stream is passed through without scanning.
     Flowing,
 }
 
 impl Cutter {
-    /// A cutter at the beginning of a stream. Pieces have at most `piece_bytes_max` bytes (at least 1), but for those
-    /// that are of use only as a whole: pictures, and sample frames.
+    /// Creates a cutter. Pieces have at most `piece_bytes_max` bytes (at least 1), except JPEG pictures and audio
+    /// sample frames, which are never split.
     #[must_use]
     pub fn new(piece_bytes_max: usize) -> Self {
         Self {
@@ -69,7 +70,7 @@ impl Cutter {
         }
     }
 
-    /// Takes the next bytes of the stream. Pieces end where these do if those before were taken.
+    /// Adds the next bytes of the stream. If all earlier pieces were taken, a piece ends where `bytes` ends.
     pub fn push(&mut self, bytes: Bytes) {
         self.buffer.push(bytes);
     }
@@ -100,19 +101,19 @@ impl Cutter {
         }
     }
 
-    /// Ends the stream: the rest of it, piece by piece, then `None`.
+    /// Ends the stream. Call it repeatedly for the remaining pieces, until it returns `None`.
     pub fn finish(&mut self) -> Option<Piece> {
         self.ended = true;
         self.next_piece()
     }
 
-    /// What the stream is, once that is known.
+    /// The container, once it is detected.
     #[must_use]
     pub fn container(&self) -> Option<Container> {
         self.container
     }
 
-    /// Finds out what comes behind the open piece.
+    /// Scans the bytes after the open piece.
     fn find(&mut self) -> Option<Span> {
         let rest = &self.buffer.as_slice()[self.open.bytes..];
         if rest.is_empty() {
@@ -161,7 +162,7 @@ impl Cutter {
 }
 
 impl Kind {
-    /// Whether bytes of this kind can go into a piece that began with the other.
+    /// Whether bytes of this kind may be appended to a piece of the kind `begun`.
     fn goes_on_with(self, begun: Self) -> bool {
         match self {
             Self::Plain => matches!(begun, Self::Plain | Self::Start),

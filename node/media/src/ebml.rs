@@ -2,24 +2,24 @@
 
 use super::fields::u8_at;
 
-/// The length of an element that has none: it ends where something stands that cannot be in it.
+/// The size of an element of unknown length. Such an element ends at the first element that cannot be its child.
 pub(super) const UNKNOWN: u64 = u64::MAX;
 
-/// The element that some bytes begin with.
+/// An element at the front of a byte string.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Element<'a> {
-    /// 0 if this is no element.
+    /// The element's id, or 0 if the bytes are invalid.
     pub(super) id: u32,
-    /// Length of id and length, in bytes.
+    /// The length of the id and size fields, in bytes.
     pub(super) head_bytes: usize,
-    /// Length of what it holds, in bytes, or [`UNKNOWN`].
+    /// The length of the body in bytes, or [`UNKNOWN`].
     pub(super) body_bytes: u64,
-    /// What it holds, as far as that is there.
+    /// The part of the body that has arrived.
     pub(super) body: &'a [u8],
 }
 
 impl<'a> Element<'a> {
-    /// The element at the front; `None` if its id and length have not all come.
+    /// Parses the element at the front. `None` if its id and size are incomplete.
     pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
         let none = Self { id: 0, head_bytes: 1, body_bytes: 0, body: &[] };
         let id_bytes = number_bytes(*bytes.first()?);
@@ -36,13 +36,13 @@ impl<'a> Element<'a> {
         Some(Self { id, head_bytes, body_bytes, body: &bytes[head_bytes..head_bytes + there] })
     }
 
-    /// What it holds, if all of it is there.
+    /// The body, if it is complete.
     pub(super) fn whole(&self) -> Option<&'a [u8]> {
         (self.body.len() as u64 == self.body_bytes).then_some(self.body)
     }
 }
 
-/// The elements that lie in a whole one.
+/// The children in a complete element's body.
 pub(super) fn elements(mut bytes: &[u8]) -> impl Iterator<Item = Element<'_>> {
     std::iter::from_fn(move || {
         let element = Element::read(bytes)?;
@@ -51,12 +51,12 @@ pub(super) fn elements(mut bytes: &[u8]) -> impl Iterator<Item = Element<'_>> {
     })
 }
 
-/// What the first element with an id holds.
+/// The body of the first child with the given id.
 pub(super) fn child(bytes: &[u8], id: u32) -> Option<&[u8]> {
     elements(bytes).find(|element| element.id == id).map(|element| element.body)
 }
 
-/// A number that says how long it is, and its length in bytes.
+/// Parses a variable-length integer. Returns its value and its length in bytes.
 pub(super) fn number(bytes: &[u8]) -> Option<(u64, usize)> {
     let length = number_bytes(u8_at(bytes, 0)?);
     let value = bytes.get(..length)?.iter().fold(0, |value, byte| value << 8 | u64::from(*byte));
@@ -64,7 +64,7 @@ pub(super) fn number(bytes: &[u8]) -> Option<(u64, usize)> {
     Some((if value & mask == mask { UNKNOWN } else { value & mask }, length))
 }
 
-/// Length of a number that begins with this byte; 9 if it is none.
+/// The length of a variable-length integer with this first byte. 9 if the byte is invalid.
 fn number_bytes(first: u8) -> usize {
     first.leading_zeros() as usize + 1
 }

@@ -20,7 +20,7 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// How many bytes there are before one of these stands again, or may: the last bytes can be its beginning. At least 1.
+/// The offset, at least 1, of the next of `magics`, or of a prefix of one at the end of `bytes`.
 pub(super) fn next_of<const N: usize>(bytes: &[u8], magics: &[[u8; N]]) -> usize {
     let stands = |at: &usize| magics.iter().any(|magic| magic.starts_with(&bytes[*at..bytes.len().min(at + N)]));
     (1..bytes.len()).find(stands).unwrap_or(bytes.len())

@@ -1,6 +1,6 @@
-//! FLV: the header is the file's own, the script data and the settings of the codecs, up to the first frame.
+//! FLV. The header consists of the file header, script data and codec settings, up to the first frame.
 //!
-//! Later settings are plain: a header that has only them would replace the whole one.
+//! Later settings are marked as plain data, since a header with only those would replace the complete one.
 
 use super::{
     Format, Kind, Step,
@@ -8,12 +8,12 @@ use super::{
 };
 
 const MAGIC: [u8; 4] = *b"FLV\x01";
-/// Longest beginning of a file, in bytes. There is only one version of it, which has 9.
+/// Maximum size of the file header, in bytes. The only existing version has 9.
 const HEAD_BYTES_MAX: u32 = 256;
 /// Length of a tag's own fields, and of the field behind each tag, in bytes.
 const TAG_HEAD_BYTES: usize = 11;
 const TRAILER_BYTES: usize = 4;
-/// Sound may begin before the settings of the video have come; so many tags of it can be in a header.
+/// Maximum audio tags in a header. Audio may begin before the video settings arrive.
 const SOUND_TAGS_MAX: usize = 16;
 /// Without video, starts are at least this far apart.
 const SOUND_MS_MIN: u32 = 100;
@@ -21,13 +21,13 @@ const SOUND_MS_MIN: u32 = 100;
 /// Finds key frames.
 #[derive(Debug, Default)]
 pub(super) struct Flv {
-    /// How much of a header has been looked at, and how many tags of sound are in that.
+    /// The bytes of the header scanned so far, and the number of audio tags in them.
     seen: usize,
     sound_tags: usize,
     has_video: bool,
-    /// No tag stood where one should: only another file helps.
+    /// Whether sync was lost. Only a new file header restores it.
     is_lost: bool,
-    /// Time of the last start without video.
+    /// The time of the last start point in an audio-only stream.
     sound_ms: Option<u32>,
 }
 
@@ -40,7 +40,7 @@ struct Tag {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Holds {
-    /// Script data, or what a decoder must know before the first frame.
+    /// Script data or codec configuration.
     Settings {
         video: bool,
     },
@@ -50,7 +50,7 @@ enum Holds {
     Sound,
     /// The end of a sequence, a command.
     Other,
-    /// It is no tag.
+    /// Not a valid tag.
     Nothing,
 }
 
@@ -77,7 +77,7 @@ impl Format for Flv {
 }
 
 impl Flv {
-    /// Goes on to the first frame.
+    /// Scans the header up to the first frame.
     fn header(&mut self, bytes: &[u8]) -> Step {
         let (Some(flags), Some(head_bytes)) = (u8_at(bytes, 4), u32_at(bytes, 5)) else { return Step::More };
         if head_bytes > HEAD_BYTES_MAX {
@@ -109,7 +109,7 @@ impl Flv {
 }
 
 impl Tag {
-    /// The tag at the front; `None` if its beginning has not all come.
+    /// Parses the tag at the front. `None` if its header is incomplete.
     fn read(bytes: &[u8]) -> Option<Self> {
         let head = bytes.first_chunk::<TAG_HEAD_BYTES>()?;
         let data_bytes = u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;

@@ -1,7 +1,7 @@
-//! JPEG pictures, one after the other.
+//! Motion JPEG: a sequence of JPEG pictures.
 //!
-//! A picture ends at the first end marker that stands outside its segments: those may hold pictures of their own. What
-//! lies between pictures, or is none, is plain.
+//! A picture ends at the first end marker outside of its segments, which may contain thumbnails. Bytes between pictures
+//! are marked as plain data.
 
 use banyan_proto::relay::OBJECT_BYTES_MAX;
 
@@ -10,18 +10,18 @@ use super::{
     fields::{next_of, u16_at},
 };
 
-/// What a picture begins with: its start marker and the first byte of the next.
+/// The first bytes of a picture: its start marker, and the first byte of the next marker.
 const BEGINNING: [u8; 3] = [0xFF, 0xD8, 0xFF];
 
 /// Finds whole pictures.
 #[derive(Debug, Default)]
 pub(super) struct Jpeg {
-    /// How much of the picture has been looked at, and whether that ends within the data of a scan.
+    /// The bytes of the picture scanned so far, and whether they end inside entropy-coded data.
     seen: usize,
     in_scan: bool,
 }
 
-/// What follows in a picture.
+/// The next part of a picture.
 enum Next {
     More,
     End,
@@ -51,7 +51,7 @@ impl Format for Jpeg {
 }
 
 impl Jpeg {
-    /// Goes from marker to marker, as far as there are bytes.
+    /// Skips from marker to marker, up to the end of `bytes`.
     fn walk(&mut self, bytes: &[u8]) -> Next {
         loop {
             if self.in_scan {

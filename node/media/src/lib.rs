@@ -84,50 +84,50 @@ pub mod unstable {
 /// A piece of a stream: a future object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    /// The bytes as they came.
+    /// The bytes, unchanged.
     pub payload: Bytes,
-    /// What they are to those who come later.
+    /// The role of the bytes for a late viewer.
     pub mark: Mark,
 }
 
 /// Finds headers and starts in one kind of container.
 trait Format: fmt::Debug + Send + Sync {
-    /// Looks at the bytes that have no mark yet; there is at least one. The same bytes are shown again, with more behind
-    /// them, until [`Step::Take`]; then those that follow what was taken.
+    /// Scans the unmarked bytes, of which there is at least one. The same bytes are passed again, with more appended,
+    /// until the result is [`Step::Take`].
     fn scan(&mut self, bytes: &[u8]) -> Step;
 
-    /// How many bytes it is shown at most, which is what it can hold back.
+    /// The maximum number of bytes that this format may hold back.
     fn held_bytes_max(&self) -> usize {
         HEADER_BYTES_MAX
     }
 }
 
-/// What a [`Format`] makes of the bytes it is shown.
+/// The result of a [`Format`]'s scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// More bytes must come to decide. If no more can be shown, everything flows from here on.
+    /// More bytes are needed. If the limit is reached, the rest of the stream is passed through unmarked.
     More,
-    /// The next `0` bytes are of this kind. What of them has not come yet flows on as it comes.
+    /// The given number of bytes has this kind. Bytes that have not arrived yet are passed on as they come.
     Take(u64, Kind),
-    /// Nothing can be found any more: everything from here on is plain.
+    /// Scanning stops: the rest of the stream is plain data.
     Flow,
 }
 
 /// How bytes go into pieces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// They go on with the piece before them if there is room.
+    /// Plain data, appended to the previous piece if there is room.
     Plain,
-    /// They begin a piece that is a start.
+    /// The beginning of a start point.
     Start,
-    /// They are a piece, and a start, whatever its size. They have all come.
+    /// A complete start point that forms one piece, whatever its size.
     Whole,
-    /// They go on with the header before them, or begin one.
+    /// Header bytes, which continue the previous header or begin a new one.
     Header,
 }
 
 impl Step {
-    /// That many bytes, all of which were shown.
+    /// A step that takes `bytes` bytes, all of which have arrived.
     fn take(bytes: usize, kind: Kind) -> Self {
         Self::Take(bytes as u64, kind)
     }

@@ -1,7 +1,7 @@
-//! Matroska and WebM (RFC 9559): the header is everything before the first cluster.
+//! Matroska and WebM (RFC 9559). The header is everything before the first cluster.
 //!
-//! Elements are looked at one after the other, whatever they are in, so that it makes no difference whether a segment or
-//! a cluster says how long it is. Where no known element stands, the stream is plain up to the next cluster or header.
+//! Elements are scanned as a flat sequence, so segments and clusters may have an unknown size. After an unknown
+//! element, the stream is plain data up to the next cluster or header.
 
 use banyan_proto::relay::OBJECT_BYTES_MAX;
 
@@ -11,7 +11,7 @@ use super::{
     fields::{next_of, u8_at},
 };
 
-/// Longest beginning of a stream that names its document type, in bytes.
+/// Maximum size of the EBML header, which names the document type, in bytes.
 const EBML_BYTES_MAX: u64 = 1024;
 
 const EBML: u32 = 0x1A45_DFA3;
@@ -26,36 +26,35 @@ const SIMPLE_BLOCK: u32 = 0xA3;
 const BLOCK_GROUP: u32 = 0xA0;
 const BLOCK: u32 = 0xA1;
 const REFERENCE_BLOCK: u32 = 0xFB;
-/// What else is in clusters: time stamp, position, length of the one before, silent tracks, encrypted block, filling,
-/// checksum.
+/// The other children of a cluster: timestamp, position, previous size, silent tracks, encrypted block, void, checksum.
 const OTHERS_OF_CLUSTERS: [u32; 7] = [0xE7, 0xA7, 0xAB, 0x5854, 0xAF, 0xEC, 0xBF];
-/// What else is in segments: seek head, information, tracks, cues, tags, chapters, attachments.
+/// The other children of a segment: seek head, info, tracks, cues, tags, chapters, attachments.
 const OTHERS_OF_SEGMENTS: [u32; 7] =
     [0x114D_9B74, 0x1549_A966, TRACKS, 0x1C53_BB6B, 0x1254_C367, 0x1043_A770, 0x1941_A469];
 
 /// Finds clusters whose video begins with a key frame.
 #[derive(Debug, Default)]
 pub(super) struct Matroska {
-    /// How much of what is held has been looked at: whole elements.
+    /// The held bytes scanned so far: complete elements only.
     seen: usize,
     /// Number of the first track that is video.
     video: Option<u64>,
-    /// Something unknown came: only a header or a cluster helps.
+    /// Whether sync was lost. The next header or cluster restores it.
     is_lost: bool,
 }
 
-/// What an element of a cluster says about the cluster.
+/// The meaning of a child element for its cluster.
 enum Says {
     Nothing,
-    /// Its video begins here, with a key frame or not.
+    /// The cluster's first video block, and whether it is a key frame.
     Video {
         key: bool,
     },
-    /// Too little has come.
+    /// More bytes are needed.
     More,
 }
 
-/// The document type that a stream begins with: `None` if too little has come, or `Some(None)` if it has none.
+/// The document type at the beginning of a stream. `None` if more bytes are needed, `Some(None)` if there is none.
 pub(super) fn doc_type(bytes: &[u8]) -> Option<Option<&[u8]>> {
     let length = bytes.len().min(4);
     if bytes[..length] != EBML.to_be_bytes()[..length] {
@@ -89,13 +88,13 @@ impl Format for Matroska {
 }
 
 impl Matroska {
-    /// Goes on to the next element that does not need those before it.
+    /// Resynchronises at the next header or cluster.
     fn find_back(&mut self, bytes: &[u8]) -> Step {
         self.is_lost = true;
         Step::take(next_of(bytes, &[EBML.to_be_bytes(), CLUSTER.to_be_bytes()]), Kind::Plain)
     }
 
-    /// Goes on to the first cluster.
+    /// Scans the header up to the first cluster.
     fn header(&mut self, bytes: &[u8]) -> Step {
         while let Some(element) = bytes.get(self.seen..).and_then(Element::read) {
             match element.id {
@@ -117,7 +116,7 @@ impl Matroska {
         Step::More
     }
 
-    /// Goes on to the first video of a cluster.
+    /// Scans a cluster up to its first video block.
     fn cluster(&mut self, bytes: &[u8], head_bytes: usize) -> Step {
         if self.video.is_none() {
             return Step::take(head_bytes, Kind::Start);

@@ -1,6 +1,7 @@
-//! MP4 (ISO/IEC 14496-12): the header is `ftyp` to `moov`, a fragment what stands before `moof`, `moof` and `mdat`.
+//! MP4 (ISO/IEC 14496-12). The header runs from `ftyp` to `moov`. A fragment is `moof`, `mdat` and the boxes before
+//! them.
 //!
-//! Of a file that is not made of fragments nothing can be read without its beginning: all of it is plain.
+//! An unfragmented file can only be read from its beginning, so all of it is marked as plain data.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +19,11 @@ const DEPENDS_YES: u32 = 0x0100_0000;
 /// Finds the fragments that begin with a sync sample of the video.
 #[derive(Debug, Default)]
 pub(super) struct Mp4 {
-    /// How much of what is held has been looked at: whole boxes.
+    /// The held bytes scanned so far: complete boxes only.
     seen: usize,
     /// The sample flags that the header gives each video track.
     video: BTreeMap<u32, u32>,
-    /// No box stood where one should.
+    /// Whether sync was lost.
     is_lost: bool,
 }
 
@@ -30,7 +31,7 @@ pub(super) struct Mp4 {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head {
     pub(super) kind: [u8; 4],
-    /// Length of this beginning, in bytes.
+    /// The length of the box header, in bytes.
     pub(super) bytes: usize,
     /// Length of the box, in bytes. The last box may have none: it ends with the file.
     pub(super) box_bytes: u64,
@@ -54,7 +55,7 @@ impl Format for Mp4 {
 }
 
 impl Mp4 {
-    /// Goes from box to box until it is known what those so far are.
+    /// Skips from box to box until the boxes so far can be classified.
     fn walk(&mut self, bytes: &[u8]) -> Step {
         let in_header = bytes.get(4..8) == Some(b"ftyp");
         loop {
@@ -100,7 +101,7 @@ impl Mp4 {
         }
     }
 
-    /// Whether one can begin with a fragment: its video begins with a sync sample, or there is no video.
+    /// Whether a fragment is a start point: its video begins with a sync sample, or it has no video.
     fn is_start(&self, moof: &[u8]) -> bool {
         let tracks = || boxes(moof).filter(|(kind, _)| kind == b"traf").map(|(_, traf)| traf);
         let is_sync = |flags: u32| flags & NON_SYNC == 0 && flags & DEPENDS != DEPENDS_YES;
@@ -135,7 +136,7 @@ impl Mp4 {
 impl Head {
     pub(super) const BYTES_MAX: usize = 16;
 
-    /// The beginning of the box at the front: `None` if it has not all come, or is none.
+    /// Parses the box header at the front. `None` if it is incomplete or invalid.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let kind = *bytes.get(4..)?.first_chunk()?;
         let (head_bytes, box_bytes) = match u32_at(bytes, 0)? {
@@ -157,12 +158,12 @@ pub(super) fn may_begin(bytes: &[u8]) -> bool {
         && [b"ftyp", b"styp", b"moof"].iter().any(|known| known.starts_with(kind))
 }
 
-/// How many bytes the optional fields before another take up, each present if its bit is set.
+/// The total size of those `fields`, given as (flag, size), whose flags are set in `options`.
 fn optional_bytes(options: u32, fields: &[(u32, usize)]) -> usize {
     fields.iter().filter(|(bit, _)| options & bit != 0).map(|(_, bytes)| bytes).sum()
 }
 
-/// The boxes in a box, each with what it holds.
+/// The child boxes, as type and body.
 pub(super) fn boxes(mut bytes: &[u8]) -> impl Iterator<Item = ([u8; 4], &[u8])> {
     std::iter::from_fn(move || {
         let head = Head::read(bytes)?;
@@ -173,7 +174,7 @@ pub(super) fn boxes(mut bytes: &[u8]) -> impl Iterator<Item = ([u8; 4], &[u8])> 
     })
 }
 
-/// What the first box of a kind holds.
+/// The body of the first child box of type `kind`.
 pub(super) fn child<'a>(bytes: &'a [u8], kind: &[u8; 4]) -> Option<&'a [u8]> {
     boxes(bytes).find(|(found, _)| found == kind).map(|(_, payload)| payload)
 }

@@ -1,4 +1,4 @@
-//! NAL units of H.264 and H.265: what they are, told from their first bytes.
+//! Classifying the NAL units of H.264 and H.265 by their first bytes.
 
 /// A video codec that is a sequence of NAL units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -7,16 +7,16 @@ pub(super) enum Codec {
     H265,
 }
 
-/// What a NAL unit is.
+/// The kind of a NAL unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
-    /// It ends nothing and begins an access unit: a delimiter, or supplemental information.
+    /// A delimiter or SEI, which precedes the slices of an access unit.
     Prefix,
     /// A parameter set; the most general kind of the codec has the lowest number.
     Parameters(u8),
-    /// Part of a picture: whether one can begin with it.
+    /// A slice of a picture.
     Slice {
-        /// No picture before it is needed.
+        /// Whether the picture is a key frame.
         key: bool,
     },
     /// Anything else.
@@ -24,7 +24,7 @@ pub(super) enum Unit {
 }
 
 impl Codec {
-    /// What a unit is that begins with this byte.
+    /// The kind of a unit whose first byte is `head`.
     pub(super) fn unit(self, head: u8) -> Unit {
         match self {
             Self::H264 => match head & 0x1F {
@@ -72,7 +72,7 @@ impl Codec {
         }
     }
 
-    /// Whether a unit is supplemental information with a recovery point: decoding can begin with its picture.
+    /// Whether `unit` is an SEI with a recovery point, so that decoding can begin at its picture.
     pub(super) fn has_recovery_point(self, unit: &[u8]) -> bool {
         let is_information = unit.first().is_some_and(|head| match self {
             Self::H264 => head & 0x1F == 6,
@@ -129,7 +129,7 @@ pub(super) fn units(bytes: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The payload of a NAL unit without the bytes that keep start codes out of it.
+/// The payload of a NAL unit without its emulation prevention bytes.
 pub(super) fn unescaped(unit: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(unit.len());
     let mut zeros = 0;

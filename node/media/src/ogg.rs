@@ -1,24 +1,24 @@
-//! Ogg (RFC 3533): the header is the pages in which streams begin and those with the headers of their codecs.
+//! Ogg (RFC 3533). The header consists of the streams' first pages and the pages with their codec headers.
 //!
-//! Sound can begin with any page that begins with a packet, Theora with a key frame. Between pages that are damaged, the
-//! stream is plain.
+//! Audio can start at any page that begins with a packet; Theora needs a key frame. Bytes between damaged pages are
+//! plain data.
 
 use super::{Format, Kind, Step, fields::next_of};
 
 const MAGIC: [u8; 4] = *b"OggS";
 const HEAD_BYTES: usize = 27;
-/// So much of a packet tells what it is, in bytes.
+/// The bytes needed to identify a packet.
 const PACKET_HEAD_BYTES: usize = 8;
-/// Streams that can lie in each other.
+/// Maximum number of multiplexed streams.
 const STREAMS_MAX: usize = 32;
 
 const CONTINUED: u8 = 1;
 const FIRST: u8 = 2;
 
-/// Finds the pages that one can begin with.
+/// Finds the pages that are start points.
 #[derive(Debug, Default)]
 pub(super) struct Ogg {
-    /// Length of the pages of a header that have been looked at, in bytes.
+    /// The length of the header pages scanned so far, in bytes.
     seen: usize,
     /// The streams that the header names, by serial number.
     streams: Vec<(u32, Codec)>,
@@ -30,9 +30,9 @@ enum Codec {
     Vorbis,
     Flac,
     Theora,
-    /// Tells of the others.
+    /// Ogg Skeleton: metadata on the other streams.
     Skeleton,
-    /// Speex and others, whose headers are known by their time, which is 0.
+    /// Speex and other codecs, whose header pages have granule position 0.
     Other,
 }
 
@@ -42,7 +42,7 @@ struct Page<'a> {
     is_at_zero: bool,
     serial: u32,
     page_bytes: usize,
-    /// The beginning of the first packet that begins in it.
+    /// The first bytes of the first packet that begins in the page.
     packet: Option<&'a [u8]>,
 }
 
@@ -62,7 +62,7 @@ impl Format for Ogg {
 }
 
 impl Ogg {
-    /// Goes on to the first page that is none of the header.
+    /// Scans up to the first page after the header.
     fn header(&mut self, bytes: &[u8]) -> Step {
         if self.seen == 0 {
             self.streams.clear();
@@ -88,7 +88,7 @@ impl Ogg {
         self.streams.iter().find(|(serial, _)| *serial == page.serial).map(|(_, codec)| *codec)
     }
 
-    /// Whether one can begin with a page behind the header.
+    /// Whether a page after the header is a start point.
     fn is_start(&self, page: &Page<'_>) -> bool {
         let Some(codec) = self.codec(page).filter(|_| page.flags & CONTINUED == 0) else { return false };
         let has_video = self.streams.iter().any(|(_, codec)| *codec == Codec::Theora);
@@ -113,7 +113,7 @@ impl Codec {
         }
     }
 
-    /// Whether a page behind those of the header is one of them as well.
+    /// Whether a page that follows header pages also belongs to the header.
     fn is_header(self, page: &Page<'_>) -> bool {
         let Some(packet) = page.packet else { return true };
         match self {
@@ -128,7 +128,7 @@ impl Codec {
 }
 
 impl<'a> Page<'a> {
-    /// The page at the front; `None` if its beginning has not all come, or that of its first packet.
+    /// Parses the page at the front. `None` if its header, or the start of its first packet, is incomplete.
     fn read(bytes: &'a [u8]) -> Option<Self> {
         let head = bytes.first_chunk::<HEAD_BYTES>()?;
         let lengths = bytes.get(HEAD_BYTES..HEAD_BYTES + usize::from(head[26]))?;

@@ -4,14 +4,14 @@ use bytes::{Buf, BytesMut};
 
 use super::ts::{PACKET_BYTES, SYNC};
 
-/// Distances of packets, in bytes: plain, with the time stamp of camcorders and discs, with the error correction of DVB.
+/// Packet sizes in bytes: plain, with the timestamp of camcorders and discs, and with the error correction of DVB.
 const STRIDES: [usize; 3] = [PACKET_BYTES, 192, 204];
 /// Bytes examined to recognise MPEG-TS in a stream that does not begin with a packet.
 pub(super) const PROBE_BYTES: usize = 2048;
-/// Sync bytes in a row that are no chance.
+/// The number of consecutive sync bytes that confirms a packet size.
 const RUN: usize = 7;
 
-/// The distance of the packets in the first [`PROBE_BYTES`] of a stream, if it has packets.
+/// The packet size in the first [`PROBE_BYTES`] of a stream, if it is MPEG-TS.
 pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
     let bytes = &bytes[..bytes.len().min(PROBE_BYTES)];
     // The second condition keeps out a mere run of this byte: the control bits of a packet are never both 0.
@@ -40,12 +40,12 @@ impl Packets {
         self.held.extend_from_slice(bytes);
     }
 
-    /// Forgets the packet that is under way.
+    /// Drops the incomplete packet.
     pub(super) fn lose(&mut self) {
         *self = Self::new(self.stride);
     }
 
-    /// The next packet. In step it comes at once, since the one behind it may be a while away.
+    /// The next packet. While in sync, a packet is returned without waiting for the following sync byte.
     pub(super) fn next(&mut self) -> Option<[u8; PACKET_BYTES]> {
         let skip = self.skip.min(self.held.len());
         self.held.advance(skip);

@@ -7,7 +7,7 @@ use super::{
 
 /// Longest section of these tables, in bytes.
 const SECTION_BYTES_MAX: usize = 1024;
-/// What stands before the entries of a section, and the checksum behind them, in bytes.
+/// The size of a section's header, and of its checksum, in bytes.
 const SECTION_HEAD_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -18,14 +18,14 @@ pub(super) const PAT: u8 = 0;
 /// Table id of program map tables.
 pub(super) const PMT: u8 = 2;
 
-/// Puts the sections of one table together that come in several packets.
+/// Reassembles the sections of one table from packets.
 #[derive(Debug, Default)]
 pub(super) struct Sections {
     /// The beginning of a section whose end has not come.
     begun: Vec<u8>,
 }
 
-/// What the video of a program is, as far as it helps to find key frames.
+/// A program's video codec, as needed to find key frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Video {
     Nal(Codec),
@@ -51,8 +51,8 @@ pub(super) struct Watched {
 }
 
 impl Sections {
-    /// Takes the payload of a packet. Gives the section that is complete with it, if it is of the current table and
-    /// came undamaged.
+    /// Adds a packet's payload. Returns a section if the payload completes one that is current and has a valid
+    /// checksum.
     pub(super) fn push(&mut self, begins: bool, payload: &[u8], table_id: u8) -> Option<Vec<u8>> {
         if !begins {
             if !self.begun.is_empty() {
@@ -84,7 +84,7 @@ impl Sections {
     }
 }
 
-/// The PIDs that the program map tables come on, of a program association table.
+/// The PIDs of the program map tables that `pat` lists.
 pub(super) fn programs(pat: &[u8]) -> Vec<u16> {
     services(pat).map(|(_, pid)| pid).collect()
 }
@@ -111,7 +111,7 @@ pub(super) fn streams(pmt: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     })
 }
 
-/// The first video stream of a program map table, else its first sound.
+/// The first video stream of a program map table, or else its first audio stream.
 pub(super) fn watched(pmt: &[u8]) -> Option<Watched> {
     let mut first_sound = None;
     for Entry { stream_type, pid, descriptors } in streams(pmt) {
@@ -126,7 +126,7 @@ pub(super) fn watched(pmt: &[u8]) -> Option<Watched> {
     first_sound
 }
 
-/// A section of a table that has only one, with its checksum.
+/// Builds a table of one section, with its checksum.
 pub(super) fn section(table_id: u8, version: u8, content: &[u8]) -> Vec<u8> {
     let length = SECTION_HEAD_BYTES - 3 + content.len() + CHECKSUM_BYTES;
     let mut section = vec![table_id, 0xB0 | (length >> 8) as u8 & 0x0F, length as u8, 0, 1, 0xC1 | version << 1, 0, 0];
@@ -135,7 +135,7 @@ pub(super) fn section(table_id: u8, version: u8, content: &[u8]) -> Vec<u8> {
     section
 }
 
-/// What a stream is if it is video.
+/// The video codec of a stream, if it is video.
 pub(super) fn video(stream_type: u8, descriptors: &[u8]) -> Option<Video> {
     match stream_type {
         0x01 | 0x02 => Some(Video::Mpeg2),
@@ -204,7 +204,7 @@ fn entries(section: &[u8], from: usize) -> &[u8] {
     section.get(from..section.len().saturating_sub(CHECKSUM_BYTES)).unwrap_or_default()
 }
 
-/// CRC-32 as MPEG has it: 0 over a section with its own checksum.
+/// The CRC-32 of MPEG. It is 0 over a section that includes a valid checksum.
 fn checksum(bytes: &[u8]) -> u32 {
     bytes.iter().fold(u32::MAX, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte) << 24, |crc, _| crc << 1 ^ if crc >> 31 == 1 { 0x04C1_1DB7 } else { 0 })

@@ -11,22 +11,22 @@ use crate::remux::{
     Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look, mp3::is_mp3,
 };
 
-/// Segments from one key frame to another are at least so long, in ticks.
+/// Minimum duration of a segment that ends at a key frame, in ticks.
 const SEGMENT_TICKS: i64 = TICKS_PER_S;
 /// The bounds of the target duration, in seconds.
 const TARGET_S_MIN: i64 = 2;
 const TARGET_S_MAX: i64 = 20;
 /// A segment may be longer than the target by less than half a second (4.3.3.1), in ticks.
 const ROUNDING: i64 = 44_000;
-/// A segment also ends after so many bytes, or so many samples.
+/// Maximum size of a segment, in bytes and in samples.
 const SEGMENT_BYTES_MAX: usize = 12 * 1024 * 1024;
 const SEGMENT_SAMPLES_MAX: usize = 16 * 1024;
-/// The playlist names so many segments, and at least three times its target duration (6.2.2). Some players show a playlist
-/// from its first segment on: with more they would be behind by more. With fewer Chromium stands still.
+/// The number of segments in the playlist, which also covers at least three target durations (6.2.2). More would add
+/// delay in players that start at the first segment; with fewer, Chromium stalls.
 const LISTED: usize = 3;
-/// It also reaches back to a key frame, unless that makes it longer than this, in ticks.
+/// The playlist also reaches back to a key frame, up to this duration in ticks.
 const LISTED_TICKS_MAX: i64 = 30 * TICKS_PER_S;
-/// Bounds of all segments, listed or kept for players that were told of them. They cut in above some 60 Mbit/s.
+/// Limits on all stored segments, including those recently removed from the playlist. They apply above about 60 Mbit/s.
 const KEPT_MAX: usize = 256;
 const KEPT_BYTES_MAX: usize = 116 * 1024 * 1024;
 
@@ -34,7 +34,7 @@ const KEPT_BYTES_MAX: usize = 116 * 1024 * 1024;
 #[derive(Debug)]
 pub struct Segments {
     kept: VecDeque<Segment>,
-    /// How many of them have left the playlist.
+    /// The number of stored segments that have left the playlist.
     unlisted: usize,
     /// The number of the next segment.
     next: u64,
@@ -43,7 +43,7 @@ pub struct Segments {
     target_s: i64,
     /// Whether a player has seen the target duration.
     is_target_fixed: bool,
-    /// Breaks before the first segment that is listed.
+    /// The number of discontinuities before the first listed segment.
     breaks: u64,
     writer: Option<Writer>,
     open: Open,
@@ -52,14 +52,14 @@ pub struct Segments {
     ended: bool,
 }
 
-/// The segment that is under way.
+/// The segment being written.
 #[derive(Debug, Default)]
 struct Open {
-    /// When it begins; `None` until a sample says.
+    /// The start time. `None` until the first sample.
     begin: Option<i64>,
     samples: Vec<Sample>,
     bytes: usize,
-    /// Whether its first picture is a key frame; `None` without one.
+    /// Whether the first picture is a key frame. `None` before the first picture.
     has_key: Option<bool>,
 }
 
@@ -67,13 +67,13 @@ struct Open {
 struct Segment {
     number: u64,
     ticks: i64,
-    /// Whether players have to begin anew with it.
+    /// Whether a discontinuity precedes this segment.
     is_break: bool,
-    /// Whether players can begin with it.
+    /// Whether a player can start at this segment.
     is_start: bool,
-    /// Once it has left the playlist: the total duration at which no player needs it any more.
+    /// For a segment that has left the playlist: the value of `total` at which it may be deleted.
     expires: i64,
-    /// The header that it needs, of MP4, and the number of the first segment that has it.
+    /// The MP4 initialization segment, and the number of the first segment that uses it.
     header: Option<(u64, Bytes)>,
     data: Bytes,
 }
@@ -85,7 +85,7 @@ enum Writer {
 }
 
 impl Segments {
-    /// The first segment gets this number.
+    /// An empty playlist whose first segment gets the number `next`.
     pub fn new(next: u64) -> Self {
         Self {
             kept: VecDeque::new(),
@@ -112,14 +112,14 @@ impl Segments {
         !self.kept.is_empty()
     }
 
-    /// Takes all that a follower has.
+    /// Drains the events of `follower`.
     pub fn take_from(&mut self, follower: &mut Follower) {
         while let Some((event, look)) = follower.next() {
             self.take(event, look);
         }
     }
 
-    /// Ends the segment that is under way, since the source has paused.
+    /// Closes the open segment, because the source has paused.
     pub fn flush(&mut self) {
         if let Some(end) = self.open.samples.iter().map(Sample::end).max() {
             self.close(end);
@@ -127,7 +127,7 @@ impl Segments {
         self.open.begin = None;
     }
 
-    /// The track has come to its end.
+    /// Ends the playlist, because the track has ended.
     pub fn end(&mut self) {
         self.flush();
         self.ended = true;
@@ -159,7 +159,8 @@ impl Segments {
         TICKS_PER_S * if self.is_target_fixed { self.target_s } else { TARGET_S_MAX } + ROUNDING
     }
 
-    /// When the open segment ends, if it does before this sample. Video keeps the time; sound only while no picture comes.
+    /// The time at which the open segment must end, if that is before `sample`. Video decides, and audio only while
+    /// there is no video.
     fn cut_before(&self, sample: &Sample) -> Option<i64> {
         let begin = self.open.begin.filter(|_| !self.open.samples.is_empty())?;
         let (ticks, has_video) = (sample.time.saturating_sub(begin), self.writer.as_ref()?.has_video());
@@ -287,8 +288,9 @@ impl Segments {
 }
 
 impl Writer {
-    /// Old televisions know MPEG-TS alone, and players of Apple's know H.264, AAC and MP3 alone in it. Browsers turn a picture
-    /// only in MP4. A playlist cannot go back from MP4, since its header holds for all later segments.
+    /// Chooses the segment format. Old televisions play only MPEG-TS; Apple's players accept only H.264, AAC and MP3 in
+    /// it; browsers apply rotation only in MP4. A playlist cannot switch back from MP4, since its header applies to all
+    /// later segments.
     fn new(before: Option<Self>, streams: Streams, look: Look, number: u64) -> Self {
         let fits = |kind, codec| streams.of(kind).is_none_or(|stream| stream.codec == codec);
         let has_plain_sound = fits(Kind::Sound, Codec::Aac) || streams.sound.as_ref().is_some_and(is_mp3);

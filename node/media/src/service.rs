@@ -22,7 +22,7 @@ pub enum ServiceError {
 #[derive(Debug, Default)]
 pub struct Service {
     number: u16,
-    /// The beginning, until the distance of its packets is known.
+    /// The first bytes, held until the packet size is known.
     begun: Vec<u8>,
     packets: Option<Packets>,
     pat: Sections,

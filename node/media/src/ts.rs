@@ -1,8 +1,8 @@
 //! MPEG transport stream (ISO/IEC 13818-1), in packets of 188 bytes, which may have 4 or 16 more between them.
 //!
-//! The header is the program association table to the program map table that is followed: of the first program that
-//! has video, or is there at all. Players find the tables by themselves, since they are repeated; with a header they
-//! need not wait. Where the stream is out of step, it is plain up to the next two packets that are in step.
+//! The header is the program association table to the program map table that is followed: of the first program that has
+//! video, or is there at all. Players find the tables by themselves, since they are repeated; with a header they need
+//! not wait. After a loss of sync, bytes are plain data up to the next two valid packets.
 
 use super::{
     Format, HEADER_BYTES_MAX, Kind, Step,
@@ -19,7 +19,7 @@ pub(super) const SYNC: u8 = 0x47;
 const SOUND_TICKS_MIN: u64 = 9_000;
 /// Time stamps have 33 bits.
 const TICKS_MASK: u64 = (1 << 33) - 1;
-/// So much tells a packet from text that begins with its first byte.
+/// The bytes needed to tell a packet from text that happens to begin with the sync byte.
 const TEXT_BYTES: usize = 8;
 
 /// Finds the packets in which key frames begin.
@@ -34,30 +34,30 @@ pub(super) struct Ts {
     pmt_pid: Option<u16>,
     pmt: Table,
     watched: Option<Watched>,
-    /// Length of the header that has begun and lacks its program map table, in bytes.
+    /// The length of the unfinished header, which still lacks its program map table, in bytes.
     header_bytes: Option<usize>,
-    /// The tables differ from those of the last header: the next ones are a header again.
+    /// Whether the tables differ from those of the last header, so that the next ones form a new header.
     is_stale: bool,
-    /// Time stamp of the last start without video.
+    /// The timestamp of the last start point in an audio-only stream.
     sound_ticks: Option<u64>,
 }
 
-/// A table as it came last, and what there is of the next one.
+/// The last complete version of a table, and the partial next one.
 #[derive(Debug, Default)]
 struct Table {
     section: Vec<u8>,
     next: Sections,
 }
 
-/// What matters of a packet.
+/// The relevant fields of a packet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packet<'a> {
     pub(super) pid: u16,
-    /// Whether a section or a part of an elementary stream begins in it.
+    /// The payload unit start indicator.
     pub(super) begins: bool,
-    /// Whether it says that one can begin with it.
+    /// The random access indicator.
     random_access: bool,
-    /// Whether it was filled up, as the last one of a PES packet mostly is.
+    /// Whether the packet has stuffing bytes, as the last one of a PES packet usually does.
     pub(super) is_stuffed: bool,
     pub(super) payload: &'a [u8],
 }
@@ -68,9 +68,9 @@ pub(super) struct Pes<'a> {
     /// Time stamps of 33 bits.
     pub(super) shown: Option<u64>,
     pub(super) decoded: Option<u64>,
-    /// Length of all its data, if it is said.
+    /// The length of the whole payload, if declared.
     pub(super) data_bytes: Option<usize>,
-    /// The data that has come.
+    /// The part of the payload in this packet.
     pub(super) data: &'a [u8],
 }
 
@@ -122,13 +122,13 @@ impl Format for Ts {
 }
 
 impl Ts {
-    /// A finder for packets at this distance, in bytes.
+    /// A scanner for packets of `stride` bytes.
     pub(super) fn with_stride(stride: usize) -> Self {
         Self { between: stride - PACKET_BYTES, ..Self::default() }
     }
 
-    /// What a packet is: [`Kind::Header`] if it ends one. `None` if that depends on the packet behind it, which has not
-    /// come.
+    /// Classifies a packet; [`Kind::Header`] means that it completes a header. `None` if the next packet is needed to
+    /// decide.
     fn kind(&mut self, packet: &Packet<'_>, behind: &[u8]) -> Option<Kind> {
         if packet.pid == 0 {
             if self.header_bytes.is_none() && self.begins_header(packet, behind)? {
@@ -183,7 +183,7 @@ impl Ts {
         completes
     }
 
-    /// Whether one can begin with a packet of the watched stream, in which a part of it begins.
+    /// Whether a packet that begins a PES packet of the reference stream is a start point.
     fn is_start(&mut self, packet: &Packet<'_>, video: Option<Video>) -> bool {
         let part = Pes::read(packet.payload);
         let Some(video) = video else {
@@ -200,7 +200,7 @@ impl Ts {
 }
 
 impl<'a> Packet<'a> {
-    /// Reads a packet: `None` if it was damaged on its way, or is none.
+    /// Parses a packet. `None` if it is damaged or invalid.
     pub(super) fn read(packet: &'a [u8]) -> Option<Self> {
         let head = packet.first_chunk::<4>()?;
         if head[0] != SYNC || head[1] & 0x80 != 0 {
@@ -225,7 +225,7 @@ impl<'a> Packet<'a> {
 impl<'a> Pes<'a> {
     pub(super) const HEADER_BYTES_MAX: usize = 9 + 255;
 
-    /// Reads a beginning: `None` if its header has not all come, or is none.
+    /// Parses a PES header. `None` if it is incomplete or invalid.
     pub(super) fn read(payload: &'a [u8]) -> Option<Self> {
         let head = payload.first_chunk::<9>().filter(|head| head.starts_with(&[0, 0, 1]))?;
         let (fields, data) = payload[9..].split_at_checked(head[8].into())?;
@@ -238,7 +238,7 @@ impl<'a> Pes<'a> {
     }
 }
 
-/// Whether video data says that a key frame begins with it. Not all encoders mark the packet.
+/// Whether the video data begins with a key frame. Not all encoders set the random access indicator.
 fn begins_with_key(video: Video, data: &[u8]) -> bool {
     let mut units = units(data).map(|at| &data[at..]).filter(|unit| !unit.is_empty());
     match video {

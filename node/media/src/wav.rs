@@ -1,13 +1,13 @@
-//! WAV: the header is everything before the samples.
+//! WAV. The header is everything before the samples.
 //!
-//! Samples have no beginnings of their own, so that a reader must begin with a whole frame: one sample of each channel, or
-//! a block of a compressed format. Pieces hold whole frames, each can be a start.
+//! A reader must begin at a frame: one sample of each channel, or one block of a compressed format. Pieces hold whole
+//! frames, so each piece is a start point.
 
 use super::{Format, HEADER_BYTES_MAX, Kind, Step, fields::next_of};
 
 const MAGICS: [[u8; 4]; 2] = [*b"RIFF", *b"RF64"];
 const CHUNK_HEAD_BYTES: usize = 8;
-/// From this length on, in bytes, a length only says that the end was not known.
+/// A declared length of at least this many bytes means that the real length is unknown.
 const ENDLESS_BYTES: u32 = 0x7FFF_0000;
 
 /// Cuts samples into whole frames.
@@ -17,7 +17,7 @@ pub(super) struct Wav {
     /// How much of a header has been looked at, in bytes.
     seen: usize,
     frame_bytes: usize,
-    /// Samples that are to come, in bytes.
+    /// The remaining bytes of sample data.
     left_bytes: u64,
 }
 
@@ -26,7 +26,7 @@ impl Wav {
         Self { piece_bytes_max, seen: 0, frame_bytes: 1, left_bytes: 0 }
     }
 
-    /// Goes on to the samples.
+    /// Scans the header up to the samples.
     fn header(&mut self, bytes: &[u8]) -> Step {
         self.seen = self.seen.max(12);
         while let Some(chunk) = bytes.get(self.seen..)

@@ -11,10 +11,10 @@ use super::error::ApiError;
 
 /// Largest body of a request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
-/// Time to send it.
+/// The time allowed for sending a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads a document; `example` is for those who send something else.
+/// Reads a JSON body. `example` is shown in the error if the body is invalid.
 pub(super) async fn read<T: DeserializeOwned>(body: Body, example: &str) -> Result<T, ApiError> {
     let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await.map_err(|_| {
         let message = "the body of the request did not come within 10 s";

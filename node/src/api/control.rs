@@ -1,4 +1,4 @@
-//! What changes the node: capacity, tags, events for everybody, joining, leaving, logging.
+//! Routes that change the node: capacity, tags, user events, joining, leaving, logging.
 
 use std::{
     fmt,
@@ -19,15 +19,15 @@ use crate::views::control::{
     Capacity, CapacityRequest, Config, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told,
 };
 
-/// Logs by another filter from now on, or says what is wrong with it.
+/// A callback that replaces the log filter, or returns why the filter is invalid.
 pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
-/// What the API can see and change of the program around the node.
+/// The hooks through which the API reads and changes the program that hosts the node.
 #[derive(Clone, Default)]
 pub struct Controls {
-    /// What is logged.
+    /// The control of the log filter.
     pub log: Option<LogControl>,
-    /// The settings that the node was started with, as they are now.
+    /// The node's current settings.
     pub config: Option<Arc<RwLock<Config>>>,
 }
 

@@ -1,4 +1,5 @@
-//! An answer that is incomplete ends without its last chunk. That is the only way in HTTP/1.1 to tell a client that takes no trailers.
+//! Aborting an incomplete response before its last chunk. In HTTP/1.1 that is the only way to signal a loss to a client
+//! that accepts no trailers.
 
 use std::io;
 
@@ -12,12 +13,12 @@ use tokio::sync::mpsc;
 
 use super::subscribe::Part;
 
-/// Whether a client takes no trailers, and would notice a cut. An answer in HTTP/1.0 has no last chunk.
+/// Whether the client accepts no trailers and would notice a cut. HTTP/1.0 has no last chunk to leave out.
 pub(super) fn is_needed(version: Version, headers: &HeaderMap) -> bool {
     version == Version::HTTP_11 && !super::lists(headers, header::TE, "trailers")
 }
 
-/// A chunk that says when it has been written: the server drops it then.
+/// A chunk that signals when the server has written and dropped it.
 struct Tracked {
     chunk: Bytes,
     _unwritten: mpsc::Sender<()>,
@@ -29,7 +30,7 @@ impl AsRef<[u8]> for Tracked {
     }
 }
 
-/// The body of an answer that is cut unless it is whole.
+/// A response body that is aborted unless it is complete.
 pub(super) fn body(parts: impl Stream<Item = Part> + Send + 'static) -> Body {
     let state = (Box::pin(parts), mpsc::channel(1));
     Body::from_stream(stream::unfold(Some(state), |state| async move {

@@ -59,7 +59,7 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", "the node's socket is fully used", hint)
     }
 
-    /// A track that players do not get as they asked for it.
+    /// The error for a track that cannot be served in the requested format.
     #[cfg(feature = "video")]
     pub(super) fn unplayable(message: impl Into<String>) -> Self {
         let hint = "publish H.264 or H.265 with AAC or Opus, in MPEG-TS, fragmented MP4 or FLV; \
@@ -79,7 +79,7 @@ impl ApiError {
         )
     }
 
-    /// Others are cut for HLS already, as many as there may be.
+    /// The error for reaching the limit of HLS playlists.
     #[cfg(feature = "video")]
     pub(super) fn too_many_playlists() -> Self {
         let message = "this node cuts as many tracks for HLS as it may";
@@ -87,14 +87,14 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
     }
 
-    /// A part of a track that is no longer held.
+    /// The error for a segment that has expired.
     #[cfg(feature = "video")]
     pub(super) fn segment_gone(track: &banyan_gossip::TrackName) -> Self {
         let message = format!("this part of track {track} is gone");
         Self::new(StatusCode::NOT_FOUND, "not_found", message, "ask for the playlist again")
     }
 
-    /// A publication that broke off after so many objects.
+    /// Adds the number of `objects` that were published before the error.
     pub(super) fn after(mut self, objects: u64) -> Self {
         self.view.details.insert("objects".to_owned(), objects.to_string());
         self

@@ -1,4 +1,4 @@
-//! `GET /v1/events`: what happens on the node, as server-sent events.
+//! `GET /v1/events`: the node's events, as server-sent events.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -15,10 +15,10 @@ use crate::{
     views::{EventView, View},
 };
 
-/// How often a silent stream says that it is still there.
+/// The interval between keep-alive comments on an idle stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Streams events until the server stops, or only those that have happened.
+/// Streams past events and, if `wanted` says so, new ones until the server stops.
 pub(super) fn events(node: &Node, wanted: Events, stopping: CancellationToken) -> Response {
     let keep_alive = KeepAlive::new().interval(KEEP_ALIVE).text("still here");
     let messages = messages(node.events_since(wanted.since), wanted.follow).take_until(stopping.cancelled_owned());

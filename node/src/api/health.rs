@@ -1,4 +1,4 @@
-//! `GET /livez`, `/readyz?min_peers=N`: for those who watch many nodes.
+//! `GET /livez`, `/readyz?min_peers=N`: health checks for monitoring.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{Shared, error::ApiError, query, shown};
 use crate::views::{Health, Status};
 
-/// Time in which the main loop must turn.
+/// The time within which the core task must answer.
 const TURN: Duration = Duration::from_secs(1);
 
 /// Whether the main loop turns.

@@ -1,9 +1,9 @@
-//! The API over TCP, for browsers and for what scrapes metrics: opt-in, and it only shows.
+//! The read-only API over TCP, for browsers and metrics scrapers. It is off by default.
 //!
-//! Anybody who reaches the port may read, and a browser reaches it on behalf of every page that its user
-//! visits. So a request must call this machine by an address or a name of its own (a foreign
-//! name that resolves to it is an attack), must not come from another site (except the players of [admitted ones](Http::origins)), and changes nothing. What
-//! only the node's own user should read, its log for example, stays with the unix socket.
+//! Anybody who reaches the port may read, including any web page that a user's browser visits. So a request must use an
+//! address or name of this machine (against DNS rebinding), must not come from another site (except the players of
+//! [admitted ones](Http::origins)), and cannot change anything. Private data, such as the log, is served only on the
+//! unix socket.
 
 use std::{
     io,
@@ -30,10 +30,10 @@ use super::{
     sites::Sites,
 };
 
-/// Time until somebody is told that a password is wrong.
+/// The delay before a wrong password is rejected.
 const GUESS: Duration = Duration::from_secs(1);
 
-/// When a connection is tried on which nothing has gone either way, and how often then.
+/// TCP keep-alive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
@@ -43,7 +43,7 @@ const KEEPALIVE: TcpKeepalive =
 pub struct HttpError {
     /// The address as given.
     pub address: SocketAddr,
-    /// What the system said.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
@@ -69,7 +69,7 @@ impl Http {
         Ok(Self { listener, address, hosts: Vec::new(), sites: Sites::default(), password: None })
     }
 
-    /// Names by which others call this address, beside those of the machine: that of a proxy, for example.
+    /// Adds host names that clients may use besides the machine's own, such as that of a proxy.
     #[must_use]
     pub fn hosts(mut self, names: Vec<String>) -> Self {
         self.hosts = names;
@@ -83,7 +83,8 @@ impl Http {
         self
     }
 
-    /// Answers only who knows this password: by HTTP Basic with any user, or by `?key=` in the address. An empty one is none.
+    /// Requires a password, given by HTTP Basic with any user name, or as `?key=` in the URL. An empty password
+    /// requires none.
     #[must_use]
     pub fn password(mut self, password: &str) -> Self {
         self.password =
@@ -91,7 +92,7 @@ impl Http {
         self
     }
 
-    /// Where it is.
+    /// The address that the server listens on.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -153,7 +154,7 @@ async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Respo
     response
 }
 
-/// Answers who brings the password.
+/// Middleware that passes on only requests with the password.
 async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -> Response {
     match password.look(request.headers(), request.uri()) {
         Brought::Header => next.run(request).await,
@@ -174,7 +175,7 @@ async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -
     }
 }
 
-/// Whether a request may be answered. That of an admitted site need not come from the node's own page.
+/// Checks a request's host and origin. `is_admitted` exempts an admitted site from the origin check.
 fn check<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
     let headers = request.headers();
     let host = only(headers, &header::HOST).filter(|host| is_ours(bound, hosts, host)).ok_or_else(foreign_host)?;
@@ -194,7 +195,7 @@ fn check<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Reques
     if is_open(request.uri().path()) { Ok(()) } else { Err(socket_only()) }
 }
 
-/// Whether everybody in reach may see a route. New ones of the API are closed until they are named here.
+/// Whether a route is served over TCP. New API routes are closed until they are listed here.
 fn is_open(path: &str) -> bool {
     let Some(path) = path.strip_prefix("/v1/") else { return true };
     match path.split_once('/') {
@@ -205,14 +206,14 @@ fn is_open(path: &str) -> bool {
     }
 }
 
-/// The value of a header that is there once.
+/// The value of a header that occurs exactly once.
 pub(super) fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     let value = values.next()?.to_str().ok()?;
     values.next().is_none().then_some(value)
 }
 
-/// The port says nothing: a tunnel may lead here from another one.
+/// Whether `host` names this machine. The port is ignored, since a tunnel may change it.
 fn is_ours(bound: IpAddr, hosts: &[String], host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host();

@@ -1,4 +1,4 @@
-//! Routes that say why things are as they are: `/v1/repairs`, `/v1/why/…`, `/v1/peers/…`.
+//! Routes that explain the node's state: `/v1/repairs`, `/v1/why/…`, `/v1/peers/…`.
 
 use axum::{Router, extract::State, http::Uri, response::Response, routing::get};
 

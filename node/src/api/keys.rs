@@ -1,4 +1,4 @@
-//! `/v1/keys…` and `/v1/invitations`: who is admitted to the mesh.
+//! `/v1/keys…` and `/v1/invitations`: mesh keys and invitations.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `/v1/library…`: the packages of the mesh, and what is done to them here.
+//! `/v1/library…`: the packages of the mesh, and this node's jobs on them.
 
 use std::{io, path::Path};
 
@@ -25,10 +25,10 @@ const SELECTOR_BYTES_MAX: usize = 385;
 const TARGETS_BYTES_MAX: usize = 256;
 /// Longest path of a folder, in bytes.
 const ROOT_BYTES_MAX: usize = 4096;
-/// What names a folder.
+/// An example of a request body that names a folder.
 const ROOT: &str = r#"{"path":"/srv/library"}"#;
 
-/// What a path names.
+/// A parsed library route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Route {
     Library,
@@ -133,7 +133,7 @@ fn check_root(path: &Path) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Makes a folder in one that is there already.
+/// Creates a folder whose parent exists.
 async fn make_folder(path: &Path) -> Result<(), LibraryError> {
     match tokio::fs::create_dir(path).await {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -169,7 +169,7 @@ async fn start(library: &Library, kind: Kind, request: StartRequest) -> Result<J
     })
 }
 
-/// What names a package: `NAME`, `NAME@VERSION`, or the first digits of its id.
+/// Parses a package selector: `NAME`, `NAME@VERSION`, or the first digits of an id.
 pub(crate) fn parse_selector(text: &str) -> Result<Selector, String> {
     if text.is_empty() || text.len() > SELECTOR_BYTES_MAX || text.contains(char::is_control) {
         return Err("a package is NAME, NAME@VERSION, or the first 8 digits or more of its id".to_owned());
@@ -177,7 +177,7 @@ pub(crate) fn parse_selector(text: &str) -> Result<Selector, String> {
     Ok(text.into())
 }
 
-/// Whom a package is pushed to: `all`, `label=GLOB`, or the id of a peer.
+/// Parses the targets of a push: `all`, `label=GLOB`, or a peer id.
 pub(crate) fn parse_targets(text: &str) -> Result<Targets, String> {
     if text.len() > TARGETS_BYTES_MAX {
         return Err("what names targets has at most 256 bytes".to_owned());

@@ -11,19 +11,19 @@ use crate::platform::local;
 /// Takes connections.
 pub(super) trait Listener {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-    /// Connections served at once; each may hold 256 KiB that were read ahead, and what its route says.
+    /// Maximum concurrent connections. Each may hold 256 KiB of read-ahead, plus its route's buffers.
     const CONNECTIONS_MAX: usize;
 
     /// The next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    /// The routes as they are served here.
+    /// Wraps `routes` in this listener's middleware.
     fn routes(&mut self, routes: Router) -> Router;
 }
 
 impl Listener for Socket {
     type Stream = local::Stream;
-    /// Each track that is published or followed from outside has one.
+    /// Each publication and subscription through the API uses one connection.
     const CONNECTIONS_MAX: usize = 1280;
 
     async fn accept(&self) -> io::Result<local::Stream> {

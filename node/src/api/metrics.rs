@@ -32,7 +32,7 @@ use crate::{
     views::TrackHere,
 };
 
-/// The type that scrapers know.
+/// The content type that scrapers expect.
 pub(super) const MEDIA_TYPE: &str = "application/openmetrics-text";
 
 pub(super) async fn metrics(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
@@ -186,7 +186,7 @@ async fn library(registry: &mut Registry, node: &Node) {
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
 }
 
-/// What every process tells. What the system does not say is left out.
+/// Registers the standard process metrics, leaving out those that the system does not provide.
 fn process(registry: &mut Registry, started: SystemTime) {
     let since = started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     registry.register("start_time_seconds", "When it started, since 1970", ConstGauge::new(since));

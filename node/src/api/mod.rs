@@ -88,7 +88,7 @@ use crate::{Node, views::View};
 
 pub use server::{serve, serve_http, serve_with};
 
-/// What the routes work with.
+/// The state that all routes share.
 #[derive(Debug, Clone)]
 struct Shared {
     node: Node,

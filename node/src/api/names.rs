@@ -1,15 +1,15 @@
 //! The names by which a browser may call this machine.
 //!
-//! A page of another site can have its own name lead to this machine and read what it finds there (DNS rebinding): so
-//! the name in a request counts, not where it leads. What counts as ours are the machine's own names, those that its user
-//! added, and, on ports that the network reaches, names that nobody on the internet can have: those without a dot and
-//! those of private domains. Whoever can answer for these is in the same network and could ask the port directly.
+//! Another site can point its own name at this machine and read the answers (DNS rebinding), so the `Host` header is
+//! checked. Accepted are the machine's own names and those that the user added. On ports that the network reaches,
+//! names without a dot and names in private domains are accepted too: whoever controls those is in the same network,
+//! and could ask the port directly.
 
 use std::{collections::BTreeSet, fs::File, io::Read, net::IpAddr, path::PathBuf};
 
 use crate::platform::network;
 
-/// Domains that are not of the internet's DNS. `svc` is what Kubernetes searches.
+/// Top-level domains outside of the public DNS. `svc` is used by Kubernetes.
 const PRIVATE: [&str; 6] = ["home.arpa", "internal", "lan", "local", "localdomain", "svc"];
 /// Most bytes of a system's file that are read.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -26,7 +26,7 @@ pub(super) fn is_ours(name: &str, bound: IpAddr, named: &[String]) -> bool {
         || System::read().names().contains(&name)
 }
 
-/// What the system knows of its names.
+/// The system's host name configuration.
 #[derive(Debug, Default)]
 struct System {
     host: String,
@@ -37,7 +37,7 @@ struct System {
 }
 
 impl System {
-    /// Reads it anew for each request by a name: DHCP may name a machine late.
+    /// Reads the configuration. This is done for each request by name, since DHCP may name a machine late.
     fn read() -> Self {
         let read = |path: PathBuf| {
             let mut text = String::new();

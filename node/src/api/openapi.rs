@@ -12,7 +12,7 @@ use crate::views::{
     schemas::{ALL, definitions, openapi_generator, schema_of},
 };
 
-/// What a route is asked with.
+/// The request body of a route.
 #[derive(Debug, Clone, Copy)]
 enum Body {
     None,
@@ -22,7 +22,7 @@ enum Body {
     Bytes,
 }
 
-/// What it answers.
+/// The response of a route.
 #[derive(Debug, Clone, Copy)]
 enum Answer {
     /// The view of this schema name.
@@ -38,7 +38,7 @@ enum Answer {
 use Answer::{Events, Other, View};
 use Body::{Json, None as Nothing};
 
-/// Method, path, what it does, arguments of the query, body, answer.
+/// A route: method, path, summary, query parameters, request body, response.
 type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)], Body, Answer);
 
 const FRAMING: (&str, &str) = ("framing", "bytes, lines or length: what an object is");

@@ -1,36 +1,37 @@
-//! The password of those who read over TCP, if there is one.
+//! The optional password for reading over TCP.
 //!
-//! Players and browsers send it by HTTP Basic, with any user. For players that cannot it stands in the address, as
-//! `?key=`: a browser that came by such an address is given a cookie, since the parts of a page are asked for without it, and
-//! playlists of HLS name their files with it. Hashes are compared, which takes the same time for all passwords.
+//! Players and browsers send it by HTTP Basic, with any user name. Players that cannot do so put `?key=` in the URL. A
+//! browser then gets a cookie for the page's other requests, and HLS playlists repeat the key in their segment URLs.
+//! Passwords are compared by hash, in constant time.
 
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use data_encoding::BASE64;
 
-/// Keeps the hash of a cookie apart from that of the password.
+/// The key derivation context that makes the cookie's hash differ from the password's.
 const COOKIE: &str = "banyan 2026 cookie of the HTTP port";
 
-/// What a request must bring.
+/// The password and the cookie derived from it.
 #[derive(Debug)]
 pub(super) struct Password {
     hash: blake3::Hash,
-    /// Name and value: browsers send the cookies of all ports of a machine.
+    /// The cookie's name and value. The name includes the port, since browsers share cookies among all ports of a
+    /// machine.
     cookie: (String, blake3::Hash),
 }
 
-/// What a request has brought.
+/// The credentials found in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Brought {
     /// The password, in a header.
     Header,
-    /// The password, in the address, where it stands like this: `key=…`.
+    /// The right password, given in the URL as `key=…`.
     Address(Key),
-    /// A wrong one.
+    /// A wrong password.
     Wrong,
     Nothing,
 }
 
-/// The part of an address with the password, for the addresses that an answer names.
+/// The query parameter with the password, to be repeated in the URLs of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Key(pub(super) String);
 
@@ -40,7 +41,7 @@ impl Password {
         Self { hash: blake3::hash(password.as_bytes()), cookie: (format!("banyan-{port}"), cookie.into()) }
     }
 
-    /// What is in the headers and the address of a request.
+    /// Finds the credentials in a request's headers and URL.
     pub(super) fn look(&self, headers: &HeaderMap, uri: &Uri) -> Brought {
         let key = uri.query().unwrap_or_default().split('&').find(|pair| pair.starts_with("key="));
         let mut has_any = false;
@@ -60,7 +61,7 @@ impl Password {
         if has_any { Brought::Wrong } else { Brought::Nothing }
     }
 
-    /// The cookie for who came with the password in the address.
+    /// The `Set-Cookie` value for a client that gave the password in the URL.
     pub(super) fn set_cookie(&self) -> HeaderValue {
         let (name, value) = &self.cookie;
         let cookie = format!("{name}={value}; Path=/; HttpOnly; SameSite=Strict");
@@ -79,7 +80,7 @@ impl Password {
     }
 }
 
-/// The address without the password, as the routes know it.
+/// The URL without the password, as the routes expect it.
 pub(super) fn without_key(uri: &Uri) -> Uri {
     let query: Vec<&str> =
         uri.query().unwrap_or_default().split('&').filter(|pair| !pair.starts_with("key=")).collect();

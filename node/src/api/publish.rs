@@ -1,10 +1,11 @@
 //! `PUT /v1/tracks/{track}/publish`: a request body becomes a track.
 //!
-//! The body is read no faster than the track takes it, so that a held-up track holds up the client.
-//! The track has come to its end when the body has: its last chunk says so, or its length. If it was a video or sound that came
-//! no faster than one watches it, its source may come back, a camera for example, and that is said with the end. A body that breaks off, or cannot be
-//! cut into objects, interrupts the publication, and subscribers are told that the rest is missing. So does one that ends with the
-//! trailer `banyan-end: interrupted`, unless its source may come back.
+//! The body is read no faster than the track accepts it, which gives the client backpressure. The track ends with the
+//! body. If the body was video or audio in real time, as from a camera, the end is marked as a pause, since the source
+//! may come back.
+//!
+//! A body that breaks off, or cannot be cut into objects, interrupts the publication, and subscribers are told that the
+//! rest is missing. So does the trailer `banyan-end: interrupted`, unless the source may come back.
 
 use std::time::{Duration, Instant};
 
@@ -80,22 +81,22 @@ async fn run(
 struct Source {
     cutter: Cutter,
     live: bool,
-    /// Whether the client says that there was to be more.
+    /// Whether the client reported that its source failed.
     failed: bool,
     begun: Instant,
-    /// For how long the body was waited for.
+    /// The total time spent waiting for the body.
     waited: Duration,
 }
 
 enum Cutter {
     Framed(framing::Cutter),
-    /// May be video or sound.
+    /// Bytes that may be video or audio.
     Media(media::Cutter),
-    /// Everything was given.
+    /// All objects were returned.
     Ended,
 }
 
-/// A stream that lasted for less is no camera.
+/// A stream shorter than this does not count as live.
 const LIVE_FOR: Duration = Duration::from_secs(2);
 
 impl Source {

@@ -1,4 +1,4 @@
-//! The arguments of a request, parsed once into what they mean.
+//! Parsing the query parameters of requests.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(super) struct Publish {
     pub(super) framing: Framing,
     pub(super) mode: Mode,
     pub(super) integrity: Integrity,
-    /// Largest object of `bytes` framing, if that is said.
+    /// The maximum object size for `bytes` framing, if given.
     pub(super) object_bytes: Option<usize>,
     /// Receivers to wait for, and for how long.
     pub(super) receivers: Option<usize>,
@@ -39,7 +39,7 @@ pub(super) struct Publish {
 pub(super) struct Subscribe {
     pub(super) from: From,
     pub(super) framing: Framing,
-    /// Ends the subscription when no object came for so long.
+    /// Ends the subscription after this long without an object.
     pub(super) timeout: Option<Duration>,
 }
 
@@ -106,12 +106,12 @@ pub(super) fn subscribe(uri: &Uri) -> Result<Subscribe, ApiError> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Events {
     pub(super) since: Since,
-    /// Also those that are still to happen.
+    /// Whether to stream future events too.
     pub(super) follow: bool,
 }
 
-/// Parses the arguments of a stream of events. What a client says that it has had already counts for more:
-/// it comes back after its connection broke.
+/// Parses the parameters of an event stream. A reconnecting client's `Last-Event-ID` header takes precedence over the
+/// query.
 pub(super) fn events(uri: &Uri, headers: &HeaderMap) -> Result<Events, ApiError> {
     let mut events = Events { since: Since::Now, follow: true };
     for (key, value) in pairs(uri)? {
@@ -141,7 +141,7 @@ pub(crate) fn parse_since(text: &str) -> Result<Since, String> {
     }
 }
 
-/// Parses how long to wait, if that is said.
+/// Parses the parameter `timeout`, if present.
 pub(super) fn timeout(uri: &Uri) -> Result<Option<Duration>, ApiError> {
     let mut timeout = None;
     for (key, value) in pairs(uri)? {
@@ -252,12 +252,12 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Outside text for a message: bounded and on one line.
+/// Quotes untrusted text for a message, shortened and on one line.
 fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(64).collect::<String>())
 }
 
-/// What a path names after its beginning.
+/// The decoded rest of the path after `beginning`.
 pub(super) fn name(uri: &Uri, beginning: &str) -> Result<String, ApiError> {
     let raw = uri.path().strip_prefix(beginning).ok_or_else(|| ApiError::unknown_route(uri.path()))?;
     let name = text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))?;

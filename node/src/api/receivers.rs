@@ -20,7 +20,7 @@ pub(crate) const PREFER_RECEIVERS: &str = "receivers";
 
 /// How long receivers may take to come, unless the client says so. The server may not notice a client that gives up meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long receivers may make no progress if the client has not demanded any.
+/// The timeout for receivers without progress, if the client has not demanded any receivers.
 const BRIEF_PATIENCE: Duration = Duration::from_secs(5);
 /// Most receivers that a message names.
 const NAMES_MAX: usize = 10;
@@ -29,9 +29,9 @@ const NAMES_MAX: usize = 10;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Report {
     None,
-    /// The answer lists them, after so much patience.
+    /// The response lists the receivers, after waiting this long for stalled ones.
     List(Duration),
-    /// The same, and it is an error if one has not all.
+    /// The response lists the receivers, and is an error if one of them is incomplete.
     Verdict,
 }
 
@@ -69,7 +69,7 @@ impl Report {
         Ok(if matches!(self, Self::None) { publisher } else { publisher.observe(waiting) })
     }
 
-    /// Ends the publication. `pauses`: its source may come back.
+    /// Ends the publication. `pauses` means that its source may come back.
     pub(super) async fn end(self, publisher: Publisher, pauses: bool) -> Result<Option<Delivery>, ApiError> {
         let patience = match self {
             Self::None if pauses => return Ok(publisher.pause().await.map(|()| None)?),

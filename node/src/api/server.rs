@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{Shared, control::Controls, error::ApiError, http::Http, listener::Listener, router, socket::Socket};
 use crate::Node;
 
-/// Connections beyond that are told so, this many at a time; further ones are closed.
+/// Maximum number of excess connections that get an error response at a time. Further ones are closed.
 const REFUSALS_MAX: usize = 16;
 /// Time to refuse a connection.
 const REFUSAL: Duration = Duration::from_secs(1);
@@ -43,17 +43,17 @@ pub async fn serve(node: Node, socket: Socket, stop: impl Future<Output = ()>) {
     serve_with(node, socket, Controls::default(), stop).await;
 }
 
-/// As [`serve`], with what the API can see and change of the program around the node.
+/// As [`serve`], with hooks into the program that hosts the node.
 pub async fn serve_with(node: Node, socket: Socket, controls: Controls, stop: impl Future<Output = ()>) {
     accept_all(node, socket, controls, stop).await;
 }
 
-/// Serves what can be read of the API until `stop` completes; then open connections have 2 s to end.
+/// Serves the read-only API until `stop` completes. Open connections then have 2 s to end.
 pub async fn serve_http(node: Node, http: Http, stop: impl Future<Output = ()>) {
     accept_all(node, http, Controls::default(), stop).await;
 }
 
-/// Serves the API to whoever connects, until `stop` completes.
+/// Serves the API on `listener` until `stop` completes.
 pub(super) async fn accept_all<L: Listener>(
     node: Node,
     mut listener: L,

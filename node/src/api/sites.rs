@@ -25,7 +25,7 @@ impl Sites {
     }
 }
 
-/// Checks an origin as people write it, and gives it as browsers do.
+/// Validates an origin, and normalises it to the form that browsers send.
 pub(crate) fn parse_origin(text: &str) -> Result<String, &'static str> {
     let text = text.trim_end_matches('/');
     let is_host =

@@ -1,4 +1,4 @@
-//! Where a node serves its API to programs of the same machine: a unix socket, on Windows a named pipe.
+//! The local endpoint of a node's API: a unix socket, or a named pipe on Windows.
 
 pub use crate::platform::{
     SocketError, check_length,

@@ -36,18 +36,19 @@ use super::{
 };
 use crate::{End, From, Item, Node, SubscribeOptions, Subscriber, net::delivery::ledger::Account};
 
-/// Says how a subscription ended.
+/// The trailer that says how a subscription ended.
 pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
-/// What it says of a published body whose source has failed.
+/// The value of [`END_TRAILER`] for a published body whose source has failed.
 pub const INTERRUPTED: &str = "interrupted";
-/// Says how many objects were missing.
+/// The trailer with the number of missing objects.
 pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing");
-/// Says how many objects came before a subscription from `latest` or `oldest`, if the client may have wanted them.
+/// The trailer with the number of objects before the start of a subscription from `latest` or `oldest`, if the client
+/// may have wanted them.
 pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
-/// The first two, as a response announces them.
+/// The value of the `Trailer` header, which announces the first two trailers.
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
-/// Objects that are there already are collected into one chunk up to this size, in bytes.
+/// Available objects are batched into one chunk up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
 /// Payloads from this size on are passed on without being copied, in bytes.
 const COPY_BYTES_MAX: usize = 8 * 1024;
@@ -55,11 +56,11 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// How long a publisher that was interrupted may take to publish the track anew.
 const INTERRUPTED_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Whoever asks for what comes next, and is told within this time that nothing will, has come after the end: news of that was
-/// still on its way. It waits for the next publication.
+/// If a new subscription learns within this time that the track has ended, it arrived after the end. It then waits for
+/// the next publication.
 const NEWS: Duration = Duration::from_secs(1);
 
-/// Subscribes to a track. `cuts`: the client learns of a loss only by an answer that is cut.
+/// Subscribes to a track. `cuts` means that the client can learn of a loss only from an aborted response.
 pub(super) async fn subscribe(
     node: &Node,
     track: TrackName,
@@ -125,7 +126,7 @@ impl Part {
     }
 }
 
-/// A subscription on its way into a body.
+/// A subscription that fills a response body.
 struct Feed {
     subscriber: Subscriber,
     from: From,
@@ -135,13 +136,13 @@ struct Feed {
     timeout: Option<Duration>,
     /// When the last object came, or the start.
     since: Instant,
-    /// Whether it began with what comes next, and nothing has come.
+    /// Whether the subscription began at the live edge and has received nothing yet.
     expects_news: bool,
     /// Bytes ready to go.
     batch: BytesMut,
-    /// A payload that goes after the batch as it is, and what follows it.
+    /// A large payload to be sent uncopied after the batch, and its suffix.
     whole: [Option<Bytes>; 2],
-    /// Since when nobody publishes the track, which has not come to its end.
+    /// The time since which the unfinished track has had no publisher.
     lost: Option<Instant>,
     missing: u64,
     end: Option<&'static str>,
@@ -257,7 +258,7 @@ impl Feed {
     }
 }
 
-/// What [`END_TRAILER`] says of an end.
+/// The value of [`END_TRAILER`] for `end`.
 pub(super) const fn end_name(end: End) -> &'static str {
     match end {
         End::Complete => "complete",
@@ -266,14 +267,14 @@ pub(super) const fn end_name(end: End) -> &'static str {
     }
 }
 
-/// What it says when a track has been waited for in vain that nobody publishes any more.
+/// The value of [`END_TRAILER`] after waiting in vain for a new publisher.
 pub(super) fn given_up(subscriber: &Subscriber) -> &'static str {
     // Of a source that was paused everything was published and handed out.
     if subscriber.is_paused() { "complete" } else { "origin-lost" }
 }
 
-/// Until when to wait for a track that nobody has published since `lost`, which each of its last objects moves on. A node that is gone is waited for: its machine may
-/// start again, or the network heal.
+/// The deadline for a new publisher of a track that has had none since `lost`. There is no deadline if the publisher's
+/// node is gone, since it may restart or the network may heal.
 pub(super) fn gives_up(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
     lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + INTERRUPTED_PATIENCE)
 }

@@ -1,4 +1,4 @@
-//! Which track and which action a path below `/v1/tracks/` names.
+//! Parsing paths below `/v1/tracks/` into a track and an action.
 //!
 //! Track names hold slashes. Both forms are understood: `cam%2Ffront/tree` and `cam/front/tree`;
 //! the last segment is always the action, so a track may even be called `tree`.
@@ -11,16 +11,16 @@ use crate::text::percent_decode;
 /// Where the paths of tracks start.
 pub(super) const PREFIX: &str = "/v1/tracks/";
 
-/// What is wanted of a track.
+/// The action requested on a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Its tree.
+    /// Show the track's tree.
     Tree,
-    /// Who forwards how much of it.
+    /// Show how much each node forwards.
     Offload,
-    /// To publish it.
+    /// Publish the track.
     Publish,
-    /// To subscribe to it.
+    /// Subscribe to the track.
     Subscribe,
 }
 

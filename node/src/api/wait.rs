@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{NodeError, TrackName, net::wait::Condition, views::checkup::Waited};
 
-/// How long a client waits unless it says so.
+/// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `ready`, `peers=N`, `track=T` or `receivers=N@T`.

@@ -27,7 +27,7 @@ impl At {
         self.socket.clone().unwrap_or_else(|| socket::default_path(&self.mesh))
     }
 
-    /// The socket to talk to: that of the user's node, else, for who may see it, that of the system's service.
+    /// The socket to connect to: that of the user's node, or else that of the system service if it is accessible.
     pub(crate) fn path(&self) -> PathBuf {
         let own = self.own_path();
         match folders::service_socket(&self.mesh) {
@@ -66,12 +66,12 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Takes any text: what is wrong with a secret is said without it.
+/// Accepts any text, so that clap never quotes a secret in an error.
 pub(crate) fn secret(text: &str) -> Result<Secret, Infallible> {
     Ok(Secret(text.to_owned()))
 }
 
-/// A path; `~/` is the home directory where no shell has put that in place.
+/// A parser for paths that expands `~/`, for values that no shell has seen.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(|text: OsString| {
         let path = PathBuf::from(text);

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{Node, NodeError, PublishOptions, Publisher, media::Cutter};
 
-/// A source that gives nothing for so long is gone. Cameras are given up sooner, and say why.
+/// A source that is silent for this long counts as gone. Cameras have a shorter timeout of their own.
 const SILENCE: Duration = Duration::from_secs(7);
 /// Largest object, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
@@ -30,7 +30,7 @@ pub(super) struct Feed {
     source: Source,
 }
 
-/// What settings like `cam/door = rtsp://…` mean. What is wrong with one is said without it, since there may be a password in it.
+/// Parses settings like `cam/door = rtsp://…`. Errors never quote a setting, since it may contain a password.
 pub(super) fn read(settings: &[Secret]) -> Outcome<Vec<Feed>> {
     let mut tracks = BTreeSet::new();
     let mut read = |Secret(text): &Secret| {
@@ -64,8 +64,8 @@ pub(super) async fn publish(node: Node, feeds: Vec<Feed>, stop: CancellationToke
 }
 
 impl Feed {
-    /// Begins anew whenever the source has broken off. The log has a line when it comes and when it goes, and one if it
-    /// never came.
+    /// Publishes the source, restarting it whenever it fails. Logs when it comes, when it goes, and once if it never
+    /// came.
     async fn run(self, node: Node) {
         let (mut pauses, mut told) = (self.source.pauses(), String::new());
         loop {
@@ -84,7 +84,7 @@ impl Feed {
         }
     }
 
-    /// Publishes what comes, until it breaks off; answers why.
+    /// Publishes the source until it fails, and returns the reason.
     async fn pour(
         &self,
         node: &Node,
@@ -115,7 +115,7 @@ impl Feed {
     }
 }
 
-/// Publishes what comes until it ends, or nothing comes for a while.
+/// Publishes `input` until it ends or times out.
 async fn forward(mut publisher: Publisher, first: Bytes, input: &mut mpsc::Receiver<Bytes>) -> Result<(), NodeError> {
     let (mut cutter, mut next) = (Cutter::new(OBJECT_BYTES), Some(first));
     while let Some(chunk) = next {

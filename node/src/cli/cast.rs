@@ -1,6 +1,6 @@
-//! `banyan subscribe TRACK udp://…`: track → MPEG-TS in datagrams, for receivers that know nothing else.
+//! `banyan subscribe TRACK udp://…`: sends a track as MPEG-TS over UDP, for receivers that support nothing else.
 //!
-//! The node puts the track into MPEG-TS, as for players; this sends on what comes, as it comes.
+//! The node converts the track to MPEG-TS, as for players. This command forwards it without delay.
 
 use std::{
     io,
@@ -26,11 +26,11 @@ use super::{
 
 const PACKET_BYTES: usize = 188;
 const SYNC: u8 = 0x47;
-/// As many packets as receivers expect, and as fit into the frames of a network.
+/// Seven packets: the size that receivers expect, and that fits an Ethernet frame.
 const DATAGRAM_BYTES: usize = 7 * PACKET_BYTES;
-/// Packets that fill no datagram wait so long for others.
+/// The longest wait for more packets to fill a datagram.
 const FILL: Duration = Duration::from_millis(20);
-/// So many datagrams go out at once; then receivers have a moment to take them. It bounds what is sent to 170 Mbit/s.
+/// The datagrams sent back to back before a short pause. This limits the rate to 170 Mbit/s.
 const BURST: u32 = 32;
 const BREATH: Duration = Duration::from_millis(2);
 /// Pause before a track is asked for again that nobody publishes yet.
@@ -40,7 +40,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
     address: SocketAddr,
-    /// Networks that they pass; of multicast one, unless said otherwise.
+    /// The IP time to live. For multicast the default is 1.
     ttl: Option<u8>,
 }
 
@@ -167,7 +167,7 @@ impl Packets {
         (self.0.len() >= DATAGRAM_BYTES).then(|| self.0.drain(..DATAGRAM_BYTES).collect())
     }
 
-    /// Whole packets that fill no datagram, and empty ones that fill it.
+    /// The remaining whole packets, padded to a full datagram with null packets.
     fn rest(&mut self) -> Option<Vec<u8>> {
         self.align();
         let whole = self.0.len() / PACKET_BYTES * PACKET_BYTES;
@@ -179,7 +179,7 @@ impl Packets {
         Some(datagram).filter(|datagram| !datagram.is_empty())
     }
 
-    /// Finds back to the beginning of a packet where bytes are missing.
+    /// Resynchronises to a packet boundary after lost bytes.
     fn align(&mut self) {
         let begins = |at: usize| self.0[at] == SYNC && self.0.get(at + PACKET_BYTES).is_none_or(|next| *next == SYNC);
         let wrong = (0..self.0.len()).take_while(|at| !begins(*at)).count();

@@ -12,7 +12,7 @@ use super::{
     exit::{Exit, Failure, Outcome},
 };
 
-/// Between two tries to open the page of a node that is just starting.
+/// The interval between attempts to open the page of a node that is starting.
 const AGAIN: Duration = Duration::from_millis(200);
 
 /// Runs a node and opens its page in the browser; only the page if a node runs already.
@@ -45,7 +45,7 @@ async fn open() -> Outcome {
     asked("open").await
 }
 
-/// Does what a command does without anything else.
+/// Runs a command with its default arguments.
 async fn asked(command: &str) -> Outcome {
     let asked = Asked::read(&["banyan".into(), command.into()])
         .map_err(|error| Failure::usage(error.to_string(), "see `banyan help`"))?;

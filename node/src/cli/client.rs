@@ -48,7 +48,7 @@ pub(crate) struct Client {
     socket: PathBuf,
 }
 
-/// An answer that goes on; dropping it closes its connection.
+/// A streaming response. Dropping it closes its connection.
 #[derive(Debug)]
 pub(crate) struct Streamed {
     pub(crate) body: Incoming,
@@ -73,14 +73,14 @@ pub(crate) struct Publication<T = Published> {
 }
 
 impl<T> Publication<T> {
-    /// Lets the stream break off where its chunks end, so that the node does not take that for the end of the track. Call it
-    /// before the sender of chunks is dropped.
+    /// Aborts the request when its chunks end, so that the node does not end the track normally. Call it before
+    /// dropping the sender of chunks.
     pub(crate) fn interrupt(&self) {
         self.interrupted.cancel();
     }
 
-    /// Says at the end of the stream that its source has failed. Of live video or sound, which may go on, nothing is missing
-    /// then. Call it before the sender of chunks is dropped.
+    /// Reports at the end of the request that the source has failed. For live video or audio that counts as a pause,
+    /// not a loss. Call it before dropping the sender of chunks.
     pub(crate) fn fail(&self) {
         self.failed.cancel();
     }
@@ -116,7 +116,7 @@ impl Client {
         timeout(ANSWER, answer).await.unwrap_or_else(|_| Err(self.too_late()))
     }
 
-    /// Asks for a document as it is.
+    /// Requests a document and returns it unparsed.
     pub(crate) async fn document(&self, path: &str) -> Outcome<serde_json::Value> {
         let answer = async {
             let (response, _connection) = self.request(request(Method::GET, path, empty())).await?;
@@ -170,7 +170,7 @@ impl Client {
         Ok(Streamed { body: response.into_body(), connection })
     }
 
-    /// Publishes what comes out of `chunks`; nothing is taken before the node has accepted.
+    /// Publishes the data from `chunks`. Nothing is read before the node has accepted.
     pub(crate) fn publish(&self, path: String, chunks: mpsc::Receiver<Bytes>) -> Publication {
         self.publish_with(&path, chunks, HeaderMap::new())
     }
@@ -218,7 +218,7 @@ impl Client {
         Publication { accepted, interrupted, failed, answer }
     }
 
-    /// That the node is gone, as far as this client can tell.
+    /// The error for a lost connection to the node.
     pub(crate) fn lost(&self, error: &dyn std::error::Error) -> Failure {
         let message = format!("the node on {} went away: {error}", self.socket.display());
         Failure::new(Exit::Unreachable, message, "start it again with `banyan run`")

@@ -1,4 +1,4 @@
-//! All commands: the top of the command line, which names what each of them takes.
+//! The top level of the command line: the list of all commands.
 
 use clap::{Parser, Subcommand};
 
@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Invite(key::Invite),
     /// Tell every node of the mesh something.
     Event(control::EventArgs),
-    /// Say things of this node that everybody sees.
+    /// Set or remove this node's tags, which every node can see.
     Tags(control::TagsArgs),
     /// Offer another number of slots.
     Capacity(control::CapacityArgs),

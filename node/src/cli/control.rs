@@ -1,4 +1,4 @@
-//! `banyan leave`, `capacity`, `tags`, `event`, `join`, `log`: what changes a node while it runs.
+//! `banyan leave`, `capacity`, `tags`, `event`, `join`, `log`: the commands that change a running node.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ pub(crate) struct TagsArgs {
 
 #[derive(Debug, Subcommand)]
 enum TagsAction {
-    /// Say these things of the node, beside what it says already
+    /// Add these tags to the node, or change them
     #[command(after_help = TAGS_EXAMPLES)]
     Set {
         /// KEY=VALUE
@@ -51,7 +51,7 @@ enum TagsAction {
         #[command(flatten)]
         show: Show,
     },
-    /// No longer say these things
+    /// Remove these tags
     #[command(after_help = TAGS_EXAMPLES)]
     Unset {
         /// KEY
@@ -74,9 +74,9 @@ enum EventAction {
     /// Tell every node of the mesh, each once
     #[command(after_help = EVENT_EXAMPLES)]
     Send {
-        /// What kind of event it is: 1 to 64 bytes
+        /// The event's name: 1 to 64 bytes
         name: String,
-        /// Anything more: at most 512 bytes
+        /// The event's payload: at most 512 bytes
         #[arg(default_value = "", hide_default_value = true)]
         payload: String,
         #[command(flatten)]

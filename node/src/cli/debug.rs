@@ -52,7 +52,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan debug bundle
   banyan debug bundle /tmp/b.tar.gz && tar -xzOf /tmp/b.tar.gz bundle/doctor.json | jq .";
 
-/// Trees of tracks that are taken along.
+/// Maximum number of track trees in a bundle.
 const TREES_MAX: usize = 64;
 
 pub(crate) async fn debug(args: Debug) -> Outcome {
@@ -74,7 +74,7 @@ fn failed(file: &Path, error: &io::Error) -> Failure {
     Failure::internal(format!("cannot write {}: {error}", file.display()), "name another file")
 }
 
-/// The parts by name. What a node does not answer is told in its place.
+/// The bundle's files by name. A failed request is recorded in place of its answer.
 async fn collect(at: &At) -> Outcome<Vec<(String, String)>> {
     let client = Client::new(at.path())?;
     let show = Show { at: at.clone(), format: Format::Json };
@@ -131,7 +131,7 @@ fn pretty(value: &Value) -> String {
     serde_json::to_string_pretty(value).expect("it was JSON") + "\n"
 }
 
-/// Whatever is called like a secret is left out, and of a setting that is, all but its name.
+/// Removes fields whose names suggest a secret, and the values of secret settings.
 fn remove_secrets(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -169,7 +169,7 @@ fn pack(parts: &[(String, String)], seconds: u64) -> io::Result<Vec<u8>> {
     archive.into_inner()?.finish()
 }
 
-/// Never over a file that is there, and for nobody else to read.
+/// Writes a new file that only its owner can read. Never overwrites.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = files::private().create_new(true).open(path)?;
     file.write_all(bytes)?;

@@ -1,4 +1,4 @@
-//! How a track ended that was followed, as the exit code says it.
+//! Mapping the end of a subscription to an exit code.
 
 use hyper::{HeaderMap, header::HeaderName};
 
@@ -22,7 +22,7 @@ pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
     }
 }
 
-/// What the trailers say about how a subscription ended.
+/// The outcome of a subscription according to its trailers.
 pub(super) fn ended(trailers: &HeaderMap) -> Outcome {
     let missing = missing(trailers);
     let end = trailers.get(END_TRAILER).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -60,7 +60,7 @@ pub(super) fn ended(trailers: &HeaderMap) -> Outcome {
     }
 }
 
-/// Nothing came for as long as `--timeout` says.
+/// The failure for an expired `--timeout`.
 pub(super) fn nothing_came() -> Failure {
     Failure::new(Exit::Timeout, "no object came in time", "is the track being published? see `banyan tracks`")
 }

@@ -13,7 +13,7 @@ use crate::{
     views::{ErrorView, View},
 };
 
-/// What the shell gets to see.
+/// The process's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     Ok = 0,
@@ -42,7 +42,7 @@ pub(crate) struct Failure {
     pub(crate) view: ErrorView,
 }
 
-/// What a command comes to.
+/// The result of a command.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {

@@ -1,13 +1,13 @@
-//! Secrets on the command line.
+//! Hiding secrets on the command line.
 //!
-//! Every user of a machine can read the command lines of all programs, `ps` shows them. So a program that finds a password in
-//! its own begins anew without it, as the same process, and finds the word in its environment, which only its user can read.
+//! Every user of a machine can read command lines with `ps`. So if this program finds a password in its arguments, it
+//! executes itself again with the password moved to its environment, which only its own user can read.
 
 use std::{env, ffi::OsString, process};
 
 use crate::{platform::process::begin_anew, text::without_logins};
 
-/// What the variables with such words are called; the place of the word follows.
+/// The prefix of the variables that hold hidden arguments. The argument's position follows.
 const VARIABLE: &str = "_BANYAN_WORD_";
 /// Flags whose value is secret.
 const FLAGS: [&str; 2] = ["--http-password", "--rtmp-key"];
@@ -30,7 +30,7 @@ pub(super) fn words() -> Vec<OsString> {
     words
 }
 
-/// The words as everybody may see them. What is behind `--` belongs to another program, which gets it as it is.
+/// The arguments with secrets masked. Those after `--` belong to another program and stay unchanged.
 fn shown(words: &[OsString]) -> Vec<OsString> {
     let (mut is_secret, mut is_ours) = (false, true);
     let show = |word: &OsString| {

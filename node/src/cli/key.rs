@@ -69,7 +69,7 @@ struct Named {
 #[derive(Debug, Args)]
 #[command(after_help = INVITE_EXAMPLES)]
 pub(crate) struct Invite {
-    /// For how long the invitation is good: 30m, 24h, 7d
+    /// How long the invitation is valid: 30m, 24h, 7d
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
     expires: Duration,
     /// How many nodes it admits
@@ -112,7 +112,7 @@ pub(crate) async fn invite(Invite { expires, uses, show }: Invite) -> Outcome {
     shown(show.format, invitation, |_, invitation| format!("{}\n", invitation.token))
 }
 
-/// Takes up an invitation before the node starts.
+/// Redeems an invitation before the node starts.
 pub(crate) async fn join(token: &Token, data_dir: &Path) -> Outcome {
     match net::join::join(token, data_dir).await {
         Ok(true) => tracing::info!(inviter = %token.inviter, "the invitation was taken up"),

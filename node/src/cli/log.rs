@@ -1,4 +1,4 @@
-//! What a node logs, on standard error.
+//! The node's log, on standard error.
 
 use std::{
     env,
@@ -20,7 +20,7 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// What is logged unless told otherwise.
+/// The default log filter.
 pub(super) const DEFAULT: &str = "warn,libp2p_kad=error,banyan_node=info,banyan_gossip=info,banyan_tree=info";
 
 /// Words that people use for levels.
@@ -74,8 +74,8 @@ fn parse(filter: &str) -> Result<EnvFilter, String> {
     parsed.map_err(|error| format!("log filter {:?} is not valid: {error}", shown()))
 }
 
-/// A filter as `EnvFilter` has it, from levels as people write them. A word that is neither a level nor a target is
-/// refused, and what no part of the filter speaks of goes on to log errors.
+/// Normalises a filter for `EnvFilter`, accepting common spellings of levels. A word that is neither a level nor a
+/// target is refused. Targets that the filter does not mention still log errors.
 pub(crate) fn understood(filter: &str) -> Result<String, String> {
     // Names of spans and fields may hold anything.
     if filter.contains(['[', '{']) {

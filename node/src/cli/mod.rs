@@ -1,4 +1,4 @@
-//! The command line: a thin client of the [local API](crate::api), but for `run`, `demo` and `bench fanout`.
+//! The command line. Except for `run`, `demo` and `bench fanout`, it is a thin client of the [local API](crate::api).
 
 mod args;
 mod bench;
@@ -83,7 +83,7 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-/// What a double click does.
+/// Handles a start by double click.
 fn click() -> ExitCode {
     let ended = runtime(true).and_then(|runtime| runtime.block_on(clicked::clicked()));
     logs::drain();
@@ -93,9 +93,9 @@ fn click() -> ExitCode {
     exit.into()
 }
 
-/// What the words of the command line ask for.
+/// The parsed command line.
 enum Asked {
-    /// A node. Its settings are read when the environment and a file have said theirs.
+    /// `banyan run`. Its flags are merged with the environment and the file later.
     Run(Outcome<Flags>),
     Other(Command),
 }

@@ -22,7 +22,7 @@ use crate::{
     views::open::{OpenRequest, Opened},
 };
 
-/// A program that opens browsers and fails does so within this time. One that goes on may be the browser itself.
+/// A browser launcher that fails does so within this time. One that keeps running may be the browser itself.
 const FAILS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]

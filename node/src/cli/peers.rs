@@ -37,7 +37,7 @@ enum Command {
 #[derive(Debug, Args)]
 #[command(after_help = SHOW_EXAMPLES)]
 struct One {
-    /// Its label, its id, or the beginning or end of its id
+    /// The peer's label, its id, or the beginning or end of its id
     peer: String,
     #[command(flatten)]
     read: Read,
@@ -46,7 +46,7 @@ struct One {
 #[derive(Debug, Args)]
 #[command(after_help = PING_EXAMPLES)]
 struct Ping {
-    /// Its label, its id, or the beginning or end of its id
+    /// The peer's label, its id, or the beginning or end of its id
     peer: String,
     /// How many times, a second apart
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
@@ -83,7 +83,7 @@ const SHOW_EXAMPLES: &str = "EXAMPLES:
   banyan peers show kitchen
   banyan peers show q3Zx81kL --format json | jq .data.link";
 
-/// Between two questions.
+/// The interval between pings.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn peers(args: Peers) -> Outcome {

@@ -13,12 +13,12 @@ use tokio::{
 
 use crate::platform::console;
 
-/// Chunks that wait in a queue.
+/// The capacity of each queue, in chunks.
 pub(super) const CHUNKS: usize = 8;
 /// Most bytes read at once.
 pub(super) const READ_BYTES: usize = 256 * 1024;
 
-/// What standard input gives; the queue closes at its end. A failure to read is sent aside.
+/// The chunks of standard input. The queue closes at its end, and a read error is sent separately.
 pub(crate) fn stdin() -> (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>) {
     read(console::input)
 }

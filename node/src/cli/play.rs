@@ -22,7 +22,7 @@ use super::{
     source::{Input, Source, cannot_read},
 };
 
-/// A playback that was held up for longer goes on from where it is, instead of hurrying.
+/// If playback falls behind by more than this, it resumes at normal speed instead of catching up.
 const LATE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub(super) struct Film {
 }
 
 impl Play {
-    /// The source as these flags change it.
+    /// Applies these flags to `source`.
     pub(super) fn apply(&self, source: Source) -> Outcome<Source> {
         match (source, self.service) {
             (Source::File(path), _) if self.play => Ok(Source::Play(Film { path, repeats: self.repeats })),
@@ -123,7 +123,7 @@ pub(super) fn service(input: Input, number: u16) -> Input {
     mapped(input, move |chunk| service.push(&chunk).map(Bytes::from).map_err(io::Error::other))
 }
 
-/// The input as it is. If viewers would get less than it holds, that is said once.
+/// Passes `input` through, and warns once if viewers would not get all of its streams.
 pub(super) fn surveyed(input: Input, say: fn(&str)) -> Input {
     let mut survey = Survey::default();
     mapped(input, move |chunk| {
@@ -138,7 +138,7 @@ pub(super) fn surveyed(input: Input, say: fn(&str)) -> Input {
     })
 }
 
-/// An input whose chunks go through a function. Its source ends when nobody reads any more.
+/// Applies `map` to each chunk of an input. The source is closed when the result is dropped.
 fn mapped((mut input, failure): Input, mut map: impl FnMut(Bytes) -> io::Result<Bytes> + Send + 'static) -> Input {
     let ((chunks, queue), (failed, mapped_failure)) = (mpsc::channel(1), oneshot::channel());
     tokio::spawn(async move {

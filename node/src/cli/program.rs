@@ -41,14 +41,14 @@ pub(crate) struct VersionArgs {
     format: Format,
 }
 
-/// `command`: the whole command line.
+/// Prints shell completions for `command`, the whole command line.
 pub(crate) fn completions(args: CompletionsArgs, mut command: Command) -> Outcome {
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut command, "banyan", &mut text);
     print(&String::from_utf8_lossy(&text))
 }
 
-/// `command`: the whole command line.
+/// Writes manual pages for `command`, the whole command line.
 pub(crate) fn man(args: ManArgs, mut command: Command) -> Outcome {
     command.build();
     let Some(dir) = args.dir else {

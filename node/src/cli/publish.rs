@@ -74,21 +74,22 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish images/new disk.img --receivers 20
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
 
-/// What follows from a publication without an end.
+/// The warning about a publication that has not ended normally.
 const INCOMPLETE: &str = "subscribers are told that the track is incomplete; publish it again";
 
-/// A source that ran for so long may come back. The node knows whether its stream is one of which nothing is missing then.
+/// A source that ran for this long may come back. The node decides whether its stream counts as paused or as
+/// interrupted.
 const LIVE_FOR: Duration = Duration::from_secs(3);
 
 /// Why nothing more is read.
 enum Stop {
     /// The source has ended.
     Ended,
-    /// It cannot be read any more.
+    /// Reading the source failed.
     Failed(io::Error),
     /// A signal came.
     Interrupted,
-    /// The node has answered before the end: it refused something.
+    /// The node answered early, with a refusal.
     Refused,
 }
 
@@ -231,7 +232,7 @@ fn say(published: &Published) {
     }
 }
 
-/// What a mode is called.
+/// The name of a mode.
 pub(crate) const fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Live => "live",

@@ -19,17 +19,17 @@ use crate::{
     },
 };
 
-/// Interval between two looks at how many receivers there are.
+/// The interval between polls of the number of receivers.
 const ROUND: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct Receivers {
-    /// Wait until so many nodes have a subscriber, and in the end until they are done: list them, and exit with 9 if one has not
-    /// all. Makes the mode reliable by default
+    /// Wait until this many nodes have a subscriber; at the end wait until they are done, list them, and exit with 9 if
+    /// one is incomplete. Makes the mode reliable by default
     #[arg(long, value_name = "N", value_parser = query::parse_receivers)]
     receivers: Option<usize>,
-    /// Exit with 6 if the receivers have not come after so long: 10s, 2m [default: wait for ever]
+    /// Exit with 6 if the receivers have not come within this time: 10s, 2m [default: wait for ever]
     #[arg(long, value_name = "TIME", requires = "receivers", value_parser = query::parse_timeout)]
     timeout: Option<Duration>,
 }
@@ -62,7 +62,8 @@ impl Receivers {
         }
     }
 
-    /// With the flag, lists the receivers and fails unless all have all. Without it, warns of those that have not.
+    /// With `--receivers`, lists the receivers and fails if any is incomplete. Without it, only warns about incomplete
+    /// ones.
     pub(super) fn report(&self, delivered: &Delivered) -> Outcome {
         let receivers = delivered.receivers.as_deref().unwrap_or_default();
         let shortfall = shortfall(receivers);

@@ -13,7 +13,7 @@ use crate::views::repairs::Repairs;
 pub(crate) struct Args {
     #[command(flatten)]
     read: Read,
-    /// Show the last so many [default: all that are remembered, at most 1000]
+    /// Show only this many of the latest [default: all that are remembered, at most 1000]
     #[arg(long, value_name = "N")]
     last: Option<usize>,
 }

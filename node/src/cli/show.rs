@@ -1,4 +1,4 @@
-//! `banyan status`, `peers`, `tracks`, `tree`, `events`: what a node shows.
+//! `banyan status`, `peers`, `tracks`, `tree`, `events`: the commands that show a node's state.
 
 use std::io::{self, Write};
 
@@ -55,7 +55,7 @@ pub(crate) enum TreeFormat {
 }
 
 impl TreeFormat {
-    /// `None`: a graph.
+    /// The matching plain format. `None` for a graph.
     pub(crate) const fn plain(self) -> Option<Format> {
         match self {
             Self::Table => Some(Format::Table),
@@ -71,10 +71,10 @@ impl TreeFormat {
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) show: Show,
-    /// Start in the past: after the event of this number, so long ago, or with all that are kept
+    /// Start in the past: after the event with this number, this long ago, or with all that are kept
     #[arg(long, value_name = "SEQ|30s|10m|2h|all", value_parser = query::parse_since)]
     pub(crate) since: Option<Since>,
-    /// End with what has happened, instead of waiting for more
+    /// Exit after the past events instead of waiting for more
     #[arg(long, requires = "since")]
     pub(crate) no_follow: bool,
 }

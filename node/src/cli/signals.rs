@@ -1,9 +1,9 @@
-//! What asks a program to end.
+//! Signals that ask the program to end.
 
 use super::exit::{Failure, Outcome};
 use crate::platform::{self, Signal};
 
-/// Ctrl-C and its like. While this is there, what they end is up to the program.
+/// Ctrl-C and similar signals. While this value exists, they no longer end the process.
 #[derive(Debug)]
 pub(crate) struct Signals(platform::signals::Signals);
 
@@ -15,12 +15,12 @@ impl Signals {
         })
     }
 
-    /// The next of them. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) {
         self.next_kind().await;
     }
 
-    /// The next of them, and which it is. Cancel-safe.
+    /// Waits for the next signal, and returns its kind. Cancel-safe.
     pub(crate) async fn next_kind(&mut self) -> Signal {
         self.0.next().await
     }

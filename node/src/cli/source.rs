@@ -1,4 +1,4 @@
-//! What `banyan publish` reads: standard input, a file, MPEG-TS over UDP, a camera, or what a program writes.
+//! The sources of `banyan publish`: standard input, a file, MPEG-TS over UDP, a camera, or a program's output.
 
 use std::{
     ffi::OsString,
@@ -30,14 +30,14 @@ use crate::rtsp::{Camera, RtspAddress, RtspError};
 
 /// Largest datagram, in bytes.
 const DATAGRAM_BYTES: usize = 64 * 1024;
-/// Pauses before a source is started again: the first one, and the longest of a program and of a camera, which is asked often,
-/// so that its picture is back soon after it.
+/// The first pause before a source is restarted, followed by the longest pause for a program and for a camera. A camera
+/// is retried often, so that its picture returns quickly.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const CAMERA_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause after an error that another attempt will not mend. Cameras lock out who tries wrong passwords often.
+/// The pause after a permanent error. Cameras lock out clients that keep trying a wrong password.
 const LASTING_PAUSE: Duration = Duration::from_secs(60);
-/// A source that ran for so long is started again after the first pause.
+/// After a run of at least this length, the restart pause is reset to its minimum.
 const RAN_WELL: Duration = Duration::from_secs(10);
 
 /// Where a track comes from.
@@ -54,11 +54,11 @@ pub(super) enum Source {
     Service(Box<Self>, u16),
 }
 
-/// Chunks as they come; the queue closes at the end. Why it ended early is sent aside.
+/// A queue of chunks, which closes at the end of the input, and a channel for the error that ended it early.
 pub(super) type Input = (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>);
 
 impl Source {
-    /// What the arguments name.
+    /// The source that the arguments name.
     pub(super) fn new(source: Option<&OsString>, program: &[OsString]) -> Outcome<Self> {
         if !program.is_empty() {
             return Ok(Self::Program(program.to_vec()));
@@ -90,7 +90,7 @@ impl Source {
         }
     }
 
-    /// Whether it is started again when it breaks off. While nothing comes from such a source, its track is not published.
+    /// Whether the source is restarted after a failure. Its track is unpublished while the source is silent.
     pub(super) fn comes_back(&self) -> bool {
         match self {
             Self::Stdin | Self::File(_) | Self::Udp(_) | Self::Play(_) => false,
@@ -106,7 +106,7 @@ impl Source {
         Pauses { next: PAUSE, longest }
     }
 
-    /// Begins to read. What people should know of the source beside errors goes to `say`.
+    /// Starts reading. Notices for the user are passed to `say`.
     pub(super) async fn open(&self, say: fn(&str)) -> Outcome<Input> {
         Ok(play::surveyed(self.read(say).await?, say))
     }
@@ -128,7 +128,7 @@ impl Source {
     }
 }
 
-/// Whether an error of a source was there before anything came and will be there at the next attempt.
+/// Whether `error` is permanent: it occurred before any data, and a retry would meet it again.
 pub(super) fn is_lasting(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::Unsupported)
 }
@@ -141,7 +141,7 @@ pub(super) struct Pauses {
 }
 
 impl Pauses {
-    /// The pause after a run of that length, which ended with this error.
+    /// The pause before restarting a source that ran for `ran` and ended with `error`.
     pub(super) fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
         if ran >= RAN_WELL {
             self.next = PAUSE;

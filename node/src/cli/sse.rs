@@ -28,7 +28,7 @@ impl Events {
         Self::open_since(client, Since::Now, true).await
     }
 
-    /// The events of a node since then; `follow`: also those that are still to happen.
+    /// Opens the node's event stream at `since`. With `follow`, future events are included.
     pub(crate) async fn open_since(client: &Client, since: Since, follow: bool) -> Outcome<Self> {
         let since = match since {
             Since::Now => String::new(),

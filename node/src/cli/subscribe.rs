@@ -26,21 +26,21 @@ use crate::{
 pub(crate) struct Subscribe {
     /// The track, which need not be published yet
     pub(crate) track: TrackName,
-    /// Where to send it as MPEG-TS, instead of to standard output: udp://IP:PORT, or a multicast address; with ?ttl=N behind it
-    /// through N networks [default: 1]
+    /// Send it as MPEG-TS to this address instead of standard output: udp://IP:PORT, also multicast; add ?ttl=N to
+    /// cross N networks [default: 1]
     #[cfg(feature = "video")]
     #[arg(value_name = "TO", conflicts_with_all = ["from", "framing"], value_parser = super::cast::Target::new)]
     pub(crate) to: Option<super::cast::Target>,
     #[command(flatten)]
     pub(crate) at: At,
-    /// Where to start: the next object (of a video: the newest picture that one can begin with), the newest object at once, the
-    /// oldest still held, or an object id
+    /// Where to start: the next object (for video, the newest key frame), the newest object at once, the oldest still
+    /// held, or an object id
     #[arg(long, value_name = "latest|newest|oldest|ID", default_value = "latest", value_parser = query::parse_from)]
     pub(crate) from: From,
     /// How to write objects: payloads, lines, or 8-byte id + 4-byte length + payload
     #[arg(long, value_name = "bytes|lines|length", default_value = "bytes")]
     pub(crate) framing: Framing,
-    /// End when no object came for so long: 10s, 500ms, 2m [default: wait for ever]
+    /// End after this long without an object: 10s, 500ms, 2m [default: wait for ever]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     pub(crate) timeout: Option<Duration>,
 }

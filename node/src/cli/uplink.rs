@@ -1,4 +1,4 @@
-//! What `status`, `tree` and `publish` say about the uplink.
+//! The text about the uplink in `status`, `tree` and `publish`.
 
 use std::{cmp::Reverse, collections::BTreeSet, convert::Infallible, time::Duration};
 
@@ -17,17 +17,18 @@ use crate::{
     views::{Event, TrackHere, Tracks},
 };
 
-/// A track that needs fewer bytes a second matters to no link.
+/// Tracks below this rate, in bytes per second, are not listed.
 const LIGHT: u64 = 12_500;
 /// The heaviest tracks that are listed, and the children that are named for each.
 const TRACKS_MAX: usize = 10;
 const NAMES_MAX: usize = 6;
-/// For so long a child that was sent away is named.
+/// A shed child is listed for this long.
 const MOVED_FOR: Duration = Duration::from_secs(600);
-/// A publisher asks so often. To follow the events instead, each of hundreds would hold a second connection.
+/// A publisher's polling interval. Following events instead would cost each of hundreds of publishers a second
+/// connection.
 const ASK_EVERY: Duration = Duration::from_secs(4);
 
-/// A table of what tracks need of the node's uplink, and who was sent to others for it. Empty if all are light.
+/// A table of each track's load on the uplink, and of the children shed because of it. Empty if all tracks are light.
 pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<String> {
     let Tracks { tracks, .. } = client.known_tracks().await?;
     let wanted = tracks.iter().filter(|track| only.is_none_or(|only| only.as_str() == track.track));
@@ -53,12 +54,12 @@ pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<
     Ok(format!("\n{}", table(Style::of_stdout(), &head, &rows)))
 }
 
-/// Whether the track is published as fast as it goes: it has no rate, and yet children are limited.
+/// Whether the track is unpaced: it has no rate, yet its number of children is limited.
 const fn takes_all(here: &TrackHere) -> bool {
     here.needs_bytes_per_s == 0 && here.children_max.is_some()
 }
 
-/// Tracks and children that the uplink did not carry of late.
+/// The children recently shed for lack of uplink capacity, with their tracks.
 async fn sent_away(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
     let (mut events, mut found) = (Events::open_since(client, Since::Ago(MOVED_FOR), false).await?, BTreeSet::new());
     while let Some(view) = events.next().await? {
@@ -80,7 +81,8 @@ fn names(mut all: Vec<&str>) -> String {
     })
 }
 
-/// Warns on standard error whenever the mesh does not carry this track. That the node is gone is left to the publication to say.
+/// Warns on standard error whenever the track exceeds the mesh's capacity. A lost node is reported by the publication
+/// instead.
 pub(super) async fn warn_of_too_much(client: &Client, published: &TrackName) -> Infallible {
     let mut since = Since::Ago(ASK_EVERY);
     loop {

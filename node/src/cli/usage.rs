@@ -1,4 +1,4 @@
-//! Help, and arguments that cannot be understood.
+//! Help output and usage errors.
 
 use std::ffi::OsString;
 
@@ -9,7 +9,7 @@ use super::{
     show,
 };
 
-/// Whether errors are to be JSON, as far as arguments tell that were not understood yet.
+/// Whether the unparsed arguments ask for JSON, so that errors are printed as JSON too.
 pub(super) fn wants_json(words: &[OsString]) -> bool {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--").collect();
     let is_json = |format: &str| matches!(format, "json" | "jsonl");

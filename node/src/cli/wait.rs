@@ -1,4 +1,4 @@
-//! `banyan wait`: until something is so.
+//! `banyan wait`: blocks until a condition is met.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The node listens; so many other live peers are known; a track is published, and fed here if it is followed here; so many
-    /// nodes have a subscriber of a track
+    /// The node is listening; N other live peers are known; a track is published, and arrives here if it is followed
+    /// here; N nodes have a subscriber of a track
     #[arg(value_name = "ready|peers=N|track=T|receivers=N@T", value_parser = check)]
     condition: String,
-    /// Give up after so long: 10s, 500ms, 2m [default: wait for ever]
+    /// Give up after this time: 10s, 500ms, 2m [default: wait for ever]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -37,10 +37,10 @@ const EXAMPLES: &str = "EXAMPLES:
 EXIT CODES:
   0 it is so, 6 it was not so in time";
 
-/// How long one question waits at the node.
+/// The timeout of one long-poll request.
 const ROUND: Duration = Duration::from_secs(20);
 
-/// Between two tries to reach a node that is not there yet.
+/// The interval between attempts to reach a node that has not started yet.
 const AGAIN: Duration = Duration::from_millis(50);
 
 fn check(text: &str) -> Result<String, String> {

@@ -1,4 +1,4 @@
-//! What `banyan subscribe` says while nothing comes: nobody publishes the track, and perhaps its name is a slip.
+//! The hint that `banyan subscribe` prints while nobody publishes the track, whose name may be mistyped.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use super::client::Client;
 use crate::text::distance;
 use crate::views::Track;
 
-/// How long nothing may come before anything is said.
+/// The silence after which the hint is printed.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Most names that are given.
+/// Maximum number of names suggested.
 const NAMES_MAX: usize = 5;
 
-/// Says on standard error what is waited for, unless this is dropped before.
+/// Prints the hint on standard error, unless the future is dropped first.
 pub(super) async fn tell(client: Client, track: String) {
     tokio::time::sleep(PATIENCE).await;
     // Whoever subscribes hears from the subscription itself what is wrong with the node.
@@ -22,7 +22,7 @@ pub(super) async fn tell(client: Client, track: String) {
     }
 }
 
-/// `None`: the track is published, and its next object is all that is waited for.
+/// The text of the hint. `None` if the track is published and merely idle.
 fn words(track: &str, known: &[Track]) -> Option<String> {
     let is_live = |known: &&Track| known.state == "live";
     if known.iter().filter(is_live).any(|known| known.track == track) {
@@ -36,7 +36,7 @@ fn words(track: &str, known: &[Track]) -> Option<String> {
     Some(format!("waiting for {track}, which nobody publishes yet{meant}"))
 }
 
-/// How many slips make the one name of the other; `None`: too many.
+/// The edit distance between two names. `None` if it is too large for a typo.
 fn slips(one: &str, other: &str) -> Option<usize> {
     let (one, other) = (one.to_lowercase(), other.to_lowercase());
     // A part was left out: "front" for "cam/front".

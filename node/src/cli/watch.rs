@@ -1,4 +1,4 @@
-//! Read commands: a view is asked for and printed, once or again and again.
+//! Commands that fetch a view and print it, once or repeatedly.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::views::View;
 
-/// Between two looks.
+/// The refresh interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// How to read.
@@ -44,7 +44,7 @@ pub(crate) async fn read<T: View + DeserializeOwned + Clone>(
     read_part(args, path, |_| {}, table, lines).await
 }
 
-/// As [`read`], after `cut` has left of the view what is wanted.
+/// As [`read`], with `cut` filtering the view first.
 pub(crate) async fn read_part<T: View + DeserializeOwned + Clone>(
     args: &Read,
     path: &str,
@@ -110,7 +110,7 @@ async fn show<T: View + DeserializeOwned + Clone, M>(
     }
 }
 
-/// A document without what changes by itself.
+/// A document without the fields that change with time alone.
 fn timeless(document: &str) -> Value {
     let mut value = serde_json::from_str(document).unwrap_or(Value::Null);
     if let Some(data) = value.get_mut("data").and_then(Value::as_object_mut) {

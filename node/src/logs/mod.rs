@@ -1,4 +1,4 @@
-//! The log: written to standard error by a thread of its own, and its last lines kept in memory for those who come late.
+//! The log. A thread of its own writes it to standard error, and the last lines are kept in memory for the API.
 
 mod spool;
 
@@ -22,7 +22,7 @@ use crate::{
 /// Lines kept at most.
 const LINES_MAX: usize = 2_000;
 
-/// Bytes of them at most.
+/// Maximum total size of the kept lines, in bytes.
 const BYTES_MAX: usize = 512 * 1024;
 
 /// Longest part of a line that is kept, in characters.
@@ -54,7 +54,7 @@ impl Kept {
     }
 }
 
-/// Where the log goes: to standard error, and its last lines are kept. Secrets are taken out of both.
+/// The log writer: sends lines to standard error and keeps the last ones. Secrets are masked in both.
 #[derive(Debug)]
 pub(crate) struct Log {
     journal: bool,
@@ -84,7 +84,7 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-/// Takes one event.
+/// A writer for one log event.
 #[derive(Debug)]
 pub(crate) struct Line {
     /// As in syslog(3), for the journal alone.
@@ -113,12 +113,12 @@ impl Write for Line {
     }
 }
 
-/// Waits until the log is written, as long as somebody reads it. Returns `false` if nobody does.
+/// Waits until the log is written. Returns `false` if its reader has stalled.
 pub(crate) fn drain() -> bool {
     SPOOL.get().and_then(Option::as_ref).is_none_or(|spool| spool.drain())
 }
 
-/// A message of the program's own, outside of the log, as standard error takes it.
+/// Formats a message from outside the log for standard error.
 pub(crate) fn error_text(message: &str) -> String {
     let message = without_secrets(message);
     if is_journal() { prioritized(ERROR, &message) } else { message }

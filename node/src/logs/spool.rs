@@ -11,7 +11,7 @@ use crate::net::system::lock;
 
 /// Most bytes that wait, beside as many that are being written. Further lines are dropped and counted.
 const WAITING_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// At its end the program waits this long for the reader to take another line.
+/// At exit, the program waits this long for the reader to accept another line.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// See the module.

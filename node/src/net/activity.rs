@@ -1,4 +1,4 @@
-//! Times that the tasks of data streams write and the core reads.
+//! Timestamps that data tasks write and the core task reads.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
@@ -9,7 +9,7 @@ use std::{
 #[derive(Debug)]
 pub(crate) struct Activity {
     base: Instant,
-    /// Microseconds from `base` to the last one.
+    /// Microseconds from `base` to the last sign of life.
     last: AtomicU64,
     times: AtomicU32,
 }
@@ -28,12 +28,12 @@ impl Activity {
         self.times.fetch_add(1, Ordering::Release);
     }
 
-    /// When bytes came last; when this was made if none did.
+    /// The time at which bytes last arrived, or the creation time if none has.
     pub(crate) fn last(&self) -> Instant {
         self.base + Duration::from_micros(self.last.load(Ordering::Relaxed))
     }
 
-    /// When bytes came last and how many times since the last call, if they did.
+    /// The time of the last arrival, and the number of arrivals since the previous call. `None` if there were none.
     pub(crate) fn take(&self) -> Option<(Instant, u32)> {
         let times = self.times.swap(0, Ordering::Acquire);
         let last = Duration::from_micros(self.last.load(Ordering::Relaxed));
@@ -41,13 +41,13 @@ impl Activity {
     }
 }
 
-/// For how long something waits, and has waited in all.
+/// A stopwatch for the current wait and for the total of all waits.
 #[derive(Debug)]
 pub(crate) struct Stopwatch {
     base: Instant,
-    /// Microseconds from `base` to when it was started, plus one; 0 while it stands.
+    /// Microseconds from `base` to the start, plus one. 0 while stopped.
     started: AtomicU64,
-    /// Microseconds that it ran before.
+    /// Microseconds accumulated by earlier runs.
     total: AtomicU64,
 }
 
@@ -62,12 +62,12 @@ impl Stopwatch {
         u64::try_from(at.saturating_duration_since(self.base).as_micros()).unwrap_or(u64::MAX - 1)
     }
 
-    /// Lets it run from `at` on, unless it runs already.
+    /// Starts the stopwatch at `at`, unless it is running.
     pub(crate) fn start(&self, at: Instant) {
         let _ = self.started.compare_exchange(0, self.micros(at) + 1, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Stops it.
+    /// Stops the stopwatch at `at`.
     pub(crate) fn stop(&self, at: Instant) {
         let started = self.started.swap(0, Ordering::Relaxed);
         if started > 0 {
@@ -79,7 +79,7 @@ impl Stopwatch {
         self.started.load(Ordering::Relaxed) > 0
     }
 
-    /// For how long it has been running without a stop.
+    /// The duration of the current run.
     pub(crate) fn runs_for(&self, now: Instant) -> Duration {
         match self.started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -87,7 +87,7 @@ impl Stopwatch {
         }
     }
 
-    /// For how long it has run in all.
+    /// The total duration of all runs.
     pub(crate) fn total(&self, now: Instant) -> Duration {
         Duration::from_micros(self.total.load(Ordering::Relaxed)) + self.runs_for(now)
     }

@@ -29,7 +29,7 @@ impl Admission {
         Self { mesh, door }
     }
 
-    /// The keys, by their fingerprints, and who was turned away.
+    /// The keys' fingerprints, and the counts of refused connections.
     #[must_use]
     pub fn view(&self) -> KeysView {
         let keyring = self.door.keyring();

@@ -1,7 +1,7 @@
-//! Wakes the tasks that wait for a change; costs next to nothing while none waits.
+//! A notifier for tasks that wait for a change. It costs almost nothing while no task waits.
 //!
-//! It is rung for every object and every acknowledgement, mostly while those who care are busy anyway and
-//! look again by themselves. `tokio::sync::watch` passes through nine locks and counters each time.
+//! It is rung for every object and every acknowledgement, mostly while the interested tasks are busy anyway.
+//! `tokio::sync::watch` would take nine locks and counters each time.
 
 use std::{
     pin::pin,
@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// See the module. To miss nothing, take [`Bell::times`] before looking at what the bell is rung for.
+/// The notifier. To miss no change, read [`Bell::times`] before checking the state that it guards.
 #[derive(Debug, Default)]
 pub(crate) struct Bell {
     times: AtomicU64,
@@ -19,7 +19,7 @@ pub(crate) struct Bell {
 }
 
 impl Bell {
-    /// Wakes all who wait.
+    /// Wakes all waiting tasks.
     pub(crate) fn ring(&self) {
         // One who begins to wait first says so and then looks at `times`: either it sees this, or is seen here.
         self.times.fetch_add(1, Ordering::SeqCst);
@@ -28,12 +28,12 @@ impl Bell {
         }
     }
 
-    /// How many times it was rung.
+    /// The number of rings so far.
     pub(crate) fn times(&self) -> u64 {
         self.times.load(Ordering::SeqCst)
     }
 
-    /// Ends as soon as it was rung more often than that. Cancel-safe.
+    /// Waits until the number of rings exceeds `times`. Cancel-safe.
     pub(crate) async fn rung_since(&self, times: u64) {
         if self.times() != times {
             return;
@@ -47,7 +47,7 @@ impl Bell {
     }
 }
 
-/// One who waits.
+/// A guard that counts one waiting task.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl<'a> Waiting<'a> {

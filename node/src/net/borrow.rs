@@ -27,11 +27,11 @@ use crate::relay::{
     stripes::{Merger, Stub},
 };
 
-/// Answers of lenders that wait to be merged; beyond it their streams are not read.
+/// The capacity of the queue of lenders' answers. While it is full, their streams are not read.
 const ANSWERS_MAX: usize = 32;
-/// Stubs that wait to be sent to a lender; beyond it the loan ends.
+/// The capacity of the queue of stubs for one lender. If it overflows, the loan ends.
 const ASKS_MAX: usize = 8192;
-/// Between the end of a loan and the next try.
+/// The pause between the end of a loan and the next attempt.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The loans of one pull, as the core task holds them. They end with the pull.
@@ -41,7 +41,7 @@ pub(crate) struct Loans {
     answers: mpsc::Sender<Answer>,
 }
 
-/// What the loans of a pull bring.
+/// The queue of the lenders' answers for one pull.
 #[derive(Debug)]
 pub(crate) struct Answers {
     parent: PeerId,
@@ -61,7 +61,7 @@ impl Loans {
         (Self { tasks: BTreeMap::new(), answers: sender }, Answers { parent, answers })
     }
 
-    /// Borrows from a peer from now on, if that is not done already.
+    /// Starts borrowing from `peer`, unless a loan is already open.
     pub(crate) fn open(&mut self, peer: PeerId, host: &Host, way: impl FnOnce() -> (Vec<Multiaddr>, Opening)) {
         self.tasks.entry(peer).or_insert_with(|| {
             let (host, answers, (addresses, opening)) = (host.clone(), self.answers.clone(), way());
@@ -126,7 +126,7 @@ pub(super) struct Merged<S> {
 }
 
 impl<S: AsyncRead + Unpin> Merged<S> {
-    /// Also returns how many lenders there are, for the parent to be told.
+    /// Creates the merger of a parent's frames. Also returns the number of lenders, which the parent must be told.
     pub(super) fn new(frames: Frames<S>, terms: Terms, answers: Answers) -> (Self, watch::Receiver<u8>) {
         let (Answers { parent, answers }, (lenders, told)) = (answers, watch::channel(0));
         (Self { frames, merger: Merger::new(parent, terms), answers, asks: BTreeMap::new(), lenders }, told)
@@ -172,7 +172,8 @@ impl<S: AsyncRead + Unpin> Merged<S> {
         }
     }
 
-    /// Gives a frame to the merger if it is a stub or follows one. So a track without stripes passes the merger by.
+    /// Passes a stub, and any frame after one, to the merger. Other frames are returned, so a track without stripes
+    /// bypasses the merger.
     fn unless_held(&mut self, frame: Frame) -> Option<Frame> {
         if self.merger.is_empty() && !matches!(frame, Frame::Stub(_)) {
             return Some(frame);

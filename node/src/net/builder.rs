@@ -37,7 +37,7 @@ use crate::{
     relay::TrackConfig,
 };
 
-/// Requests of users that wait to be handled.
+/// The capacity of the queue of user requests.
 const REQUESTS: usize = 64;
 /// Ports after [`host::DEFAULT_PORT`] that a node without listen addresses tries when that port is taken.
 const NEXT_PORTS: u16 = 31;
@@ -50,7 +50,7 @@ impl Node {
     }
 }
 
-/// Collects what a node needs to start.
+/// The configuration of a node before it starts.
 #[derive(Debug, Clone)]
 pub struct Builder {
     pub(crate) mesh: MeshName,
@@ -224,7 +224,7 @@ impl Builder {
         self
     }
 
-    /// From whom packages are taken that others push here. Default: from nobody.
+    /// The peers from which pushed packages are accepted. Default: none.
     #[must_use]
     pub fn library_accept(mut self, accept: Accept) -> Self {
         self.library_accept = accept;
@@ -338,8 +338,7 @@ impl Builder {
         Ok(node)
     }
 
-    /// Whether a node can start with this, as far as that can be told without starting one: what the tags and addresses
-    /// say, and the key file and the folders of the library.
+    /// Validates the configuration without starting a node: tags, addresses, the key file and the library's folders.
     ///
     /// # Errors
     /// [`BuildError`], as [`Builder::start`] would answer.

@@ -13,7 +13,7 @@ use super::{
     types::NodeError,
 };
 
-/// Time for a join: longer than any dial and greeting takes.
+/// The timeout of a join, longer than any dial and greeting.
 const JOIN: Duration = Duration::from_secs(25);
 /// Most bootstrap addresses.
 const BOOTSTRAPS_MAX: usize = 64;
@@ -28,7 +28,7 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Capacity(slots, reply))).await
     }
 
-    /// Changes what this node says of itself to everybody; what is in both is set. Returns all that it says now.
+    /// Sets and removes tags of this node; a key in both lists is set. Returns all of its tags.
     ///
     /// # Errors
     /// [`NodeError::InvalidTag`]: nothing has changed. [`NodeError::Shutdown`].
@@ -40,7 +40,7 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Tags { set, unset, reply })).await?
     }
 
-    /// Says these things of itself and nothing else.
+    /// Replaces all of this node's tags.
     ///
     /// # Errors
     /// As [`Node::change_tags`].
@@ -48,8 +48,8 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::AllTags(tags, reply))).await?
     }
 
-    /// Goes by these rules from now on: children that may not follow a track are dropped, and origins that may not publish
-    /// one are not followed any more. What this node itself publishes and follows goes on.
+    /// Replaces the access rules. Children that may not follow a track are dropped, and origins that may not publish
+    /// one are left. This node's own publications and subscriptions continue.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -57,17 +57,17 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Rules(rules, reply))).await
     }
 
-    /// Tells every node of the mesh, this one included: an [`Event::User`](crate::views::Event::User) each, once.
+    /// Broadcasts a user event: every node, this one included, reports one [`Event::User`](crate::views::Event::User).
     /// Returns the event's id. A name has 1 to 64 bytes, a payload at most 512.
     ///
     /// # Errors
-    /// [`NodeError::Event`]: nothing was told. [`NodeError::Shutdown`].
+    /// [`NodeError::Event`]: nothing was sent. [`NodeError::Shutdown`].
     pub async fn tell(&self, name: String, payload: String) -> Result<String, NodeError> {
         Ok(self.ask(|reply| Request::Control(ControlRequest::Tell { name, payload, reply })).await??)
     }
 
-    /// Joins by an address: a multiaddr or `host:port`. Returns who is there. The address is tried once and
-    /// not kept; those of the builder are.
+    /// Joins the mesh through a multiaddr or `host:port`, and returns the peer found there. Unlike a bootstrap address,
+    /// this one is tried once and not kept.
     ///
     /// # Errors
     /// [`NodeError::Address`], [`NodeError::NotJoined`], [`NodeError::Shutdown`].
@@ -82,7 +82,7 @@ impl Node {
         }
     }
 
-    /// Joins by these addresses from now on, whenever it has to, and no longer by those given before.
+    /// Replaces the bootstrap addresses.
     ///
     /// # Errors
     /// [`NodeError::Address`]: nothing has changed. [`NodeError::Shutdown`].
@@ -102,7 +102,7 @@ fn parse(address: &str) -> Result<host::Multiaddr, NodeError> {
     host::parse_address(address).map_err(invalid)
 }
 
-/// Outside text for a message: bounded.
+/// Shortens untrusted text for a message.
 fn shown(address: &str) -> String {
     address.chars().take(160).collect()
 }

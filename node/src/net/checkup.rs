@@ -1,4 +1,4 @@
-//! What a running node finds when it looks at itself and its mesh.
+//! The checks of `banyan doctor` on a running node and its mesh.
 
 use std::path::PathBuf;
 
@@ -22,23 +22,23 @@ use crate::{
 /// Linked peers that are asked for their clocks and versions.
 const ASKED_MAX: usize = 8;
 
-/// How many of them dial back.
+/// The number of those peers that are asked to dial back.
 const DIALLING_BACK_MAX: usize = 2;
 
-/// A clock that is off by more is told, in milliseconds.
+/// A larger clock offset gives a warning, in milliseconds.
 const CLOCK_WARN_MS: f64 = 2_000.0;
 
-/// A clock that is off by more confuses people, logs and restarts of nodes.
+/// A larger clock offset fails the check, since it confuses logs and restarts of nodes.
 const CLOCK_FAIL_MS: f64 = 60_000.0;
 
-/// Less room on a disk than this is little, in bytes.
+/// Less free disk space gives a warning, in bytes.
 const ROOM_WARN: u64 = 1 << 30;
 
-/// Less than this and nothing can be stored, in bytes.
+/// Less free disk space fails the check, in bytes.
 const ROOM_FAIL: u64 = 16 << 20;
 
 impl Node {
-    /// Looks at this node and what it sees of its mesh; asks a few peers. Takes up to 3 s.
+    /// Checks this node and its view of the mesh, asking a few peers. Takes up to 3 s.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -135,7 +135,7 @@ fn peers(facts: &Facts) -> Finding {
     }
 }
 
-/// Some peers are there and cannot be reached.
+/// The finding for live peers that cannot be reached.
 fn unreachable(facts: &Facts, far: &Unreachable) -> Finding {
     let name = far.label.as_ref().unwrap_or(&far.peer_id);
     let at = far.addresses.first().map(|address| format!(" at {address}")).unwrap_or_default();

@@ -31,24 +31,25 @@ pub(crate) const PROTOCOL_VERSION: u16 = 2;
 const HELLO_BYTES_MAX: usize = 1024;
 /// How long a greeting may take.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Messages waiting to be written to one peer: a child may ask for hundreds of tracks at once, and each has its pulse.
+/// The capacity of one peer's outgoing queue. A child may request hundreds of tracks at once, each with its own
+/// heartbeat.
 const OUTBOX_MESSAGES: usize = 8192;
-/// Their bytes, but for the last message: the worst case in memory. In practice a message has a few hundred.
+/// The byte limit of that queue, not counting its last message. A typical message has a few hundred bytes.
 const OUTBOX_BYTES: usize = 32 * 1024 * 1024;
 /// Most bytes put into one write.
 const WRITE_BYTES: usize = 64 * 1024;
 /// A write that makes no progress for this long ends the link.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long what is queued may take to be written when a link is closed.
+/// The time allowed for writing the queued messages when a link is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What each end says first.
+/// The greeting that each end sends first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) version: u16,
     pub(crate) mesh: MeshName,
     pub(crate) incarnation: u64,
-    /// Drawn at each start: tells a second connection from a second life.
+    /// A random number drawn at each start. It distinguishes a second connection from a restarted peer.
     pub(crate) instance: u64,
     /// Whether it answers questions about tracks that its row does not list ([`Control::Ask`]).
     #[serde(default)]
@@ -73,7 +74,7 @@ pub(crate) enum GreetError {
     OtherMesh(MeshName),
 }
 
-/// Says hello and hears it.
+/// Exchanges greetings.
 pub(crate) async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: &Hello,
@@ -105,12 +106,12 @@ pub(crate) async fn greet(
     timeout(HELLO_TIMEOUT, exchange).await.map_err(|_| GreetError::TimedOut)?
 }
 
-/// What a link's reader tells.
+/// A report from a link's reader task.
 #[derive(Debug)]
 pub(crate) struct FromLink {
     pub(crate) peer: PeerId,
     pub(crate) connection: ConnectionId,
-    /// `None`: nothing more will come.
+    /// The next message. `None` at the end of the stream.
     pub(crate) message: Option<LinkMessage>,
 }
 
@@ -137,7 +138,7 @@ impl LinkMessage {
         message.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// Whether the message may be dropped when the peer does not keep up: it is repeated, or made up for.
+    /// Whether the message may be dropped for a slow peer, because it is repeated or repaired later.
     pub(crate) const fn is_expendable(&self) -> bool {
         use Control::{Gossip, Ping, Pong, Probe, Probed};
         matches!(self, Self::Extension(_) | Self::Control(Gossip(_) | Ping(_) | Pong(_) | Probe(_) | Probed(_)))
@@ -299,7 +300,7 @@ mod tests {
         );
     }
 
-    /// What the reader of a link makes of these bytes.
+    /// Runs a link's reader on `bytes`, and returns its reports.
     async fn read(bytes: Vec<u8>) -> io::Result<()> {
         let (inbox, _from_links) = mpsc::channel(8);
         let peer = PeerId::from_key_bytes([1; 32]);

@@ -1,4 +1,4 @@
-//! What a node keeps on disk: its identity, its incarnation, the addresses of peers, and the ids of user events.
+//! A node's persistent state: its identity, its incarnation, the addresses of peers, and the ids of user events.
 
 use std::{
     fs::{self, File},
@@ -31,7 +31,7 @@ pub(crate) struct DataDir {
     _lock: File,
 }
 
-/// Who a node is.
+/// A node's key and incarnation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Identity {
     /// Ed25519 secret key.
@@ -70,7 +70,7 @@ impl DataDir {
         Ok((dir, Identity { seed, incarnation }))
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -136,7 +136,7 @@ impl DataDir {
         }
     }
 
-    /// `None`: never stored. A damaged file counts as that too: the clock makes up for it.
+    /// The stored incarnation. `None` if the file is missing or damaged; the clock then provides one.
     fn stored_incarnation(&self) -> Result<Option<u64>, BuildError> {
         let path = self.incarnation_path();
         match fs::read(&path) {

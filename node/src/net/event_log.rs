@@ -14,7 +14,7 @@ use crate::views::{Event, EventView};
 /// Past events kept at most.
 const EVENTS_MAX: usize = 4_096;
 
-/// Bytes of them as JSON at most.
+/// Maximum total size of the kept events as JSON, in bytes.
 const BYTES_MAX: usize = 1024 * 1024;
 
 /// Events that a reader may be behind before it misses some.
@@ -23,11 +23,11 @@ const LAG_MAX: usize = 1_024;
 /// The start of a stream of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Since {
-    /// With what happens next.
+    /// Start with the next event.
     #[default]
     Now,
-    /// With the event after the one of this number. A number that the node has not reached yet comes
-    /// from an earlier life of it: then with all that is kept.
+    /// Start after the event with this number. A number that the node has not reached is from before a restart, so all
+    /// kept events are sent.
     After(u64),
     /// With the events of the given recent period.
     Ago(Duration),
@@ -67,7 +67,8 @@ impl EventLog {
         let _ = self.live.send(view);
     }
 
-    /// The events since then that are kept, after a [`Event::Missed`] if others are not, and those to come.
+    /// The kept events from `since` on, preceded by [`Event::Missed`] if some were evicted, and a receiver of future
+    /// ones.
     pub(crate) fn since(&self, now: Instant, since: Since) -> (VecDeque<EventView>, broadcast::Receiver<EventView>) {
         let past = self.lock();
         let events = match since {
@@ -82,7 +83,7 @@ impl EventLog {
         (events, self.live.subscribe())
     }
 
-    /// The last events of those wanted, the oldest first.
+    /// The last `most` events that are `wanted`, oldest first.
     pub(crate) fn last(&self, most: usize, wanted: impl Fn(&Event) -> bool) -> Vec<EventView> {
         let past = self.lock();
         let last = past.events.iter().rev().map(|(view, _)| view).filter(|view| wanted(&view.event)).take(most);

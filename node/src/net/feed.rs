@@ -19,14 +19,14 @@ use crate::relay::{
     track::{Owner, ReaderId},
 };
 
-/// A child that is to be fed: it has its place in the line.
+/// A child to be fed, registered as a reader of the line.
 pub(crate) struct Child {
     feed: Feed,
     reader: Reader,
 }
 
 impl Child {
-    /// Gives a child a place, as long as the result lives.
+    /// Registers a child as a reader until the result is dropped.
     pub(crate) fn new(line: Arc<Line>, owner: Option<Owner>, opening: &Opening) -> Self {
         let feed = {
             let mut track = line.lock();
@@ -40,7 +40,7 @@ impl Child {
         Self { feed, reader }
     }
 
-    /// Its place.
+    /// The child's reader id.
     pub(crate) const fn reader(&self) -> ReaderId {
         self.reader.name
     }
@@ -81,8 +81,7 @@ pub(crate) async fn feed(
     error
 }
 
-/// A reader that gives up its place when it is dropped, but its claim only after a while if it may be
-/// back elsewhere.
+/// A guard that removes a reader on drop. Its claim stays for a while if the child may continue from another parent.
 struct Reader {
     line: Arc<Line>,
     name: ReaderId,
@@ -95,7 +94,7 @@ impl Drop for Reader {
     }
 }
 
-/// `yields` makes the track go behind live ones.
+/// Writes frames to the child. With `yields`, live tracks get priority over this one.
 async fn write_frames(
     line: &Line,
     feeder: &Feeder<impl AsyncWrite + Unpin>,

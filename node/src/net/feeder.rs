@@ -1,8 +1,8 @@
-//! Writes a track's frames to one child: from the publisher's call on a quiet track, from the child's task under load.
+//! Writing a track's frames to one child: directly from the publisher's call on a quiet track, from the child's task
+//! under load.
 //!
-//! Each child has a task. Under load it is busy anyway and sends what there is in large writes. On a quiet track
-//! it would only be woken for each object, which costs as much as sending it: so whoever has brought the object
-//! sends it to the children himself, if they have nothing else to be sent.
+//! Under load the child's task is busy anyway, and writes large batches. On a quiet track, waking it would cost as much
+//! as the write, so the task that brought the object writes it to all idle children itself.
 
 use std::{
     fmt,
@@ -32,9 +32,9 @@ use crate::{
     streams::Batch,
 };
 
-/// What [`Feeder::fill`] found.
+/// The result of [`Feeder::fill`].
 pub(super) enum Fill {
-    /// So many bytes are to be sent.
+    /// This many bytes are ready to send.
     Some(usize),
     /// Nothing for now.
     None,
@@ -42,14 +42,14 @@ pub(super) enum Fill {
     CutOff,
 }
 
-/// What was sent to a child, over all its streams.
+/// Counters of the data sent to a child, over all its streams.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
     objects: AtomicU64,
     bytes: AtomicU64,
-    /// Bytes given to its connections, frames and all.
+    /// Bytes written to the child's connections, including frame headers.
     written: AtomicU64,
-    /// Runs while something that was taken for the child is not on its way.
+    /// Runs while a batch for the child is not fully written.
     unsent: Stopwatch,
     /// Runs while the child's connection takes no more, or a live track goes first.
     pub(crate) blocked: Stopwatch,
@@ -63,22 +63,22 @@ impl Sent {
         }
     }
 
-    /// So many bytes were given to the stream of a loan.
+    /// Counts `bytes` written to the stream of a loan.
     pub(super) fn count_lent(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// So far.
+    /// The objects and bytes sent so far.
     pub(crate) fn volume(&self) -> Volume {
         Volume { objects: self.objects.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
     }
 
-    /// Bytes given to its connections so far, frames and all.
+    /// The bytes written so far, including frame headers.
     pub(crate) fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// For how long the connection has not taken all of what there was for it.
+    /// How long the current batch has been waiting for the connection.
     pub(crate) fn unsent_for(&self, now: Instant) -> Duration {
         self.unsent.runs_for(now)
     }
@@ -86,7 +86,7 @@ impl Sent {
 
 /// A child to which something was sent within this time is left to its task, which sends more at once.
 const QUIET: Duration = Duration::from_millis(1);
-/// Most bytes that are sent by others than the task.
+/// Maximum bytes written directly, outside of the child's task.
 const OFFER_BYTES: usize = 64 * 1024;
 
 /// After a batch larger than this, the next one is made in a buffer that holds all of it.
@@ -95,7 +95,7 @@ const BUSY_BYTES: usize = BATCH_BYTES / 4;
 /// See the module.
 pub(super) struct Feeder<S> {
     sending: Mutex<Sending<S>>,
-    /// Rings for the task when there is something to be sent.
+    /// Wakes the child's task when there is something to send.
     pub(super) bell: Bell,
 }
 
@@ -103,14 +103,14 @@ struct Sending<S> {
     feed: Feed,
     stream: S,
     batch: Batch,
-    /// Of the batch, what is not sent yet.
+    /// The unsent rest of the batch.
     parts: Parts,
     flushed: bool,
     filled: Instant,
-    /// How many bytes it was then; 0 before the first time.
+    /// The size of the last batch. 0 before the first one.
     filled_bytes: usize,
     sent: Arc<Sent>,
-    /// Told how long each batch of a live track takes to be on its way.
+    /// Receives the time that each batch of a live track takes to write.
     pace: Option<SharedPace>,
 }
 
@@ -136,7 +136,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         self.lock().feed.set_lenders(lenders);
     }
 
-    /// Takes what there is from the line, unless something is still to be sent.
+    /// Takes the next batch from the line, unless the previous one is still unsent.
     pub(super) fn fill(&self, line: &Line, budget_bytes: usize) -> Fill {
         let mut sending = self.lock();
         if !sending.is_idle() {
@@ -149,7 +149,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         }
     }
 
-    /// Sends some of it; says whether nothing is left and all of it is on its way.
+    /// Writes some of the batch. Returns whether all of it is written and flushed.
     pub(super) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
         let mut sending = self.lock();
         let sent = sending.poll_send(cx);

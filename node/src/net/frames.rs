@@ -14,15 +14,15 @@ use tokio::time::timeout;
 use super::activity::Activity;
 use crate::relay::{Decoder, Frame, FrameError};
 
-/// The first and the largest blocks that a parent's frames are read to. Of 16 receivers at full rate a GiB costs 6 % less
-/// processor time with 1 MiB than with 256 KiB; 64 KiB cost 8 % more.
+/// The smallest and the largest block for a parent's frames. With 16 receivers at full rate, 1 MiB costs 6 % less
+/// processor time than 256 KiB, and 64 KiB costs 8 % more.
 const BLOCK_BYTES_MIN: usize = 4 * 1024;
 const BLOCK_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes that are read at a time.
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// The next block is larger if one was full sooner than this.
 const BLOCK_TIME: Duration = Duration::from_millis(100);
-/// It is smaller if one took longer than this.
+/// The next block is smaller if one took longer than this to fill.
 const SLOW: Duration = Duration::from_secs(1);
 /// Most full blocks of the largest size whose memory may be used again: a little more than a ring holds.
 const FULL_MAX: usize = 12;
@@ -40,17 +40,16 @@ pub(super) enum ReadError {
     Closed,
 }
 
-/// The frames that a parent sends.
+/// A reader of the frames that a parent sends.
 ///
-/// They are cut from blocks that are filled to the last byte, so that the frames kept in a ring hold little
-/// more memory than their own. What is read goes there through a buffer that stays in the processor's cache: to zero each
-/// block, so that it can be read to, costs more than to copy.
+/// Frames are split off blocks that are filled completely, so a ring holds little more memory than its frames. Data is
+/// read into a small buffer that stays in the cache, then copied: zeroing each block to read into it would cost more.
 pub(super) struct Frames<S> {
     stream: S,
     activity: Arc<Activity>,
     decoder: Decoder,
     read: Box<[u8]>,
-    /// What was read and is no whole frame yet, at the end of what is used of the block.
+    /// The incomplete frame at the end of the block's used part.
     buffer: BytesMut,
     /// Bytes of the next block.
     block: usize,
@@ -81,7 +80,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         self.decoder.decode(&mut self.buffer)
     }
 
-    /// Nothing is read for a while: the other streams of the connection must not wait for that.
+    /// Announces a pause in reading, so that the connection's other streams do not wait for this one.
     pub(super) async fn pause(&mut self) {
         // An error shows at the next read.
         let _ = futures::poll!(self.stream.read(&mut []));
@@ -141,8 +140,8 @@ impl<S: AsyncRead + Unpin> Frames<S> {
     }
 }
 
-/// Blocks that were filled, the oldest first, to be filled again when nobody holds frames of them any more: new memory comes in
-/// pages that the kernel clears.
+/// Full blocks, oldest first, for reuse once no frame refers to them. Fresh memory is slower, since the kernel clears
+/// its pages.
 #[derive(Debug, Default)]
 struct FullBlocks(VecDeque<BytesMut>);
 
@@ -155,7 +154,7 @@ impl FullBlocks {
         free.unwrap_or_else(|| BytesMut::with_capacity(BLOCK_BYTES_MAX))
     }
 
-    /// What is left of the block was copied.
+    /// Stores a full block for reuse. Its incomplete tail must have been copied.
     fn keep(&mut self, mut block: BytesMut) {
         block.clear();
         if self.0.len() == FULL_MAX {

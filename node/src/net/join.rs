@@ -1,4 +1,4 @@
-//! Taking up an invitation: the mesh key, and where the mesh is.
+//! Redeeming an invitation for the mesh key and the mesh's addresses.
 
 use std::{fs, io, path::Path};
 
@@ -14,8 +14,8 @@ use crate::{
     platform::files::{make_private_dir, write_private},
 };
 
-/// Takes up an invitation for the node that keeps its identity in `data_dir`: asks the node that invited for
-/// the mesh key, and keeps the key and the addresses there. `false`: it has a key already, and nothing was done.
+/// Redeems an invitation: asks the inviting node for the mesh key, and stores the key and the addresses in `data_dir`.
+/// Returns `false`, and does nothing, if a key is already there.
 ///
 /// # Errors
 /// See [`JoinError`].
@@ -40,7 +40,7 @@ pub async fn join(token: &Token, data_dir: &Path) -> Result<bool, JoinError> {
     Ok(true)
 }
 
-/// Makes the folder, and writes a file there as long as a key.
+/// Creates the folder, and tests that a file of a key's size can be written there.
 fn check_writable(data_dir: &Path) -> io::Result<()> {
     make_private_dir(data_dir)?;
     let probe = data_dir.join("joining");
@@ -49,7 +49,7 @@ fn check_writable(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps where the node that invited is found.
+/// Saves the addresses of the inviting node.
 fn save_bootstraps(data_dir: &Path, inviter: PeerId, addresses: &[Multiaddr]) -> Result<(), KeyFileError> {
     let path = keys::bootstrap_file(data_dir);
     let suffix: Multiaddr = format!("/p2p/{inviter}").parse().expect("a peer id is part of an address");

@@ -1,4 +1,4 @@
-//! Where the mesh keys, the invitations and what came of one are kept on disk.
+//! The files that hold mesh keys, invitations, and the addresses from a redeemed invitation.
 //!
 //! A key file holds one key a line, the one in use first; `#` begins a comment. Other users of the machine must not be
 //! able to read it.
@@ -23,15 +23,15 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub struct KeyStore {
     /// The keys; without a file they last as long as the node.
     pub(crate) keys: Option<PathBuf>,
-    /// The file of the keys instead, if it cannot be replaced.
+    /// The key file, if it is read-only.
     pub(crate) read_only_keys: Option<PathBuf>,
     /// The invitations that wait.
     pub(crate) invites: Option<PathBuf>,
 }
 
 impl KeyStore {
-    /// The keyring as it was kept. A missing file of keys is an open mesh if the file is the node's `own`, and not one
-    /// that a user named.
+    /// Loads the keyring. A missing key file means an open mesh only if it is the node's `own` file rather than one
+    /// that the user named.
     pub(crate) fn load(&self, own: bool) -> Result<Keyring, KeyFileError> {
         let mut keyring = match &self.keys {
             Some(path) => match read(path, own)? {
@@ -52,8 +52,8 @@ impl KeyStore {
         Ok(keyring)
     }
 
-    /// The same, without a file of keys that cannot be replaced, as those of secret volumes and systemd credentials:
-    /// then changes of the keys last as long as the node.
+    /// Treats a key file that cannot be replaced, as in secret volumes and systemd credentials, as read-only. Changes
+    /// of keys then last until the node ends.
     pub(crate) fn writable(mut self) -> Self {
         self.read_only_keys = self.keys.take_if(|path| !can_replace(path));
         self
@@ -86,7 +86,7 @@ pub(crate) fn save_keys(path: &Path, keys: &Keyring) -> Result<(), KeyFileError>
     write_private(path, keys.to_text().as_bytes()).map_err(|error| file_error(path, &error))
 }
 
-/// Where the addresses are that an invitation brought.
+/// The file with the addresses from an invitation.
 pub(crate) fn bootstrap_file(data_dir: &Path) -> PathBuf {
     data_dir.join("bootstrap")
 }
@@ -102,7 +102,7 @@ pub(crate) fn load_bootstraps(data_dir: &Path) -> Result<Vec<String>, KeyFileErr
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-/// What the system said of a file.
+/// Adds `path` to an I/O error.
 pub(crate) fn file_error(path: &Path, error: &io::Error) -> KeyFileError {
     KeyFileError::new(path, error.to_string())
 }

@@ -1,9 +1,8 @@
-//! The tracks of this node as its tasks share them.
+//! This node's tracks, as shared between its tasks.
 //!
-//! A [`Line`] is one epoch of a track: the relay's pure state behind a lock, with two bells, one
-//! for new objects and one for acknowledgements. Whoever publishes, pulls, feeds or subscribes
-//! holds the line and touches it directly; the mesh task never sees an object. A [`SharedTrack`]
-//! is a track over all its epochs, with its local subscribers.
+//! A [`Line`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
+//! for acknowledgements. Publishers, pulls, feeds and subscribers access the line directly; the core task never sees an
+//! object. A [`SharedTrack`] is a track across its epochs, with its local subscribers.
 
 use std::{
     fmt,
@@ -43,7 +42,7 @@ pub(crate) struct Line {
     taken_over: AtomicBool,
     shut: AtomicBool,
     delivered: AtomicBool,
-    /// In tests: what is sent to children is changed.
+    /// In tests: whether the data sent to children is falsified.
     #[cfg(test)]
     pub(crate) lies: AtomicBool,
     /// Rings for local subscribers when there is something new to read.
@@ -52,7 +51,7 @@ pub(crate) struct Line {
     feeders: Mutex<Vec<Arc<dyn Offer>>>,
     /// Rings when readers have consumed something.
     pub(crate) acks: Bell,
-    /// Runs while the publisher waits for those who read.
+    /// Runs while the publisher is blocked by its readers.
     pub(crate) held: Stopwatch,
 }
 
@@ -77,7 +76,7 @@ impl Line {
         lock(&self.track)
     }
 
-    /// Does something to the track, and rings if everyone here and below has consumed more after it.
+    /// Calls `act` on the track, and notifies if that advanced the acknowledged position.
     pub(crate) fn acking<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T {
         let mut track = self.lock();
         let before = track.acked();
@@ -102,7 +101,7 @@ impl Line {
         lock(&self.feeders)
     }
 
-    /// Lets a child be told of what is new, until the result is dropped.
+    /// Registers a child for notices of new objects, until the result is dropped.
     pub(crate) fn offer_to(&self, feeder: Arc<dyn Offer>) -> Offered<'_> {
         self.feeders().push(Arc::clone(&feeder));
         Offered { line: self, feeder }
@@ -120,7 +119,7 @@ impl Line {
         self.acks.ring();
     }
 
-    /// No receiver waits for this publication any more: a node that stops has nothing of it to hand over.
+    /// Records that no receiver waits for this publication any more, so a stopping node need not hand it over.
     pub(crate) fn set_delivered(&self) {
         self.delivered.store(true, Ordering::Relaxed);
     }
@@ -240,7 +239,7 @@ impl SharedTrack {
         self.on_begun(state);
     }
 
-    /// Holds an own publication again that began `age` ago and has ended.
+    /// Restores an ended publication of this node that began `age` ago.
     pub(crate) fn hold_again(&self, now: Instant, line: &Arc<Line>, age: Duration) {
         let end = line.lock().newest();
         let mut state = self.lock();
@@ -255,7 +254,7 @@ impl SharedTrack {
         self.changed.ring();
     }
 
-    /// Whether the origin is gone; told to subscribers.
+    /// Sets whether the origin is gone, and tells the subscribers.
     pub(crate) fn set_origin_lost(&self, lost: bool) {
         let mut state = self.lock();
         if std::mem::replace(&mut state.origin_lost, lost) != lost {
@@ -264,7 +263,7 @@ impl SharedTrack {
         }
     }
 
-    /// Nothing follows for anybody.
+    /// Ends the track for all subscribers.
     pub(crate) fn close(&self, end: End) {
         self.lock().closed.get_or_insert(end);
         self.changed.ring();

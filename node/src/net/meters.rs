@@ -1,5 +1,4 @@
-//! What a node counts while it runs, for its [metrics](crate::api). Everything else that they tell is
-//! looked up when they are read.
+//! The counters behind a node's [metrics](crate::api). All other metrics are computed when they are read.
 
 use std::{
     sync::Arc,
@@ -25,14 +24,14 @@ const CAUSES: [&str; 4] = ["parent_lost", "parent_silent", "parent_gone", "other
 pub(crate) type Label = [(&'static str, &'static str); 1];
 type Message = [(&'static str, &'static str); 2];
 
-/// Counters of one node. Labels take few values, all of them named in this program.
+/// The counters of one node. All label values are constants of this program.
 #[derive(Debug)]
 pub(crate) struct Meters {
     /// When the node started.
     pub(crate) started: SystemTime,
-    /// All below, under their names.
+    /// The registry of the counters below.
     pub(crate) registry: Registry,
-    /// What the host's library counts, under `libp2p_…`.
+    /// The metrics of libp2p, named `libp2p_…`.
     pub(crate) host: Arc<Registry>,
     turns: Histogram,
     gaps: Histogram,
@@ -101,7 +100,7 @@ impl Meters {
         self.bytes.get_or_create(&labels).inc_by(bytes as u64);
     }
 
-    /// Counts bytes that wait to be written, until the answer is dropped.
+    /// Counts `bytes` as queued, until the result is dropped.
     pub(crate) fn queued(&self, bytes: usize) -> Queued {
         let bytes = i64::try_from(bytes).expect("a message is far below 4 GiB");
         self.queue.inc_by(bytes);

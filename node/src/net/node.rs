@@ -44,7 +44,7 @@ pub use super::publisher::Publisher;
 
 /// How long a peer may take to answer a person.
 const ANSWER: Duration = Duration::from_secs(5);
-/// How often it is looked whether a track may be published anew.
+/// The interval between checks of whether a track may be published again.
 const THROUGH_CHECK: Duration = Duration::from_millis(20);
 
 /// A running node. Clones share it; when all are dropped, the node leaves the mesh.
@@ -87,7 +87,7 @@ impl Node {
         answer.await.map_err(|_| NodeError::Shutdown)
     }
 
-    /// What this node says of itself.
+    /// This node's status.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -122,8 +122,8 @@ impl Node {
         self.ask(|reply| Request::Census(subject, reply)).await
     }
 
-    /// Asks peers for a track in which this node has no part, if their rows do not list it: [`Node::tracks`] and the others
-    /// know it a moment later, for a while.
+    /// Asks peers for a track that no row lists and this node does not follow. [`Node::tracks`] and the other views
+    /// show it a moment later, for a while.
     pub(crate) async fn look_for(&self, track: &TrackName) -> Result<(), NodeError> {
         self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
     }
@@ -137,7 +137,7 @@ impl Node {
         self.ask(|reply| Request::Tree(track.clone(), reply)).await?
     }
 
-    /// Who forwards how much of a track: of the whole tree at its origin, else of what is below.
+    /// The amount that each node forwards: for the whole tree at the origin, elsewhere for this node's subtree.
     ///
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
@@ -146,23 +146,23 @@ impl Node {
         self.ask(|reply| Request::Offload(track.clone(), reply)).await?
     }
 
-    /// What the metrics tell of the moment.
+    /// The current values of the gauges in the metrics.
     pub(crate) async fn figures(&self) -> Result<Figures, NodeError> {
         self.ask(Request::Figures).await
     }
 
-    /// What was counted since the start.
+    /// The node's counters.
     pub(crate) fn meters(&self) -> &Meters {
         &self.meters
     }
 
-    /// What happens from now on.
+    /// The node's future events.
     #[must_use]
     pub fn events(&self) -> EventStream {
         self.events_since(Since::Now)
     }
 
-    /// What happened since then, as far as it is kept, and what happens from now on.
+    /// The kept events from `since` on, followed by future events.
     #[must_use]
     pub fn events_since(&self, since: Since) -> EventStream {
         let now = Instant::now();
@@ -171,8 +171,8 @@ impl Node {
         EventStream { past, events, last: None }
     }
 
-    /// Why a track or a peer is as it is: `what` is a track, or a peer by id, part of an id, or label; with
-    /// `track:` or `peer:` before it where it could be both.
+    /// Explains the state of a track or a peer. `what` is a track, or a peer's id, part of an id, or label. Prefix it
+    /// with `track:` or `peer:` if it could be both.
     ///
     /// # Errors
     /// [`NodeError::UnknownName`], [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`],
@@ -182,7 +182,7 @@ impl Node {
         self.ask(|reply| Request::Why(what.to_owned(), reply)).await?
     }
 
-    /// What this node knows of a peer, by id, part of an id, or label.
+    /// The details of a peer, given by id, part of an id, or label.
     ///
     /// # Errors
     /// [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`], [`NodeError::Shutdown`].
@@ -224,9 +224,8 @@ impl Node {
         self.ask(Request::Repairs).await
     }
 
-    /// Starts publishing a track from object id 0 of a new epoch. If this node's former publication of the track has only
-    /// just ended, those that waited for it get it first; and a peer that may publish the track without listing it is asked.
-    /// For both this call waits 2 s at most.
+    /// Starts publishing a track from object id 0 of a new epoch. The call waits up to 2 s: for this node's previous
+    /// publication to reach its subscribers, and for the answer of any peer that may already publish the track.
     ///
     /// # Errors
     /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],
@@ -268,7 +267,7 @@ impl Node {
         self.library.is_used().then(|| self.library.clone())
     }
 
-    /// Shares a folder from now on, if it is the first one, too.
+    /// Shares a folder from now on, and starts the library if this is the first folder.
     ///
     /// # Errors
     /// [`LibraryError::BadRoot`], [`LibraryError::Unavailable`].
@@ -277,7 +276,7 @@ impl Node {
         Ok(self.library.clone())
     }
 
-    /// Who is admitted to the mesh by this node.
+    /// This node's keys and invitations.
     #[must_use]
     pub const fn admission(&self) -> &Admission {
         &self.admission
@@ -303,7 +302,7 @@ impl Node {
         timeout(OPEN_TIMEOUT, asked).await.ok().and_then(Result::ok).unwrap_or(Err(OpenError::NotConnected))
     }
 
-    /// Returns when the node has left the mesh, whoever asked it to. Cancel-safe.
+    /// Waits until the node has left the mesh, for whatever reason. Cancel-safe.
     pub async fn closed(&self) {
         self.requests.closed().await;
     }
@@ -314,7 +313,7 @@ impl Node {
         let _ = self.ask(Request::Shutdown).await;
     }
 
-    /// The same, and says whether everything was handed over; also if the node has left before.
+    /// As [`Node::shutdown`], and reports whether everything was handed over, even if the node had already left.
     ///
     /// # Errors
     /// [`NodeError::NotHandedOver`]. The node has left all the same.
@@ -346,18 +345,17 @@ impl Peer {
     /// warning is logged if this is another. The other end opens the same id, or takes the stream from
     /// [`Node::accept_stream`]; what is sent before that waits there.
     ///
-    /// Connects if need be. While the id's former life is still being closed, waits for that; at most 10 s
-    /// in all.
+    /// Connects if need be. Waits if a previous stream with this id is still closing. Takes at most 10 s in all.
     ///
     /// # Errors
-    /// [`OpenError::TooMany`]; [`OpenError::NotConnected`] if the peer is unknown, cannot be reached, or is this
-    /// node itself; [`OpenError::Closing`] if the former life does not end.
+    /// [`OpenError::TooMany`]; [`OpenError::NotConnected`] if the peer is unknown, cannot be reached, or is
+    /// this node itself; [`OpenError::Closing`] if the previous stream does not close.
     pub async fn open_stream(&self, id: StreamId, config: StreamConfig) -> Result<StreamHandle, OpenError> {
         self.node.session(self.id).await?.open(id, config).await
     }
 }
 
-/// What happens on a node.
+/// A stream of a node's events.
 #[derive(Debug)]
 pub struct EventStream {
     past: VecDeque<EventView>,

@@ -20,7 +20,7 @@ pub(crate) struct SharedPace(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     pace: Mutex<Pace>,
-    /// Bytes of packages since they were last taken.
+    /// Package bytes sent since the last [`SharedPace::take_sent`].
     packages: AtomicU64,
 }
 
@@ -29,7 +29,7 @@ impl SharedPace {
         Self(Arc::new(Shared { pace: Mutex::new(Pace::new(now)), packages: AtomicU64::new(0) }))
     }
 
-    /// Objects of a live track went on their way after so long.
+    /// Records that a batch of a live track `waited` before it was written.
     pub(crate) fn note_live(&self, waited: Duration) {
         lock(&self.0.pace).handle_live(Instant::now(), waited);
     }
@@ -53,7 +53,7 @@ impl SharedPace {
         lock(&self.0.pace).burst_bytes().map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES))
     }
 
-    /// Bytes of packages that went since this was last asked.
+    /// The package bytes sent since the last call.
     pub(crate) fn take_sent(&self) -> u64 {
         self.0.packages.swap(0, Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! Whether large packets reach a peer. Where a network between two machines carries smaller ones than they send, and does
-//! not say so, connections come about and then stand still: greetings arrive, objects do not.
+//! Detecting a path MTU black hole. If a network silently drops large packets, connections are established and then
+//! stall: greetings arrive, objects do not.
 //!
-//! A QUIC endpoint answers whoever speaks a version that it does not know, however large the packet is. So one is sent in
-//! each size; nothing is opened by it.
+//! A QUIC endpoint answers any packet with an unknown version, whatever its size. So one such packet is sent in each
+//! size. No connection is opened.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -16,18 +16,18 @@ const JUMBO: usize = 9_000 - 28;
 const TRIES: u32 = 3;
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// What reaches a peer.
+/// The result of probing the path to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Path {
-    /// Everything that this machine sends.
+    /// Packets of all sizes arrive.
     Wide,
-    /// Small packets alone: of this many bytes none does.
+    /// Only small packets arrive. Packets of this many bytes are lost.
     Narrow(usize),
     /// Nobody answers at that address.
     Unknown,
 }
 
-/// Finds out what reaches the QUIC endpoint at an address. `jumbo`: this machine sends packets of 9,000 bytes.
+/// Probes the path to the QUIC endpoint at `to`. `jumbo` means that this machine sends packets of 9,000 bytes.
 pub(super) async fn probe(to: SocketAddr, jumbo: bool) -> Path {
     if !answers(to, SMALL).await {
         return Path::Unknown;
@@ -85,7 +85,7 @@ pub(super) fn endpoint(address: &str) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// A path that carries packets up to this size to somebody who answers.
+    /// A responder behind a path that carries packets of up to `largest` bytes.
     async fn path(largest: usize) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port is free");
         let address = socket.local_addr().expect("it is bound");

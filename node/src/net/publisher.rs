@@ -22,7 +22,7 @@ use crate::{
     views::delivery::Delivery,
 };
 
-/// A publisher that waits looks again after this time.
+/// The interval at which a blocked publisher checks again.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// How long [`Publisher::deliver`] waits while no receiver makes progress: as long as a reliable track waits for a subscriber.
 pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
@@ -49,13 +49,13 @@ pub struct Publisher {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum How {
     Complete,
-    /// Its source may come back.
+    /// The source has stopped and may come back.
     Paused,
-    /// More was to come.
+    /// The publication ended before it was complete.
     Interrupted,
 }
 
-/// While it lives, the publisher may be waiting.
+/// A guard for the time during which the publisher may be blocked.
 struct Held<'a>(&'a Line);
 
 impl Drop for Held<'_> {
@@ -103,9 +103,10 @@ impl Publisher {
         self.send_marked(payload, Mark::Plain).await
     }
 
-    /// The same, and says what the object is to a reader who comes late. On a track with start points that reader begins with
-    /// the newest of them, and gets the header before it: one or several objects together, up to
-    /// [`HEADER_BYTES_MAX`](crate::relay::marks::HEADER_BYTES_MAX). On one without any object is as good as another.
+    /// As [`Publisher::send`], with a `mark` for late readers. On a track with start points, a late reader gets the
+    /// header, then begins at the newest start point. The header is one or more objects of up to
+    /// [`HEADER_BYTES_MAX`](crate::relay::marks::HEADER_BYTES_MAX) in total. Without start points, a reader can begin
+    /// at any object.
     ///
     /// # Errors
     /// As [`Publisher::send`].

@@ -30,13 +30,13 @@ use crate::relay::{
     seal::Scope,
 };
 
-/// How long a parent that sends nothing may keep back the seal of what it has sent, and how much longer a level below.
-/// So the first to give up is the one whose parent is at fault; those below it are told in time that what they have is
-/// void. It need not be a lie: a packet may be lost again and again.
+/// How long a silent parent may withhold the seal of the objects it has sent, and the extra time for each level of
+/// depth. So the child of the faulty node gives up first, and tells those below it in time. The cause may be a lie, or
+/// repeated packet loss.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
 const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
 
-/// What a pulling child tells the node.
+/// The callbacks of a pull task.
 pub(crate) trait PullEvents {
     /// The parent serves: the stream works.
     async fn opened(&mut self, begin: Begin);
@@ -44,7 +44,7 @@ pub(crate) trait PullEvents {
     fn gap(&mut self, from: u64, to: u64);
 }
 
-/// What is pulled, and what it is verified with.
+/// The publication to pull, and the key that verifies it.
 pub(crate) struct Wanted {
     pub(crate) ticket: u64,
     pub(crate) scope: Scope,
@@ -54,15 +54,15 @@ pub(crate) struct Wanted {
     pub(crate) keys: Arc<dyn Keys>,
 }
 
-/// What reaches a pull from the rest of the node.
+/// The channels from the rest of the node to a pull task.
 pub(crate) struct Inputs {
     /// See [`pull`].
     pub(crate) leave: oneshot::Receiver<Option<u64>>,
     pub(crate) answers: Answers,
 }
 
-/// Pulls a track from a parent until the stream breaks. Cancel by dropping, or `leave` the parent as soon as it need not
-/// keep anything for those here and below: when they have consumed what is below this object, by default what there is.
+/// Pulls a track from a parent until the stream breaks. Cancel by dropping, or send `leave`: the pull then ends once
+/// this node and its subtree have consumed all objects below the given id, by default all that have arrived.
 pub(crate) async fn pull(
     shared: Arc<SharedTrack>,
     config: TrackConfig,
@@ -144,8 +144,8 @@ async fn read_frames<S: AsyncRead + Unpin>(
     }
 }
 
-/// A stream whose end, however it comes, takes back what it brought and nobody has sealed: those below would wait for
-/// the seals, and hold this node to be one that keeps them back.
+/// A guard that withdraws the unsealed objects of a stream when it ends. Otherwise the children would wait for their
+/// seals, and blame this node for withholding them.
 struct Source<'a> {
     line: &'a Line,
     pull: Pull,
@@ -160,9 +160,9 @@ impl Drop for Source<'_> {
     }
 }
 
-/// Takes a frame and, under one lock, all that have come with it, up to the next seal, since verifying that takes no lock,
-/// or the next gap, which may not be believed. Nobody is told before that: who passes on the objects passes on their seal as
-/// well, if it is there.
+/// Applies a frame, and under the same lock all that arrived with it. Stops at a seal, which is verified without the
+/// lock, or at a gap, which must be checked. Children are notified only afterwards, so that objects are forwarded
+/// together with their seal.
 fn take_frames<S: AsyncRead + Unpin>(
     line: &Line,
     pull: &mut Pull,
@@ -190,7 +190,7 @@ fn take_frames<S: AsyncRead + Unpin>(
     })
 }
 
-/// Tells the parent what everyone here and below has consumed, how many lenders there are, and last that nothing is owed any more.
+/// Sends the parent this subtree's acknowledgements and the number of lenders, and finally the farewell.
 async fn write_acks(
     line: &Line,
     mut stream: impl AsyncWrite + Unpin,

@@ -1,4 +1,4 @@
-//! Sealing what this node publishes: at once where little comes, by a task of its own where much does.
+//! Sealing this node's publications: inline at low rates, in a task of its own at high rates.
 
 use std::{
     sync::{
@@ -19,7 +19,7 @@ pub(crate) struct Sealer {
     line: Arc<Line>,
     scope: Scope,
     keys: Arc<dyn Keys>,
-    /// Held while a group is sealed: one after the other.
+    /// The schedule of seals. Its lock keeps groups from being sealed concurrently.
     pace: Mutex<Pace>,
     closed: AtomicBool,
     /// Whether the track ends as one that was interrupted.
@@ -43,21 +43,21 @@ impl Sealer {
         sealer
     }
 
-    /// Something was published: seals it if that is due.
+    /// Notes a published object, and seals the group if that is due.
     pub(crate) fn published(&self, now: Instant) {
         if self.seal_due(now).is_some() {
             self.published.ring();
         }
     }
 
-    /// Nothing more is published: seals the rest, and the end if the track has come to it, or if its publisher was interrupted.
+    /// Seals the remaining objects, and the end of the track if it was finished or interrupted.
     pub(crate) fn close(&self, interrupted: bool) {
         self.interrupted.store(interrupted, Ordering::Relaxed);
         self.closed.store(true, Ordering::Release);
         self.published.ring();
     }
 
-    /// Seals what is due. Returns when the rest will be.
+    /// Seals the objects that are due. Returns the time at which the rest is due.
     fn seal_due(&self, now: Instant) -> Option<Instant> {
         let mut pace = match self.pace.try_lock() {
             Ok(pace) => pace,

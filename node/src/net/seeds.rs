@@ -48,7 +48,7 @@ pub(crate) struct Members {
     pub(crate) addresses: BTreeSet<String>,
 }
 
-/// Who answered at a seed.
+/// The kind of node that answered at a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answer {
     /// A node that belongs to this mesh, and is no member yet.
@@ -76,7 +76,7 @@ impl Rounds {
         Self { seeds: BTreeMap::new(), pause: FIRST_PAUSE }
     }
 
-    /// Begins a round: the seeds that no member accounts for, those first that were asked longest ago.
+    /// Begins a round. Returns the seeds that match no member, least recently asked first.
     fn choose(&mut self, now: Instant, mut resolved: Vec<Multiaddr>, members: &Members) -> Vec<Multiaddr> {
         self.seeds.retain(|_, seed| now < seed.resolved + SEED_LIFE);
         resolved.sort();

@@ -21,14 +21,14 @@ use crate::relay::{
     track::{Assembler, Read, ReaderId},
 };
 
-/// When no more of a reliable track is taken from the ring in one go, by number and bytes; a run is taken whole. A live
-/// track's objects are taken one by one, since a subscriber that falls behind is to skip them.
+/// The most objects and bytes of a reliable track taken from the ring at once; a run is never split. Objects of a live
+/// track are taken one by one, so that a slow subscriber can skip.
 const AHEAD_OBJECTS: usize = 64;
 const AHEAD_BYTES: usize = 64 * 1024;
-/// What was consumed of them is acknowledged when all are, or after this time.
+/// Prefetched objects are acknowledged when all are consumed, or after this time.
 const ACK_AFTER: Duration = Duration::from_millis(1);
 
-/// How long the source of a live stream may be gone that has stopped: for as long as a camera takes to start again.
+/// How long to wait for a paused live source: about the time that a camera takes to restart.
 const PAUSED_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Receives the objects of a track. Dropping it unsubscribes.
@@ -39,19 +39,19 @@ pub struct Subscriber {
     /// Whether an epoch was read before.
     started: bool,
     told_lost: bool,
-    /// Keeps the time, wherever the subscriber is asked from.
+    /// The node's runtime, which provides timers even if the subscriber is polled elsewhere.
     runtime: Handle,
-    /// When what is read has ended, if its source does not come back until then.
+    /// The deadline for a paused source to come back.
     gives_up: Option<tokio::time::Instant>,
     current: Option<(Arc<Line>, ReaderId)>,
     assembler: Assembler,
-    /// Taken from the ring, to be handed out. All of it is of the current line.
+    /// Objects prefetched from the ring of the current line.
     ahead: VecDeque<Item>,
     /// The object handed out last is consumed when the next item is asked for.
     handed_out: Option<u64>,
     /// Consumed below this id, and not acknowledged yet.
     consumed: Option<u64>,
-    /// When something was last acknowledged before all that was taken was consumed.
+    /// The time of the last acknowledgement of a partly consumed prefetch.
     told: Instant,
     ended: Option<End>,
 }
@@ -64,7 +64,7 @@ struct Place {
 }
 
 impl Subscriber {
-    /// To be called in a task of the node.
+    /// Creates a subscriber. Must be called within the node's runtime.
     pub(crate) fn new(shared: Arc<SharedTrack>, place: PlaceId, ledger: &Arc<Ledger>) -> Self {
         Self {
             account: ledger.open(Arc::clone(&shared), place),
@@ -83,7 +83,7 @@ impl Subscriber {
         }
     }
 
-    /// What it reads from, and others are fed from.
+    /// The line that this subscriber reads.
     #[cfg(test)]
     pub(crate) fn line(&self) -> Option<Arc<Line>> {
         self.place.shared.line()
@@ -168,7 +168,7 @@ impl Subscriber {
         }
     }
 
-    /// Ends when the source of what is read has been gone for too long.
+    /// Waits until a paused source has been gone for too long.
     async fn patience(&self) {
         let Some(gives_up) = self.gives_up else { return pending().await };
         let sleep = {
@@ -208,7 +208,7 @@ impl Subscriber {
         Some(item)
     }
 
-    /// What can be said without waiting.
+    /// The next item, if one is available without waiting.
     fn step(&mut self) -> Option<Item> {
         if self.current.is_none()
             && let Some(item) = self.next_line()
@@ -233,7 +233,7 @@ impl Subscriber {
         }
     }
 
-    /// Acknowledges what was consumed and reads some of what there is. If there is nothing, says why.
+    /// Acknowledges the consumed objects and prefetches more. If there are none, returns the reason.
     fn read(&mut self) -> Option<Read> {
         let Some((line, reader)) = &self.current else {
             return Some(Read::Wait);
@@ -273,17 +273,17 @@ impl Subscriber {
         Item::End(end)
     }
 
-    /// Whether the publisher of what is read was interrupted: another may go on with the track.
+    /// Whether the current publication was interrupted, so that another may continue the track.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_interrupted())
     }
 
-    /// Whether the source of what is read has stopped and may come back.
+    /// Whether the current publication's source has paused and may come back.
     pub(crate) fn is_paused(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_paused())
     }
 
-    /// Whether to wait for the source of what was read to its end.
+    /// Whether to wait for the source after the current publication was read to its end.
     fn may_come_back(&mut self) -> bool {
         let now = tokio::time::Instant::now();
         self.is_paused() && now < *self.gives_up.get_or_insert(now + PAUSED_PATIENCE)
@@ -301,7 +301,7 @@ impl Subscriber {
         }
     }
 
-    /// Goes to the next epoch, if there is one. Says so unless it is the first.
+    /// Moves to the next epoch, if any. Returns an item that announces it, except for the first epoch.
     fn next_line(&mut self) -> Option<Item> {
         let (line, reader) = self.place.shared.lock().epochs.current(self.place.id).cloned()?;
         // The track goes on. That its origin is lost again is said again.
@@ -315,8 +315,8 @@ impl Subscriber {
         (!first).then_some(Item::Epoch { epoch })
     }
 
-    /// Whether the origin went or came back, or nothing will come any more. `stopped`: everything was read of a publication
-    /// that was interrupted; that it was is known before its last objects are here.
+    /// An item if the origin was lost or came back, or if the track has closed. `stopped` means that an interrupted
+    /// publication was read to its end; the interruption itself is known earlier.
     fn status_change(&mut self, stopped: bool) -> Option<Item> {
         let (lost, closed) = {
             let state = self.place.shared.lock();

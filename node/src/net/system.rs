@@ -19,7 +19,7 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Locks a mutex, also after a thread that held it has panicked: what it guards is valid between any two statements.
+/// Locks a mutex, ignoring poisoning: the guarded data is valid between any two statements.
 pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -11,8 +11,8 @@ use crate::relay::{Integrity, Mode, Terms};
 /// The first object of a subscription. A publication that begins after the subscription is always delivered whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Start {
-    /// With the next object; of a track that one cannot begin anywhere, as a video, with its header and the newest start point.
-    /// If the track has ended, with the next publication.
+    /// The next object. On a track with start points, such as video: the header, then the newest start point. If the
+    /// track has ended: the next publication.
     #[default]
     Latest,
     /// With the newest object, or the header and the newest start point, however long ago that was sent.
@@ -72,8 +72,8 @@ pub enum Item {
         /// The new publishing epoch.
         epoch: u64,
     },
-    /// The publisher was interrupted, its node is gone or its source has stopped and may come back (`true`), or the track goes on
-    /// (`false`); the subscription goes on waiting. For a source that has stopped it waits a minute; then the track has ended.
+    /// `true`: the publisher was interrupted, its node is gone, or its source has paused. `false`: the track continues.
+    /// The subscription keeps waiting; for a paused source it waits a minute, and then the track ends.
     OriginLost(bool),
     /// Nothing follows.
     End(End),
@@ -82,7 +82,7 @@ pub enum Item {
 /// Why a subscription ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The publisher ended the track, and everything from the subscription's start on was delivered. One that was interrupted has not ended it.
+    /// The publisher ended the track normally, and everything from the subscription's start on was delivered.
     Complete,
     /// This subscriber held up a reliable track for too long and was cut off.
     TooSlow,

@@ -16,13 +16,13 @@ use super::system::lock;
 /// Nodes of this process.
 static NODES: AtomicUsize = AtomicUsize::new(0);
 
-/// Hashes of what was verified, each at its place; a later one takes the place of an earlier.
+/// A direct-mapped cache of the hashes of verified signatures.
 static VERIFIED: Mutex<Vec<[u8; 32]>> = Mutex::new(Vec::new());
 
-/// Places, of 32 bytes each.
+/// The number of cache entries, of 32 bytes each.
 const PLACES: usize = 1 << 14;
 
-/// The keys of a node, which shares with the other nodes of its process what it has verified.
+/// A node's keys, with a verification cache shared by all nodes of the process.
 #[derive(Debug)]
 pub(super) struct SharedKeys(Ed25519Keys);
 

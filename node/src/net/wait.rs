@@ -22,11 +22,11 @@ const LOOK: Duration = Duration::from_millis(50);
 pub enum Condition {
     /// The node listens.
     Ready,
-    /// So many other live peers are known.
+    /// At least this many other live peers are known.
     Peers(usize),
-    /// A live peer publishes the track and this node, if it follows it, is fed.
+    /// A live peer publishes the track. If this node follows the track, it also has a parent.
     Track(TrackName),
-    /// So many nodes have a subscriber that waits for the track.
+    /// At least this many nodes have a subscriber that waits for the track.
     Receivers(TrackName, usize),
 }
 
@@ -81,7 +81,7 @@ impl Node {
         Ok(self.status().await?.addresses)
     }
 
-    /// What the condition lacks, for people.
+    /// A description of the unmet part of `condition`.
     pub(crate) async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
         Ok(match condition {
             Condition::Ready => {

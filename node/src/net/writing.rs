@@ -1,4 +1,4 @@
-//! Batches on their way to a peer.
+//! Writing batches of frames to a peer.
 
 use std::{
     collections::VecDeque,
@@ -20,8 +20,7 @@ use crate::streams::Batch;
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
 /// Parts given to one write.
 const SLICES: usize = 256;
-/// A peer reads whatever comes, so a stream that takes not a byte for this long is broken, even if the
-/// link beside it lives.
+/// A stream that accepts no byte for this long is broken, even if the link is alive: a healthy peer always reads.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a batch could not be written.
@@ -32,7 +31,7 @@ pub(crate) enum WriteError {
     Closed,
 }
 
-/// What is still to be written of a batch.
+/// The unwritten rest of a batch.
 #[derive(Debug, Default)]
 pub(super) struct Parts(VecDeque<Bytes>);
 
@@ -41,7 +40,7 @@ impl Parts {
         self.0.is_empty()
     }
 
-    /// Takes what is in a batch.
+    /// Moves the contents of `batch` here.
     pub(super) fn add(&mut self, batch: &mut Batch) {
         self.0.extend(batch.take());
     }
@@ -82,7 +81,7 @@ pub(super) async fn write_batch(stream: &mut (impl AsyncWrite + Unpin), batch: &
     unless_stalled(stream.flush().map_err(WriteError::Io)).await
 }
 
-/// A step that a peer which reads on lets happen soon.
+/// Runs a write `step`, and fails if it stalls for [`STALL_TIMEOUT`].
 pub(super) async fn unless_stalled<T>(step: impl Future<Output = Result<T, WriteError>>) -> Result<T, WriteError> {
     timeout(STALL_TIMEOUT, step).await.map_err(|_| WriteError::TimedOut)?
 }

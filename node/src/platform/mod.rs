@@ -49,7 +49,7 @@ pub enum SocketError {
     Io {
         /// The path at fault.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -65,11 +65,11 @@ pub fn check_length(path: &Path) -> Result<(), SocketError> {
     Ok(())
 }
 
-/// What asks the program to do something.
+/// A signal to the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {
-    /// To end: Ctrl-C, or whoever supervises it.
+    /// A request to end, from Ctrl-C or a supervisor.
     End,
-    /// The terminal is gone; without one, the settings are to be read again.
+    /// The terminal was closed. Without a terminal: a request to reload the settings.
     Hangup,
 }

@@ -1,4 +1,4 @@
-//! Takes streams over TCP and publishes them.
+//! The RTMP server: accepts encoders over TCP and publishes their streams.
 
 use std::{
     io,
@@ -30,16 +30,16 @@ use crate::{
 const SESSIONS_MAX: usize = 16;
 /// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-/// An encoder may send so much a second, in bytes, and so much more at the beginning.
+/// An encoder's rate limit in bytes per second, and its initial burst.
 const BYTES_PER_S: f64 = 25e6;
 const BURST_BYTES: f64 = 25e6;
-/// Who says nothing for so long is gone, and its track is free again. So long one may take to say what it publishes.
+/// The timeout for a silent encoder, after which its track is free again. Also the time allowed for sending `publish`.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time to read why a stream was refused.
+/// The time allowed for the encoder to read a refusal.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Time until somebody is told that its key is wrong.
+/// The delay before a wrong key is rejected.
 const GUESS: Duration = Duration::from_secs(1);
 /// Largest object of a pushed track, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
@@ -50,7 +50,7 @@ const OBJECT_BYTES: usize = 64 * 1024;
 pub struct RtmpListenError {
     /// The address as given.
     pub address: SocketAddr,
-    /// What the system said.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
@@ -88,7 +88,7 @@ impl From<NodeError> for Broken {
 }
 
 impl Rtmp {
-    /// Listens. Who pushes from another machine needs the key; without one only this machine may push.
+    /// Listens on `address`. Encoders on other machines need `key`; without a key only this machine may push.
     ///
     /// # Errors
     /// [`RtmpListenError`].
@@ -102,7 +102,7 @@ impl Rtmp {
         Ok(Self { listener, address, key: key.map(|key| blake3::hash(key.as_bytes())) })
     }
 
-    /// Where it is.
+    /// The address that the server listens on.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -149,7 +149,8 @@ struct Encoder {
     key: Option<blake3::Hash>,
     session: Session,
     publication: Option<Publication>,
-    /// Whether it has ended a stream. The connection is its own to close then: some encoders take anything else for an error.
+    /// Whether the encoder has ended its stream. It must then close the connection itself, or some encoders report an
+    /// error.
     has_said_goodbye: bool,
 }
 
@@ -267,25 +268,25 @@ impl Encoder {
     }
 }
 
-/// The track and the key that an encoder names: `live/cam/1?key=secret`. The first part of the path is for those who must
-/// have one.
+/// Splits a path such as `live/cam/1?key=secret` into track and key. The first segment is ignored, since encoders
+/// require an application name.
 fn wanted(path: &str) -> (&str, Option<&str>) {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let track = path.split_once('/').map_or(path, |(_, track)| track);
     (track.trim_matches('/'), query.split('&').find_map(|pair| pair.strip_prefix("key=")))
 }
 
-/// Whether somebody may push from this address with this key. Hashes are compared, which takes the same time for all keys.
+/// Whether an encoder at `from` may push with `key`. Keys are compared by hash, in constant time.
 fn may_push(from: IpAddr, known: Option<blake3::Hash>, key: Option<&str>) -> bool {
     from.is_loopback() || known.zip(key).is_some_and(|(known, key)| blake3::hash(key.as_bytes()) == known)
 }
 
-/// A stream on its way into a track.
+/// A pushed stream and its track.
 struct Publication {
     track: TrackName,
     publisher: Publisher,
     pushed: Pushed,
-    /// How many names of what is left out are in the log.
+    /// The number of left-out streams already logged.
     logged: usize,
     cutter: Cutter,
 }
@@ -295,7 +296,7 @@ impl Publication {
         Self { track, publisher, pushed: Pushed::default(), logged: 0, cutter: Cutter::new(OBJECT_BYTES) }
     }
 
-    /// Publishes what has come.
+    /// Publishes the pending output.
     async fn forward(&mut self) -> Result<(), NodeError> {
         for name in &self.pushed.left_out()[self.logged..] {
             tracing::warn!(track = %self.track, "left out of a pushed stream: {name}");

@@ -1,4 +1,4 @@
-//! Where a camera is, and who may see it.
+//! A camera's address and credentials.
 
 use std::fmt;
 
@@ -9,15 +9,15 @@ use crate::text::percent_decode;
 /// The port where the address names none.
 const PORT: u16 = 554;
 
-/// An address as `rtsp://user:password@camera/path`. It is shown without what is secret: user, password, and the path, in
-/// which some cameras expect them.
+/// An address such as `rtsp://user:password@camera/path`. It is displayed without user, password and path, since some
+/// cameras take credentials in the path.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RtspAddress {
     url: Box<Url>,
     login: Option<Box<(String, String)>>,
 }
 
-/// Why a text is no address of a camera. It does not repeat the text.
+/// The error for an invalid camera address. It does not quote the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is no address of a camera: behind rtsp come HOST/PATH or USER:PASSWORD@HOST/PATH, in a password %40 for @, %2F for / and \

@@ -62,7 +62,7 @@ impl Connection {
         login.map(|login| self.login = Some(login)).is_ok()
     }
 
-    /// Queues a request. Each line of `headers` has its end.
+    /// Queues a request. Each line of `headers` must end with CRLF.
     pub(super) fn queue(&mut self, method: &str, url: &str, headers: &str) {
         self.sequence = self.sequence.wrapping_add(1);
         let login = self.login.as_mut().zip(self.address.login()).and_then(|(login, (username, password))| {
@@ -85,7 +85,7 @@ impl Connection {
         self.outgoing.extend(request.bytes());
     }
 
-    /// Writes the queued requests as far as that takes no waiting.
+    /// Writes as much of the queued requests as possible without blocking.
     pub(super) fn try_write(&self) {
         let _ = self.stream.try_write(&self.outgoing);
     }

@@ -1,7 +1,7 @@
-//! Cameras that are asked by RTSP for what they see.
+//! The RTSP client for cameras.
 //!
-//! The packets come over the connection of RTSP itself, which passes every firewall that the camera is reached through,
-//! and by UDP from a camera that refuses that. They become MPEG-TS.
+//! Packets are interleaved in the RTSP connection, which passes any firewall that RTSP passes. UDP is used if the
+//! camera refuses that. The packets are converted to MPEG-TS.
 
 mod address;
 mod connection;
@@ -21,13 +21,13 @@ use self::{connection::Connection, ports::Ports};
 
 pub use address::{InvalidRtspAddress, RtspAddress};
 
-/// Time for a connection. A camera that is switched on again is found soon only if attempts that are in vain end soon.
+/// The connect timeout. It is short, so that a camera that is switched on again is found soon.
 const CONNECT: Duration = Duration::from_millis(1500);
-/// Time for a camera to say what it has and to begin.
+/// The timeout from connecting until the camera plays.
 const BEGIN: Duration = Duration::from_secs(10);
-/// A camera that sends no video or sound for so long is gone, whatever else it sends.
+/// A camera that sends no video or audio for this long is gone, even if it sends other messages.
 const SILENCE: Duration = Duration::from_secs(5);
-/// A session ends after so many seconds without a request, unless the camera names fewer (RFC 2326, 12.37).
+/// The session timeout in seconds, unless the camera names a shorter one (RFC 2326, 12.37).
 const SESSION_S: u64 = 60;
 /// Most packets that are kept from before the answer to `PLAY`.
 const EARLY_MAX: usize = 256;
@@ -39,22 +39,22 @@ pub enum RtspError {
     /// No connection came about.
     #[error("{0} cannot be reached: {1}")]
     Unreachable(RtspAddress, io::Error),
-    /// It wants a login, or another one.
+    /// The camera requires a login, or rejected the given one.
     #[error("{0} wants another user or password")]
     Denied(RtspAddress),
-    /// It knows no such path.
+    /// The camera has no such path.
     #[error("{0} has no stream at this path")]
     NotFound(RtspAddress),
-    /// Nothing of what it has can be carried.
+    /// None of the camera's codecs is supported.
     #[error("{0} has {1}, which cannot be carried: H.264, H.265, AAC and Opus can")]
     Codecs(RtspAddress, String),
-    /// It said something else than was expected.
+    /// The camera sent an unexpected response.
     #[error("{0} does not answer as it should: {1}")]
     Protocol(RtspAddress, String),
-    /// It said nothing for too long.
+    /// The camera was silent for too long.
     #[error("{0} has fallen silent")]
     Silent(RtspAddress),
-    /// It closed the connection.
+    /// The camera closed the connection.
     #[error("{0} has ended the stream")]
     Ended(RtspAddress),
 }
@@ -172,7 +172,7 @@ impl Camera {
         Ok(())
     }
 
-    /// What the camera has beside what is taken, by the names of codecs. Lost packets are named here too, once they occur.
+    /// The codecs of the camera's streams that are left out. Packet loss is also named here, once it occurs.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         &self.left_out
@@ -232,7 +232,7 @@ impl Camera {
 }
 
 impl Drop for Camera {
-    /// A camera that sends by UDP would go on until its session expires.
+    /// Ends the session. A camera that sends by UDP would otherwise continue until the session expires.
     fn drop(&mut self) {
         self.connection.queue("TEARDOWN", &self.url, "");
         self.connection.try_write();

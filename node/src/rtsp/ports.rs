@@ -31,7 +31,7 @@ impl Ports {
         self.sockets.is_empty()
     }
 
-    /// Opens an even port and the one behind it (RFC 3550, 11). Gives the even one.
+    /// Opens an even port and the next one (RFC 3550, 11). Returns the even port.
     pub(super) async fn open_pair(&mut self, local: IpAddr) -> io::Result<u16> {
         for _ in 0..ATTEMPTS {
             let one = UdpSocket::bind((local, 0)).await?;

@@ -1,4 +1,4 @@
-//! Folders as people have them.
+//! Tests with folders as users really have them.
 
 use std::{
     fs,

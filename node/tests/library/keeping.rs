@@ -1,4 +1,4 @@
-//! A fetched package stays what was fetched, and users' files stay theirs.
+//! Tests that fetched packages keep their ids, and that users' files survive.
 
 use std::{fs, path::Path};
 

@@ -15,7 +15,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(180);
 
 pub(crate) struct Shared {
@@ -47,7 +47,7 @@ impl Mortal {
         Self { shared: Shared { node, folder: folder.to_owned() }, runtime }
     }
 
-    /// Nothing of it runs any more; nobody is told.
+    /// Kills the node without telling its peers.
     pub(crate) async fn kill(self) {
         let killed = tokio::task::spawn_blocking(move || self.runtime.shutdown_timeout(LIMIT));
         killed.await.expect("no panic");
@@ -68,7 +68,7 @@ impl Shared {
         Self { node, folder: folder.to_owned() }
     }
 
-    /// Waits until a job has fetched so much.
+    /// Waits until `job` has fetched `bytes`.
     pub(crate) async fn fetched(&self, job: &JobView, bytes: u64) -> JobView {
         until("enough is fetched", async || {
             let view = self.library().job(job.id).await.expect("it is known");
@@ -85,7 +85,7 @@ impl Shared {
         self.node.library().expect("it shares a folder")
     }
 
-    /// Waits until a version of a title is known that so many others have.
+    /// Waits until `peers` other nodes are known to have this version of a title.
     pub(crate) async fn sees(&self, name: &str, version: &str, peers: usize) -> VersionView {
         until(&format!("{peers} peers have {name} {version}"), async || {
             let view = self.library().view().await.expect("it runs");

@@ -13,7 +13,7 @@ async fn taker(folder: &Path, bootstrap: &Shared) -> Shared {
     Shared { node: builder.start().await.expect("it starts"), folder: folder.to_owned() }
 }
 
-/// Waits until the source knows that so many others share folders.
+/// Waits until `source` knows the nodes that share the packages `names`.
 async fn knows_sharers(source: &Shared, names: usize) {
     until("the others are known", async || {
         let view = source.library().view().await.expect("it runs");
@@ -32,7 +32,7 @@ fn own_folders<const N: usize>() -> [TempDir; N] {
     folders
 }
 
-/// Waits until a job shows so many targets in a state that begins like this.
+/// Waits until `count` targets of `job` have a state that begins with `state`.
 async fn targets_are(source: &Shared, job: &JobView, state: &str, count: usize) -> JobView {
     until(&format!("{count} targets are {state}"), async || {
         let view = source.library().job(job.id).await.expect("it is known");

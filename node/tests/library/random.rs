@@ -29,7 +29,7 @@ struct Evening {
     /// Ids and file contents of all versions that the author has shared.
     shared_ids: BTreeSet<String>,
     shared: BTreeSet<String>,
-    /// By node: all that its user ever wrote, and what of it the user has not deleted.
+    /// For each node: every file that its user wrote, and those that the user has not deleted.
     written: [BTreeSet<String>; 3],
     kept: [BTreeSet<String>; 3],
 }
@@ -162,7 +162,7 @@ impl Evening {
         self.start(node).await;
     }
 
-    /// Waits until no job runs. Jobs that go on for long wait for what nobody has, and are cancelled.
+    /// Waits until no job runs. Long-running jobs are waiting for a package that nobody has, and are cancelled.
     async fn settle(&self) {
         let mut rounds = 0;
         until("all jobs end", async || {

@@ -14,7 +14,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(90);
 
 fn banyan(line: &[&str]) -> Command {
@@ -52,7 +52,7 @@ impl Running {
         output(command).await
     }
 
-    /// The data of what a command shows, as soon as the node answers and it is as wanted.
+    /// Repeats a command until its data is `wanted`, and returns that data.
     async fn until(&self, line: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let shown = async {
             loop {

@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(100);
 
 fn start(line: &str) -> Child {
@@ -31,7 +31,7 @@ async fn end(child: Child) -> (Option<i32>, Output) {
     (output.status.code(), output)
 }
 
-/// What a bench printed that ended well.
+/// The results that a successful benchmark printed.
 async fn results(child: Child) -> Value {
     let (code, output) = end(child).await;
     assert_eq!(code, Some(0), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,4 @@
-//! What the program says to bad input: an exit code, one line of error, one of hint, and no panic.
+//! Tests of bad input: an exit code, one line of error, one line of hint, and no panic.
 
 use std::{
     fs,

@@ -43,9 +43,9 @@ fn schemas_and_openapi_are_current() {
 
 // --- Every command ---------------------------------------------------------------------------
 
-/// What becomes of a command in the contract.
+/// The contract's test case for a command.
 enum Case {
-    /// These words print a document of this schema, and with `jsonl` items of that one.
+    /// Arguments that print a document with the first schema, and with `jsonl` items with the second.
     Shows(&'static [&'static str], &'static str, &'static str),
     /// It prints no document, or is tested elsewhere.
     Not(&'static str),

@@ -1,4 +1,4 @@
-//! What changes nodes while they run: real processes, real sockets.
+//! Tests of commands that change running nodes, with real processes and sockets.
 
 use std::{
     fs,

@@ -1,8 +1,8 @@
-//! A publisher, a relay or a subscriber goes at any moment: `banyan subscribe` says 0 only if it has written all that was to be
-//! published.
+//! A publisher, a relay or a subscriber is killed at a random moment. `banyan subscribe` must exit with 0 only if it
+//! has written the whole track.
 //!
-//! `BANYAN_KILLS=200 cargo test -p banyan-node --test program delivery_kills -- --nocapture` tries it so often; `BANYAN_SEED` says with
-//! which luck.
+//! `BANYAN_KILLS=200 cargo test -p banyan-node --test program delivery_kills -- --nocapture` sets the number of runs;
+//! `BANYAN_SEED` sets the seed.
 
 use std::{
     fs::{self, File},
@@ -19,10 +19,10 @@ use crate::kit::process::{Process, banyan, until};
 const KILLS: u64 = 8;
 /// Bytes written to a publisher at a time.
 const PIECE_BYTES: usize = 64 * 1024;
-/// Who follows a track: the last one is looked at, the other feeds it if it came first.
+/// The nodes that follow the track. The last one is checked; the other is its parent if it joined first.
 const NODES: [&str; 3] = ["origin", "relay", "sink"];
 
-/// What goes, and how.
+/// The process to kill, and the signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
     Nobody,
@@ -69,7 +69,7 @@ fn subscribe(node: &Process, track: &str, from: &str, output: Stdio) -> Child {
     child.expect("it runs")
 }
 
-/// Publishes all of this, a piece after the other, in about this time.
+/// Publishes `content` piece by piece, spread over about `time`.
 fn publish(node: &Process, track: &str, mode: &str, content: &[u8], time: Duration) -> Child {
     let mut command = banyan(&["publish", track, "--mode", mode]);
     command.arg("--socket").arg(&node.socket).stdin(Stdio::piped()).stderr(Stdio::null());

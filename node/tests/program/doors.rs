@@ -58,7 +58,7 @@ impl Camera {
     }
 }
 
-/// `None` when whoever asked is gone.
+/// Serves one client. `None` when the client is gone.
 fn serve(stream: &TcpStream, encoding: &str, takes_tcp: bool) -> Option<()> {
     let mut port: Option<u16> = None;
     let (mut requests, mut answers) = (BufReader::new(stream).lines().map_while(Result::ok), stream);
@@ -195,7 +195,7 @@ fn camera_is_published_again_whenever_it_comes_back_and_its_login_is_never_shown
     assert!(said.contains("started again") && !said.contains("cret") && !said.contains("hidden"), "{said}");
 }
 
-/// The pictures of a track from its oldest object on, until there are so many.
+/// The first `count` pictures of a track, from its oldest object on.
 fn pictures(node: &Process, track: &str, count: usize) -> Vec<Sample> {
     let (mut subscriber, mut stream) = node.follow(&["subscribe", track, "--from", "oldest"]);
     let (mut received, mut pictures) = (Vec::new(), Vec::new());
@@ -246,7 +246,7 @@ fn ordinary_film_is_played_in_a_loop_and_without_play_the_flag_is_named() {
     }
 }
 
-/// It is started again, and whoever follows goes on with that.
+/// A failed program is restarted, and subscribers continue with its new output.
 #[test]
 fn a_program_that_fails_has_not_come_to_the_end_of_its_track() {
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Codes that other tests provoke, by their files.
@@ -77,7 +77,7 @@ fn codes_in_the_source() -> BTreeSet<String> {
     codes
 }
 
-/// Asks, and gives what is wrong by its code.
+/// A client that provokes errors and records their codes.
 struct Asking {
     path: PathBuf,
     codes: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! What publishers and subscribers promise when nodes, tracks or callers go away.
+//! Tests of the guarantees of publishers and subscribers when nodes, tracks or callers go away.
 
 use std::{pin::pin, task::Poll, time::Duration};
 
@@ -12,7 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn track() -> TrackName {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// A node's port for browsers.

@@ -1,4 +1,4 @@
-//! What nodes say of why things are as they are, over their sockets.
+//! Tests of the routes that explain a node's state.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// The status and the whole body of an answer.
@@ -33,7 +33,7 @@ async fn view(served: &Served, path: &str) -> (u16, Value) {
     (status, json["data"].take())
 }
 
-/// Asks again and again until the answer is as it should be.
+/// Polls `path` until the answer satisfies `is`.
 async fn until(served: &Served, path: &str, is: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + LIMIT;
     loop {

@@ -1,4 +1,4 @@
-//! Whoever comes late has a picture at once, or the newest value, on any node; and a source may restart.
+//! Tests that a late subscriber gets a picture or the newest value at once, on any node, and that a source may restart.
 
 use std::{
     io::{Read, Write},
@@ -53,7 +53,7 @@ impl Drop for Reader {
     }
 }
 
-/// What a viewer gets who comes when these pieces were published.
+/// The data that a viewer gets who joins after `pieces` were published.
 fn late(pieces: &[Piece]) -> Vec<u8> {
     let newest = pieces.iter().rposition(|piece| piece.mark == Mark::Start).expect("there is a key frame");
     let header = pieces.iter().filter(|piece| piece.mark == Mark::Header);

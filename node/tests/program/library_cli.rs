@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(180);
 
 /// Makes a package: its sentinel last, as whoever copies one by hand should.
@@ -54,7 +54,7 @@ impl Pair {
         timeout(LIMIT, command.output()).await.expect("it ends in time").expect("it starts")
     }
 
-    /// What a command prints that ends well.
+    /// The output of a command that succeeds.
     async fn prints(&self, line: &[&str]) -> String {
         let output = self.run(line).await;
         assert!(output.status.success(), "{line:?}: {}", String::from_utf8_lossy(&output.stderr));

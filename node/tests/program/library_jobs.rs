@@ -1,4 +1,4 @@
-//! How `banyan library` waits for jobs: against something that answers like a node, one step at a time.
+//! Tests of how `banyan library` waits for jobs, against a scripted mock of a node.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},

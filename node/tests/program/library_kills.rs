@@ -1,6 +1,6 @@
 //! A node that is killed in the midst of whatever it does to a package, again and again.
 //!
-//! `BANYAN_KILLS=200 cargo test -p banyan-node --test program library_kills -- --nocapture` kills it so often.
+//! `BANYAN_KILLS=200 cargo test -p banyan-node --test program library_kills -- --nocapture` sets the number of kills.
 
 #![expect(clippy::disallowed_methods, reason = "a process is waited for on a thread that may block")]
 
@@ -18,10 +18,10 @@ use serde_json::Value;
 
 /// How often, unless `BANYAN_KILLS` says otherwise.
 const KILLS: usize = 10;
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// What a version of the package consists of, by path.
+/// The files of a package version, by path.
 type Content = BTreeMap<PathBuf, Vec<u8>>;
 
 fn write_version(folder: &Path, version: &str) -> Content {
@@ -89,7 +89,7 @@ impl Target {
         process.wait().expect("it ends");
     }
 
-    /// What a command answers.
+    /// The output of a command.
     fn ask(&self, line: &str) -> Option<Value> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
         command.arg("library").args(line.split(' ')).args(["--format", "json"]);
@@ -142,7 +142,7 @@ impl Drop for Target {
     }
 }
 
-/// What is in place is whole, whether a node looks after it or not; `true`: it is there.
+/// Checks that the package in `folder` is complete if it is there. Returns whether it is there.
 fn check(folder: &Path, versions: &[Content]) -> bool {
     if !folder.join("version.ini").exists() {
         return false;

@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(40);
 const CAMERA: &[u8] = include_bytes!("../media/h264-aac.ts");
 
@@ -35,7 +35,7 @@ async fn ask(served: &Served, line: &str, body: &[u8]) -> Answer {
     Answer { status, head, body }
 }
 
-/// What is in a stream: its streams, how many pictures, and whether it begins with a key frame.
+/// A stream's codecs, its number of pictures, and whether it begins with a key frame.
 fn content(bytes: &[u8]) -> (Streams, usize, bool) {
     let mut reader = Reader::default();
     reader.push(bytes).expect("it is known");

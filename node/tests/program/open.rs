@@ -109,7 +109,7 @@ fn check_guards(socket: &Path) {
     assert_eq!(enter(&other).0, 200);
 }
 
-/// Whoever connects is not the user that the page is open for.
+/// The test connects as a different user than the one that the page was opened for.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn other_users_of_the_machine_are_refused() {

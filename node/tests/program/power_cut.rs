@@ -44,7 +44,7 @@ impl Machine {
         self.folder.join("sock")
     }
 
-    /// How many other nodes it knows that are there.
+    /// The number of live peers that the node knows.
     fn peers(&self) -> Option<u64> {
         let mut command = Command::new(BANYAN);
         let output =

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(40);
 const RECORDED: &[u8] = include_bytes!("../media/h264-aac.flv");
 const HANDSHAKE_BYTES: usize = 1536;
@@ -59,7 +59,7 @@ async fn push(rtmp: &Rtmp, key: &str) -> TcpStream {
     stream
 }
 
-/// Reads until the node has said this.
+/// Reads until the node has sent `words`.
 async fn hear(stream: &mut TcpStream, words: &str) {
     let (mut heard, mut buffer) = (Vec::new(), [0; 4096]);
     while !heard.windows(words.len()).any(|window| window == words.as_bytes()) {

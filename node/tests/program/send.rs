@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(180);
 
 /// The exit code, and what is printed.

@@ -9,7 +9,7 @@ use std::{
 
 use crate::kit::process::{Process, banyan, until};
 
-/// A program that was to end by itself; one that runs on ends with 124.
+/// Runs a command that should end by itself. One that keeps running ends with 124.
 fn ended(mut command: Command) -> Output {
     let mut bounded = Command::new("timeout");
     bounded.args(["30", env!("CARGO_BIN_EXE_banyan")]).args(command.get_args());

@@ -11,7 +11,7 @@ use crate::kit::process::{LIMIT, Process, until};
 /// How long a node may be silent before the supervisor gives it up.
 const WATCHDOG: Duration = Duration::from_secs(2);
 
-/// A node that is started again rejoins within so many times as long as it took to join.
+/// A restarted node must rejoin within this multiple of its first join time.
 const REJOINS_WITHIN: u32 = 8;
 
 struct Supervisor {

@@ -1,4 +1,4 @@
-//! A member that has the key and means harm: the example `malicious` of `banyan-node`.
+//! A malicious member that has the key: the example `malicious` of `banyan-node`.
 
 use std::{
     path::PathBuf,
@@ -16,7 +16,7 @@ use crate::{
     stream::Load,
 };
 
-/// What it does, what that is, how it is named for it, and whether it needs children for that.
+/// An attack: its name, its description, the accusation expected for it, and whether it needs children.
 #[derive(Debug, Clone, Copy)]
 struct Deed {
     name: &'static str,
@@ -151,8 +151,8 @@ fn fell_a_relay(stage: &mut Stage, meanwhile: impl FnOnce(&Stage)) -> Done {
     stage.lab.node(relay).start()
 }
 
-/// Makes places fall free until somebody takes the member as its parent. Answers whether anybody has, and when the last
-/// place fell free.
+/// Frees slots until a node takes the malicious member as its parent. Returns whether one did, and when the last slot
+/// was freed.
 fn lure(stage: &mut Stage, liar: &str) -> Done<(bool, Instant)> {
     stage.run(2.0);
     let mut began = Instant::now();
@@ -177,15 +177,15 @@ fn is_parent(stage: &Stage, liar: &str) -> bool {
     })
 }
 
-/// Somebody was named.
+/// An accusation of a peer.
 struct Accusation {
     accused: String,
     text: String,
-    /// How long after the accuser had taken it as its parent, if it had.
+    /// The time since the accuser took the accused as its parent, if it did.
     after: Option<Duration>,
 }
 
-/// Everybody who was named with this word, which is the kind of the event or the reason in it.
+/// All accusations whose event kind or reason is `word`.
 fn accusations(stage: &Stage, word: &str) -> impl Iterator<Item = Accusation> {
     stage.lab.nodes.iter().flat_map(move |node| accusations_of(node, word))
 }

@@ -31,14 +31,14 @@ pub(crate) struct Args {
     seconds: f64,
 }
 
-/// What a fault is tried with.
+/// The setup in which a fault is tested.
 #[derive(Debug)]
 struct Bench<'a> {
     banyan: &'a Path,
     args: &'a Args,
 }
 
-/// What every fault leaves whole.
+/// The guarantee that must hold after every fault.
 const WHOLE: &str = "0 lost, 0 doubled, 0 altered, everyone has the last object";
 
 /// Whether the stream stayed whole.
@@ -46,7 +46,7 @@ fn whole(fault: &str, outcome: &Outcome) -> Row {
     Row::new(fault, WHOLE, outcome.text(), outcome.whole())
 }
 
-/// Whether something took less than it may: up to five seconds shown in milliseconds.
+/// A table row that checks `took` against `limit`. Times up to five seconds are shown in milliseconds.
 fn within(fault: &str, must: &str, took: Duration, limit: Duration) -> Row {
     let seconds = took.as_secs_f64();
     let measured =

@@ -1,4 +1,4 @@
-//! What a network does.
+//! Network faults.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Twelve nodes under a condition, which lasts for a while; what became of the stream, and moves a node a minute.
+/// Runs twelve nodes under `conditions` for a while. Returns the stream's outcome, and the parent changes per node and
+/// minute.
 fn under(bench: &Bench<'_>, name: &str, conditions: Conditions) -> Done<[Row; 2]> {
     let stage = Stage::set(bench.banyan, 12, Load::VIDEO)?;
     stage.lab.conditions(conditions);

@@ -1,4 +1,4 @@
-//! What happens to processes: frozen, killed, replaced by another build.
+//! Process faults: frozen, killed, replaced by another build.
 
 use std::time::Duration;
 

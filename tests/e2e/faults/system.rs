@@ -1,4 +1,4 @@
-//! What a machine does: its clock jumps, its disk is full, its files run out.
+//! Machine faults: a clock jump, a full disk, no free file descriptors.
 
 use std::{
     fs::{self, File},

@@ -30,7 +30,7 @@ use tokio::{
     time::{interval, sleep},
 };
 
-/// See the module. Prints its peer id, then goes on until it is killed.
+/// The arguments of the malicious member. It prints its peer id, then runs until it is killed.
 #[derive(Debug, Parser)]
 struct Args {
     #[arg(long)]
@@ -42,7 +42,7 @@ struct Args {
     /// What it does: withhold, mute, capacity, replay, flood, forge, streams, corrupt, version.
     #[arg(long, value_delimiter = ',')]
     deeds: Vec<String>,
-    /// Whom it joins by.
+    /// Its bootstrap addresses.
     others: Vec<String>,
 }
 
@@ -56,11 +56,11 @@ struct Hello<'a> {
 
 /// The version of the protocol that its honest peers speak.
 const VERSION: u16 = 2;
-/// Ops that it keeps to say them again.
+/// Maximum ops kept for replaying.
 const KEPT_MAX: usize = 4_096;
-/// Between two turns of what it does all the time.
+/// The interval of its periodic attacks.
 const TURN: Duration = Duration::from_millis(50);
-/// Ops that it makes in each.
+/// The ops that it floods in each interval.
 const FLOOD: u64 = 100;
 /// Streams that it opens to each peer.
 const STREAMS: usize = 10_000;
@@ -72,7 +72,7 @@ struct Member {
     gossip: Gossip,
     host: Host,
     links: BTreeMap<PeerId, (ConnectionId, mpsc::Sender<Vec<u8>>)>,
-    /// Children by what they were told last.
+    /// The children, with the time of the last message to each.
     children: BTreeMap<PeerId, Instant>,
     kept: VecDeque<SignedOp>,
     rng: fastrand::Rng,
@@ -80,7 +80,7 @@ struct Member {
     said: u64,
     /// The origin's word that it publishes the track, without which nobody takes this member as a parent.
     deed: Option<Deed>,
-    /// What it has got of the track, from whom, and where the end of that is told.
+    /// The received part of the track, its source, and the channel that reports its end.
     copied: Copied,
     parent: Option<PeerId>,
     ended: mpsc::Sender<()>,
@@ -277,7 +277,7 @@ impl Member {
 
     // --- The tree ----------------------------------------------------------------------------
 
-    /// Who publishes the track.
+    /// The track's publisher.
     fn source(&self) -> Option<Source> {
         let origin = |row: &banyan_gossip::Row| {
             let entry = row.tracks.get(&self.args.track)?;
@@ -362,7 +362,7 @@ impl Member {
         })
     }
 
-    /// Next to the origin, with room for everybody.
+    /// A row that claims a place next to the origin, with free slots for everybody.
     fn row(&mut self) -> Option<RowBody> {
         let source = self.source()?;
         let free = if self.does("capacity") { u16::MAX } else { 30 };

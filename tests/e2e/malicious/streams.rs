@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// What it does to its children.
+/// The attack on its children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Harm {
     /// It does not begin their streams.
@@ -51,7 +51,8 @@ impl Copied {
         self.frames.lock().unwrap_or_else(PoisonError::into_inner)[place..].to_vec()
     }
 
-    /// Where a child's stream begins that wants this object: after the last seal before it, with which object.
+    /// The start of a child's stream that asks for object `wanted`: the position after the preceding seal, and its
+    /// object id.
     fn begin(&self, wanted: u64) -> (usize, u64) {
         let frames = self.after(0);
         let sealed = frames.iter().enumerate().filter_map(|(place, frame)| match frame {

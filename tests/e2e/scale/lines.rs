@@ -53,7 +53,7 @@ const STACK_BYTES: usize = 64 * 1024;
 /// Most incomplete subscriptions that are named.
 const NAMED_MAX: usize = 5;
 
-/// What one subscriber has got.
+/// The lines that one subscriber received.
 #[derive(Debug, Default)]
 struct Received {
     /// The latency of each line that came in order.

@@ -57,7 +57,7 @@ pub(crate) struct Args {
     out: PathBuf,
 }
 
-/// When what grows is measured first; half of the time, if that is shorter.
+/// The time of the baseline measurement for growth, at most half of the run.
 const SETTLED: Duration = Duration::from_secs(300);
 /// How much of the run each of the two measurements takes.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -65,12 +65,12 @@ const WINDOW: Duration = Duration::from_secs(60);
 const AWAY_MAX_S: f64 = 4.0;
 /// Longest time that a node is frozen: less than what rings hold.
 const FROZEN_MAX_S: f64 = 2.5;
-/// Freezes and farewells: one of each in so many kills.
+/// One freeze and one graceful leave occur for every this many kills.
 const OTHER_EVERY: u64 = 4;
 /// Longest wait for everyone to have everything.
 const CATCH_UP: Duration = Duration::from_secs(60);
 
-/// What is to be done to a node later.
+/// A scheduled action on a node.
 #[derive(Debug, Clone, Copy)]
 enum Later {
     Start,
@@ -204,7 +204,7 @@ impl Soak {
         Ok(())
     }
 
-    /// Everybody is back, and fed.
+    /// Waits until all nodes are back and attached.
     fn calm(&mut self) -> Done {
         self.do_later(Instant::now() + Duration::from_secs(3600))?;
         let before: Vec<u64> = self.subscribers.iter().map(|subscriber| subscriber.take().objects).collect();
@@ -215,7 +215,7 @@ impl Soak {
         Ok(())
     }
 
-    /// Waits until everyone has everything; who has not?
+    /// Waits until all subscribers have all objects. Returns those that do not.
     fn catch_up(&self, sent: u64) -> Vec<String> {
         let deadline = Instant::now() + CATCH_UP;
         let behind = self.subscribers.iter().enumerate().filter(|(_, subscriber)| {

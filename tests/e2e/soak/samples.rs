@@ -1,4 +1,4 @@
-//! What was measured when, as a file of comma-separated values.
+//! The soak's measurements, as a CSV file.
 
 use std::{
     fs::File,
@@ -96,7 +96,7 @@ impl Sample {
     }
 }
 
-/// All of them, written as they come.
+/// All samples, written to the file as they come.
 #[derive(Debug)]
 pub(super) struct Samples {
     file: File,

@@ -1,11 +1,9 @@
-//! Pushing a package to many: the source hands different pieces to different peers, which fetch the rest from
+//! Pushing a package to many peers: the source hands different pieces to different peers, which fetch the rest from
 //! each other ("super-seeding").
 //!
-//! A peer is told of a few pieces of the source at a time, which nobody else was told of, and of more when it has
-//! fetched these. When none are left, the others have the rest to come from each other. Only what does not come is
-//! offered a second time: a piece whose peer fetches nothing of the source for much longer than peers usually need for
-//! a piece, and any piece to a peer that others bring nothing. So each piece leaves the source once before any leaves it
-//! twice, and few do.
+//! The source offers each peer a few pieces that no other peer was offered, and more once the peer has fetched those. A
+//! piece is offered a second time only if it is overdue: its peer is much slower than the others, or a peer gets
+//! nothing from other peers. So every piece leaves the source once before any piece leaves it twice.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,9 +22,9 @@ mod policy;
 /// Most peers that a package is pushed to at a time. Each takes two bits a piece.
 pub const PEERS_MAX: usize = 4096;
 
-/// Bytes that peers are ahead of what they have fetched, in all.
+/// Total bytes offered to all peers ahead of their progress.
 const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
-/// Least that a peer is ahead, unless the package is that small.
+/// Minimum bytes offered to one peer ahead of its progress, unless the package is smaller.
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
 /// A peer is late after this multiple of the usual time for a piece, and at least after this duration.
@@ -65,7 +63,7 @@ struct Peer {
     have_bytes: u64,
     /// The pieces that the peer has or was offered.
     known: PieceSet,
-    /// Bytes that it was offered and does not have.
+    /// Bytes that the peer was offered and still lacks.
     open_bytes: u64,
     /// Time at which the peer got its last offered piece, or was offered one while it had none open.
     served: Instant,
@@ -74,7 +72,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// Says whether it did not know of it.
+    /// Records an offer. Returns whether the piece is new to the peer.
     fn offer(&mut self, now: Instant, piece: Piece, bytes: u32) -> bool {
         let new = self.known.insert(piece);
         if new {
@@ -115,7 +113,7 @@ impl Offers {
         }
     }
 
-    /// A peer takes part and has these pieces. Says whether it can.
+    /// Adds a peer that has the pieces `have`. Returns whether the peer was accepted.
     pub fn handle_up(&mut self, now: Instant, peer: PeerId, have: PieceSet) -> bool {
         self.handle_down(&peer);
         if self.peers.len() >= PEERS_MAX || have.len() as usize != self.sizes.len() {
@@ -130,7 +128,7 @@ impl Offers {
         true
     }
 
-    /// A peer says that it has more pieces.
+    /// Records that `peer` has announced more pieces.
     pub fn handle_has(&mut self, now: Instant, peer: &PeerId, pieces: Range<u32>) {
         let late = self.late();
         let Some(peer) = self.peers.get_mut(peer) else { return };
@@ -153,7 +151,7 @@ impl Offers {
         }
     }
 
-    /// A peer will not have it: it is like any other.
+    /// Removes a peer that has declined the push. It is served like any other peer from now on.
     pub fn handle_out(&mut self, peer: &PeerId) {
         self.handle_down(peer);
         self.meant.remove(peer);

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, str::FromStr};
 
 use banyan_gossip::PeerId;
 
-/// From whom pushed packages are taken.
+/// The peers from which pushed packages are accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Accept {
     /// From nobody.
     #[default]
     None,
-    /// From these.
+    /// From the listed peers.
     From(BTreeSet<PeerId>),
     /// From everybody.
     All,
@@ -27,7 +27,7 @@ impl Accept {
         }
     }
 
-    /// Both this and that.
+    /// The union of two policies.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (self, other) {
@@ -47,7 +47,7 @@ pub struct NoTarget(String, &'static str);
 impl FromStr for Accept {
     type Err = NoTarget;
 
-    /// `all`, `none` or the id of a peer.
+    /// Parses `all`, `none` or a peer id.
     fn from_str(text: &str) -> Result<Self, NoTarget> {
         match text {
             "all" => Ok(Self::All),
@@ -72,7 +72,7 @@ pub enum Targets {
 }
 
 impl Targets {
-    /// Whether a peer with this label is meant.
+    /// Whether the target includes `peer`, which has the given label.
     #[must_use]
     pub fn matches(&self, peer: &PeerId, label: Option<&str>) -> bool {
         match self {
@@ -86,7 +86,7 @@ impl Targets {
 impl FromStr for Targets {
     type Err = NoTarget;
 
-    /// `all`, `label=GLOB` or the id of a peer.
+    /// Parses `all`, `label=GLOB` or a peer id.
     fn from_str(text: &str) -> Result<Self, NoTarget> {
         match (text, text.strip_prefix("label=")) {
             ("all", _) => Ok(Self::All),

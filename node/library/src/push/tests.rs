@@ -87,8 +87,8 @@ fn what_left_with_its_peer_is_offered_again() {
     assert!(!offers.handle_up(now, peer(3), PieceSet::empty(5)));
 }
 
-/// In each step of 100 ms everybody sends one piece: the source what it has offered, by turns, the peers what another lacks.
-/// Returns the steps until all have all, and the pieces that the source has sent.
+/// Simulates a push in steps of 100 ms. In each step the source sends one offered piece, and each peer sends one piece
+/// that another peer lacks. Returns the steps until all are complete, and the number of pieces that the source sent.
 fn spread(peers: usize, pieces: u32) -> (u32, u32) {
     const PIECE: u32 = 1024 * 1024;
     let mut now = Instant::now();

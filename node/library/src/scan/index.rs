@@ -18,13 +18,14 @@ use crate::{
 
 /// Largest index that is read or written, in bytes; a file takes about 150 and 32 for each MiB.
 pub const INDEX_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// A file that changed so shortly before it was read may change again without showing it, in ns.
+/// Timestamp granularity, in ns. A file modified this shortly before it was read may change again and keep its
+/// timestamp.
 pub(crate) const TICK_NS: i128 = 2_000_000_000;
 
-/// The first row. An index that lacks it is of a time when empty folders were no part of packages.
+/// The first row, which marks the format. An index without it predates empty folders in packages.
 const FORMAT: &str = "";
 
-/// Hashes of files by path, with what shows that they are unchanged.
+/// File hashes by path, with the size, time and inode that show whether a file has changed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Index {
     files: BTreeMap<String, Known>,
@@ -39,8 +40,8 @@ struct Known {
     hashes: FileHashes,
 }
 
-/// Path, size, time, inode, root, pieces. Without a root it is the name of a package without folders and a `/`, or
-/// [`FORMAT`].
+/// A row of the index: path, size, time, inode, root hash, piece hashes. A row without a root hash is either
+/// [`FORMAT`], or `NAME/` for a package whose id ignores empty folders.
 type Row = (String, u64, i128, u64, ByteBuf, ByteBuf);
 
 impl Index {
@@ -50,7 +51,7 @@ impl Index {
         self.files.len()
     }
 
-    /// Whether it knows none.
+    /// Whether the index is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.files.is_empty()
@@ -72,7 +73,7 @@ impl Index {
         !self.without_folders.contains(dir)
     }
 
-    /// Whether the empty folders of a package are a part of it.
+    /// Sets whether the empty folders of the package in `dir` count towards its id.
     pub(super) fn set_folders(&mut self, dir: &str, counted: bool) {
         if counted {
             self.without_folders.remove(dir);
@@ -81,7 +82,7 @@ impl Index {
         }
     }
 
-    /// An index that knows no hashes: with it a package is read as a whole, and has the same id as with this one.
+    /// A copy without hashes, which forces a full read of each package but gives the same package ids.
     #[must_use]
     pub fn without_hashes(&self) -> Self {
         Self { files: BTreeMap::new(), without_folders: self.without_folders.clone() }
@@ -96,7 +97,7 @@ impl Index {
         self.files.insert(path.to_owned(), Known { modified_ns, inode, hashes: hashes.clone() });
     }
 
-    /// Takes over what a package's manifest says of the files in `dir`, which were written as it says.
+    /// Imports the hashes of `manifest` for the files in `dir`, which were just written from that manifest.
     ///
     /// # Errors
     /// The disk fails.
@@ -113,7 +114,7 @@ impl Index {
         Ok(())
     }
 
-    /// The part that is about one package, to see whether a scan changes it.
+    /// The entries of the package in `dir`, used to detect whether a scan changes them.
     #[doc(hidden)]
     #[must_use]
     pub fn part(&self, dir: &str) -> Self {
@@ -133,7 +134,7 @@ impl Index {
         }
     }
 
-    /// Forgets files in a folder, given by their path from there. Forget a whole folder by `|_| false`.
+    /// Drops the entries below `dir` for which `keep` returns `false`. `keep` gets each path relative to `dir`.
     pub fn retain(&mut self, dir: &str, mut keep: impl FnMut(&str) -> bool) {
         let prefix = format!("{dir}/");
         let below = (Bound::Included(prefix.clone()), Bound::Unbounded);
@@ -163,7 +164,7 @@ impl Index {
         bytes
     }
 
-    /// Reads an index; a damaged one is empty.
+    /// Decodes an index. Damaged input gives an empty index.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let Some((hash, payload)) = bytes.split_first_chunk::<32>() else { return Self::default() };
@@ -185,7 +186,7 @@ impl Index {
         Self { files: rows.into_iter().filter_map(known).collect(), without_folders }
     }
 
-    /// Reads the index of a library; one that is not there, damaged or too large is empty.
+    /// Loads a library's index. A missing, damaged or oversized file gives an empty index.
     ///
     /// # Errors
     /// The disk fails.

@@ -7,7 +7,7 @@ use crate::{
     store::{Kind, Metadata, Store, StoreError, parent, path_of},
 };
 
-/// Most links that are followed one after the other.
+/// Maximum length of a chain of symbolic links.
 const LINKS_MAX: usize = 40;
 
 /// The path and the metadata of a link's target.

@@ -1,4 +1,4 @@
-//! From a package's folder to its manifest.
+//! Scanning a package's folder to build its manifest.
 
 use super::{
     manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError},
@@ -16,7 +16,7 @@ pub use index::Index;
 #[doc(hidden)]
 pub use rebuild::rebuild;
 
-/// In a package whose disk does not keep modes: its manifest, which has them.
+/// The file that holds a package's manifest, and so its file modes, on a disk that cannot store modes.
 pub(super) const KEPT_MANIFEST: &str = ".banyan-manifest";
 
 /// A folder that cannot be a package, or cannot be read.
@@ -25,7 +25,7 @@ pub enum ScanError {
     /// A name that no package may have.
     #[error(transparent)]
     Path(#[from] InvalidPath),
-    /// A name that is no text.
+    /// A name that is not valid UTF-8.
     #[error("{0}: its name is not UTF-8; rename it")]
     Name(String),
     /// Neither file nor folder.
@@ -34,7 +34,7 @@ pub enum ScanError {
     /// A link that does not lead to a file or folder of the package.
     #[error("{0}: a link that {1}; put in its place what it leads to")]
     Link(String, &'static str),
-    /// More than a bound allows.
+    /// A limit is exceeded.
     #[error("{0}: more than {1} {2}")]
     TooMuch(String, usize, &'static str),
     /// The file was written to while it was read.
@@ -53,7 +53,7 @@ pub enum ScanError {
 pub struct Contents {
     /// The files, sorted by path.
     pub files: Vec<Found>,
-    /// Folders in which nothing is.
+    /// The empty folders.
     pub empty_folders: Vec<String>,
 }
 
@@ -129,9 +129,9 @@ pub fn find_sentinel<S: Store>(store: &S, dir: &str, sentinel: &str) -> Result<O
 struct Walk<'a, S> {
     store: &'a S,
     top: &'a str,
-    /// The folders that it is in, as they are called in the store.
+    /// The store paths of the folders that enclose the current one.
     within: Vec<String>,
-    /// Seen so far.
+    /// The number of folders visited so far.
     folders: usize,
     contents: Contents,
 }
@@ -192,12 +192,12 @@ impl<S: Store> Walk<'_, S> {
     }
 }
 
-/// Hashes the package in `dir`, apart from the files that the index knows. `now_ns` is the time since
-/// 1970 on the clock that stamps the files. `progress` is told of bytes that were hashed, and stops
-/// the scan by `false`, which ends it with [`ScanError::Changed`].
+/// Hashes the package in `dir`, skipping files that the index knows. `now_ns` is the Unix time of the clock that stamps
+/// the files. `progress` is called with the bytes hashed; if it returns `false`, the scan ends with
+/// [`ScanError::Changed`].
 ///
 /// # Errors
-/// [`ScanError`]. What was hashed before is in the index.
+/// [`ScanError`]. The hashes computed until then stay in the index.
 pub fn scan<S: Store>(
     store: &S,
     dir: &str,
@@ -276,7 +276,8 @@ fn hash_file<S: Store>(
     Ok(hashes)
 }
 
-/// The manifest of a package that was fetched to a disk which keeps no modes: there all files may be run, or none.
+/// The saved manifest of a package that was fetched to a disk without file modes, where all files or none look
+/// executable.
 fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<Manifest>, ScanError> {
     let is_mixed = files.windows(2).any(|pair| pair[0].metadata.executable != pair[1].metadata.executable);
     if is_mixed {

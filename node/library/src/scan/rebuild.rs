@@ -10,9 +10,9 @@ use crate::{
     store::{Kind, Store, TREE_DEPTH_MAX, path_of},
 };
 
-/// Bounds the guesses times the files of each: about a second of work.
+/// Limit on the number of guesses times the files in each: about a second of work.
 const EFFORT_MAX: usize = 400_000;
-/// Files and folders of which every combination is tried.
+/// Maximum number of uncertain files and folders. Every combination of them is tried.
 const DOUBTFUL_MAX: usize = 10;
 
 /// Finds the manifest with the id `package` among the files in `dir`, which were fetched at `fetched_ns`. `None`: files

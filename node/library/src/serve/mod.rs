@@ -1,7 +1,7 @@
-//! Serving pieces to others: whose turn it is, and when the answer is "busy".
+//! Scheduling the pieces that this node serves: which peer is next, and when to answer "busy".
 //!
-//! Peers share the uplink by deficit round robin, whatever they ask for; what one peer does not read does not
-//! hold up the others. What may wait is bounded for each peer and in all.
+//! Peers share the uplink by deficit round robin, so a peer that does not read does not hold up the others. The queues
+//! are bounded for each peer and in total.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,22 +15,22 @@ use banyan_proto::streams::drr::{Drr, QUANTUM_BYTES};
 
 use super::{download::RequestId, manifest::Manifest, piece::Piece};
 
-/// Bytes that a turn is worth, and the most of a block.
+/// The round-robin quantum and the maximum size of a block, in bytes.
 pub const BLOCK_BYTES: u32 = 128 * 1024;
 const WEIGHT: u8 = (BLOCK_BYTES as usize / QUANTUM_BYTES) as u8;
 
-/// The bounds of serving. What waits are names of pieces, not their bytes.
+/// The limits of the request queues. They hold piece numbers, not data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// Peers served at a time.
     pub peers: usize,
-    /// Requests of one peer that wait.
+    /// Maximum queued requests of one peer.
     pub peer_requests: usize,
-    /// Pieces of one request.
+    /// Maximum pieces in one request.
     pub request_pieces: u32,
-    /// Bytes that wait for one peer.
+    /// Maximum bytes queued for one peer.
     pub peer_bytes: u64,
-    /// Bytes that wait in all.
+    /// Maximum bytes queued for all peers.
     pub bytes: u64,
     /// Time after which a refused peer may ask again.
     pub retry_after: Duration,
@@ -49,10 +49,10 @@ impl Default for Config {
     }
 }
 
-/// A request that is not served; nothing changed.
+/// The reason why a request was refused. The queues are unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// Too much waits; the peer may ask again after this long.
+    /// The queue is full. The peer may retry after this duration.
     #[error("this node is busy")]
     Busy(Duration),
     /// The peer is at fault: such a request does not exist.
@@ -67,7 +67,7 @@ pub enum Output {
     Block {
         /// The recipient.
         peer: PeerId,
-        /// By which request.
+        /// The id of the request.
         request: RequestId,
         /// The package's manifest.
         manifest: Arc<Manifest>,
@@ -87,7 +87,7 @@ pub enum Output {
     },
 }
 
-/// Everything that this node owes to others.
+/// The queues of all pieces that peers have requested from this node.
 #[derive(Debug, Default)]
 pub struct Serve {
     config: Config,
@@ -142,7 +142,7 @@ impl Queue {
 }
 
 impl Serve {
-    /// Owes nothing.
+    /// Creates empty queues.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self { config, ..Self::default() }
@@ -154,7 +154,7 @@ impl Serve {
         (self.peers.get(peer).map_or(0, |queue| queue.bytes), self.bytes)
     }
 
-    /// A peer asks for pieces of a package. That these are here is for the caller to check.
+    /// Queues a peer's request for pieces. The caller must check that this node has them.
     ///
     /// # Errors
     /// [`Refused`]: tell the peer.
@@ -191,7 +191,7 @@ impl Serve {
         Ok(())
     }
 
-    /// A peer needs a piece no more, or not the rest of it.
+    /// Cancels a requested piece, or its unsent rest.
     pub fn handle_cancel(&mut self, peer: PeerId, id: RequestId, piece: Piece) {
         let Some(queue) = self.peers.get_mut(&peer) else { return };
         let Ok(index) = queue.requests.binary_search_by_key(&id, |request| request.id) else { return };
@@ -205,8 +205,8 @@ impl Serve {
         self.bytes -= bytes;
     }
 
-    /// Whether the way to a peer takes more now. That is forgotten while nothing waits for the peer, so there can
-    /// be one output for a peer that is not ready.
+    /// Sets whether the connection to `peer` accepts more data. The flag is dropped while the peer's queue is empty, so
+    /// one output may still come for a peer that is not ready.
     pub fn handle_ready(&mut self, peer: PeerId, ready: bool) {
         if let Some(queue) = self.peers.get_mut(&peer).filter(|queue| !queue.requests.is_empty()) {
             queue.blocked = !ready;

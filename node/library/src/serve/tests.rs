@@ -9,7 +9,7 @@ use crate::{
 
 const KIB: u64 = 1024;
 
-/// A package of this many pieces, each a file of this many bytes.
+/// A package of `pieces` files of `bytes` bytes each, one piece to a file.
 fn package(pieces: u32, bytes: u64) -> Arc<Manifest> {
     let entry = |index: u32| {
         let hashes = FileHashes { size: bytes, root: [0; 32], pieces: Box::default() };
@@ -22,7 +22,7 @@ fn peer(number: u8) -> PeerId {
     PeerId::from_key_bytes([number; 32])
 }
 
-/// What is sent until nothing is left: blocks as (peer, request, piece, offset, bytes), an end with no bytes.
+/// Polls until the queues are empty. Returns the blocks as (peer, request, piece, offset, bytes); an end has no bytes.
 fn drain(serve: &mut Serve) -> Vec<(PeerId, u64, u32, u32, u32)> {
     let outputs = std::iter::from_fn(|| serve.poll_output());
     let outputs = outputs.map(|output| match output {
@@ -146,7 +146,8 @@ fn coming_again_gives_no_second_turn() {
 }
 
 proptest! {
-    /// Whatever is asked, cancelled and broken off: the counts are right, and all that is owed is sent once.
+    /// After any mix of requests, cancellations and disconnects, the counters are right and each queued piece is sent
+    /// once.
     #[test]
     fn the_books_balance(steps in prop::collection::vec((0u8..5, 0u8..3, 0u64..6, 0u32..6, 1u32..4), 0..80)) {
         let (mut serve, package) = (Serve::default(), package(9, 300 * KIB));

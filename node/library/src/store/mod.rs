@@ -41,7 +41,7 @@ pub enum Kind {
     Other,
 }
 
-/// The metadata of a path, available without opening it.
+/// The metadata of a path, which is read without opening the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metadata {
     /// The entry's kind.
@@ -72,11 +72,11 @@ pub enum Access {
     Read,
     /// Reading and writing; the content stays.
     Write,
-    /// Made anew, to read and write; fails if the name is taken.
+    /// Create a new file for reading and writing. Fails if the name is taken.
     Create,
 }
 
-/// An operation on the store failed. Unless said otherwise nothing has changed.
+/// An operation on the store failed. Nothing has changed unless the variant says so.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// No such file or folder.
@@ -94,10 +94,10 @@ pub enum StoreError {
     /// The path is absolute, leads out of the store, or is too long.
     #[error("{0:?}: not a path within the library")]
     BadPath(String),
-    /// More than a bound allows.
+    /// A limit is exceeded.
     #[error("{0}: more than {1} {2}")]
     TooMuch(String, u64, &'static str),
-    /// The file system has no way to write the name down, as those of Windows for `what?`.
+    /// The file system cannot represent the name, such as `what?` on Windows.
     #[error("{0}: this disk cannot hold such a name")]
     Name(String),
     /// Another process has the store open, here or on another machine.
@@ -133,7 +133,7 @@ impl StoreError {
         }
     }
 
-    /// Whether the disk works, but nothing can be changed on it now, or not safely.
+    /// Whether the error means that the disk works but cannot be changed safely now.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         use io::ErrorKind as E;
@@ -164,7 +164,7 @@ pub trait Store {
     /// An open file; dropping it closes it.
     type File: Send;
 
-    /// Why nothing in it can be changed. `None`: it can, as far as is known.
+    /// The reason why the store is read-only. `None` if it seems writable.
     fn read_only(&self) -> Option<String> {
         None
     }
@@ -185,25 +185,25 @@ pub trait Store {
     /// It is not there, taken (`Create`), or no regular file.
     fn open(&self, path: &str, access: Access) -> Result<Self::File, StoreError>;
 
-    /// Reads at a place; returns how many bytes, 0 only at the end.
+    /// Reads at `offset`. Returns the number of bytes read, which is 0 only at the end of the file.
     ///
     /// # Errors
     /// The disk fails.
     fn read_at(&self, file: &Self::File, offset: u64, buffer: &mut [u8]) -> Result<usize, StoreError>;
 
-    /// Writes all the bytes at a place. What lies between the old end and the place reads as zeros.
+    /// Writes all of `bytes` at `offset`. A gap after the old end of the file reads as zeros.
     ///
     /// # Errors
     /// The disk is full or fails.
     fn write_at(&self, file: &Self::File, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
 
-    /// Sets the length; what is added reads as zeros and takes no space.
+    /// Sets the file's length. Added bytes read as zeros and take no space.
     ///
     /// # Errors
     /// The disk is full or fails.
     fn set_len(&self, file: &Self::File, len: u64) -> Result<(), StoreError>;
 
-    /// Lets those who may read a file run it, or nobody.
+    /// Sets the execute bit for everyone who may read the file, or clears it for all.
     ///
     /// # Errors
     /// The disk fails.
@@ -219,7 +219,7 @@ pub trait Store {
         Ok(None)
     }
 
-    /// Takes from the group and from others the permissions on a file or folder that `mode` does not give them.
+    /// Removes the group's and others' permissions that `mode` lacks from a file or folder.
     ///
     /// # Errors
     /// It is not there, or the disk fails.
@@ -235,10 +235,10 @@ pub trait Store {
         let _ = (file, modified_ns);
     }
 
-    /// Makes content, length and mode durable, whoever wrote them; not the file's name.
+    /// Makes the file's content, length and mode durable, but not its name.
     ///
     /// # Errors
-    /// The disk fails. All since the sync before may be lost, whatever later syncs say.
+    /// The disk fails. All writes since the previous sync may then be lost, even if a later sync succeeds.
     fn sync(&self, file: &Self::File) -> Result<(), StoreError>;
 
     /// The metadata of a path; `None` if nothing is there.
@@ -274,7 +274,7 @@ pub trait Store {
     /// The disk fails.
     fn sync_dir(&self, path: &str) -> Result<(), StoreError>;
 
-    /// Makes many files and folders durable, in any order: what [`Store::sync`] and [`Store::sync_dir`] do to each.
+    /// Makes many files and folders durable in any order, as [`Store::sync`] and [`Store::sync_dir`] would.
     ///
     /// # Errors
     /// One is not there, or the disk fails. It is unknown then which are durable.
@@ -285,8 +285,8 @@ pub trait Store {
         })
     }
 
-    /// Renames a file or folder. A file replaces a file; else the new name must be free. No file in a folder may be open:
-    /// not every system moves it then.
+    /// Renames a file or folder. A file may replace a file; otherwise the new name must be free. Close all files in a
+    /// folder first, since some systems cannot rename it otherwise.
     ///
     /// # Errors
     /// Nothing is there, or the new name is taken.

@@ -7,7 +7,7 @@ use std::{
 
 use super::{Access, Kind, Store, StoreError};
 
-/// Paths that are made durable at once.
+/// Number of paths synced in one batch.
 pub(crate) const SYNC_BATCH: usize = 4096;
 /// Deepest nesting of folders that is walked.
 pub const TREE_DEPTH_MAX: usize = 256;
@@ -96,7 +96,7 @@ pub fn remove_tree<S: Store>(store: &S, path: &str) -> Result<(), StoreError> {
     }
 }
 
-/// Visits a folder: what is in it first, then itself.
+/// Walks a folder in post-order: its contents first, then the folder.
 ///
 /// # Errors
 /// The disk fails, a name cannot be used in a path, or `visit` fails.
@@ -122,8 +122,8 @@ pub(crate) fn walk<S: Store>(
     visit(dir, Kind::Dir)
 }
 
-/// Whether the disk keeps which files may be run: those made for Windows do not. Tries it with this file, whose mode is
-/// to be set afterwards.
+/// Whether the disk stores the execute bit, which Windows file systems do not. Tests it on the file `path`, whose mode
+/// the caller must set afterwards.
 ///
 /// # Errors
 /// The disk fails.

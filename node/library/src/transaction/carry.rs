@@ -20,15 +20,15 @@ use crate::{
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, parent, path_of, remove_tree, walk},
 };
 
-/// Of a name that gets `.old` after it. Most systems end at 255.
+/// Maximum length of a name that gets the suffix `.old`. Most file systems allow 255 bytes.
 const NAME_BYTES_MAX: usize = 240;
 /// A file that is made and moved to see whether a folder can be changed.
 const PROBE: &str = ".banyan-probe";
 /// The library's records at the top of a package or of `local/`.
 const RECORDS: [&str; 5] = [INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
 
-/// Which changed files keep their place, if the new folder has the same version of them as the old one had. The others
-/// get `.old` after their names.
+/// The rule for which modified files keep their names, when the old and the new package have the same version of them.
+/// The other files get the suffix `.old`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stay {
     None,
@@ -37,12 +37,12 @@ pub(super) enum Stay {
     Undamaged,
 }
 
-/// What is to be carried from where to where.
+/// The source and destination of a move of users' files.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Move<'a> {
     pub(super) old: &'a str,
     pub(super) new: &'a str,
-    /// What comes before each path in the report.
+    /// The prefix of each path in the report.
     pub(super) shown_in: &'a str,
     pub(super) stay: Stay,
     pub(super) sentinel: &'a str,
@@ -71,7 +71,8 @@ impl<'a, S: Store> Known<'a, S> {
         self.files.as_ref()?.get(&fold(path))
     }
 
-    /// The entry of the file `found` at `path`. One that is spelt otherwise counts only if the disk takes it for the same.
+    /// The inventory entry of the file `found` at `path`. An entry in a different case counts only on a
+    /// case-insensitive disk.
     fn entry(&self, path: &str, found: &Metadata) -> Result<Option<&Written>, StoreError> {
         let Some(written) = self.get(path) else { return Ok(None) };
         let spelt = written.file.path.as_str();
@@ -79,7 +80,7 @@ impl<'a, S: Store> Known<'a, S> {
         Ok(is_it.then_some(written))
     }
 
-    /// Whether the file is as the library wrote it. One that cannot be read is the user's.
+    /// Whether the file is as the library wrote it. An unreadable file counts as the user's.
     fn is_intact(&self, written: &Written, path: &str, found: &Metadata) -> bool {
         let by_content = || hash(self.store, &path_of(self.dir, path), found.size) == Some(written.file.hash);
         written.matches(found).unwrap_or_else(by_content)
@@ -105,7 +106,7 @@ fn is_record(path: &str) -> bool {
     name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
 }
 
-/// Moves what is the user's, durably, and adds to `report` what has become of it.
+/// Moves the user's files durably, and records them in `report`.
 pub(super) fn carry_over<S: Store>(store: &S, what: Move<'_>, report: &mut Report) -> Result<(), StoreError> {
     let (before, after) = (Known::read(store, what.old)?, Known::read(store, what.new)?);
     let (dirs, durable) = Default::default();
@@ -191,13 +192,13 @@ impl<S: Store> Carrier<'_, S> {
         self.carry(path, stays, Some(""))
     }
 
-    /// Whether the new folder's file at this path begins with all that the old one holds.
+    /// Whether the old file's content is a prefix of the new folder's file at `path`.
     fn is_prefix(&self, path: &str, found: &Metadata) -> bool {
         let start = |dir| hash(self.store, &path_of(dir, path), found.size);
         found.kind == Kind::File && start(self.what.old).is_some_and(|old| start(self.what.new) == Some(old))
     }
 
-    /// Moves a file or folder. With a `suffix` for its name it is reported.
+    /// Moves a file or folder. If its name gets a `suffix`, the move is reported.
     fn carry(&mut self, path: &str, replaces: bool, suffix: Option<&str>) -> Result<(), StoreError> {
         let to = self.free_place(path, replaces)?;
         self.store.rename(&path_of(self.what.old, path), &path_of(self.what.new, &to))?;
@@ -209,7 +210,7 @@ impl<S: Store> Carrier<'_, S> {
         Ok(())
     }
 
-    /// Where in the new folder a file can go that was at `path`. Makes the folders above it, durably.
+    /// The destination in the new folder for the file at `path`. Creates its parent folders durably.
     fn free_place(&mut self, path: &str, replaces: bool) -> Result<String, StoreError> {
         let mut below = String::new();
         for dir in parent(path).split('/').filter(|dir| !dir.is_empty()) {
@@ -228,7 +229,7 @@ impl<S: Store> Carrier<'_, S> {
         self.free_name(path_of(&below, name), replaces.then_some(Kind::File))
     }
 
-    /// The path, unless something of another kind than `suits` is there: then with `.old`, `.old2`, … after it.
+    /// Returns `path`, or `path` with `.old`, `.old2`, … appended if `suits` rejects the entry that is there.
     fn free_name(&self, path: String, suits: Option<Kind>) -> Result<String, StoreError> {
         let kind_at = |dir, path: &str| {
             Ok::<_, StoreError>(inventory::look(self.store, &path_of(dir, path))?.map(|found| found.kind))
@@ -280,8 +281,8 @@ pub(super) fn list_users_files<S: Store>(
     })
 }
 
-/// Whether everything in `dir` can be moved to the place of `probe`: it may hold folders of another user, another disk,
-/// or names that are no text. Leaves nothing, unless it is interrupted.
+/// Whether everything in `dir` can be moved next to `probe`. Obstacles are folders of another user, other disks, and
+/// names that are not UTF-8. Leaves no trace unless it is interrupted.
 pub(super) fn check_movable<S: Store>(store: &S, dir: &str, probe: &str) -> Result<(), StoreError> {
     walk(store, dir, &mut |path, kind| {
         if kind != Kind::Dir {

@@ -34,9 +34,9 @@ pub struct Download<S: Store> {
     manifest: Arc<Manifest>,
     /// Pieces that are written.
     have: PieceSet,
-    /// Those of them that the journal does not tell of.
+    /// The written pieces that are not in the journal yet.
     unsaved: BTreeSet<Piece>,
-    /// Files that they are in.
+    /// The files that hold the unsaved pieces.
     written: BTreeSet<usize>,
     /// Files not synced since the download was opened, with those just written.
     unsynced: BTreeSet<usize>,
@@ -50,12 +50,12 @@ pub struct Download<S: Store> {
 }
 
 impl<S: Store> Library<S> {
-    /// Begins a download, or goes on with it from its journal.
+    /// Starts a download, or resumes it from its journal.
     ///
     /// # Errors
-    /// The package is busy; another download of that name is under way, see [`Library::rebase`]; what is in place is
-    /// somebody else's, or is the package by now: an earlier download was finished; the manifest has no sentinel; or the disk is full or fails: what was made
-    /// stays, to go on or to be abandoned.
+    /// The package is busy; another version is being downloaded (see [`Library::rebase`]); the folder is not this
+    /// library's, or already holds the package; the manifest has no sentinel; or the disk is full or fails. Files
+    /// written so far stay, to be resumed or abandoned.
     pub fn download(self: &Arc<Self>, name: &str, manifest: Arc<Manifest>) -> Result<Download<S>, TransactionError> {
         let claim = self.claim(name, "a download")?;
         let is_this = |intent: &Intent| intent.target == Target::Package && intent.new == Some(manifest.id());
@@ -96,7 +96,7 @@ impl<S: Store> Library<S> {
         Ok(download)
     }
 
-    /// The encoded manifest of the download that is under way there.
+    /// The encoded manifest of the unfinished download of package `name`.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -105,7 +105,7 @@ impl<S: Store> Library<S> {
         self.download_manifest(&Work::new(Area::Get, name))
     }
 
-    /// Removes what a paused download has fetched.
+    /// Deletes the files of a paused download.
     ///
     /// # Errors
     /// The package is busy, or the disk fails.
@@ -122,7 +122,7 @@ impl<S: Store> Library<S> {
         Ok(read_all(&self.store, &work.manifest(), MANIFEST_BYTES_MAX as u64)?)
     }
 
-    /// Where a download keeps a file of the package until that is put in place.
+    /// The staging path of `file` until the download is committed.
     #[must_use]
     pub fn staged(&self, name: &str, file: &FileEntry) -> String {
         let fresh = Work::new(Area::Get, name).fresh();
@@ -135,7 +135,7 @@ impl<S: Store> Library<S> {
 }
 
 impl<S: Store> Download<S> {
-    /// What is fetched.
+    /// The manifest of the package being downloaded.
     #[must_use]
     pub const fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
@@ -185,7 +185,7 @@ impl<S: Store> Download<S> {
         Ok(Some(attributes))
     }
 
-    /// Writes a piece, if it is what the manifest says. Says whether it is new.
+    /// Verifies a piece against the manifest and writes it. Returns whether the piece is new.
     ///
     /// # Errors
     /// The bytes are not the piece; or the disk is full or fails: the piece is not there then.
@@ -246,7 +246,7 @@ impl<S: Store> Download<S> {
         self.checkpoint.poll_timeout()
     }
 
-    /// Makes durable what was written, then tells the journal.
+    /// Syncs the written pieces, then records them in the journal.
     ///
     /// # Errors
     /// The disk is full or fails. The download has to be opened again then: what was written since
@@ -369,7 +369,7 @@ impl<S: Store> Download<S> {
         self.claim.library.staged(&self.work.name, &self.manifest.files()[file])
     }
 
-    /// Makes the files as far as they are missing, and reads the journal.
+    /// Creates the missing files and reads the journal.
     fn open(&mut self) -> Result<(), TransactionError> {
         let (package, pieces) = (self.manifest.id(), self.manifest.piece_count());
         let (store, journal) = (&self.claim.library.store, self.work.journal());

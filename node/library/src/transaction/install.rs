@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl<S: Store> Library<S> {
-    /// Unpacks a package that is in place into its `local/`. What this library had installed there
-    /// before is replaced, and stays until the new is durable; what users have put there stays.
+    /// Unpacks a package into its `local/`. An earlier installation by this library is replaced once the new one is
+    /// durable. Users' files stay.
     ///
     /// # Errors
     /// The package is not there or busy, `local/` is somebody else's, the content cannot be
@@ -34,7 +34,7 @@ impl<S: Store> Library<S> {
         self.install_reporting(name, package, (unpacker, limits), cancel).map(drop)
     }
 
-    /// As [`Library::install`], and says what has become of the files that were there.
+    /// As [`Library::install`], and reports which existing files were kept, renamed or removed.
     ///
     /// # Errors
     /// As [`Library::install`].
@@ -73,8 +73,8 @@ impl<S: Store> Library<S> {
         Ok(unpack::list(&self.source(name)?, unpacker, limits, cancel)?.remarks)
     }
 
-    /// Gives `local/` an inventory if it lacks one, as those that the first release has installed: unpacks the package
-    /// once more, without writing it. If that is not possible, all files in `local/` count as the user's.
+    /// Creates the inventory of a `local/` that version 0.1.0 installed without one, by a dry run of unpacking. If that
+    /// fails, all files in `local/` count as the user's.
     ///
     /// # Errors
     /// The name is not valid, it was cancelled, or the disk fails.
@@ -103,8 +103,7 @@ impl<S: Store> Library<S> {
         }
     }
 
-    /// Reads what is installed before it is replaced, so that no change is taken for the library's own file because its
-    /// modification time is the same.
+    /// Hashes the installed files before they are replaced, to find edits that left the modification time unchanged.
     pub(super) fn check_installed(
         &self,
         name: &str,
@@ -131,7 +130,7 @@ impl<S: Store> Library<S> {
         Ok(listing)
     }
 
-    /// The files to install of a package in place: of a fetched one only those that were fetched.
+    /// The files to install from a package. For a fetched package, files that users added are left out.
     fn source(&self, name: &str) -> Result<StoreSource<'_, S>, TransactionError> {
         Ok(match self.receipt(name)? {
             Some(receipt) => StoreSource::of_manifest(&self.store, name, &receipt.manifest),
@@ -139,7 +138,7 @@ impl<S: Store> Library<S> {
         })
     }
 
-    /// Removes what is installed of a package, with what users have put there.
+    /// Removes a package's installation, including users' files in it.
     ///
     /// # Errors
     /// Nothing is installed, or it is somebody else's; the package is busy; or the disk fails:
@@ -151,7 +150,7 @@ impl<S: Store> Library<S> {
         claim.run(&Intent { target: Target::Installed, old, new: None }, |_| Ok(())).map(drop)
     }
 
-    /// Removes a package that this library has fetched, with what is installed of it.
+    /// Removes a package that this library has fetched, and its installation.
     ///
     /// # Errors
     /// It is not there, or it or what is installed is somebody else's; it is busy; or the disk
@@ -163,12 +162,13 @@ impl<S: Store> Library<S> {
         claim.run(&Intent { target: Target::Package, old, new: None }, |_| Ok(())).map(drop)
     }
 
-    /// What this library has installed; `None`: nothing is there.
+    /// The package that this library has installed in `name`. `None` if nothing is installed.
     pub(super) fn installed_or_foreign(&self, name: &str) -> Result<Option<PackageId>, TransactionError> {
         self.owned_or_foreign(&layout::local(name), layout::INSTALLED_MARKER)
     }
 
-    /// What this library has put in place, and installed, if anything; `None`: nothing is there.
+    /// The package that this library has put in `name`, and the one it has installed there. `None` if the folder is
+    /// missing.
     pub(super) fn package_or_foreign(&self, name: &str) -> Result<Option<PackageId>, TransactionError> {
         let owned = self.owned_or_foreign(name, PACKAGE_MARKER)?;
         if owned.is_some() {
@@ -185,7 +185,7 @@ impl<S: Store> Library<S> {
         owned.map(Some).ok_or_else(|| TransactionError::NotOwned(dir.to_owned()))
     }
 
-    /// Unpacks into a new folder, which is durable afterwards but for its own name. Returns the unpacker's remarks.
+    /// Unpacks into a new folder and syncs all of it except the folder's own name. Returns the unpacker's remarks.
     pub(super) fn unpack_into(
         &self,
         from: &StoreSource<'_, S>,
@@ -206,7 +206,7 @@ impl<S: Store> Library<S> {
 }
 
 impl<S: Store> Claim<S> {
-    /// Prepares, decides and finishes. Whatever fails before the decision is undone.
+    /// Runs a transaction: prepare, commit, finish. A failure before the commit is rolled back.
     fn run(
         &self,
         intent: &Intent,

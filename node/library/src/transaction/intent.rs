@@ -10,29 +10,29 @@ use crate::{
 
 const INTENT_BYTES_MAX: u64 = 4096;
 
-/// What an operation changes.
+/// The folder that an operation changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// The package with all that is in it.
+    /// The whole package folder.
     Package,
-    /// What is installed of it.
+    /// The package's installation.
     Installed,
 }
 
-/// A decision: `new/`, if there is to be one, takes the target's place, and what is there goes.
+/// The commit record of a transaction: the target is removed, and `new/`, if any, takes its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// What changes.
+    /// The folder that changes.
     pub target: Target,
-    /// The package that the marker in the target's place names; `None`: nothing is there.
+    /// The package named by the target's marker. `None` if the target does not exist.
     pub old: Option<PackageId>,
-    /// The package that comes; `None`: none.
+    /// The incoming package. `None` for a removal.
     pub new: Option<PackageId>,
 }
 
 impl Intent {
-    /// What changes of the package `name`.
+    /// The path of the target in package `name`.
     pub(super) fn place(&self, name: &str) -> String {
         match self.target {
             Target::Package => name.to_owned(),
@@ -40,13 +40,13 @@ impl Intent {
         }
     }
 
-    /// Whether this makes way for another version of itself.
+    /// Whether this intent replaces `target` with another version.
     pub(super) fn is_replacement_of(&self, target: Target) -> bool {
         self.target == target && self.old.is_some() && self.new.is_some()
     }
 }
 
-/// Reads an intent; `None`: nothing is decided. One that is damaged counts as an error, not as none.
+/// Reads an intent. `None` if nothing is committed. A damaged intent is an error.
 pub(super) fn read<S: Store>(store: &S, path: &str) -> Result<Option<Intent>, StoreError> {
     let damaged = || StoreError::Io {
         path: path.to_owned(),
@@ -60,7 +60,7 @@ pub(super) fn read<S: Store>(store: &S, path: &str) -> Result<Option<Intent>, St
     ciborium::from_reader(payload).map(Some).map_err(|_| damaged())
 }
 
-/// Decides, durably. After a failure it may be decided or not.
+/// Commits by writing the intent durably. After a failure the commit may or may not have happened.
 pub(super) fn write<S: Store>(store: &S, path: &str, intent: &Intent) -> Result<(), StoreError> {
     let mut payload = Vec::new();
     ciborium::into_writer(intent, &mut payload).expect("writing to memory does not fail");

@@ -15,7 +15,7 @@ use crate::{
 
 /// The inventory's name in its folder.
 pub(super) const INVENTORY: &str = ".banyan-unpacked";
-/// Above the inventory of the largest package that the limits allow.
+/// Size limit of an inventory, enough for the largest package allowed.
 const INVENTORY_BYTES_MAX: u64 = 384 * 1024 * 1024;
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// The modification time of a file that has to be hashed before it is trusted.
@@ -44,7 +44,7 @@ pub(super) struct Written {
     pub(super) file: Unpacked,
     /// A modification time at which the file had this content, in nanoseconds since 1970.
     pub(super) modified_ns: i64,
-    /// A modification time at which it had other content. Equal to `modified_ns` after silent corruption.
+    /// A modification time at which the file had other content. Equal to `modified_ns` after silent corruption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) differed_ns: Option<i64>,
 }
@@ -58,7 +58,7 @@ pub enum Depth {
     Content,
 }
 
-/// The differences between a folder and its inventory. Files that users have added are none.
+/// The differences between a folder and its inventory. Files that users have added do not count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Audit {
     /// Files that are gone.
@@ -91,7 +91,7 @@ impl Written {
         Self { file, modified_ns: UNKNOWN_NS, differed_ns: None }
     }
 
-    /// Whether `found` is this file, as far as its metadata tells; `None`: only its content does.
+    /// Whether the metadata `found` shows this file as unchanged. `None` if only hashing can tell.
     pub(super) fn matches(&self, found: &Metadata) -> Option<bool> {
         let time = modified_ns(found);
         if found.kind != Kind::File || found.size != self.file.size || self.differed_ns == Some(time) {
@@ -115,7 +115,8 @@ impl Written {
             && !self.is_corrupt(found)
     }
 
-    /// The entry after the file was hashed. A time is only trusted if no later write can have the same.
+    /// The entry, updated after hashing the file. A timestamp is trusted only if no later write can produce the same
+    /// one.
     fn hashed(&self, found: &Metadata, is_intact: bool, now_ns: i128) -> Self {
         let time = modified_ns(found);
         let is_settled = found.modified_ns + TICK_NS <= now_ns || time == self.modified_ns;
@@ -133,7 +134,7 @@ pub fn modified_ns(metadata: &Metadata) -> i64 {
     i64::try_from(metadata.modified_ns).unwrap_or(0)
 }
 
-/// Writes the inventory of files that have just been written into `dir`. Its name is not durable yet.
+/// Writes the inventory of the files just written into `dir`. The inventory's name is not durable yet.
 pub(super) fn create<S: Store>(
     store: &S,
     dir: &str,
@@ -169,7 +170,7 @@ pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<Vec<Written>
     Ok(bytes.and_then(|bytes| ciborium::from_reader(&bytes[..]).ok()))
 }
 
-/// The hash of the first `size` bytes of a file. `None`: it is shorter, or `progress` has said `false`.
+/// The hash of the first `size` bytes of a file. `None` if the file is shorter, or `progress` returned `false`.
 pub(super) fn hash<S: Store>(
     store: &S,
     path: &str,
@@ -199,10 +200,10 @@ pub(super) fn look<S: Store>(store: &S, path: &str) -> Result<Option<Metadata>, 
 }
 
 impl<S: Store> Library<S> {
-    /// Compares a fetched package with what was fetched. `None`: there is no record of that.
+    /// Compares a fetched package with its inventory. `None` if it has no inventory.
     ///
-    /// `now_ns` is the time since 1970 on the clock that stamps the files. `progress` is told of bytes that were read,
-    /// and cancels the audit by `false`.
+    /// `now_ns` is the Unix time of the clock that stamps the files. `progress` is called with the bytes read, and
+    /// cancels the audit by returning `false`.
     ///
     /// # Errors
     /// The name is not valid, the audit was cancelled, or the disk fails.
@@ -309,7 +310,7 @@ impl<S: Store> Library<S> {
         }
     }
 
-    /// Writes entries into the inventory, beside what another audit has written since `files` was read.
+    /// Updates inventory entries, keeping any that another audit has written since `files` was read.
     fn note_findings(&self, dir: &str, files: Vec<Written>, learned: Vec<(usize, Written)>) -> Result<(), StoreError> {
         if learned.is_empty() || self.read_only.is_some() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Names of files and folders, and the markers that prove whose they are.
+//! Names of the library's files and folders, and the markers that prove ownership.
 
 use std::fmt;
 
@@ -11,22 +11,22 @@ use crate::{
 
 /// The library's own folder.
 pub const OWN_DIR: &str = ".banyan";
-/// The folder in a package that holds what was unpacked.
+/// The subfolder of a package that holds its installation.
 pub const INSTALLED_DIR: &str = "local";
-/// In a package that this library has fetched.
+/// The marker file in a package that this library has fetched.
 pub const PACKAGE_MARKER: &str = ".banyan-package";
-/// In what this library has unpacked.
+/// The marker file in an installation that this library has unpacked.
 pub const INSTALLED_MARKER: &str = ".banyan-installed";
-/// What the sentinel is called until all else is durable.
+/// The sentinel's temporary name, until all other files are durable.
 pub(super) const SENTINEL_STAGED: &str = ".banyan-sentinel";
 
-/// The file that makes a folder a library, and holds its number.
+/// The file that marks a folder as a library, and holds the library's id.
 pub const OWNER: &str = ".banyan/owner";
 const LOCK: &str = ".banyan/lock";
 const OWNER_KIND: &str = "banyan library 1";
 const MARKER_BYTES_MAX: u64 = 256;
 
-/// Tells this library's markers from those of another one.
+/// A random id that distinguishes this library's markers from another library's.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct LibraryId(pub [u8; 16]);
 
@@ -79,7 +79,7 @@ impl Work {
         self.in_it("old")
     }
 
-    /// A file that is moved here to see whether that is possible.
+    /// The path used to test whether files can be moved into the work folder.
     pub(super) fn probe(&self) -> String {
         self.in_it("probe")
     }
@@ -107,7 +107,7 @@ impl Work {
     }
 }
 
-/// What is installed of a package.
+/// The path of a package's installation.
 pub(super) fn local(name: &str) -> String {
     path_of(name, INSTALLED_DIR)
 }
@@ -118,8 +118,7 @@ pub(super) fn check_name(name: &str) -> Result<(), TransactionError> {
     if valid { Ok(()) } else { Err(TransactionError::Name(name.chars().take(256).collect())) }
 }
 
-/// Takes the folder `.banyan` into possession, and keeps other processes out. Returns the library's number: the one
-/// found there, or `id`.
+/// Creates or opens the folder `.banyan`, and locks it. Returns the library's stored id, or `id` for a new library.
 pub(super) fn own<S: Store>(store: &S, id: LibraryId) -> Result<LibraryId, TransactionError> {
     let text = format!("{OWNER_KIND}\n{id:?}\n");
     if owner(store)?.is_none() && store.metadata(OWN_DIR)?.is_some() {
@@ -148,7 +147,7 @@ pub(super) fn own<S: Store>(store: &S, id: LibraryId) -> Result<LibraryId, Trans
     Ok(id)
 }
 
-/// The number of the library that is there; `None`: none is.
+/// The id of the library in `store`. `None` if there is none.
 pub(super) fn owner<S: Store>(store: &S) -> Result<Option<LibraryId>, TransactionError> {
     let Some(text) = read_all(store, OWNER, MARKER_BYTES_MAX)? else { return Ok(None) };
     let found = std::str::from_utf8(&text).ok().and_then(parse_owner);
@@ -171,7 +170,7 @@ pub(super) fn marker(library: LibraryId, package: PackageId) -> String {
     format!("{library:?}\n{package}\n")
 }
 
-/// The package of which a marker tells; `None`: no marker of this library.
+/// The package named by a marker. `None` if this library has no marker there.
 pub(super) fn read_marker<S: Store>(
     store: &S,
     library: LibraryId,
@@ -181,7 +180,7 @@ pub(super) fn read_marker<S: Store>(
     Ok(read_any_marker(store, dir, name)?.filter(|(owner, _)| *owner == library).map(|(_, package)| package))
 }
 
-/// The library and the package of which a marker tells; `None`: there is no marker.
+/// The library and the package named by a marker. `None` if there is no marker.
 pub(super) fn read_any_marker<S: Store>(
     store: &S,
     dir: &str,

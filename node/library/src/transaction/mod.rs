@@ -95,7 +95,7 @@ pub enum TransactionError {
     Busy {
         /// The package's folder.
         name: String,
-        /// What runs.
+        /// The running operation.
         operation: &'static str,
     },
     /// There is no such complete package.
@@ -104,10 +104,10 @@ pub enum TransactionError {
     /// The package is not installed.
     #[error("{0}: not installed")]
     NotInstalled(String),
-    /// The old version is installed, but there is nothing to install the new one with.
+    /// The old version is installed, but no unpacker was given for the new one.
     #[error("{0}: the version in place is installed; update it together with what is installed")]
     Installed(String),
-    /// It was not made by this library, which therefore neither replaces nor removes it.
+    /// The folder was not made by this library, which therefore neither replaces nor removes it.
     #[error("{0}: not made by this library, so it is left alone; move it away first")]
     NotOwned(String),
     /// The manifest lacks the sentinel, or the sentinel is too large.
@@ -121,19 +121,19 @@ pub enum TransactionError {
     OtherDownload {
         /// The package's folder.
         name: String,
-        /// What is fetched.
+        /// The package that is being downloaded.
         found: PackageId,
     },
-    /// A decision of before was finished, and this is the package that was to be fetched.
+    /// Recovery has finished an earlier download, so the requested package is already in place.
     #[error("{0}: the package is in place by now")]
     InPlace(String),
-    /// A file cannot be moved or removed, since its name is no text.
+    /// A file cannot be moved or removed, because its name is not UTF-8.
     #[error("{0:?}: its name is not valid text")]
     Unreadable(String),
-    /// An earlier failure of the disk leaves open what is durable: the download has to be opened again.
+    /// After an earlier disk failure it is unknown which data is durable. Open the download again.
     #[error("the disk has failed before; open the download again")]
     Broken,
-    /// It was cancelled, and nothing has changed.
+    /// The operation was cancelled, and nothing has changed.
     #[error("cancelled")]
     Cancelled,
     /// The sentinel's name is not valid.
@@ -145,10 +145,10 @@ pub enum TransactionError {
     /// The bytes are not the piece.
     #[error(transparent)]
     Piece(#[from] PieceError),
-    /// What was to be installed cannot be unpacked.
+    /// The package cannot be unpacked.
     #[error(transparent)]
     Unpack(UnpackError),
-    /// The disk. If the operation was decided already, it is finished later.
+    /// The disk failed. If the operation was already committed, it is finished later.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -170,28 +170,28 @@ pub struct Library<S> {
     id: LibraryId,
     sentinel: String,
     read_only: Option<String>,
-    /// What runs, by package.
+    /// The running operation of each package.
     claims: Mutex<BTreeMap<String, &'static str>>,
     /// Held while an audit rewrites an inventory.
     audits: Mutex<()>,
 }
 
-/// The right to change a package; dropping it gives the right back.
+/// An exclusive lock on a package, released on drop.
 #[derive(Debug)]
 struct Claim<S: Store> {
     library: Arc<Library<S>>,
     name: String,
-    /// What was decided before, and is done now.
+    /// The interrupted transaction that was finished when the claim was taken.
     finished: Vec<Intent>,
 }
 
 impl<S: Store> Library<S> {
-    /// Opens a library, and finishes or undoes what was interrupted. `id` is the number of a new
-    /// library, drawn at random. One that cannot be written, or not be locked, can be read all the same.
+    /// Opens a library, and finishes or rolls back interrupted operations. `id` is a random id, used if the library is
+    /// new. A library that cannot be written or locked is opened read-only.
     ///
     /// # Errors
-    /// There is a folder `.banyan` that is no library's, another process has it open, or the disk fails. What was interrupted in
-    /// one package and cannot be mended is told in [`Recovered`].
+    /// The folder `.banyan` is not a library's, another process has it open, or the disk fails. Failures to recover
+    /// single packages are listed in [`Recovered`].
     pub fn open(store: S, sentinel: &str, id: LibraryId) -> Result<(Arc<Self>, Recovered), TransactionError> {
         sentinel::check_name(sentinel)?;
         let owned = match store.read_only() {
@@ -217,12 +217,12 @@ impl<S: Store> Library<S> {
         Ok((Arc::new(library), recovered))
     }
 
-    /// Why nothing can be changed; `None`: it can.
+    /// The reason why the library is read-only. `None` if it is writable.
     pub fn read_only(&self) -> Option<&str> {
         self.read_only.as_deref()
     }
 
-    /// What the library is stored in.
+    /// The underlying store.
     pub const fn store(&self) -> &S {
         &self.store
     }
@@ -246,8 +246,8 @@ impl<S: Store> Library<S> {
         Ok(self.is_complete(name)?.then(|| name.to_owned()))
     }
 
-    /// The folder with what is installed of a package: `local/` in its place, or where a new install
-    /// has put the old one for a moment. `None`: nothing is installed.
+    /// The folder of a package's installation: `local/`, or its temporary location during a reinstall. `None` if
+    /// nothing is installed.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -263,7 +263,7 @@ impl<S: Store> Library<S> {
         Ok(self.store.metadata(&local)?.map(|_| local))
     }
 
-    /// Where the old is while the new takes its place; `None`: nothing is being replaced.
+    /// The temporary location of the old folder during a replacement. `None` if nothing is being replaced.
     fn moved_away(&self, area: Area, name: &str) -> Result<Option<String>, TransactionError> {
         let work = Work::new(area, name);
         let target = if area == Area::Get { intent::Target::Package } else { intent::Target::Installed };
@@ -275,7 +275,7 @@ impl<S: Store> Library<S> {
         Ok(replaces.then(|| work.old()))
     }
 
-    /// The package that this library has put there; `None`: none, or somebody else has.
+    /// The package that this library has put in folder `name`. `None` if the folder is missing or not this library's.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -284,7 +284,7 @@ impl<S: Store> Library<S> {
         self.marker(name, PACKAGE_MARKER)
     }
 
-    /// The package whose content is installed there by this library; `None`: none.
+    /// The package that this library has installed in folder `name`, if any.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -301,7 +301,7 @@ impl<S: Store> Library<S> {
         Ok(find_sentinel(&self.store, dir, &self.sentinel)?.is_some())
     }
 
-    /// Reserves a package, and finishes or undoes what was interrupted there.
+    /// Locks a package, and finishes or rolls back any interrupted operation on it.
     fn claim(self: &Arc<Self>, name: &str, operation: &'static str) -> Result<Claim<S>, TransactionError> {
         layout::check_name(name)?;
         if let Some(reason) = &self.read_only {

@@ -1,4 +1,4 @@
-//! A download whose source has changed the package meanwhile: what is the same in both need not come again.
+//! Moving a paused download to a newer version of its package, keeping the files that both versions share.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,8 +11,7 @@ use crate::{
 };
 
 impl<S: Store> Library<S> {
-    /// Makes a paused download, if there is one, that of another version: the files that are whole and the same in both
-    /// stay.
+    /// Switches a paused download, if any, to `manifest`. Complete files that are the same in both versions stay.
     ///
     /// # Errors
     /// The package is busy, or the disk fails.

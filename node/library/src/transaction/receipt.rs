@@ -1,6 +1,6 @@
-//! Receipts: what was fetched into a folder, and who made it.
+//! Receipts: the record of which package was fetched into a folder, and of its authors.
 //!
-//! A folder with a receipt is that package, whole or damaged, whatever else users put there. It never gets another id.
+//! A folder with a receipt keeps that package's id, even if it is damaged or users add files.
 
 use std::sync::Arc;
 
@@ -26,16 +26,16 @@ pub(super) const RECEIPT: &str = ".banyan-receipt";
 /// The manifest, the attributes, and room for the rest.
 const RECEIPT_BYTES_MAX: u64 = 2 * MANIFEST_BYTES_MAX as u64 + 64 * 1024;
 
-/// What was fetched.
+/// The record of a fetched package.
 #[derive(Debug, Clone)]
 pub struct Receipt {
-    /// Its files.
+    /// The package's manifest.
     pub manifest: Arc<Manifest>,
-    /// What its sentinel said; `None`: nothing valid.
+    /// The title from the package's sentinel, if it was valid.
     pub title: Option<Title>,
-    /// Who made it; empty if no peer could say.
+    /// The package's authors. Empty if no peer knew them.
     pub authors: Vec<Author>,
-    /// Dates and private modes of its files; `None` if no peer could say.
+    /// The dates and private modes of the files. `None` if no peer knew them.
     pub attributes: Option<Attributes>,
 }
 
@@ -89,7 +89,7 @@ impl<S: Store> Library<S> {
         Ok(layout::read_any_marker(&self.store, name, PACKAGE_MARKER)?.map(|(_, package)| package))
     }
 
-    /// The receipt of a fetched folder; `None`: it has none, as those that version 0.1.0 has fetched.
+    /// The receipt of a fetched folder. `None` if it has none, as after a fetch by version 0.1.0.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.

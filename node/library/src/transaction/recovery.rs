@@ -1,4 +1,4 @@
-//! Finishing what is decided, removing what is not.
+//! Crash recovery: committed transactions are finished, the others rolled back.
 
 use super::{
     Area, Intent, Library, Report, TransactionError, Work,
@@ -12,23 +12,23 @@ use crate::{
     store::{Kind, Store, StoreError, parent, read_all, remove_tree},
 };
 
-/// What start-up has found interrupted.
+/// The interrupted operations found at start-up.
 #[derive(Debug, Default)]
 pub struct Recovered {
-    /// What was done about it, by package.
+    /// The outcome for each recovered package.
     pub done: Vec<(String, Recovery)>,
-    /// What could not be mended, by package or work folder; it is tried again before the next operation.
+    /// The packages or work folders whose recovery failed. It is retried before their next operation.
     pub failed: Vec<(String, TransactionError)>,
 }
 
-/// What was done about an interrupted operation.
+/// The outcome of recovering an interrupted operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {
-    /// It was decided, and is finished now.
+    /// The operation was committed, and is now finished.
     Finished(Intent),
-    /// It was not decided, and has left nothing.
+    /// The operation was not committed, and was rolled back.
     Undone,
-    /// A download that can go on.
+    /// A download that can be resumed.
     Download(PackageId),
 }
 
@@ -54,7 +54,7 @@ impl<S: Store> Library<S> {
         Ok(recovered)
     }
 
-    /// Finishes or undoes what was interrupted in a work folder; nothing runs there. `None`: nothing is there.
+    /// Finishes or rolls back the interrupted operation in an idle work folder. `None` if there is none.
     pub(super) fn recover_work(&self, work: &Work) -> Result<Option<Recovery>, TransactionError> {
         match self.store.metadata(&work.dir)? {
             None => return Ok(None),
@@ -78,7 +78,7 @@ impl<S: Store> Library<S> {
         Ok(Some(Recovery::Undone))
     }
 
-    /// Decides, and does it.
+    /// Commits `intent` and carries it out.
     pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<Report, TransactionError> {
         if intent.old.is_some() {
             // What cannot be moved or removed later would be in the way for ever.
@@ -93,8 +93,8 @@ impl<S: Store> Library<S> {
         self.finish(work, intent, false)
     }
 
-    /// Does what is decided, as far as it is not done. `again`: an earlier attempt may have done a part that is not
-    /// durable.
+    /// Carries out the remaining steps of `intent`. `again` means that an earlier attempt may have done steps without
+    /// syncing them.
     fn finish(&self, work: &Work, intent: Intent, again: bool) -> Result<Report, TransactionError> {
         let mut report = Report::default();
         let target = intent.place(&work.name);
@@ -156,7 +156,8 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
-    /// A program that saves between the two renames makes the target's folder anew. Its files go to `new/`, too.
+    /// Moves stray files to `new/`. They appear if a program saves between the two renames, and so recreates the target
+    /// folder.
     fn absorb_stray(
         &self,
         work: &Work,
@@ -193,7 +194,7 @@ impl<S: Store> Library<S> {
         Ok(self.store.sync_dir(&work.dir)?)
     }
 
-    /// Removes a work folder: nothing that is needed depends on it, or an intent says so.
+    /// Removes a work folder that is no longer needed.
     pub(super) fn clean(&self, work: &Work) -> Result<(), StoreError> {
         // First what makes it a download, last what makes it decided: a crash in between changes
         // neither.

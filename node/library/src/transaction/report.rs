@@ -1,8 +1,8 @@
-//! What an operation has done to files, to be told to the user.
+//! The report to the user of which files an operation kept, renamed or removed.
 
 use std::fmt;
 
-/// Paths that a listing names; it only counts the others.
+/// Maximum paths named in a listing. Further ones are only counted.
 const NAMED_MAX: usize = 20;
 
 /// Paths for a message: the first few, and how many there are.
@@ -21,7 +21,7 @@ impl Listing {
         self.count += 1;
     }
 
-    /// `what` and the paths; `None` if there are none.
+    /// The text `what`, followed by the paths. `None` if there are no paths.
     #[must_use]
     pub fn after(&self, what: &str) -> Option<String> {
         (self.count > 0).then(|| format!("{what} {self}"))
@@ -44,10 +44,10 @@ impl fmt::Display for Listing {
     }
 }
 
-/// What has become of the files of a folder that was replaced. Paths are from the package's folder.
+/// The fate of the files in a replaced folder. Paths are relative to the package's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Users' files and folders that are where they were.
+    /// Users' files and folders that kept their paths.
     pub kept: Listing,
     /// Users' files that made way for the package's, by their new names.
     pub renamed: Listing,

@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 const XZ_MEMORY_KIB_MAX: u32 = 320 * 1024;
 /// Largest window of a zstd frame: what `zstd --long` makes. Unpacking takes about as much memory.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// How a zstd frame begins that is to be skipped. Tools that pack in parallel, or so that one can seek, write some.
+/// The magic number of a skippable zstd frame. Parallel and seekable compressors write such frames.
 const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
 
 /// Unpacks the archives of a package, at its top wherever they lie, and copies all other files.
@@ -54,7 +54,7 @@ pub(super) enum Format {
     Zip,
     /// With the ending `.tar.zst`.
     TarZstd,
-    /// With any other ending of a tar archive.
+    /// A tar archive with any other extension.
     OtherTar(Option<Compression>),
 }
 
@@ -68,7 +68,7 @@ pub(super) enum Compression {
 }
 
 impl Format {
-    /// The format that a file's name tells.
+    /// The format according to a file's extension.
     pub(super) fn of(path: &str) -> Option<Self> {
         use Compression::{Bzip2, Gzip, Xz, Zstd};
         let formats: [(&[&str], Self); 7] = [
@@ -152,7 +152,7 @@ pub(super) fn copy(package: &dyn Source, file: &SourceFile, into: &mut Sink<'_>)
     into.file_with(path, stamp, path, &mut package.open(file)?).map(drop)
 }
 
-/// Ends with an error instead of giving more than there is room for.
+/// A reader that fails once its output exceeds a limit.
 struct Capped<R> {
     inner: R,
     room: u64,
@@ -166,9 +166,9 @@ impl<R: Read> Read for Capped<R> {
     }
 }
 
-/// What zstd frames, one after the other, hold.
+/// A reader that decompresses consecutive zstd frames.
 struct Frames<R: BufRead> {
-    /// Between two frames.
+    /// The input, while no frame is being read.
     packed: Option<R>,
     frame: Option<Frame<R>>,
 }

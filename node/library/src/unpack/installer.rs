@@ -13,7 +13,7 @@ use std::io::Read;
 
 /// Endings of archives that cannot be unpacked.
 const UNSUPPORTED: [&str; 8] = [".7z", ".7z.001", ".rar", ".zip.001", ".z01", ".tar.lz", ".tar.lz4", ".tar.lzma"];
-/// Endings of files that describe a package, and are no program that could read an archive beside it.
+/// Extensions of documentation files. Such a file is no program, so it cannot need an archive that lies beside it.
 const DOCUMENTS: [&str; 10] = [".txt", ".md", ".nfo", ".pdf", ".html", ".png", ".jpg", ".ico", ".sha256", ".sig"];
 
 /// Unpacks what `unpack=` in the sentinel names, each archive in its folder. Without that line it guesses:
@@ -32,10 +32,10 @@ pub struct Installer {
     copies_unpacked: bool,
 }
 
-/// What becomes of a file.
+/// The installer's treatment of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Treatment<'a> {
-    /// Its format, and the folder that it is unpacked in.
+    /// The archive's format, and the folder to unpack it in.
     unpack: Option<(Format, &'a str)>,
     copy: bool,
 }
@@ -56,7 +56,7 @@ impl Installer {
         Self { unpacks_other_tars, unpacks_nested, copies_unpacked }
     }
 
-    /// Whether a file of this name may be unpacked, or is an archive that cannot be.
+    /// Whether the file name is that of an archive, supported or not.
     #[must_use]
     pub fn is_archive(path: &str) -> bool {
         Format::of(path).is_some() || ends_with_any(path, &UNSUPPORTED)
@@ -85,7 +85,7 @@ impl Installer {
     }
 }
 
-/// What `unpack=` lists; `None`: the sentinel has no such line.
+/// The patterns listed after `unpack=`. `None` if the sentinel has no such line.
 fn patterns(package: &dyn Source) -> Result<Option<Vec<String>>, UnpackError> {
     let Some(file) = package.files().iter().find(|file| file.path.as_str() == SENTINEL) else { return Ok(None) };
     let mut text = Vec::new();

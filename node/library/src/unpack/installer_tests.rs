@@ -1,5 +1,5 @@
-//! What the installer makes of packages. The samples were packed by 7-Zip, GNU tar, gzip, libbzip2 and xz; each holds the
-//! file `far`, whose end repeats its beginning at a distance that only Deflate64 reaches, and not Deflate.
+//! Tests of the installer. The samples were packed by 7-Zip, GNU tar, gzip, libbzip2 and xz. Each holds the file `far`,
+//! whose end repeats its beginning at a distance that Deflate64 reaches but Deflate does not.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ fn package(files: &[(&str, &[u8])]) -> SimStore {
     disk
 }
 
-/// Installs a package, and checks that a trial comes to the same.
+/// Installs a package, and checks that a dry run gives the same result.
 fn install(files: &[(&str, &[u8])]) -> Result<Outcome, UnpackError> {
     let (disk, cancel) = (package(files), Cancel::default());
     let source = StoreSource::new(&disk, "p")?;

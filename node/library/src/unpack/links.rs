@@ -1,11 +1,11 @@
-//! Links in archives. Nothing ever makes a link: each becomes a copy of what it leads to.
+//! Links in archives. No link is ever created: each becomes a copy of its target.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use super::UnpackError;
 use crate::{path::PackagePath, store::path_of};
 
-/// Most links that are followed one after the other.
+/// Maximum length of a chain of links.
 const DEPTH_MAX: usize = 40;
 
 /// Links that were found, by path.
@@ -16,7 +16,7 @@ pub(super) struct Links {
 
 #[derive(Debug)]
 struct Link {
-    /// As the archive says it.
+    /// The link's target as written in the archive.
     said: String,
     /// From the top.
     to: String,
@@ -50,7 +50,7 @@ impl Links {
         }
     }
 
-    /// What is to be copied in place of the links, at most `copies_max` files.
+    /// The files to copy in place of the links, at most `copies_max`.
     pub(super) fn copies<T>(
         &self,
         files: &BTreeMap<PackagePath, T>,
@@ -82,7 +82,7 @@ impl Links {
         Ok(copies)
     }
 
-    /// The path without links in it. `None`: there are too many.
+    /// Resolves the links in `path`. `None` if the chain is too long.
     fn resolve(&self, mut path: String) -> Option<String> {
         for _ in 0..DEPTH_MAX {
             let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
@@ -94,7 +94,7 @@ impl Links {
     }
 }
 
-/// Paths in a folder, from there.
+/// The paths below `dir`, relative to `dir`.
 fn below<'a, T>(paths: &'a BTreeMap<PackagePath, T>, dir: &str) -> impl Iterator<Item = &'a str> {
     let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
     let from = paths.range::<str, _>((Bound::Excluded(&*prefix), Bound::Unbounded));

@@ -43,17 +43,17 @@ pub(super) use source::StoreSource;
 pub struct Limits {
     /// Bytes in all files.
     pub bytes_max: u64,
-    /// Files and folders; they take up to 150 bytes each while unpacking, and their paths.
+    /// Maximum number of files and folders. Each takes up to 150 bytes plus its path while unpacking.
     pub entries_max: u64,
     /// Bytes for each byte of the package, beyond the first [`RATIO_FREE_BYTES`].
     pub ratio_max: u64,
 }
 
-/// So much may come out of the smallest package.
+/// Unpacked bytes that are always allowed, however small the package is.
 pub const RATIO_FREE_BYTES: u64 = 64 * 1024 * 1024;
-/// Archives of unknown formats that are named.
+/// Maximum number of unsupported archives named in remarks.
 const REMARKS_MAX: usize = 4;
-/// Bytes of all paths that come out of a package.
+/// Maximum total length of all unpacked paths, in bytes.
 pub const PATH_BYTES_SUM_MAX: u64 = 128 * 1024 * 1024;
 
 impl Default for Limits {
@@ -65,10 +65,10 @@ impl Default for Limits {
 /// A file that came out of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unpacked {
-    /// Where it is.
+    /// The file's path.
     pub(super) path: PackagePath,
     pub(super) size: u64,
-    /// Of its content.
+    /// The hash of the content.
     #[serde(with = "serde_bytes")]
     pub(super) hash: Hash,
 }
@@ -79,9 +79,9 @@ pub enum UnpackError {
     /// An archive is damaged or of a kind that is not supported.
     #[error("{path}: {reason}")]
     Archive {
-        /// Which one.
+        /// The archive's path.
         path: String,
-        /// What is wrong.
+        /// The cause of the failure.
         reason: String,
     },
     /// An archive holds a device or the like.
@@ -92,19 +92,19 @@ pub enum UnpackError {
     Link {
         /// The link.
         path: String,
-        /// Where it leads.
+        /// The link's target.
         to: String,
     },
     /// A path is absolute, leads out of the folder or is not portable.
     #[error(transparent)]
     Path(#[from] InvalidPath),
-    /// Two paths cannot lie beside each other.
+    /// Two paths conflict with each other.
     #[error(transparent)]
     Collision(#[from] Collision),
-    /// Two files of the package, or of archives in it, want the same place.
+    /// Two files of the package, or of its archives, have the same destination.
     #[error("{first} and {second} want the same place: leave one of them out")]
     Clash {
-        /// Where the one comes from.
+        /// The origin of the first file.
         first: String,
         /// Where the other comes from.
         second: String,
@@ -112,10 +112,10 @@ pub enum UnpackError {
     /// The path is the node's.
     #[error("{0:?} is a name that belongs to the node")]
     Reserved(String),
-    /// More comes out than the limits allow.
+    /// The output exceeds a limit.
     #[error("more than {0} {1} come out of the package")]
     TooMuch(u64, &'static str),
-    /// Somebody has asked to stop.
+    /// The operation was cancelled.
     #[error("cancelled")]
     Cancelled,
     /// The package cannot be read.
@@ -137,9 +137,9 @@ impl UnpackError {
     }
 }
 
-/// Turns the files of a package into what is installed.
+/// Turns the files of a package into its installation.
 pub trait Unpacker {
-    /// Unpacks a package. Called once for each install; what it leaves behind after an error is removed.
+    /// Unpacks a package. Called once for each install. After an error its output is removed.
     ///
     /// # Errors
     /// [`UnpackError`].
@@ -152,7 +152,7 @@ pub trait Unpacker {
         Vec::new()
     }
 
-    /// Archives that a user would expect to be unpacked, but whose formats it does not know.
+    /// The archives that stay packed because their format is unsupported.
     #[doc(hidden)]
     fn left_packed(&self, package: &dyn Source) -> Vec<String> {
         let _ = package;
@@ -160,16 +160,16 @@ pub trait Unpacker {
     }
 }
 
-/// What came out of a package.
+/// The result of unpacking a package.
 #[derive(Debug)]
 pub(super) struct Outcome {
-    /// Sorted.
+    /// The unpacked files, sorted by path.
     pub(super) files: Vec<Unpacked>,
     /// Which archives were only copied, and why.
     pub(super) remarks: Vec<String>,
 }
 
-/// Unpacks a package into a folder that is there and empty. Nothing is durable then.
+/// Unpacks a package into an existing empty folder, without syncing.
 ///
 /// # Errors
 /// [`UnpackError`]; a part may have been written.
@@ -190,7 +190,7 @@ pub(super) fn unpack_from<S: Store>(
     })
 }
 
-/// What unpacking would give. Writes nothing.
+/// A dry run: lists the files that unpacking would give.
 ///
 /// # Errors
 /// [`UnpackError`].

@@ -20,11 +20,11 @@ use crate::{
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Takes what an unpacker finds.
+/// The destination of an unpacker's output. It enforces the limits and checks all paths.
 pub struct Sink<'a> {
     target: &'a mut dyn Target,
     limits: Limits,
-    /// Bytes that may still come.
+    /// The remaining byte budget.
     room: u64,
     bytes_max: u64,
     files: BTreeMap<PackagePath, Made>,
@@ -39,11 +39,11 @@ pub struct Sink<'a> {
     buffer: Vec<u8>,
 }
 
-/// What a file has beside its content.
+/// A file's mode and modification time.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Stamp {
     pub(super) executable: bool,
-    /// Permission bits; only those that keep others out count.
+    /// Permission bits. Only restrictions for the group and others are applied.
     pub(super) mode: Option<u32>,
     /// Nanoseconds since 1970.
     pub(super) modified_ns: Option<i64>,
@@ -53,10 +53,10 @@ pub(super) struct Stamp {
 #[derive(Debug, Clone, Copy)]
 struct Made {
     stamp: Stamp,
-    /// Which of the archives it has come from; `None`: it is a file of the package.
+    /// The index of the file's archive. `None` for a file copied from the package.
     archive: Option<u32>,
     size: u64,
-    /// Of its content.
+    /// The hash of the content.
     hash: Hash,
 }
 
@@ -74,7 +74,7 @@ pub trait Target {
     /// # Errors
     /// The disk fails.
     fn create_dirs(&mut self, path: &str) -> Result<(), StoreError>;
-    /// Makes a file; what is written goes there.
+    /// Creates a file, which receives the following writes.
     ///
     /// # Errors
     /// The disk fails, or it is there.
@@ -84,7 +84,7 @@ pub trait Target {
     /// # Errors
     /// The disk fails.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
-    /// Sets the length of the file; what is added reads as zeros.
+    /// Sets the length of the file. Added bytes read as zeros.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -98,7 +98,7 @@ pub trait Target {
         let _ = (offset, buffer);
         Err(StoreError::WrongKind(path.to_owned(), "file that can be read again"))
     }
-    /// Keeps the group and others out of a file or folder, as far as `mode` does.
+    /// Removes the group's and others' permissions that `mode` lacks from a file or folder.
     ///
     /// # Errors
     /// The disk fails.
@@ -112,7 +112,7 @@ pub trait Target {
     fn set_modified(&mut self, modified_ns: i64) {
         let _ = modified_ns;
     }
-    /// Whether it drops what is written.
+    /// Whether this target discards all writes.
     #[doc(hidden)]
     fn is_dry(&self) -> bool {
         false
@@ -141,7 +141,7 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Most bytes that all of this may make out of an archive, with what describes the entries.
+    /// Maximum bytes to decompress from one archive, including its headers.
     #[must_use]
     pub fn decoded_max(&self) -> u64 {
         self.bytes_max.saturating_add(self.limits.entries_max.saturating_mul(4096))
@@ -207,8 +207,8 @@ impl<'a> Sink<'a> {
         })
     }
 
-    /// A link in an archive, which leads to `to` from the folder `dir`. It becomes a copy of the files that it leads
-    /// to, once all are there.
+    /// Records a link to `to`, relative to the folder `dir`. It becomes a copy of its target once all files are
+    /// unpacked.
     ///
     /// # Errors
     /// [`UnpackError`].
@@ -248,7 +248,7 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Writes what `read` gives to the file made last, which is `path`. Returns its bytes.
+    /// Copies the output of `read` into the newest file, `path`. Returns the number of bytes.
     fn fill(
         &mut self,
         path: &PackagePath,
@@ -300,7 +300,7 @@ impl<'a> Sink<'a> {
         Ok(self.files.into_iter().map(unpacked).collect())
     }
 
-    /// Who has made what is in the way of a file.
+    /// The origin of the file that conflicts with `path`.
     fn clash_with(&self, path: &PackagePath, made: Made) -> Option<UnpackError> {
         let other = self.files.keys().find(|other| check_collisions([*other, path]).is_err())?;
         Some(self.clash(other, path, made))

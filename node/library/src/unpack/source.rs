@@ -14,25 +14,25 @@ use crate::{
 /// A file of a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceFile {
-    /// Where it lies in the package.
+    /// The path in the package.
     pub path: PackagePath,
-    /// Its bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// Whether it is a program.
+    /// Whether the file is executable.
     pub executable: bool,
 }
 
-/// What can be read at any place.
+/// A seekable reader.
 pub trait ReadSeek: Read + Seek {}
 
 impl<T: Read + Seek> ReadSeek for T {}
 
 /// A package to unpack.
 pub trait Source {
-    /// Its files, sorted by path.
+    /// The package's files, sorted by path.
     fn files(&self) -> &[SourceFile];
 
-    /// Its folders in which nothing is.
+    /// The package's empty folders.
     fn empty_folders(&self) -> &[String] {
         &[]
     }
@@ -51,7 +51,7 @@ pub trait Source {
         None
     }
 
-    /// Opens one of them.
+    /// Opens one of the package's files.
     ///
     /// # Errors
     /// The disk fails.
@@ -88,7 +88,7 @@ impl<'a, S: Store> StoreSource<'a, S> {
         source
     }
 
-    /// Everything in `dir`.
+    /// A source with all files in `dir`.
     pub(crate) fn new(store: &'a S, dir: &str) -> Result<Self, UnpackError> {
         let Contents { files, empty_folders } = scan::contents(store, dir)?;
         let file = |Found { path, place, metadata }| {

@@ -9,13 +9,13 @@ const BLOCK_BYTES: usize = 512;
 /// Where the data of a sparse file lie.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Sparse {
-    /// Of the file with its holes.
+    /// The file's size, including its holes.
     pub(super) bytes: u64,
     /// Place and length of each part, in order.
     parts: Vec<(u64, u64)>,
 }
 
-/// What extended headers say of a sparse file.
+/// The fields of the pax headers that describe a sparse file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Keys {
     pub(super) name: Option<String>,
@@ -25,7 +25,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Takes what follows `GNU.sparse.` in a key. `None`: it is not understood.
+    /// Parses one pax field; `key` is the part after `GNU.sparse.`. `None` if it is invalid.
     pub(super) fn read(&mut self, key: &[u8], value: &str) -> Option<()> {
         match key {
             b"name" => self.name = Some(value.to_owned()),
@@ -40,7 +40,8 @@ impl Keys {
         Some(())
     }
 
-    /// The parts; since version 1.0 they stand before the data. Returns how many bytes were read of it, too.
+    /// The map of data parts, and the number of bytes read from `data` for it. Since format 1.0 the map precedes the
+    /// data.
     pub(super) fn parts(self, data: &mut dyn Read) -> io::Result<(Sparse, u64)> {
         let bytes = self.bytes.ok_or_else(invalid)?;
         let (numbers, read) = match self.version {
@@ -53,7 +54,7 @@ impl Keys {
     }
 }
 
-/// Decimal numbers on lines, the first of which says how many pairs follow; they fill whole blocks.
+/// Reads a sparse map: a count, then that many pairs, each a decimal number on a line, padded to whole blocks.
 fn read_numbers(data: &mut dyn Read) -> io::Result<(Vec<u64>, u64)> {
     let (mut numbers, mut number, mut read) = (Vec::new(), None, 0);
     let mut count = None;
@@ -87,7 +88,7 @@ fn read_numbers(data: &mut dyn Read) -> io::Result<(Vec<u64>, u64)> {
 }
 
 impl Sparse {
-    /// Reads the header of GNU tar's own format, and the blocks that go on with it.
+    /// Reads the sparse header of GNU tar's own format, and its extension blocks.
     pub(super) fn read_gnu(
         header: &[u8; BLOCK_BYTES],
         input: &mut dyn Read,
@@ -112,7 +113,7 @@ impl Sparse {
         Ok(Self { bytes: number(&header[483..495]).ok_or_else(invalid)?, parts })
     }
 
-    /// Whether the parts are in order, within the file, and have so many bytes together.
+    /// Whether the parts are in order, lie within the file, and add up to `data_bytes`.
     pub(super) fn is_of(&self, data_bytes: u64) -> bool {
         let end = self.parts.iter().try_fold((0, 0u64), |(end, sum), (at, bytes)| {
             let next = at.checked_add(*bytes).filter(|_| *at >= end)?;
@@ -133,7 +134,7 @@ fn invalid() -> io::Error {
 }
 
 struct Expanded<'a> {
-    /// Its parts from the last to the first that is not read to its end.
+    /// The parts that are not fully read yet, in reverse order.
     sparse: Sparse,
     data: &'a mut dyn Read,
     at: u64,

@@ -115,7 +115,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
     Ok(())
 }
 
-/// What extended headers say of the next entry.
+/// The attributes that extended headers give the next entry.
 #[derive(Default)]
 struct Attributes {
     path: Option<String>,
@@ -159,7 +159,7 @@ fn pax_time(text: &str) -> Option<i64> {
     format!("{seconds}{nanoseconds}").parse().ok()
 }
 
-/// `None`: the input has ended.
+/// Reads one block. `None` at the end of the input.
 fn read_block(input: &mut dyn Read) -> io::Result<Option<[u8; BLOCK_BYTES]>> {
     let mut block = [0; BLOCK_BYTES];
     let mut read = 0;

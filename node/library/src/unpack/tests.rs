@@ -255,7 +255,7 @@ fn sparse_files_are_expanded() {
     }
 }
 
-/// An archive of one file as tools on Windows write it: by DOS, and without a word on the code page of its names.
+/// An archive of one file as Windows tools write it: marked as made by DOS, with no declared code page.
 fn zip_of_windows(name: &[u8], utf8_name: Option<&str>) -> Vec<u8> {
     let plain = "n".repeat(name.len());
     let mut archive = one_in_zip(&plain, b"content");

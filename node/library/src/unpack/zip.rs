@@ -19,14 +19,14 @@ const ENTRY: u32 = 0x0201_4b50;
 const LOCAL: u32 = 0x0403_4b50;
 const STORED: u16 = 0;
 const DEFLATED: u16 = 8;
-/// What Windows uses for large files.
+/// The compression method that Windows uses for large files.
 const DEFLATED_64: u16 = 9;
 const BZIP2: u16 = 12;
 const ZSTD: u16 = 93;
 const XZ: u16 = 95;
-/// Says that a name is UTF-8.
+/// The flag for a name in UTF-8.
 const UTF_8: u16 = 1 << 11;
-/// Field with the numbers of 64 bits.
+/// The id of the Zip64 extra field.
 const WIDE_NUMBERS: u16 = 1;
 /// Field with the name in UTF-8.
 const UTF_8_NAME: u16 = 0x7075;
@@ -34,7 +34,7 @@ const UTF_8_NAME: u16 = 0x7075;
 const UNIX_TIMES: u16 = 0x5455;
 /// Field with times in units of 100 ns since 1601.
 const NTFS_TIMES: u16 = 0x000a;
-/// 1970 in these units.
+/// The Unix epoch in NTFS time.
 const NTFS_1970: i64 = 116_444_736_000_000_000;
 const SECOND_NS: i64 = 1_000_000_000;
 /// Longest target of a link, in bytes.
@@ -48,7 +48,7 @@ struct Entry {
     crc: u32,
     packed: u64,
     size: u64,
-    /// File type and permissions of Unix; 0: made elsewhere.
+    /// The Unix file type and permissions. 0 if the archive was made on another system.
     mode: u32,
     /// Nanoseconds since 1970.
     modified_ns: Option<i64>,
@@ -223,8 +223,8 @@ fn dos_time(date: u16, time: u16) -> Option<i64> {
     Some((days * 86_400 + seconds) * SECOND_NS)
 }
 
-/// A name in the code page of DOS (437, and 850, which has the same letters at the same places). `None`: the bytes
-/// are none of these letters, or make no sense as such: an archive from another part of the world.
+/// Decodes a name in DOS code page 437 or 850, which agree on these letters. `None` if the bytes seem to be in another
+/// code page.
 fn dos_name(bytes: &[u8]) -> Option<String> {
     const FROM_80: &str = "ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜ";
     const FROM_A0: &str = "áíóúñÑ";
@@ -241,7 +241,7 @@ fn dos_name(bytes: &[u8]) -> Option<String> {
     (!is_mixed).then_some(name)
 }
 
-/// What the field of an entry repeats of its name, unless the name was changed by a tool that does not know the field.
+/// The name in an entry's Unicode path field. `None` if another tool has renamed the entry without updating the field.
 fn name_of(field: &[u8], name: &[u8]) -> Option<String> {
     let ([1, sum @ ..], utf8) = field.split_first_chunk::<5>()? else { return None };
     let mut crc = Crc::new();
@@ -271,7 +271,7 @@ fn seek_data(input: &mut (impl Read + Seek), local: u64) -> io::Result<()> {
     input.seek(SeekFrom::Current(i64::from(u16_at(&header, 26)) + i64::from(u16_at(&header, 28)))).map(|_| ())
 }
 
-/// Sums up what is read.
+/// A reader that computes the checksum of its data.
 struct Checked<R> {
     inner: R,
     crc: Crc,

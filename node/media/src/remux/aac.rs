@@ -23,11 +23,11 @@ const PCE: u32 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Adts {
     held: Vec<u8>,
-    /// Stamps and their offsets in `held`: one for the frame that is under way, and one for the next frame.
+    /// Timestamps with their offsets in `held`: one for the incomplete frame, one for the next frame.
     stamps: Vec<(usize, i64)>,
-    /// The last stamp that a frame had, and the samples of sound since.
+    /// The timestamp of the last stamped frame, and the audio samples since then.
     clock: Option<(i64, i64)>,
-    /// Whether a frame ended where `held` begins, or a stamp stands there. Else a header may be chance.
+    /// Whether `held` begins at a frame boundary or a timestamp. Otherwise a sync word may be a coincidence.
     in_step: bool,
     /// The last configuration with a PCE. Some muxers write that element once.
     described: Option<Bytes>,
@@ -49,7 +49,7 @@ impl Adts {
         self.stamps.drain(..self.stamps.len().saturating_sub(2));
     }
 
-    /// Drops everything up to the next stamp.
+    /// Drops all input up to the next timestamp.
     pub(super) fn lose(&mut self) {
         *self = Self { described: self.described.take(), ..Self::default() };
     }
@@ -103,7 +103,7 @@ impl Adts {
     }
 }
 
-/// The length of the frame with this header, if it is one.
+/// The length of the frame that begins with `head`, if that is a valid header.
 fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     let length = usize::from(head[3] & 3) << 11 | usize::from(head[4]) << 3 | usize::from(head[5] >> 5);
     let is_header = head[0] == 0xFF && head[1] & 0xF6 == 0xF0 && usize::from(head[2] >> 2 & 0xF) < RATES.len();
@@ -168,7 +168,7 @@ pub(super) fn with_head(config: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     Some([&head[..], &pce, data].concat())
 }
 
-/// Copies a PCE (4.4.1.1), whose comment begins at a whole byte on either side. Gives its number of channels.
+/// Copies a PCE (4.4.1.1), aligning its comment to a byte in both streams. Returns its number of channels.
 fn copy_pce(from: &mut Bits<'_>, to: &mut Writer) -> Option<u16> {
     let mut copy = |bits: u32| from.number(bits).inspect(|number| to.put(*number, bits));
     copy(10)?;

@@ -1,6 +1,6 @@
-//! Access units in a byte stream of H.264 or H.265 (annex B), wherever the packets that carried it began and ended.
+//! Splitting a byte stream of H.264 or H.265 (annex B) into access units, regardless of packet boundaries.
 //!
-//! A time stamp belongs to the first access unit that begins behind it (ISO/IEC 13818-1, 2.4.3.7).
+//! A timestamp belongs to the first access unit that begins after it (ISO/IEC 13818-1, 2.4.3.7).
 
 use std::collections::VecDeque;
 
@@ -19,12 +19,12 @@ pub(super) struct Stamp {
     pub(super) decoded: Option<i64>,
 }
 
-/// A picture or field with the NAL units that stand before it, behind start codes.
+/// A picture or field with its preceding NAL units, in annex B format.
 #[derive(Debug)]
 pub(super) struct AccessUnit {
     pub(super) data: Vec<u8>,
     pub(super) stamp: Option<Stamp>,
-    /// The stamp of the access unit behind this one, if it has come.
+    /// The timestamp of the next access unit, if it has arrived.
     pub(super) next: Option<Stamp>,
 }
 
@@ -36,10 +36,11 @@ pub(super) struct Splitter {
     /// Bytes of `held` in which all start codes were looked at.
     scanned: usize,
     has_slice: bool,
-    /// Offset of the first NAL unit behind the last slice that may begin an access unit. The next slice decides.
+    /// The offset of the first NAL unit after the last slice that could begin an access unit. The next slice decides
+    /// whether it does.
     boundary: Option<usize>,
     stamp: Option<Stamp>,
-    /// Stamps without an access unit, and their offsets in `held`.
+    /// Timestamps not yet assigned to an access unit, with their offsets in `held`.
     stamps: VecDeque<(usize, Stamp)>,
     newest: Option<Stamp>,
 }
@@ -80,7 +81,7 @@ impl Splitter {
         fits
     }
 
-    /// Drops the access unit that is under way.
+    /// Drops the incomplete access unit.
     pub(super) fn lose(&mut self) {
         *self = Self { newest: self.newest, ..Self::new(self.codec) };
     }
@@ -113,13 +114,13 @@ impl Splitter {
         }
     }
 
-    /// The access unit that is under way, which the caller knows to be whole.
+    /// Returns the buffered access unit. The caller must know that it is complete.
     pub(super) fn end(&mut self) -> Option<AccessUnit> {
         let end = self.boundary.unwrap_or(self.held.len());
         self.has_slice.then(|| self.split(end, end))
     }
 
-    /// Ends the access unit at `end`. The next one may take a stamp up to the offset `seen`.
+    /// Ends the access unit at offset `end`. The next access unit may take a timestamp up to offset `seen`.
     fn split(&mut self, end: usize, seen: usize) -> AccessUnit {
         let next = self.take_stamp(end).or_else(|| self.take_stamp(seen));
         let rest = self.held.split_off(end);
@@ -129,7 +130,7 @@ impl Splitter {
         AccessUnit { data, stamp, next }
     }
 
-    /// Takes all stamps up to an offset, and gives the last one.
+    /// Removes all timestamps up to `offset`, and returns the last one.
     fn take_stamp(&mut self, offset: usize) -> Option<Stamp> {
         let count = self.stamps.iter().take_while(|(at, _)| *at <= offset).count();
         self.stamps.drain(..count).next_back().map(|(_, stamp)| stamp)

@@ -1,6 +1,6 @@
 //! The headers of codecs, bit by bit.
 
-/// The bits of a byte string, the highest of each byte first. Behind the end there is nothing.
+/// A reader of bits, most significant first.
 #[derive(Debug, Clone)]
 pub(super) struct Bits<'a> {
     bytes: &'a [u8],
@@ -28,7 +28,7 @@ impl<'a> Bits<'a> {
         self.at = self.at.saturating_add(bits);
     }
 
-    /// Goes on to the next whole byte.
+    /// Skips to the next byte boundary.
     pub(super) const fn align(&mut self) {
         self.at = self.at.next_multiple_of(8);
     }
@@ -57,7 +57,7 @@ impl<'a> Bits<'a> {
     }
 }
 
-/// Writer of bits, the highest of each byte first.
+/// A writer of bits, most significant first.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     bytes: Vec<u8>,

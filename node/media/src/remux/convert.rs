@@ -1,4 +1,4 @@
-//! A track as one stream of MP4 or MPEG-TS without an end.
+//! Converting a track into one endless stream of MP4 or MPEG-TS.
 
 use super::{
     super::{HEADER_BYTES_MAX, packets::Packets},
@@ -23,10 +23,11 @@ enum Writer {
     Ts { writer: Option<TsWriter>, passage: Passage, left_out: Vec<String> },
 }
 
-/// MPEG-TS with codecs that are unknown here goes on as it is. Else it is written anew, on one time line.
+/// The route of MPEG-TS output. A source with unknown codecs is passed through; any other is remuxed onto one time
+/// line.
 #[derive(Debug)]
 enum Passage {
-    /// The tables have not come. What has is kept.
+    /// The program tables have not arrived yet. Holds the bytes received so far.
     Open(Vec<u8>),
     AsItIs(Packets),
     Anew,
@@ -72,7 +73,7 @@ impl Converter {
         if matches!(self.writer, Writer::Ts { passage: Passage::AsItIs(_), .. }) { Ok(()) } else { pushed }
     }
 
-    /// Something is missing before the next bytes.
+    /// Reports a gap before the next bytes.
     pub fn lose(&mut self) {
         self.follower.lose();
         if let Writer::Ts { passage: Passage::AsItIs(packets), .. } = &mut self.writer {
@@ -103,7 +104,7 @@ impl Converter {
         }
     }
 
-    /// The names of the parts of the source that do not come out.
+    /// The names of the source's streams that are left out.
     #[must_use]
     pub fn left_out(&self) -> Vec<String> {
         match &self.writer {

@@ -1,4 +1,4 @@
-//! Takes H.264, H.265, AAC, Opus and MP3 out of FLV, and out of the messages of RTMP, which are the bodies of its tags.
+//! Demuxing H.264, H.265, AAC, Opus and MP3 from FLV, and from RTMP messages, which are FLV tag bodies.
 //!
 //! Enhanced RTMP names codecs by four letters, and may carry several tracks of a kind. Track 0 is taken.
 
@@ -27,27 +27,27 @@ pub struct FlvReader {
     held: BytesMut,
     pictures: Option<Pictures>,
     mp3: mp3::Frames,
-    /// The last picture, until it is known how long it is. Its duration is that of the one before it.
+    /// The last picture, held until its duration is known. Until then it has the duration of the previous picture.
     before: Option<Sample>,
     pub(super) gather: Gather,
 }
 
-/// What a tag cannot be taken for.
+/// The reason why a tag was not used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FlvError {
-    /// Its video is neither H.264 nor H.265.
+    /// The video is neither H.264 nor H.265.
     #[error("the video is neither H.264 nor H.265")]
     Video,
-    /// Its sound is no AAC, Opus or MP3.
+    /// The audio is not AAC, Opus or MP3.
     #[error("the sound is no AAC, Opus or MP3")]
     Sound,
-    /// It is too short, or its configuration is broken.
+    /// The tag is too short, or its configuration is invalid.
     #[error("a part of the stream is broken")]
     Broken,
 }
 
 impl FlvReader {
-    /// A reader of messages that come without the head of a file.
+    /// A reader of RTMP messages, which have no file header.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -93,7 +93,7 @@ impl FlvReader {
         self.pictures.iter_mut().for_each(Pictures::lose);
     }
 
-    /// Gives out the last picture.
+    /// Releases the last picture.
     pub(super) fn flush(&mut self) {
         if let (Some(pictures), Some(before)) = (&mut self.pictures, self.before.take()) {
             pictures.sample(&mut self.gather, &before);

@@ -1,4 +1,4 @@
-//! A track as samples on one time line, whatever container it is in and however often its source starts again.
+//! Reading a track as samples on one time line, whatever its container, and across restarts of its source.
 
 use std::collections::VecDeque;
 
@@ -7,10 +7,10 @@ use super::{Event, Reader, RemuxError, Streams, Timeline, look::Look};
 /// Why a track cannot be played. Its source is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unplayable {
-    /// Its container or its codecs are unknown.
+    /// The container or the codecs are unsupported.
     #[error(transparent)]
     Remux(#[from] RemuxError),
-    /// It is a file that cannot be read from its beginning on.
+    /// The file has its index at the end, so it cannot be streamed.
     #[error("it is an MP4 file that is not in fragments, with its index at the end")]
     IndexLast,
 }
@@ -23,11 +23,11 @@ pub struct Follower {
     events: VecDeque<(Event, Look)>,
 }
 
-/// A time line that passes streams on only if they are others than before.
+/// A time line that emits a `Streams` event only when the streams change.
 #[derive(Debug, Default)]
 pub(super) struct Placer {
     timeline: Timeline,
-    /// Whether the current source has told its streams.
+    /// Whether the current source has announced its streams.
     has_begun: bool,
     streams: Option<Streams>,
 }
@@ -44,15 +44,15 @@ impl Follower {
         if self.reader.is_index_last() { Err(Unplayable::IndexLast) } else { Ok(()) }
     }
 
-    /// Something is missing before the next bytes.
+    /// Reports a gap before the next bytes.
     pub fn lose(&mut self) {
         self.reader.lose();
     }
 
-    /// The source has paused or ended: its last picture comes out.
+    /// Releases the last picture, because the source has paused or ended.
     ///
     /// # Errors
-    /// [`Unplayable`]: the little that has come is no container.
+    /// [`Unplayable`]: the few bytes received are not a known container.
     pub fn flush(&mut self) -> Result<(), Unplayable> {
         self.reader.flush();
         self.pump();
@@ -67,13 +67,13 @@ impl Follower {
         self.placer.restart();
     }
 
-    /// The names of the parts of the source that do not come out.
+    /// The names of the source's streams that are left out.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         self.reader.left_out()
     }
 
-    /// The next event, and the look of the video at that time.
+    /// The next event, with the video's rotation and aspect ratio at that time.
     pub(crate) fn next(&mut self) -> Option<(Event, Look)> {
         self.events.pop_front()
     }

@@ -1,18 +1,18 @@
-//! Holds samples back until it is known what streams there are.
+//! Holding samples back until the set of streams is known.
 
 use std::collections::VecDeque;
 
 use super::{Event, Kind, Sample, Stream, Streams, TICKS_PER_S};
 
-/// Patience with a stream that gives nothing while the other one runs, in ticks. A player takes one header alone, so
-/// video that was announced gets more, and video of which only the key frame is missing gets most.
+/// Timeouts, in ticks, for a silent stream while the other one runs. A player accepts only one header, so announced
+/// video gets longer, and video that only lacks its key frame gets longest.
 const WAIT: i64 = TICKS_PER_S;
 const ANNOUNCED_WAIT: i64 = 5 * TICKS_PER_S;
 const KEY_WAIT: i64 = 15 * TICKS_PER_S;
 /// Most bytes and most samples that are held back.
 const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const HELD_MAX: usize = 8192;
-/// Most names of what is left out.
+/// Maximum number of names kept for streams that are left out.
 const NAMES_MAX: usize = 8;
 
 /// The events of a reader.
@@ -24,7 +24,7 @@ pub(super) struct Gather {
     is_video_coming: bool,
     /// Whether the wait for the expected kinds is over.
     has_begun: bool,
-    /// Whether the streams were told as they are.
+    /// Whether the current streams were announced.
     is_told: bool,
     held: VecDeque<Sample>,
     held_bytes: usize,
@@ -35,7 +35,7 @@ pub(super) struct Gather {
 }
 
 impl Gather {
-    /// Says which kinds there are.
+    /// Sets the kinds of streams to wait for.
     pub(super) fn expect(&mut self, mut kinds: Vec<Kind>) {
         kinds.sort();
         if self.expects.as_ref() == Some(&kinds) {
@@ -50,12 +50,12 @@ impl Gather {
         (self.expects, self.has_begun) = (Some(kinds), false);
     }
 
-    /// Says that video arrives, though maybe no key frame yet.
+    /// Notes that video is arriving, even if no key frame has come.
     pub(super) const fn coming(&mut self) {
         self.is_video_coming = true;
     }
 
-    /// Says what a stream is from here on.
+    /// Sets the stream of `kind` from here on.
     pub(super) fn stream(&mut self, kind: Kind, stream: Stream) {
         if self.streams.of(kind) != Some(&stream) {
             if self.firsts[kind as usize].is_some() {
@@ -66,12 +66,12 @@ impl Gather {
         }
     }
 
-    /// Samples of sound a second.
+    /// The audio sample rate, in Hz.
     pub(super) fn rate(&self) -> Option<u32> {
         self.streams.sound.as_ref().map(|sound| sound.rate)
     }
 
-    /// Names a part of the source that does not come out.
+    /// Records the name of a stream that is left out.
     pub(super) fn leave_out(&mut self, name: &str) {
         if self.left_out.len() < NAMES_MAX && !self.left_out.iter().any(|known| known == name) {
             self.left_out.push(name.to_owned());
@@ -84,7 +84,7 @@ impl Gather {
         self.expects.iter_mut().for_each(|kinds| kinds.retain(|expected| *expected != kind));
     }
 
-    /// The names of what was left out, each once, in the order in which it was met.
+    /// The names of the streams left out, each once, in order of appearance.
     pub(super) fn left_out(&self) -> &[String] {
         &self.left_out
     }

@@ -11,7 +11,7 @@ use super::{
     nals::{put_units, take_units},
 };
 
-/// Profiles whose parameter sets say how colours are kept.
+/// The profiles whose sequence parameter sets include a chroma format.
 const HIGH: [u8; 13] = [100, 110, 122, 244, 44, 83, 86, 118, 128, 138, 139, 134, 135];
 
 struct Sequence {
@@ -55,7 +55,7 @@ pub(super) fn is_intra(slice: &[u8]) -> bool {
     bits.golomb().and_then(|_| bits.golomb()).is_some_and(|kind| matches!(kind % 5, 2 | 4))
 }
 
-/// The field that a slice is of; `None` for a frame.
+/// The field that `slice` belongs to. `None` for a frame.
 pub(super) fn field(sequence_set: &[u8], slice: &[u8]) -> Option<Field> {
     let sequence = sequence(sequence_set).filter(|sequence| !sequence.frames_only)?;
     let header = unescaped(&slice[..slice.len().min(32)]);

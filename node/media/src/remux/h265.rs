@@ -121,7 +121,7 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
     })
 }
 
-/// Skips from the bit depths of a sequence parameter set to its usability information.
+/// Skips from the bit depths of a sequence parameter set to its video usability information (VUI).
 fn skip_to_usability(bits: &mut Bits<'_>, layers_more: usize) -> Option<()> {
     let skip_numbers = |bits: &mut Bits<'_>, count: usize| (0..count).try_for_each(|_| bits.golomb().map(drop));
     let order_bits = bits.golomb()?.min(12) as usize + 4;

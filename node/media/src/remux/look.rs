@@ -56,7 +56,7 @@ impl Look {
     }
 }
 
-/// The aspect ratio at the flag that says whether a sequence parameter set has usability information.
+/// Reads the aspect ratio, starting at a sequence parameter set's `vui_parameters_present_flag`.
 pub(super) fn read_aspect(bits: &mut Bits<'_>) -> Option<(u32, u32)> {
     if !(bits.bit()? && bits.bit()?) {
         return None;

@@ -1,5 +1,5 @@
-//! Takes streams out of one container and puts them into another: MPEG-TS, MP4, FLV and RTP in,
-//! MPEG-TS and fragmented MP4 out. Nothing is decoded; what is coded stays byte for byte as it was.
+//! Remuxing: MPEG-TS, MP4, FLV and RTP in, MPEG-TS and fragmented MP4 out. Nothing is decoded, and the coded data is
+//! unchanged.
 //!
 //! ```text
 //! bytes ─► Reader ─► Event: Streams, Sample, Sample, … ─► Timeline ─► Mp4Writer or TsWriter ─► bytes
@@ -58,11 +58,11 @@ use super::container::{Container, Guess, guess};
 
 /// Ticks of a second.
 pub const TICKS_PER_S: i64 = 90_000;
-/// Largest sample, in bytes. What is larger is left out.
+/// Maximum size of a sample, in bytes. Larger samples are dropped.
 pub const SAMPLE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The duration of a picture where it is not known, in ticks: 40 ms.
 const PICTURE_TICKS: u32 = 3_600;
-/// The longest time for which a picture stands, in ticks. A longer step is a jump of the clock.
+/// Maximum duration of a picture, in ticks. A longer step counts as a clock jump.
 const PAUSE_MAX: i64 = 120 * TICKS_PER_S;
 
 /// Video or sound.
@@ -85,22 +85,22 @@ pub enum Codec {
     Aac,
     /// Opus. The configuration is the content of a `dOps` box.
     Opus,
-    /// Another one. The configuration is its whole sample entry of MP4; but for MP3 it can only go into MP4.
+    /// Any other codec. The configuration is its whole MP4 sample entry. Except for MP3, it can only be written to MP4.
     Other,
 }
 
-/// What a decoder has to know of a stream.
+/// The decoder configuration of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stream {
-    /// How it is coded.
+    /// The codec.
     pub codec: Codec,
     /// The configuration of the codec.
     pub config: Bytes,
-    /// Width and height of the pictures; 0 of sound.
+    /// The width and height of the pictures. 0 for audio.
     pub size: (u16, u16),
-    /// Samples of sound a second; 0 of video.
+    /// The audio sample rate in Hz. 0 for video.
     pub rate: u32,
-    /// Channels of sound; 0 of video.
+    /// The number of audio channels. 0 for video.
     pub channels: u16,
 }
 
@@ -116,42 +116,42 @@ pub struct Streams {
 /// A picture or a packet of sound.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
-    /// Which stream it is of.
+    /// The stream that the sample belongs to.
     pub kind: Kind,
-    /// When it is decoded, in ticks.
+    /// The decoding time, in ticks.
     pub time: i64,
-    /// How much later it is shown, in ticks.
+    /// The presentation time minus the decoding time, in ticks.
     pub delay: i32,
-    /// For how long it is, in ticks.
+    /// The duration, in ticks.
     pub duration: u32,
-    /// Whether one can begin with it.
+    /// Whether this is a key frame.
     pub key: bool,
-    /// What is coded.
+    /// The coded data.
     pub data: Bytes,
 }
 
-/// What comes out of a container.
+/// An item demuxed from a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The streams that the samples from here on are of.
+    /// The streams of the following samples.
     Streams(Streams),
     /// The next sample, of each stream in the order of decoding.
     Sample(Sample),
 }
 
-/// Why a stream cannot be taken out of its container.
+/// The reason why a stream cannot be demuxed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RemuxError {
-    /// It is in another container, or in none.
+    /// The container is unsupported or unknown.
     #[error("it is {}", .0.map_or("no video or sound that is known here", Container::name))]
     Container(Option<Container>),
-    /// Nothing in it is coded as one of these.
+    /// None of the codecs is supported.
     #[error("there is neither H.264 nor H.265, AAC or Opus in it")]
     Codecs,
 }
 
 impl Container {
-    /// Whether a stream that begins so is WebM or Matroska.
+    /// Whether the stream that starts with `begun` is WebM rather than Matroska.
     ///
     /// # Errors
     /// It is neither.
@@ -165,7 +165,7 @@ impl Container {
 }
 
 impl Stream {
-    /// Whether MPEG-TS can carry it.
+    /// Whether MPEG-TS can carry this stream.
     fn fits_ts(&self) -> bool {
         self.codec != Codec::Other || mp3::is_mp3(self)
     }
@@ -188,7 +188,7 @@ impl Streams {
         }
     }
 
-    /// Whether MPEG-TS can carry them all.
+    /// Whether MPEG-TS can carry all streams.
     #[must_use]
     pub fn fit_ts(&self) -> bool {
         [&self.video, &self.sound].into_iter().flatten().all(Stream::fits_ts)
@@ -196,7 +196,7 @@ impl Streams {
 }
 
 impl Sample {
-    /// When it is over, in ticks.
+    /// The end time, in ticks.
     #[must_use]
     pub fn end(&self) -> i64 {
         self.time.saturating_add(self.duration.into())

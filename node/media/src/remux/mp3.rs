@@ -13,7 +13,7 @@ use super::{
     rescale, sound_sample,
 };
 
-/// Bit rates in kbit/s by their index from 1 on: of MPEG-1, and of the lower sample rates.
+/// Bit rates in kbit/s by index, starting at 1: one table for MPEG-1, one for the lower sample rates.
 const BIT_RATES: [[u32; 14]; 2] = [
     [32, 40, 48, 56, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320],
     [8, 16, 24, 32, 40, 48, 56, 64, 80, 96, 112, 128, 144, 160],

@@ -1,4 +1,4 @@
-//! Takes the samples out of MP4 (ISO/IEC 14496-12) as it comes: fragments, or data behind its index.
+//! A streaming MP4 demuxer (ISO/IEC 14496-12), for fragmented files and for files with the index first.
 
 use std::collections::VecDeque;
 
@@ -13,9 +13,9 @@ use super::{
     mp4_tracks::Track,
 };
 
-/// Largest header or description of a fragment, in bytes. So much of a fragment is held to put its samples in order.
+/// Maximum size of a `moov` or `moof` box, and of the data held to reorder a fragment's samples, in bytes.
 const BOX_BYTES_MAX: usize = 2 * SAMPLE_BYTES_MAX;
-/// Most tracks that are looked at.
+/// Maximum number of tracks examined.
 const TRACKS_MAX: usize = 64;
 
 /// Reads MP4.
@@ -26,17 +26,17 @@ pub(super) struct Mp4Reader {
     position: u64,
     /// The offset up to which bytes are of no interest.
     skip_to: u64,
-    /// The end of the box of data that is being read.
+    /// The end offset of the current `mdat` box.
     data_end: Option<u64>,
     tracks: Vec<Track>,
     /// The samples of the current fragment whose data is to come, by offset.
     planned: VecDeque<Place>,
-    /// The lowest offset that the fragment names, if it counts from the beginning of a file that may not have come whole.
+    /// The lowest data offset in the fragment, if offsets are absolute. The stream may lack the beginning of the file.
     absolute: Option<u64>,
-    /// The samples of the current fragment that have come, and their bytes.
+    /// The samples received of the current fragment, and their total size.
     ready: Vec<Place>,
     ready_bytes: usize,
-    /// Whether data came before any header, which is how most programs write a file.
+    /// Whether `mdat` came before `moov`, as most programs write it.
     pub(super) is_index_last: bool,
     pub(super) gather: Gather,
 }
@@ -59,7 +59,7 @@ impl Mp4Reader {
         self.tracks.iter().find(|track| track.kind() == Some(Kind::Video)).map(|track| track.look).unwrap_or_default()
     }
 
-    /// Takes the content of `moov`: of each kind the first track with a known codec, else the first one.
+    /// Parses `moov`. For video and for audio, picks the first track with a known codec, or else the first track.
     pub(super) fn header(&mut self, moov: &Bytes) {
         self.release();
         let traks = boxes(moov).filter(|(kind, _)| kind == b"trak").take(TRACKS_MAX);
@@ -81,7 +81,7 @@ impl Mp4Reader {
         self.planned.clear();
     }
 
-    /// The sample of the index that is decoded next, for whoever can read anywhere in the file.
+    /// The indexed sample that is decoded next. For callers that can seek in the file.
     pub(super) fn next_in_time(&mut self) -> Option<Place> {
         self.earliest(|place| place.sample.time).and_then(|track| self.tracks[track].take_indexed(track))
     }
@@ -102,7 +102,7 @@ impl Mp4Reader {
         nexts.min().map(|(_, track)| track)
     }
 
-    /// Reads a box or a sample; `None` if more has to come.
+    /// Reads a box or a sample. `None` if more bytes are needed.
     fn step(&mut self) -> Option<()> {
         self.skip()?;
         if let Some(end) = self.data_end {
@@ -136,7 +136,7 @@ impl Mp4Reader {
         Some(())
     }
 
-    /// Drops bytes up to `skip_to`; `None` if they have not all come.
+    /// Drops bytes up to `skip_to`. `None` if more bytes are needed.
     fn skip(&mut self) -> Option<()> {
         let wanted = self.skip_to.saturating_sub(self.position);
         let skipped = usize::try_from(wanted).unwrap_or(usize::MAX).min(self.held.len());
@@ -155,7 +155,7 @@ impl Mp4Reader {
         (self.skip_to, self.data_end) = (begin, Some(end));
     }
 
-    /// Reads the next sample in a box of data; `None` if more has to come.
+    /// Reads the next sample of the `mdat` box that ends at `end`. `None` if more bytes are needed.
     fn sample(&mut self, end: u64) -> Option<()> {
         let indexed = self.earliest(|place| place.offset);
         let next = indexed.and_then(|track| self.tracks[track].indexed()).or(self.planned.front());
@@ -193,7 +193,7 @@ impl Mp4Reader {
         Some(())
     }
 
-    /// Gives out the samples of a fragment, in the order of time: a fragment has one stream after the other.
+    /// Releases a fragment's samples in time order. The fragment itself stores them track by track.
     pub(super) fn release(&mut self) {
         let mut ready = std::mem::take(&mut self.ready);
         self.ready_bytes = 0;
@@ -203,7 +203,7 @@ impl Mp4Reader {
         }
     }
 
-    /// Finds out which samples the fragment at an offset has.
+    /// Lists the samples of the fragment whose `moof` begins at `offset`.
     fn plan(&mut self, moof: &[u8], offset: u64) {
         let (mut places, mut end, mut is_absolute) = (Vec::new(), offset, false);
         for (_, traf) in boxes(moof).filter(|(kind, _)| kind == b"traf") {

@@ -4,11 +4,11 @@ use bytes::BufMut;
 
 use super::{Codec, Kind, Sample, Stream, Streams, look::Look, nals, rescale};
 
-/// Time scale of video, and of the whole.
+/// The time scale of the video track and of the movie.
 const SCALE: u32 = 90_000;
-/// Sound is put behind the one before it if it is that near, since the clocks round: a second has so many such parts.
+/// An audio sample within 1/`NEAR_PARTS` s of the previous one's end is joined to it, to absorb rounding.
 const NEAR_PARTS: u32 = 50;
-/// Flags of samples: one can begin with it, or not.
+/// The sample flags of a sync sample, and of any other sample.
 const SYNC: u32 = 0x0200_0000;
 const NON_SYNC: u32 = 0x0101_0000;
 
@@ -43,7 +43,7 @@ impl Mp4Writer {
         *self = Self { sequence: self.sequence, sets, ..Self::new(streams) };
     }
 
-    /// What stands before all fragments.
+    /// The initialization segment, which precedes all fragments.
     #[must_use]
     pub fn header(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -72,7 +72,7 @@ impl Mp4Writer {
         out
     }
 
-    /// A fragment with these samples, of each stream in order. Those of streams that are unknown are left out.
+    /// Writes a fragment. `samples` must be in order within each stream. Samples of unknown streams are dropped.
     #[must_use]
     pub fn fragment(&mut self, samples: &[Sample]) -> Vec<u8> {
         let runs: Vec<(Kind, u32, Vec<&Sample>)> = self
@@ -133,7 +133,7 @@ impl Mp4Writer {
     }
 }
 
-/// Beginning and end of each sample of a run, in its track's scale. A run has no holes: a sample lasts up to the next one.
+/// The start and end of each sample of a run, in the track's time scale. Each sample lasts until the next one.
 fn spans(samples: &[&Sample], scale: u32, last_sound: &mut Option<(i64, i64)>) -> Vec<(i64, i64)> {
     let near = i64::from(scale / NEAR_PARTS);
     let mut spans: Vec<(i64, i64)> = Vec::with_capacity(samples.len());
@@ -251,7 +251,7 @@ fn put_entry(out: &mut Vec<u8>, stream: &Stream, aspect: Option<(u32, u32)>) {
     });
 }
 
-/// The descriptors that the configuration of AAC stands in (ISO/IEC 14496-1, 7.2.6).
+/// Writes the descriptors that wrap an AAC configuration (ISO/IEC 14496-1, 7.2.6).
 fn put_descriptors(out: &mut Vec<u8>, config: &[u8]) {
     let length = config.len().min(100) as u8;
     out.put_slice(&[3, 23 + length, 0, 0, 0]);

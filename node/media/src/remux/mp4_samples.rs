@@ -1,4 +1,4 @@
-//! Times and places of the samples of MP4: in the index of a file (ISO/IEC 14496-12, 8.6 and 8.7), and in fragments (8.8).
+//! The times and offsets of MP4 samples, from a file's index (ISO/IEC 14496-12, 8.6 and 8.7) or from fragments (8.8).
 
 use bytes::Bytes;
 
@@ -14,10 +14,10 @@ use super::{
 const FRAGMENT_SAMPLES_MAX: usize = 1 << 16;
 const INDEX_SAMPLES_MAX: u32 = 1 << 24;
 
-/// A sample without its data, and where that data lies.
+/// A sample's metadata and the location of its data.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
-    /// The index of its track among those of the reader.
+    /// The index of the sample's track in the reader.
     pub(super) track: usize,
     pub(super) sample: Sample,
     pub(super) offset: u64,
@@ -27,11 +27,11 @@ pub(super) struct Place {
 /// The clock of a track.
 #[derive(Debug)]
 pub(super) struct Timing {
-    /// Units of a second.
+    /// Time units per second.
     pub(super) scale: u32,
     /// The addend of the edit list, in ticks.
     pub(super) shift: i64,
-    /// Duration, size and flags of samples that do not say them.
+    /// The default duration, size and flags of samples.
     pub(super) defaults: [u32; 3],
     /// When the next sample is decoded, in units.
     pub(super) next: i64,
@@ -56,7 +56,8 @@ impl Timing {
         sample
     }
 
-    /// Moves decoding ahead so that no picture is shown before it: CMAF has negative delays, and MPEG-TS has none.
+    /// Shifts decoding times earlier until no composition offset is negative. CMAF allows negative offsets, MPEG-TS
+    /// does not.
     pub(super) fn keep_delays_positive(&mut self, places: &mut [Place]) {
         self.lead = places.iter().map(|place| place.sample.delay.saturating_neg()).fold(self.lead, i32::max);
         for Place { sample, .. } in places {
@@ -77,13 +78,13 @@ pub(super) struct Index {
     delays: Runs,
     /// The numbers of the sync samples to come; `None` if all are.
     keys: Option<Bytes>,
-    /// The runs of chunks to come, the offsets of all chunks, and the bytes of an offset.
+    /// The remaining chunk runs, the table of chunk offsets, and the size of one offset.
     chunk_runs: Bytes,
     chunks: (Bytes, usize),
-    /// Samples and chunks that were begun.
+    /// The numbers of samples and of chunks read so far.
     taken: u32,
     chunk: u32,
-    /// Samples of a chunk, those that are left of this one, and the offset of the next.
+    /// The samples per chunk, the samples left in this chunk, and the offset of the next sample.
     per_chunk: u32,
     left: u32,
     offset: u64,
@@ -171,7 +172,7 @@ impl Index {
     }
 }
 
-/// The part of a fragment that is of one track.
+/// One track's part of a fragment (`traf`).
 pub(super) struct Fragment<'a> {
     pub(super) track: usize,
     pub(super) traf: &'a [u8],
@@ -181,12 +182,13 @@ pub(super) struct Fragment<'a> {
 }
 
 impl Fragment<'_> {
-    /// Whether its offsets count from the beginning of the file.
+    /// Whether the data offsets count from the beginning of the file.
     pub(super) fn is_absolute(&self) -> bool {
         u32_at(self.tfhd, 0).is_some_and(|options| options & 1 == 1)
     }
 
-    /// Adds its samples; `None` if its boxes are broken. `end` is where the data of the track before ends, then its own.
+    /// Appends the samples to `places`. `None` if the boxes are malformed. `end` moves from the end of the previous
+    /// track's data to the end of this track's.
     pub(super) fn read(&self, timing: &mut Timing, end: &mut u64, places: &mut Vec<Place>) -> Option<()> {
         let options = u32_at(self.tfhd, 0)?;
         let mut at = if self.is_absolute() { 16 } else { 8 };

@@ -24,7 +24,7 @@ pub(super) struct Track {
     coding: Coding,
     pub(super) timing: Timing,
     pub(super) look: Look,
-    /// The next sample in the header's own index, and the cursor behind it.
+    /// The next sample in the `moov` index, and the cursor after it.
     index: Option<(Place, Index)>,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Track {
 enum Coding {
     /// H.264 or H.265 with its configuration record.
     Nal(Box<Pictures>, Bytes),
-    /// Samples that pass as they are.
+    /// Samples that are passed through unchanged.
     Plain(Kind, Stream),
     Encrypted,
     Ignored,
@@ -70,7 +70,7 @@ impl Track {
         Some(Self { id, coding: coding.unwrap_or(Coding::Ignored), timing, look, index })
     }
 
-    /// The kind of its samples, if they are read.
+    /// The kind of the track's samples. `None` if they are ignored.
     pub(super) const fn kind(&self) -> Option<Kind> {
         match self.coding {
             Coding::Nal(..) => Some(Kind::Video),
@@ -79,22 +79,22 @@ impl Track {
         }
     }
 
-    /// Whether its codec goes into every container.
+    /// Whether the track's codec can be written to every output container.
     pub(super) fn is_known(&self) -> bool {
         !matches!(&self.coding, Coding::Plain(_, stream) if !stream.fits_ts())
     }
 
-    /// Whether the header of a fragment's part names this track.
+    /// Whether the box `tfhd` refers to this track.
     pub(super) fn is_of(&self, tfhd: &[u8]) -> bool {
         u32_at(tfhd, 4) == Some(self.id)
     }
 
-    /// Leaves its samples out.
+    /// Ignores the track's samples from now on.
     pub(super) fn ignore(&mut self) {
         (self.coding, self.index) = (Coding::Ignored, None);
     }
 
-    /// Tells its stream.
+    /// Announces the track's stream to `gather`.
     pub(super) fn describe(&mut self, gather: &mut Gather) {
         match &mut self.coding {
             Coding::Nal(pictures, record) => {
@@ -112,19 +112,19 @@ impl Track {
         self.index.as_ref().map(|(place, _)| place)
     }
 
-    /// Takes that sample, as one of the track with this index.
+    /// Removes the next indexed sample, and labels it with the index `track`.
     pub(super) fn take_indexed(&mut self, track: usize) -> Option<Place> {
         let (place, mut index) = self.index.take()?;
         self.index = index.next(&mut self.timing).map(|next| (next, index));
         Some(Place { track, ..place })
     }
 
-    /// Forgets the rest of the header's index: its data does not come any more.
+    /// Drops the rest of the `moov` index, whose data will not arrive.
     pub(super) fn end_index(&mut self) {
         self.index = None;
     }
 
-    /// Something is missing before the next sample.
+    /// Reports a gap before the next sample.
     pub(super) fn lose(&mut self) {
         self.end_index();
         if let Coding::Nal(pictures, _) = &mut self.coding {
@@ -146,7 +146,7 @@ impl Track {
 }
 
 impl Coding {
-    /// The coding that the first sample entry describes. Its aspect ratio goes into `look`.
+    /// The codec of the first sample entry. Stores its aspect ratio in `look`.
     fn read(kind: Kind, entries: &Bytes, look: &mut Look) -> Option<Self> {
         let (name, content) = boxes(entries).next()?;
         let head_bytes = match kind {
@@ -183,12 +183,12 @@ impl Coding {
     }
 }
 
-/// A field whose place depends on the version of its box.
+/// Reads a field at offset `short` in a box of version 0, or at `long` in version 1.
 fn versioned(content: &[u8], short: usize, long: usize) -> Option<u32> {
     u32_at(content, if content.first() == Some(&0) { short } else { long })
 }
 
-/// How an edit list shifts a track, in ticks: an empty edit makes it later, the first other one cuts its beginning off.
+/// The time shift of an edit list, in ticks. An empty edit delays the track; the first other edit trims its beginning.
 fn shift(elst: &[u8], scale: u32, movie_scale: u32) -> i64 {
     let is_long = elst.first() == Some(&1);
     let mut shift = 0i64;
@@ -206,13 +206,13 @@ fn shift(elst: &[u8], scale: u32, movie_scale: u32) -> i64 {
     shift
 }
 
-/// The configuration of AAC in its descriptors. Other codecs have such descriptors too.
+/// The AAC configuration in an `esds` box. `None` if the box describes another codec.
 fn decoder_config(esds: &Bytes) -> Option<Bytes> {
     let is_aac = matches!(descriptor(esds, 4)?.first(), Some(0x40 | 0x66..=0x68));
     descriptor(esds, 5).filter(|_| is_aac).map(|config| esds.slice_ref(config))
 }
 
-/// The content of the descriptor with a tag, as far as it is there (ISO/IEC 14496-1, 7.2.6).
+/// The body, possibly truncated, of the descriptor with tag `wanted` (ISO/IEC 14496-1, 7.2.6).
 pub(super) fn descriptor(esds: &[u8], wanted: u8) -> Option<&[u8]> {
     let mut rest = esds.get(4..)?;
     loop {

@@ -1,4 +1,4 @@
-//! Puts what a source gives into one MPEG-TS.
+//! Muxing a source's events into one MPEG-TS.
 
 use super::{Event, Timeline, TsWriter};
 
@@ -10,7 +10,7 @@ pub struct TsMuxer {
 }
 
 impl TsMuxer {
-    /// Writes what an event comes to; no picture before the first key frame.
+    /// Writes the packets for `event`. Pictures before the first key frame are dropped.
     pub fn write(&mut self, out: &mut Vec<u8>, event: Event) {
         match event {
             Event::Streams(streams) => match &mut self.writer {

@@ -1,4 +1,4 @@
-//! NAL units of H.264 and H.265 behind start codes, behind lengths, and in configuration records.
+//! NAL units of H.264 and H.265 in three framings: start codes, length prefixes, and configuration records.
 
 use bytes::{BufMut, Bytes};
 
@@ -17,7 +17,7 @@ pub(super) const fn codec(stream: &Stream) -> Option<nal::Codec> {
     }
 }
 
-/// The parameter sets in a configuration record, and the bytes of the length before a unit.
+/// The parameter sets in a configuration record, and the size of the length prefix of NAL units.
 pub(super) fn record(codec: nal::Codec, record: &[u8]) -> Option<(Vec<Bytes>, usize)> {
     let (sets, length_at) = match codec {
         nal::Codec::H264 => (h264::parameter_sets(record)?, 4),
@@ -42,12 +42,12 @@ pub(super) fn split(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     .filter(|unit| !unit.is_empty())
 }
 
-/// A unit without the zeros behind it, which belong to the next start code.
+/// A NAL unit without trailing zeros, which belong to the next start code.
 pub(super) fn trimmed(unit: &[u8]) -> &[u8] {
     &unit[..unit.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }
 
-/// The units behind lengths, of which none is empty, and whether they fill the sample.
+/// The non-empty NAL units of a length-prefixed sample, and whether they fill it exactly.
 pub(super) fn behind_lengths(mut rest: &[u8], length_bytes: usize) -> (Vec<&[u8]>, bool) {
     let mut units = Vec::new();
     while let Some((length, behind)) = rest.split_at_checked(length_bytes) {
@@ -61,7 +61,7 @@ pub(super) fn behind_lengths(mut rest: &[u8], length_bytes: usize) -> (Vec<&[u8]
     (units, rest.is_empty())
 }
 
-/// A sample with start codes, behind a delimiter and, of a key frame, the parameter sets of its stream.
+/// Converts a sample to annex B: a delimiter, the parameter sets if it is a key frame, then its NAL units.
 pub(super) fn with_start_codes(codec: nal::Codec, config: &[u8], look: Look, sample: &Sample) -> Vec<u8> {
     let mut out = Vec::with_capacity(sample.data.len() + 256);
     let (sets, length_bytes) = record(codec, config).unwrap_or((Vec::new(), 4));
@@ -83,7 +83,7 @@ pub(super) fn with_start_codes(codec: nal::Codec, config: &[u8], look: Look, sam
     out
 }
 
-/// The parameter sets of a stream as a sample holds them.
+/// The parameter sets of a stream, length-prefixed as in a sample.
 pub(super) fn sets_with_lengths(stream: &Stream) -> Vec<u8> {
     let Some((sets, length_bytes)) = codec(stream).and_then(|codec| record(codec, &stream.config)) else {
         return Vec::new();
@@ -91,7 +91,7 @@ pub(super) fn sets_with_lengths(stream: &Stream) -> Vec<u8> {
     sets.iter().flat_map(|set| [&(set.len() as u32).to_be_bytes()[4 - length_bytes..], set].concat()).collect()
 }
 
-/// Writes units behind lengths of two bytes, as records have them.
+/// Writes NAL units with two-byte length prefixes, as in configuration records.
 pub(super) fn put_units(out: &mut Vec<u8>, units: &[Bytes]) {
     for unit in units {
         out.put_u16(u16::try_from(unit.len()).expect("longer ones are not kept"));
@@ -99,7 +99,7 @@ pub(super) fn put_units(out: &mut Vec<u8>, units: &[Bytes]) {
     }
 }
 
-/// Reads so many units behind lengths of two bytes.
+/// Reads `count` NAL units with two-byte length prefixes.
 pub(super) fn take_units(rest: &mut &[u8], count: usize) -> Option<Vec<Bytes>> {
     let mut units = Vec::new();
     for _ in 0..count {

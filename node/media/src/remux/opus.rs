@@ -1,10 +1,10 @@
-//! Opus: how long a packet is (RFC 6716, 3.1), and how MPEG-TS carries packets.
+//! Opus: the duration of a packet (RFC 6716, 3.1), and the framing of packets in MPEG-TS.
 
 use bytes::{BufMut, Bytes};
 
 use super::{Codec, Stream};
 
-/// Samples of sound a second, whatever was recorded.
+/// The sample rate of Opus, which is independent of the input's.
 pub(super) const RATE: u32 = 48_000;
 
 /// Streams, coupled streams and their mapping for 3 to 8 channels (RFC 7845, 5.1.1.2).
@@ -17,7 +17,7 @@ const LAYOUTS: [&[u8]; 6] = [
     &[5, 3, 0, 6, 1, 2, 3, 4, 5, 7],
 ];
 
-/// A stream of so many channels, at most 8, in their usual layout.
+/// A stream with `channels` channels, at most 8, in the default layout.
 pub(super) fn stream(channels: u8) -> Stream {
     let layout = usize::from(channels).checked_sub(3).and_then(|index| LAYOUTS.get(index).copied());
     let mut config = vec![0, channels];
@@ -42,7 +42,7 @@ pub(super) fn from_config(config: Bytes) -> Stream {
     Stream { codec: Codec::Opus, config, size: (0, 0), rate: RATE, channels }
 }
 
-/// For how many samples of sound a packet is.
+/// The duration of `packet`, in audio samples.
 pub(super) fn samples(packet: &[u8]) -> u32 {
     let Some(head) = packet.first() else { return 0 };
     let kind = u32::from(head >> 3);
@@ -59,7 +59,7 @@ pub(super) fn samples(packet: &[u8]) -> u32 {
     frame * frames
 }
 
-/// Takes the next packet from behind its control header.
+/// Removes the next control header from `rest`, and returns the packet that follows it.
 pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (head, mut behind) = rest.split_first_chunk::<2>()?;
     if head[0] != 0x7F || head[1] & 0xE0 != 0xE0 {
@@ -85,7 +85,7 @@ pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(packet)
 }
 
-/// A packet behind its control header.
+/// Prefixes `packet` with its control header.
 pub(super) fn with_head(packet: &[u8]) -> Vec<u8> {
     let mut out = vec![0x7F, 0xE0];
     out.resize(2 + packet.len() / 0xFF, 0xFF);

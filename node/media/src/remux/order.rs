@@ -1,14 +1,14 @@
-//! When pictures are decoded, where it is only known when they are shown.
+//! Deriving decoding times from presentation times.
 //!
-//! Pictures may come in another order than that in which they are shown. Each is decoded when the earliest one of those
-//! that are still to be shown is due. How many that are is learned: cameras mostly have none.
+//! Pictures may arrive out of presentation order. A picture's decoding time is the earliest presentation time among the
+//! pictures still waiting. The reorder depth is learned from the stream; for most cameras it is zero.
 
-/// Pictures that wait at most, as H.264 and H.265 have it.
+/// The maximum reorder depth of H.264 and H.265.
 const WAITING_MAX: usize = 16;
 /// A longer step is another clock, in ticks: 10 s.
 const STEP_MAX: i64 = 900_000;
 
-/// Finds times of decoding.
+/// A generator of decoding times.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     /// When pictures are shown, the earliest first.
@@ -24,7 +24,7 @@ impl Order {
         self.depth > 0
     }
 
-    /// When the next picture is decoded that is shown at this time, and how much later it is shown.
+    /// The decoding time and composition offset of the next picture, whose presentation time is `shown`.
     pub(super) fn place(&mut self, shown: i64, is_key: bool) -> (i64, i32) {
         if self.last.is_some_and(|last| shown.abs_diff(last) > STEP_MAX as u64 || is_key && shown < last) {
             self.waiting.clear();

@@ -1,4 +1,4 @@
-//! The clock of a stream that is played as it is: MPEG-TS by the times of its video, Matroska by those of its blocks.
+//! Pacing a stream without remuxing it: MPEG-TS by its video timestamps, Matroska by its block timestamps.
 
 use bytes::{Buf, BytesMut};
 
@@ -16,7 +16,7 @@ use super::{
 
 /// A longer step in MPEG-TS is another clock, in ticks: 10 s.
 const STEP_MAX: u64 = 900_000;
-/// Elements of Matroska that hold those with times: segment, information, cluster, block group.
+/// The Matroska elements whose children hold times: segment, info, cluster, block group.
 const PARENTS: [u32; 4] = [0x1853_8067, 0x1549_A966, 0x1F43_B675, 0xA0];
 const TIME_SCALE: u32 = 0x2A_D7B1;
 const CLUSTER_TIME: u32 = 0xE7;
@@ -24,11 +24,11 @@ const BLOCKS: [u32; 2] = [0xA1, 0xA3];
 /// Bytes of a number, or of the track and time of a block, at most.
 const FIELD_BYTES_MAX: u64 = 10;
 
-/// Cutter of a stream into parts that are due at one time.
+/// Cuts a stream into parts, each of which is due at one time.
 #[derive(Debug)]
 pub(super) struct Pacer {
     format: Format,
-    /// The last time that the stream has stated, and the ticks up to there.
+    /// The last timestamp in the stream, and the ticks elapsed up to it.
     last: Option<i64>,
     ticks: i64,
 }
@@ -40,7 +40,7 @@ enum Format {
         programs: Programs,
         pid: Option<u16>,
     },
-    /// With the bytes of the current element that are to come, and the unit of time in nanoseconds.
+    /// Matroska, with the remaining bytes of the current element and the time unit in nanoseconds.
     Matroska {
         held: BytesMut,
         left: u64,
@@ -70,8 +70,8 @@ impl Pacer {
         }
     }
 
-    /// Writes the stream up to its next time, or as far as it has come. Gives the ticks since the beginning; `None` if
-    /// nothing was written.
+    /// Copies the stream to `out` up to its next timestamp, or to the end of the input. Returns the ticks since the
+    /// beginning, or `None` if nothing was written.
     pub(super) fn next(&mut self, out: &mut Vec<u8>) -> Option<i64> {
         let before = out.len();
         let (time, step_max) = match &mut self.format {
@@ -93,7 +93,7 @@ impl Pacer {
     }
 }
 
-/// Writes packets up to the next one that states a time of the watched stream.
+/// Copies packets up to the next timestamp of the reference stream.
 fn ts_time(packets: &mut Packets, programs: &mut Programs, pid: &mut Option<u16>, out: &mut Vec<u8>) -> Option<i64> {
     loop {
         let bytes = packets.next()?;

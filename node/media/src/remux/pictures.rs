@@ -1,7 +1,7 @@
-//! The one path of H.264 and H.265 from any container to samples.
+//! Turning H.264 and H.265 from any container into samples.
 //!
-//! MPEG-TS and RTP give a byte stream with time stamps, MP4 and FLV whole samples. Either way the NAL units decide what a
-//! key frame is, and nothing comes out before the first one.
+//! MPEG-TS and RTP give a byte stream with timestamps; MP4 and FLV give whole samples. In both cases the NAL units
+//! decide which pictures are key frames, and pictures before the first key frame are dropped.
 
 use bytes::{BufMut, Bytes};
 
@@ -16,7 +16,7 @@ use super::{
     sets::Sets,
 };
 
-/// Longest time from decoding to showing that is believed, in ticks: 20 s.
+/// The largest plausible composition offset, in ticks: 20 s.
 const DELAY_MAX: i64 = 1_800_000;
 
 /// Reader of one video.
@@ -43,13 +43,13 @@ enum Stage {
     Running,
 }
 
-/// Times for the access units of a byte stream, which need not all have a stamp.
+/// Assigns times to the access units of a byte stream, including those without a timestamp.
 #[derive(Debug, Default)]
 struct Clock {
     order: Order,
-    /// Whether the stream states times of decoding. If not, they follow from the order of its pictures.
+    /// Whether the stream has decoding timestamps. If not, they are derived from the order of the pictures.
     states_decoding: bool,
-    /// The last time that came from a stamp, its delay, and how many access units have come since.
+    /// The last stamped decoding time, its composition offset, and the number of access units since.
     last: Option<(i64, i32, u32)>,
     /// The last distance of two access units, in ticks.
     step: Option<u32>,
@@ -59,7 +59,7 @@ struct Clock {
 #[derive(Debug, Default)]
 struct Content<'a> {
     first_slice: Option<&'a [u8]>,
-    /// IDR, or of H.265 any random access point.
+    /// Whether this is an IDR picture, or any random access point of H.265.
     is_random_access: bool,
     has_recovery_point: bool,
     has_sequence: bool,
@@ -84,12 +84,13 @@ impl Pictures {
         self.codec
     }
 
-    /// Takes parameter sets that came apart from the pictures.
+    /// Adds parameter sets that arrived out of band.
     pub(super) fn take_sets(&mut self, sets: &[Bytes]) {
         self.sets.take(sets.iter().map(|set| &set[..]));
     }
 
-    /// Takes the configuration record of MP4 or FLV; `false` if it is broken. A record may leave its sets to the samples.
+    /// Applies the configuration record of MP4 or FLV. Returns `false` if it is malformed. A record may have no
+    /// parameter sets.
     pub(super) fn configure(&mut self, gather: &mut Gather, record: &Bytes) -> bool {
         gather.coming();
         if nals::has_start_code(record) {
@@ -107,7 +108,7 @@ impl Pictures {
         true
     }
 
-    /// Takes a whole sample. Its flag `key` counts only for an intra picture.
+    /// Adds a complete sample. Its `key` flag is trusted only for an intra picture.
     pub(super) fn sample(&mut self, gather: &mut Gather, sample: &Sample) {
         let units = match nals::behind_lengths(&sample.data, self.length_bytes) {
             (_, false) if nals::has_start_code(&sample.data) => nals::split(&sample.data).collect(),
@@ -134,14 +135,15 @@ impl Pictures {
         }
     }
 
-    /// The access unit that is under way is whole.
+    /// Marks the buffered access unit as complete.
     pub(super) fn end(&mut self, gather: &mut Gather) {
         if let Some(unit) = self.splitter.end() {
             self.access_unit(gather, &unit);
         }
     }
 
-    /// Drops the picture that is under way. Those behind it go on: a flaw up to the next key frame is less than a standstill.
+    /// Drops the incomplete picture but keeps later ones: artefacts until the next key frame are better than a frozen
+    /// picture.
     pub(super) fn drop_picture(&mut self) {
         self.splitter.lose();
     }
@@ -197,7 +199,7 @@ impl Pictures {
         content
     }
 
-    /// The sample of an access unit, with the times of `timed`; `None` if no decoder can use it.
+    /// Converts an access unit to a sample with the times of `timed`. `None` if it cannot be decoded.
     fn picture(
         &mut self,
         gather: &mut Gather,
@@ -279,7 +281,7 @@ impl Clock {
     }
 }
 
-/// The duration of a picture: up to the next one, unless the clock jumps there. Then it is as the one `before`.
+/// The duration of a picture: the time until `next`, or `before` if the clock jumps there.
 pub(super) fn duration(time: i64, next: Option<i64>, before: Option<u32>) -> u32 {
     match next.map(|next| next.saturating_sub(time)) {
         Some(ticks @ 0..=PAUSE_MAX) => ticks.max(1) as u32,

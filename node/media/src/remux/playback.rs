@@ -1,4 +1,4 @@
-//! A file as a live stream: its parts, each with the time at which it is due.
+//! Playing a file as a live stream: a sequence of parts, each with its due time.
 //!
 //! MP4 and FLV become fragmented MP4, which holds all codecs of MP4. MPEG-TS and Matroska stay as they are.
 
@@ -32,16 +32,16 @@ const INDEX_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Why a file cannot be played, or not any further.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaybackError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error(transparent)]
     Read(#[from] io::Error),
-    /// It is in another container, or in none.
+    /// The container is unsupported or unknown.
     #[error("it is {}", .0.map_or("no video or sound that is known here", Container::name))]
     Container(Option<Container>),
-    /// It is MP4 that was cut off, or its index is too large.
+    /// The MP4 file is truncated, or its index is too large.
     #[error("it is MP4 without an index, or with one of more than 128 MiB")]
     Index,
-    /// Nothing came out of it.
+    /// The file holds no playable samples.
     #[error("it has no video or sound that can be played")]
     Empty,
 }
@@ -71,7 +71,7 @@ enum Source {
 enum Indexed {
     /// The samples of the index are being read, and are all.
     Alone,
-    /// The same, and fragments follow at this offset.
+    /// An indexed MP4 file with fragments that follow at this offset.
     Before(u64),
     Over,
 }
@@ -87,7 +87,7 @@ impl<R: Read + Seek> Playback<R> {
         Ok(Self { file, source, placer, fragmenter, begun: 0, due: 0, has_played: false })
     }
 
-    /// Begins the file anew. Times go on.
+    /// Restarts the file from its beginning. Timestamps keep increasing.
     ///
     /// # Errors
     /// [`PlaybackError`].
@@ -99,7 +99,7 @@ impl<R: Read + Seek> Playback<R> {
         Ok(())
     }
 
-    /// The names of the parts of the file that do not come out.
+    /// The names of the file's streams that are left out.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         match &self.source {
@@ -109,7 +109,7 @@ impl<R: Read + Seek> Playback<R> {
         }
     }
 
-    /// The next part, and how long after the first one it is due; `None` at the end of the file.
+    /// The next part, and its due time relative to the first part. `None` at the end of the file.
     ///
     /// # Errors
     /// [`PlaybackError`].
@@ -171,7 +171,7 @@ impl Source {
         })
     }
 
-    /// Finds the index, wherever it is.
+    /// Opens an MP4 file, whose index may be anywhere in it.
     fn mp4(file: &mut (impl Read + Seek)) -> Result<Self, PlaybackError> {
         let mut offset = 0u64;
         loop {
@@ -189,7 +189,7 @@ impl Source {
         }
     }
 
-    /// Reads on; `false` at the end, where all that was held back is given out.
+    /// Reads more input. At the end of the file, flushes the held samples and returns `false`.
     fn read(&mut self, file: &mut (impl Read + Seek)) -> io::Result<bool> {
         if let Self::Mp4(reader, indexed @ (Indexed::Alone | Indexed::Before(_))) = self {
             if let Some(place) = reader.next_in_time() {

@@ -5,10 +5,11 @@ use super::super::{
     ts::Packet,
 };
 
-/// A map that has come so often has had all others beside it. A multiplex may list programs that it does not carry.
+/// After one program's map has come this many times, assume that all maps were seen. A multiplex may list programs that
+/// it does not carry.
 const ROUNDS: u8 = 3;
 
-/// Follower of the tables.
+/// Tracks the program tables of a stream.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
     pat: Sections,
@@ -31,7 +32,7 @@ impl Programs {
         pid == 0 || self.programs.iter().any(|program| program.pid == pid)
     }
 
-    /// Takes a packet of the tables. Gives the map of the chosen program when it first comes, and when it changes.
+    /// Adds a table packet. Returns the chosen program's map when it first arrives, and whenever it changes.
     pub(super) fn push(&mut self, packet: &Packet<'_>) -> Option<Vec<u8>> {
         if packet.pid == 0 {
             let pids = psi::programs(&self.pat.push(packet.begins, packet.payload, PAT)?);
@@ -58,7 +59,7 @@ impl Programs {
         }
     }
 
-    /// Chooses among the maps that have come, if none is chosen yet.
+    /// Chooses among the maps received so far, if no program is chosen yet.
     pub(super) fn settle(&mut self) -> Option<Vec<u8>> {
         let maps = self.programs.iter().filter_map(|program| Some((program.pid, program.map.clone()?)));
         let (pid, map) = maps.min_by_key(|(_, map)| psi::watched(map).is_none()).filter(|_| self.chosen.is_none())?;

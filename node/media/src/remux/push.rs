@@ -12,17 +12,17 @@ pub struct Pushed {
 }
 
 impl Pushed {
-    /// Takes a message with its time in milliseconds. Sound that is unknown, and a broken message, are left out.
+    /// Adds an RTMP message with its time in milliseconds. Unsupported audio and malformed messages are dropped.
     ///
     /// # Errors
-    /// [`FlvError::Video`]: a camera without its picture is of no use.
+    /// [`FlvError::Video`]: the video codec is unsupported.
     pub fn take(&mut self, kind: Kind, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
         let taken =
             if kind == Kind::Video { self.reader.video(time_ms, body) } else { self.reader.sound(time_ms, body) };
         taken.or_else(|error| if error == FlvError::Video { Err(error) } else { Ok(()) })
     }
 
-    /// The stream has ended: its last picture comes out.
+    /// Releases the last picture at the end of the stream.
     pub fn flush(&mut self) {
         self.reader.flush();
         self.reader.gather.flush();
@@ -37,7 +37,7 @@ impl Pushed {
         out
     }
 
-    /// The names of what was left out, each once, in the order in which it was met.
+    /// The names of the streams left out, each once, in order of appearance.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         self.reader.gather.left_out()

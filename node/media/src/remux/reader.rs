@@ -1,4 +1,4 @@
-//! Takes a stream out of whatever container it is in.
+//! A demuxer that detects the container by itself.
 
 use super::{
     super::{
@@ -13,7 +13,7 @@ use super::{
     ts_in::TsReader,
 };
 
-/// So many bytes without a control character are text, and no part of MPEG-TS.
+/// A stream whose first bytes, up to this number, contain no control character is text rather than MPEG-TS.
 const TEXT_BYTES: usize = 8;
 
 /// Takes streams out of MPEG-TS, MP4 or FLV: give it bytes in any pieces, and take events until there are none.
@@ -26,17 +26,17 @@ pub struct Reader {
 
 #[derive(Debug)]
 enum Inner {
-    /// With the distance of its packets.
+    /// MPEG-TS, with its packet size.
     Ts(TsReader, usize),
     Mp4(Mp4Reader),
     Flv(Box<FlvReader>),
 }
 
 impl Reader {
-    /// Takes the next bytes.
+    /// Adds the next bytes.
     ///
     /// # Errors
-    /// The stream is in none of the known containers, or coded otherwise. Nothing can be read of it.
+    /// The container or the codecs are unsupported. The stream cannot be read at all.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RemuxError> {
         if self.container.is_none() {
             self.begun.extend_from_slice(bytes);
@@ -57,7 +57,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether some of the video and sound may not be taken out of MPEG-TS. `None` while that is unknown.
+    /// Whether remuxing this MPEG-TS would lose a video or audio stream. `None` while that is unknown.
     #[must_use]
     pub fn leaves_out(&self) -> Option<bool> {
         match self.container.as_ref()? {
@@ -72,7 +72,7 @@ impl Reader {
         self.gather()?.next()
     }
 
-    /// Something is missing behind what was given: what goes on with a beginning that has come is left out.
+    /// Reports a gap after the bytes given so far. Incomplete samples are dropped.
     pub fn lose(&mut self) {
         match &mut self.container {
             Some(Inner::Ts(reader, _)) => reader.lose(),
@@ -82,7 +82,7 @@ impl Reader {
         }
     }
 
-    /// Gives out what waits for the bytes behind it, since the stream has ended or paused.
+    /// Releases the samples that are waiting for more input, because the stream has ended or paused.
     pub(super) fn flush(&mut self) {
         match &mut self.container {
             Some(Inner::Ts(reader, _)) => reader.flush(),
@@ -103,7 +103,7 @@ impl Reader {
         matches!(&self.container, Some(Inner::Mp4(reader)) if reader.is_index_last)
     }
 
-    /// The distance of the packets, if this is MPEG-TS.
+    /// The packet size, if the stream is MPEG-TS.
     pub(super) const fn stride(&self) -> Option<usize> {
         if let Some(Inner::Ts(_, stride)) = self.container { Some(stride) } else { None }
     }
@@ -112,7 +112,7 @@ impl Reader {
         if let Some(Inner::Mp4(reader)) = &self.container { reader.look() } else { Look::default() }
     }
 
-    /// The names of what was left out.
+    /// The names of the streams that are left out.
     pub(super) fn left_out(&self) -> &[String] {
         match &self.container {
             Some(Inner::Ts(reader, _)) => reader.gather.left_out(),
@@ -141,7 +141,7 @@ impl Reader {
 }
 
 impl Inner {
-    /// The reader for a stream that begins so; `None` if too little has come.
+    /// The demuxer for a stream that starts with `begun`. `None` if more bytes are needed.
     fn of(begun: &[u8]) -> Result<Option<Self>, RemuxError> {
         let ts = |stride| Self::Ts(TsReader::new(stride), stride);
         let is_text = |bytes: &[u8]| bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());

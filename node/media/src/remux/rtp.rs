@@ -17,26 +17,26 @@ const START_CODE: [u8; 4] = [0, 0, 0, 1];
 /// How the packets of a stream are filled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RtpFormat {
-    /// H.264, with the parameter sets that were said beforehand.
+    /// H.264, with the parameter sets from the session description.
     H264(Vec<Bytes>),
-    /// H.265, the same.
+    /// H.265, with the parameter sets from the session description.
     H265(Vec<Bytes>),
     /// AAC with this `AudioSpecificConfig`, as `AAC-hbr`.
     Aac(Bytes),
-    /// Opus with so many channels.
+    /// Opus, with its number of channels.
     Opus(u8),
 }
 
 /// One packet of a stream.
 #[derive(Debug, Clone, Copy)]
 pub struct RtpPacket<'a> {
-    /// When its content is shown, in ticks. All streams count from the same moment.
+    /// The presentation time, in ticks. All streams share one origin.
     pub time: i64,
-    /// Whether it is the last one of a picture, or of a packet of sound.
+    /// The marker bit: whether this packet ends a picture or an audio packet.
     pub ends: bool,
     /// Whether packets before it are missing.
     pub lost: bool,
-    /// What it carries.
+    /// The payload.
     pub payload: &'a [u8],
 }
 
@@ -50,7 +50,7 @@ pub struct RtpReader {
 #[derive(Debug)]
 enum Payload {
     Video(Box<Video>),
-    /// Ticks of a frame, and a frame whose rest is to come.
+    /// AAC, with the duration of a frame in ticks, and the frame being reassembled.
     Aac {
         frame_ticks: i64,
         begun: Vec<u8>,
@@ -67,7 +67,7 @@ struct Video {
     last: Option<(i64, bool)>,
     /// Whether the marker means the end of a picture; `None` until one has ended. Some cameras mark every NAL unit.
     marks_ends: Option<bool>,
-    /// Whether the first part of the NAL unit that is under way has come.
+    /// Whether the first fragment of the current NAL unit has arrived.
     is_in_unit: bool,
 }
 
@@ -163,7 +163,7 @@ impl Video {
         self.is_in_unit = false;
     }
 
-    /// Passes the units in a packet on; `None` if it is broken.
+    /// Forwards the NAL units in a packet. `None` if the packet is malformed.
     fn unpack(&mut self, gather: &mut Gather, RtpPacket { time, payload, .. }: RtpPacket<'_>) -> Option<()> {
         let codec = self.pictures.codec();
         let Some(first) = payload.first() else { return Some(()) };
@@ -207,7 +207,7 @@ impl Video {
     }
 }
 
-/// Takes the frames of AAC in a packet: their lengths come first, of 13 bits each and 3 for their place.
+/// Reads the AAC frames in a packet. They follow a list of headers, each a 13-bit size and a 3-bit index.
 fn frames(gather: &mut Gather, frame_ticks: i64, (begun, length): (&mut Vec<u8>, &mut usize), packet: RtpPacket<'_>) {
     let Some((bits, rest)) = packet.payload.split_first_chunk::<2>() else { return };
     let Some((heads, mut data)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*bits)).div_ceil(8)) else {
@@ -259,7 +259,7 @@ mod tests {
         (samples, sound)
     }
 
-    /// The payloads that a picture is sent in: small units together, large ones in parts.
+    /// Packetises a picture: small NAL units are aggregated, large ones fragmented.
     fn payloads(codec: nal::Codec, picture: &[u8]) -> Vec<Vec<u8>> {
         let (mut rest, mut payloads, mut small) = (picture, Vec::new(), Vec::new());
         let (head_bytes, several, part) = match codec {

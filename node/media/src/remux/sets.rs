@@ -16,7 +16,7 @@ use super::{
 /// Most bytes of all sets together. Further ones are ignored.
 const BYTES_MAX: usize = 60_000;
 
-/// Kind, the most general first, and id.
+/// The kind of a parameter set, most general first, and its id.
 type Key = (u8, u32);
 
 /// The sets that a decoder of the stream holds.
@@ -45,7 +45,7 @@ impl Sets {
         }
     }
 
-    /// Keeps the sets among the NAL units of one access unit.
+    /// Stores the parameter sets found among the NAL units of one access unit.
     pub(super) fn take<'a>(&mut self, units: impl Iterator<Item = &'a [u8]>) {
         let came: BTreeMap<Key, &[u8]> = units.filter_map(|unit| Some((self.key(unit)?, trimmed(unit)))).collect();
         let picture_kind = self.codec.parameter_kinds() - 1;
@@ -70,7 +70,7 @@ impl Sets {
         }
     }
 
-    /// The stream, if its sequence has changed since the last call that gave one, and all kinds of sets have come.
+    /// The new stream configuration, if the sequence parameter set has changed and all kinds of sets are present.
     pub(super) fn new_stream(&mut self) -> Option<Stream> {
         if !self.is_sequence_new {
             return None;

@@ -1,23 +1,23 @@
-//! A look at the beginning of a stream for its publisher: what viewers will not get.
+//! Inspecting the beginning of a stream, to warn its publisher of anything that viewers will not get.
 
 use super::{
     super::mp4::{boxes, child},
     Reader,
 };
 
-/// So much of a stream is looked at, in bytes.
+/// The number of bytes inspected.
 const BYTES_MAX: usize = 256 * 1024;
 
 /// A reason why viewers get less than is published.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shortfall {
-    /// An MP4 file that is not in fragments. Nobody can join it, and most such files cannot be read as a stream at all.
+    /// An unfragmented MP4 file. Late viewers cannot join it, and most such files cannot be streamed at all.
     WholeMp4,
     /// The names of streams that browsers and HLS do not get.
     LeftOut(Vec<String>),
 }
 
-/// Surveyor of one stream.
+/// Inspects one stream.
 #[derive(Debug, Default)]
 pub struct Survey {
     begun: Vec<u8>,
@@ -26,7 +26,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Takes the next bytes. Gives at most one shortfall a stream.
+    /// Adds the next bytes. Reports at most one shortfall for each stream.
     pub fn push(&mut self, bytes: &[u8]) -> Option<Shortfall> {
         if self.is_over {
             return None;
@@ -46,7 +46,7 @@ impl Survey {
     }
 }
 
-/// Whether data follows without a header that announces fragments. So large a header is the index of a whole file.
+/// Whether `begun` starts an unfragmented MP4 file: it has data without an `mvex` box, or a very large `moov`.
 fn is_whole_mp4(begun: &[u8]) -> bool {
     let before_data = || boxes(begun).take_while(|(kind, _)| kind != b"mdat");
     let has_data = boxes(begun).any(|(kind, _)| kind == *b"mdat") || begun.len() == BYTES_MAX;

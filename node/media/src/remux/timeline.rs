@@ -2,21 +2,20 @@
 
 use super::{Kind, Sample, TICKS_PER_S};
 
-/// A step forth that is longer is no pause but another clock, in ticks.
+/// A forward step longer than this is a clock jump rather than a pause, in ticks.
 const STEP_MAX: i64 = 10 * TICKS_PER_S;
-/// A step back that is longer, too.
+/// A backward step longer than this is a clock jump, in ticks.
 const BACK_MAX: i64 = TICKS_PER_S / 2;
 /// A stream that begins more than this before its source's first sample has a clock of its own, in ticks.
 const EARLY_MAX: i64 = 2 * TICKS_PER_S;
 
-/// Puts samples one after the other, beginning at 0, whatever their source's clock does. Players that got one beginning
-/// cannot follow a clock that jumps. Times are mended; only pictures before the first key frame are dropped, and sound
-/// that is earlier than the beginning.
+/// Maps samples onto one continuous time line from 0, since players cannot follow a clock that jumps. Only pictures
+/// before the first key frame, and audio before the beginning, are dropped.
 #[derive(Debug, Default)]
 pub struct Timeline {
     /// Whether pictures are dropped up to a key frame.
     waits_for_key: bool,
-    /// The addends for the times of the current source: video, sound. They differ where the clocks do.
+    /// The offsets added to the current source's times: video, audio. They differ if the two clocks do.
     shifts: [Option<i64>; 2],
     /// When the current source began.
     begun: i64,
@@ -25,12 +24,12 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Another source, or the same one started again, begins with the next sample.
+    /// Notes that a new or restarted source begins with the next sample.
     pub fn restart(&mut self, has_video: bool) {
         (self.waits_for_key, self.shifts) = (has_video, [None; 2]);
     }
 
-    /// Puts a sample in its place; `None` if it has none.
+    /// Moves a sample onto the time line. `None` if it is dropped.
     pub fn place(&mut self, mut sample: Sample) -> Option<Sample> {
         let (index, is_video) = (sample.kind as usize, sample.kind == Kind::Video);
         if is_video {
@@ -62,7 +61,8 @@ impl Timeline {
         Some(sample)
     }
 
-    /// The addend for a sample: that of its stream or of the other one, whichever continues its stream better, or a new one.
+    /// The offset for `sample`: that of its own stream or of the other one, whichever continues better, or else a new
+    /// one.
     fn shift(&mut self, sample: &Sample) -> i64 {
         let index = sample.kind as usize;
         let (own, other) = (self.shifts[index], self.shifts[1 - index]);
@@ -85,9 +85,9 @@ impl Timeline {
         })
     }
 
-    /// When a source that has started again begins: after all that was placed, and where there is sound, two pictures after the
-    /// last one. The sound mostly has a hole there, and at a hole browsers drop pictures up to the next key frame (Media Source
-    /// Extensions, coded frame processing). So they have to meet a hole before the first key frame.
+    /// The start time of a restarted source: after all earlier samples and, with audio, two pictures after the last
+    /// picture. Audio usually has a gap there, and after a gap browsers drop pictures up to the next key frame (Media
+    /// Source Extensions, coded frame processing). So the gap must come before the first key frame.
     fn next_source_at(&self, newest: i64) -> i64 {
         match self.lasts {
             [Some((begin, end)), Some(_)] => newest.max(end.saturating_add((2 * (end - begin)).min(TICKS_PER_S))),
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(times, [[0, 0], [10_800, 10_800]]);
     }
 
-    /// The places of pictures and of sound of 40 ms each, which come in turns with these times in milliseconds.
+    /// The output times of alternating 40 ms video and audio samples with the input `times`, in milliseconds.
     fn placed(times: impl Iterator<Item = [i64; 2]>) -> Vec<[i64; 2]> {
         let mut timeline = Timeline::default();
         timeline.restart(true);

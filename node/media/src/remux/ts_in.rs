@@ -18,7 +18,7 @@ use super::{
     rescale, sound_sample,
 };
 
-/// Time stamps have so many bits.
+/// The width of a timestamp, in bits.
 const STAMP_BITS: u32 = 33;
 /// Most packets that wait for the tables, 3 MiB; the oldest go first.
 const EARLY_MAX: usize = 16 * 1024;
@@ -33,9 +33,9 @@ pub(super) struct TsReader {
     programs: Programs,
     early: VecDeque<[u8; PACKET_BYTES]>,
     streams: Vec<Elementary>,
-    /// How many others there are with video or sound; `None` before the tables have come.
+    /// The number of video and audio streams left out. `None` before the tables have arrived.
     left_out: Option<usize>,
-    /// The last time stamp, counted on beyond its bits.
+    /// The last timestamp, unwrapped.
     clock: Option<i64>,
     pub(super) gather: Gather,
 }
@@ -46,9 +46,9 @@ struct Elementary {
     /// Stream type and descriptors.
     description: (u8, Vec<u8>),
     last: Option<[u8; PACKET_BYTES]>,
-    /// The header of a PES packet, until it is whole.
+    /// The incomplete header of a PES packet.
     header: Option<Vec<u8>>,
-    /// Bytes that the PES packet still lacks, if it says so.
+    /// The bytes that the PES packet still lacks, if it declares its length.
     missing: Option<usize>,
     /// Whether the last packet looked like the end of a PES packet.
     is_at_end: bool,
@@ -64,7 +64,7 @@ enum Coding {
 }
 
 impl TsReader {
-    /// A reader of packets at this distance, in bytes.
+    /// A reader of packets of `stride` bytes.
     pub(super) fn new(stride: usize) -> Self {
         Self {
             packets: Packets::new(stride),
@@ -107,7 +107,7 @@ impl TsReader {
         }
     }
 
-    /// Gives out the last picture, unless the stream was cut off within it.
+    /// Releases the last picture, unless it is truncated.
     pub(super) fn flush(&mut self) {
         if let Some(map) = self.programs.settle() {
             self.map(&map);
@@ -135,7 +135,8 @@ impl TsReader {
         }
     }
 
-    /// Takes a program map table: the first video and the first sound that are known. Streams that stay go on.
+    /// Applies a program map table: picks the first supported video and audio streams. Unchanged streams keep their
+    /// state.
     fn map(&mut self, section: &[u8]) {
         let mut before = std::mem::take(&mut self.streams);
         let mut left_out = 0;
@@ -223,7 +224,7 @@ impl Elementary {
     }
 }
 
-/// Counts a time stamp on from the one before it, which is near.
+/// Unwraps a 33-bit `stamp` to the value nearest to `clock`.
 fn unwrapped(clock: &mut Option<i64>, stamp: u64) -> i64 {
     let last = clock.unwrap_or(stamp as i64);
     let unused = 64 - STAMP_BITS;

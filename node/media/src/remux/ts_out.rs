@@ -15,7 +15,7 @@ use super::{
 const MAP_PID: u16 = 0x1000;
 const VIDEO_PID: u16 = 0x100;
 const SOUND_PID: u16 = 0x101;
-/// How long samples come before they are due, in ticks: 200 ms, for what comes late.
+/// The lead of timestamps over the program clock, in ticks: 200 ms of buffer for late data.
 const AHEAD: i64 = 18_000;
 /// The tables come at least this often, in ticks: 500 ms.
 const TABLES_EVERY: i64 = 45_000;
@@ -25,7 +25,7 @@ const HEAD_BYTES: usize = 4;
 #[derive(Debug)]
 pub struct TsWriter {
     streams: Streams,
-    /// Counters of the packets: association, map, video, sound.
+    /// The continuity counters: PAT, PMT, video, audio.
     counters: [u8; 4],
     /// When the tables were written last.
     tables: Option<i64>,
@@ -41,7 +41,7 @@ impl TsWriter {
         self.streams.video.is_some()
     }
 
-    /// A writer of these streams. Those that MPEG-TS does not know are left out.
+    /// A writer for `streams`. Streams that MPEG-TS cannot carry are left out.
     #[must_use]
     pub fn new(mut streams: Streams) -> Self {
         for kind in [Kind::Video, Kind::Sound] {
@@ -55,7 +55,7 @@ impl TsWriter {
         *self = Self { counters: self.counters, version: (self.version + 1) % 32, ..Self::new(streams) };
     }
 
-    /// Has the tables written before the next sample, so that one can begin there.
+    /// Writes the tables before the next sample, so that a player can start there.
     pub fn begin(&mut self) {
         self.tables = None;
     }

@@ -5,7 +5,7 @@ use bytes::BufMut;
 /// Deepest nesting that is read.
 const DEPTH_MAX: usize = 8;
 
-/// A value, as far as commands need it.
+/// An AMF0 value, limited to the types that commands need.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Number(f64),

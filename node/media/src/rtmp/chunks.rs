@@ -1,4 +1,4 @@
-//! Messages in chunks, several of which may be under way at once.
+//! Reassembling RTMP messages from interleaved chunks.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::RtmpError;
 use crate::remux::SAMPLE_BYTES_MAX;
 
-/// Chunk streams that are told apart. Encoders use about four.
+/// Maximum number of chunk streams. Encoders use about four.
 const STREAMS_MAX: usize = 32;
-/// Messages under way hold at most this, in bytes.
+/// Maximum total size of incomplete messages, in bytes.
 const HELD_BYTES_MAX: usize = 2 * SAMPLE_BYTES_MAX;
-/// A time that does not fit behind the first three fields follows on its own.
+/// The value of the 24-bit timestamp field which says that an extended timestamp follows.
 const EXTENDED: u32 = 0xFF_FFFF;
 
 /// A whole message.
@@ -22,7 +22,7 @@ pub(super) struct Message {
     pub(super) body: Bytes,
 }
 
-/// Puts messages together.
+/// A reassembler of messages.
 #[derive(Debug)]
 pub(super) struct Chunks {
     /// Largest chunk, in bytes.
@@ -36,7 +36,7 @@ pub(super) struct Chunks {
 #[derive(Debug, Clone, Default)]
 struct ChunkStream {
     time_ms: u32,
-    /// The time of the last header: since the beginning, or since the message before.
+    /// The timestamp field of the last header: absolute, or a delta.
     field: u32,
     /// The extended time of the last header, if it had one.
     extended: u32,
@@ -56,14 +56,15 @@ impl Chunks {
         self.size = (size as usize).clamp(1, SAMPLE_BYTES_MAX);
     }
 
-    /// Gives up the message that is under way on a chunk stream.
+    /// Drops the incomplete message of chunk stream `id`.
     pub(super) fn abort(&mut self, id: u32) {
         if let Some(stream) = self.streams.get_mut(&id) {
             self.held_bytes -= std::mem::take(&mut stream.body).len();
         }
     }
 
-    /// Takes a chunk from the front. `None` if it has not all come; else the message that is whole with it, if one is.
+    /// Removes one chunk from `held`. `None` if the chunk is incomplete; otherwise the message that it completes, if
+    /// any.
     pub(super) fn take(&mut self, held: &mut BytesMut) -> Result<Option<Option<Message>>, RtmpError> {
         let mut rest: &[u8] = held;
         let Some((id, format)) = head(&mut rest) else { return Ok(None) };
@@ -138,7 +139,7 @@ fn head(rest: &mut &[u8]) -> Option<(u32, u8)> {
     Some((id, first >> 6))
 }
 
-/// Writes a message, in one chunk: ours are short.
+/// Writes a message as one chunk. This server's messages are short enough for that.
 pub(super) fn put(out: &mut Vec<u8>, chunk_stream: u8, kind: u8, stream: u32, body: &[u8]) {
     out.put_u8(chunk_stream);
     out.put_slice(&[0; 3]);

@@ -12,29 +12,29 @@ use super::{
 
 const HANDSHAKE_BYTES: usize = 1536;
 const VERSION: u8 = 3;
-/// Ours are never longer, so that each is one chunk.
+/// The outgoing chunk size. No message of this server is longer.
 const CHUNK_BYTES: u32 = 4096;
-/// How much may be sent before it is acknowledged, in bytes.
+/// The acknowledgement window, in bytes.
 const WINDOW_BYTES: u32 = 2_500_000;
 /// The message stream that every encoder gets.
 const STREAM: u32 = 1;
 
-/// What an encoder wants, or sends.
+/// A request or a media message from the encoder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// To publish: the path of its address and the stream key, with a slash between them. Answer with [`Session::accept`] or
-    /// [`Session::refuse`].
+    /// A request to publish, with the URL's path and the stream key joined by a slash. Answer with [`Session::accept`]
+    /// or [`Session::refuse`].
     Publish(String),
-    /// Sound, as FLV has it.
+    /// The body of an FLV audio tag.
     Sound {
-        /// When it is played.
+        /// The timestamp, in milliseconds.
         time_ms: u32,
         /// The body of a tag.
         body: Bytes,
     },
-    /// Video, as FLV has it.
+    /// The body of an FLV video tag.
     Video {
-        /// When it is decoded.
+        /// The decoding time, in milliseconds.
         time_ms: u32,
         /// The body of a tag.
         body: Bytes,
@@ -48,14 +48,14 @@ pub enum Ask {
 pub enum Refusal {
     /// The name is wrong, or in use.
     BadName,
-    /// It is not allowed.
+    /// Publishing is not allowed.
     Denied,
     /// The stream cannot be used.
     Rejected,
 }
 
-/// Takes what came with [`Session::push`]; then take what is wanted with [`Session::next`] until there is nothing, and write
-/// what [`Session::output`] gives.
+/// The protocol state of one connection. Pass received bytes to [`Session::push`], call [`Session::next`] until it
+/// returns `None`, then send [`Session::output`].
 #[derive(Debug, Default)]
 pub struct Session {
     stage: Stage,
@@ -117,13 +117,13 @@ impl Session {
         Ok(())
     }
 
-    /// What the encoder wants next.
+    /// The encoder's next request or media message.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
     pub fn next(&mut self) -> Option<Ask> {
         self.asks.pop_front()
     }
 
-    /// What is to be written.
+    /// The bytes to send to the encoder.
     pub fn output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
@@ -133,7 +133,7 @@ impl Session {
         self.status("status", "NetStream.Publish.Start", "go on");
     }
 
-    /// Tells the encoder that its stream is not taken. Close the connection then.
+    /// Tells the encoder that its stream is refused. Close the connection afterwards.
     pub fn refuse(&mut self, refusal: Refusal, why: &str) {
         let code = match refusal {
             Refusal::BadName => "NetStream.Publish.BadName",
@@ -161,7 +161,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes a message that holds tags of FLV. Their times count from the first one's.
+    /// Unpacks an aggregate message, which holds FLV tags. Their times are relative to the first tag's.
     fn aggregate(&mut self, begun_ms: u32, mut rest: Bytes) {
         let mut first_ms = None;
         while let Some(head) = rest.first_chunk::<11>().copied() {

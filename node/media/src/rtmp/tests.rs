@@ -21,7 +21,7 @@ fn command(name: &str, values: &[Value]) -> Vec<u8> {
     message(3, 20, 0, &amf::write(&values)).concat()
 }
 
-/// All that an encoder sends that publishes a picture and some sound at once.
+/// The bytes of an encoder that publishes one picture and some audio without waiting for answers.
 fn pushed() -> Vec<u8> {
     let mut sent = vec![3];
     sent.resize(1 + 2 * 1536, 7);

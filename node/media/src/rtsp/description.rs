@@ -5,28 +5,28 @@ use bytes::Bytes;
 use super::parameter;
 use crate::remux::RtpFormat;
 
-/// Longest name of a codec that is repeated, in characters, and most streams that are looked at.
+/// Maximum length of a codec name in messages, in characters, and maximum number of streams examined.
 const NAME_MAX: usize = 24;
 const MEDIA_MAX: usize = 32;
 
-/// The streams that are taken of a camera: the first video and the first sound that are known.
+/// The streams used from a camera: the first supported video and the first supported audio.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
     /// The address of the whole session, which may be relative.
     pub control: Option<String>,
     /// One or two streams.
     pub media: Vec<Medium>,
-    /// The codecs of its sound, if none is taken.
+    /// The camera's audio codecs, if none of them is supported.
     pub left_out: Vec<String>,
 }
 
 /// A stream of a camera.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Medium {
-    /// Its address, which may be relative.
+    /// The stream's control URL, which may be relative.
     pub control: Option<String>,
     pub(super) payload_type: u8,
-    /// Units of its time stamps a second.
+    /// The RTP clock rate, in Hz.
     pub(super) rate: u32,
     /// `None` for MPEG-TS.
     pub(super) format: Option<RtpFormat>,
@@ -70,7 +70,7 @@ impl Description {
 }
 
 impl Medium {
-    /// The stream of a section with a payload type, or the name of its codec if that is unknown.
+    /// The stream for one payload type of a media section, or the name of its codec if that is unsupported.
     fn read(section: &[&str], payload_type: u8) -> Result<Self, String> {
         let fixed = match payload_type {
             0 => "PCMU",
@@ -107,7 +107,7 @@ impl Medium {
     }
 }
 
-/// The rest of the first attribute that begins so.
+/// The value of the first attribute that starts with `beginning`.
 fn attribute<'a>(section: &[&'a str], beginning: &str) -> Option<&'a str> {
     section.iter().find_map(|line| line.strip_prefix("a=")?.strip_prefix(beginning)).map(str::trim)
 }

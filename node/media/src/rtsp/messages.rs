@@ -1,4 +1,4 @@
-//! The messages on a connection of RTSP: answers, and packets between them.
+//! The messages on an RTSP connection: responses, and interleaved packets.
 
 use bytes::{Buf, Bytes, BytesMut};
 

@@ -1,7 +1,6 @@
-//! The client's side of RTSP (RFC 2326) without IO: messages, the description of a camera, and its packets as MPEG-TS.
+//! The client side of RTSP (RFC 2326) without IO: messages, session descriptions, and the conversion of RTP to MPEG-TS.
 //!
-//! Cameras break the rules in many small ways, so only the fields that are needed are read, and none that is not needed
-//! can fail.
+//! Cameras break the rules in many small ways, so only the necessary fields are parsed.
 
 mod description;
 mod messages;

@@ -7,7 +7,7 @@ use crate::{
 
 const SENDER_REPORT: u8 = 200;
 
-/// A packet of RTP. Its source identifier says nothing that the channel or port does not.
+/// An RTP packet. The SSRC is left out, since the channel or port identifies the stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packet<'a> {
     pub(super) has_marker: bool,
@@ -35,7 +35,7 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// The wall clock of a sender report in ticks, and the time stamp that is the same moment.
+/// The wall clock time of an RTCP sender report in ticks, and the matching RTP timestamp.
 pub(super) fn sender_report(bytes: &[u8]) -> Option<(i64, u32)> {
     let wall = u64_at(bytes, 8).filter(|wall| bytes[1] == SENDER_REPORT && *wall > 0)?;
     Some((((u128::from(wall) * 90_000) >> 32) as i64, u32_at(bytes, 16)?))

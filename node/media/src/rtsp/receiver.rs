@@ -12,11 +12,11 @@ use super::{
 };
 use crate::remux::{RtpPacket, RtpReader, TICKS_PER_S, TsMuxer};
 
-/// `RTP-Info` and sender reports that differ more from the arrival of the packets are wrong, in ticks.
+/// `RTP-Info` and sender reports are ignored if they disagree with the arrival times by more than this, in ticks.
 const DOUBT: u64 = 5 * TICKS_PER_S as u64;
 /// A smaller correction is not worth a hole, in ticks: 20 ms.
 const CORRECTION_MIN: u64 = 1_800;
-/// A packet that is up to so many behind the newest one has come late or twice.
+/// A packet at most this many sequence numbers behind the newest one is late or a duplicate.
 const LATE_MAX: u16 = 64;
 
 /// Receiver of the streams of a [`Description`], which are told apart by their index in it.
@@ -40,7 +40,7 @@ struct Stream {
     announced: Option<u32>,
     /// The last sender report: wall clock, and time stamp.
     report: Option<(i64, u32)>,
-    /// The newest packet: its sequence number, its stamp, and the units since the first one.
+    /// The newest packet: its sequence number, its timestamp, and the clock units since the first packet.
     last: Option<(u16, u32, i64)>,
     /// The time of the first packet, in ticks.
     origin: i64,
@@ -81,7 +81,7 @@ impl Receiver {
         }
     }
 
-    /// Takes a packet of RTP that has arrived so long after `PLAY`. Tells whether it is one of its stream.
+    /// Adds an RTP packet that came `arrived` after `PLAY`. Returns whether it belongs to stream `index`.
     pub fn packet(&mut self, index: usize, bytes: &[u8], arrived: Duration) -> bool {
         let (Some(stream), Some(packet)) = (self.streams.get_mut(index), Packet::read(bytes)) else { return false };
         if packet.payload_type != stream.payload_type {
@@ -134,7 +134,7 @@ impl Receiver {
 }
 
 impl Stream {
-    /// Notes a packet. Tells whether some are missing before it; `None` if it is late.
+    /// Records a packet. Returns whether packets before it were lost, or `None` if it is late.
     fn advance(&mut self, packet: &Packet<'_>, arrived: Duration) -> Option<bool> {
         let Some((sequence, stamp, units)) = self.last else {
             let arrived = i64::try_from(arrived.as_micros() * 9 / 100).unwrap_or(0);
@@ -162,7 +162,7 @@ impl Stream {
     }
 }
 
-/// The units from one time stamp to another that is near.
+/// The signed difference between two nearby timestamps, allowing for wrap-around.
 fn since(from: u32, to: u32) -> i64 {
     (to.wrapping_sub(from) as i32).into()
 }

@@ -5,7 +5,7 @@ use proptest::{collection::vec, prelude::*};
 use super::*;
 use crate::remux::{Event, Kind, Reader};
 
-/// With an origin line that ends early, a codec that is unknown, and lines that end without a return.
+/// A description with a truncated origin line, an unsupported codec, and lines without a carriage return.
 const SDP: &str = "v=0\no=- 1 1 IN\na=control:*\nm=video 0 RTP/AVP 96\na=rtpmap:96 h264/90000\na=control:v\n\
     a=fmtp:96 packetization-mode=1; sprop-parameter-sets=Z0LACtoR/58BEAAAAwAQAAADAUDxImo=,aM4Pyw\n\
     m=audio 0 RTP/AVP 8 97\na=rtpmap:97 MPEG4-GENERIC/48000/1\na=fmtp:97 mode=AAC-hbr;SizeLength=13;config=1188\na=control:a\n";

@@ -9,7 +9,7 @@ mod scenarios;
 
 const PIECE_BYTES_MAX: usize = 4096;
 
-/// A recorded stream, and what is in it.
+/// A recorded stream and its expected contents.
 struct Sample {
     name: &'static str,
     container: Container,
@@ -63,7 +63,7 @@ fn samples() -> Vec<Sample> {
     }
 }
 
-/// Cuts a stream that is read in these sizes (the last read takes the rest).
+/// Cuts a stream that is read in chunks of `sizes`. The last read takes the rest.
 fn cut(stream: &[u8], sizes: &[usize]) -> (Vec<Piece>, Option<Container>) {
     let mut cutter = Cutter::new(PIECE_BYTES_MAX);
     let mut pieces = Vec::new();
@@ -98,7 +98,7 @@ fn found(pieces: &[Piece]) -> Found {
     found
 }
 
-/// What someone reads who begins at a start: the header, then everything from there.
+/// The bytes that a late reader gets: the header, then everything from `start` on.
 fn from_start(stream: &[u8], found: &Found, start: usize) -> Vec<u8> {
     let header = found.headers.iter().rfind(|header| header.end <= start).cloned().unwrap_or_default();
     [&stream[header], &stream[start..]].concat()
@@ -152,13 +152,13 @@ fn what_ends_before_it_is_known_is_not_lost() {
     }
 }
 
-/// What happens to streams on their way.
+/// A kind of damage to a stream.
 #[derive(Debug, Clone)]
 enum Damage {
     Change(Index, u8),
     Insert(Index, Vec<u8>),
     Truncate(Index),
-    /// Another source goes on.
+    /// The stream continues with another source.
     Restart(Index, Index),
 }
 

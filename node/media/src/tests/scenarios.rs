@@ -1,4 +1,4 @@
-//! What happens to streams one by one.
+//! Tests of single cases.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn find(stream: &[u8]) -> Found {
     found(&pieces)
 }
 
-/// How many bytes are held back at most while a part of a stream is read byte by byte.
+/// The maximum bytes held back while `part` of a stream is fed byte by byte.
 fn held_bytes(stream: &[u8], part: Range<usize>) -> usize {
     let mut cutter = Cutter::new(PIECE_BYTES_MAX);
     let (mut held, mut held_max) = (0, 0);

@@ -10,9 +10,9 @@ use std::{
 const BURST: u32 = 100;
 /// A failure is forgotten after this time.
 const REFILL: Duration = Duration::from_millis(100);
-/// Failures that an admitted connection makes good: of hosts with many nodes some dials always break off.
+/// Failures forgiven for each admitted connection. On hosts with many nodes, some dials always break off.
 const CREDIT: u32 = 4;
-/// Hosts that are remembered, about 100 bytes each.
+/// Maximum number of hosts tracked, at about 100 bytes each.
 const HOSTS_MAX: usize = 4096;
 
 /// A bucket of failures for each host (an IPv4 address, or an IPv6 network of 64 bits).
@@ -56,7 +56,7 @@ impl Gate {
         }
     }
 
-    /// Hosts that are remembered.
+    /// The number of hosts tracked.
     #[must_use]
     pub fn len(&self) -> usize {
         self.until.len()

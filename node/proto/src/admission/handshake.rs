@@ -25,16 +25,16 @@ pub struct Binding {
     pub dialer: PeerId,
     /// The listener, authenticated by the transport.
     pub listener: PeerId,
-    /// The mesh that this end means.
+    /// The mesh that this end belongs to.
     pub mesh: MeshName,
 }
 
-/// The remote is of another mesh, has another key, or holds an invitation that is not good.
+/// The remote belongs to another mesh, has another key, or holds an invalid invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the remote is of another mesh, or has another mesh key")]
 pub struct NotAdmitted;
 
-/// As what a dialer is admitted.
+/// The role in which a dialer is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admitted {
     /// The dialler has a key of the mesh.
@@ -43,7 +43,7 @@ pub enum Admitted {
     Invited(InviteId),
 }
 
-/// A dialer that has said hello.
+/// The dialer's state after sending its hello.
 #[derive(Debug)]
 pub struct Dialing {
     binding: Binding,
@@ -51,7 +51,7 @@ pub struct Dialing {
     invite: Option<[u8; 32]>,
 }
 
-/// A listener that has answered.
+/// The listener's state after sending its answer.
 #[derive(Debug)]
 pub struct Listening {
     binding: Binding,
@@ -138,10 +138,10 @@ impl Dialing {
 }
 
 impl Listening {
-    /// A listener and its answer to a hello.
+    /// Handles a hello. Returns the listener's state and its answer.
     ///
     /// # Errors
-    /// [`NotAdmitted`]: what was heard is no hello of this version, or of an invitation that is not good.
+    /// [`NotAdmitted`]: the hello has another version, or names an invalid invitation.
     pub fn heard(
         binding: Binding,
         hello: &[u8; HELLO_BYTES],

@@ -1,4 +1,4 @@
-//! Invitations: a token that leads a new node to the mesh and gets it the mesh key, a few times and for a while.
+//! Invitations: tokens that give a new node the mesh's addresses and key, with limited uses and lifetime.
 
 use std::{fmt, str::FromStr};
 
@@ -45,7 +45,7 @@ pub struct Token {
     pub secret: [u8; 32],
 }
 
-/// A text that is no token.
+/// The error for a text that is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// The text does not begin with `bnyi`.
@@ -95,7 +95,7 @@ impl fmt::Debug for Token {
 impl FromStr for Token {
     type Err = InvalidToken;
 
-    /// Line ends and spaces in it, where a mail or a terminal broke it, do no harm.
+    /// Parses a token. Line breaks and spaces, which mail programs and terminals insert, are ignored.
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let text: String = text.split_whitespace().map(bare).collect();
         let text = text.strip_prefix(PREFIX).ok_or(InvalidToken::Prefix)?;

@@ -18,7 +18,7 @@ pub struct MeshKey([u8; 32]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint([u8; 4]);
 
-/// A text that is no mesh key.
+/// The error for a text that is not a mesh key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
     /// The text does not begin with `bnyk`.
@@ -45,7 +45,7 @@ impl MeshKey {
         &self.0
     }
 
-    /// The key as people pass it on.
+    /// The key in its text form.
     #[must_use]
     pub fn to_text(&self) -> String {
         format!("{PREFIX}{}", checked_text(&self.0))
@@ -91,7 +91,7 @@ impl FromStr for Fingerprint {
     }
 }
 
-/// A word without what editors, shells and environment files leave around it.
+/// Strips the quotes and whitespace that editors, shells and environment files leave around a word.
 pub(super) fn bare(word: &str) -> &str {
     word.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}' | '\u{200b}'))
 }

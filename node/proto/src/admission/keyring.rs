@@ -6,7 +6,7 @@ use super::{Fingerprint, InvalidKey, Invite, InviteId, MeshKey, key::bare};
 
 /// Most keys that a node accepts.
 pub const KEYS_MAX: usize = 8;
-/// Most invitations that wait to be used.
+/// Maximum number of open invitations.
 pub const INVITES_MAX: usize = 256;
 
 /// The keys that a node accepts, the first of which it uses; without any the mesh is open.
@@ -19,7 +19,7 @@ pub struct Keyring {
 /// Why a keyring was not changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
-    /// As many keys as possible are accepted.
+    /// The keyring is full.
     #[error("at most {KEYS_MAX} keys can be accepted")]
     TooManyKeys,
     /// The key is accepted already.
@@ -31,7 +31,7 @@ pub enum KeyringError {
     /// The key is the one in use.
     #[error("key {0} is in use")]
     InUse(Fingerprint),
-    /// As many invitations as possible wait.
+    /// The limit of open invitations is reached.
     #[error("at most {INVITES_MAX} invitations can wait to be used")]
     TooManyInvites,
     /// The invitation is used up, or has expired.
@@ -39,10 +39,10 @@ pub enum KeyringError {
     Spent,
 }
 
-/// Why a text holds no keys; it is never quoted.
+/// The reason why a text is not a list of keys. The error never quotes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKeys {
-    /// A word of it is no key.
+    /// A word in the text is not a key.
     #[error("line {line}: {reason}; there is a word of {length} characters")]
     Key {
         /// The line, from 1.
@@ -163,7 +163,7 @@ impl Keyring {
         &self.invites
     }
 
-    /// Remembers an invitation, and forgets those that are no longer good.
+    /// Stores an invitation, and drops the expired or used-up ones.
     ///
     /// # Errors
     /// [`KeyringError::TooManyInvites`].
@@ -176,13 +176,13 @@ impl Keyring {
         Ok(())
     }
 
-    /// An invitation that is still good.
+    /// The invitation `id`, if it is still valid.
     #[must_use]
     pub fn invited(&self, id: InviteId, now_ms: u64) -> Option<&Invite> {
         self.invites.get(&id).filter(|invite| invite.expires_ms > now_ms && invite.uses > 0)
     }
 
-    /// One use of an invitation.
+    /// Consumes one use of an invitation.
     ///
     /// # Errors
     /// [`KeyringError::Spent`].

@@ -1,14 +1,13 @@
-//! Texts without the secrets in them.
+//! Masking secrets in text.
 
 use std::borrow::Cow;
 
 use super::{invite, key};
 
-/// Longest word that begins like a secret and is shown.
+/// A word that begins like a secret is masked if it is longer than this.
 const SHOWN_MAX: usize = 12;
 
-/// A text without the mesh keys and invitations in it, for messages and logs: of each the first letters and the length
-/// are left.
+/// Masks the mesh keys and invitations in `text`, for messages and logs. Only their first letters and lengths remain.
 #[must_use]
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let first = |text: &str| [key::PREFIX, invite::PREFIX].iter().filter_map(|prefix| text.find(*prefix)).min();

@@ -1,4 +1,4 @@
-//! Who may talk to a node: mesh keys, the handshake that proves one, invitations.
+//! Admission to the mesh: mesh keys, the handshake that proves a key, and invitations.
 //!
 //! Right after a connection is authenticated and before any other protocol is answered, both ends
 //! prove on its first stream that they know a key of the mesh. A proof is a keyed BLAKE3 hash over the

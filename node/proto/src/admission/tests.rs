@@ -1,4 +1,4 @@
-//! Who is admitted, and who is not.
+//! Tests of admission and refusal.
 
 use std::{
     net::IpAddr,
@@ -25,7 +25,7 @@ fn binding(mesh: &str) -> Binding {
     Binding { dialer: peer(1), listener: peer(2), mesh: MeshName::new(mesh).expect("a name") }
 }
 
-/// What both ends come to: (dialer, listener).
+/// The results of a handshake: (dialer, listener).
 fn handshake(
     (at_dialer, dialer): (Binding, &Keyring),
     (at_listener, listener): (Binding, &Keyring),

@@ -37,7 +37,7 @@ const KNOWN_ANSWER_BYTES: usize = 12;
 struct Cached {
     heard: Instant,
     ttl: Duration,
-    /// Questions since it was heard, as an index into [`REFRESH_PERCENT`].
+    /// The refresh queries sent since the record was heard, as an index into [`REFRESH_PERCENT`].
     refreshes: usize,
 }
 
@@ -56,8 +56,8 @@ pub(super) struct Browser {
     search: (Instant, Duration),
     /// Time at which any host last queried the service.
     last_question: Option<Instant>,
-    /// This host's share, from 0 to 1, of the 2 % by which refreshes vary. One draw for all records, or in a crowd every
-    /// host would draw about zero for one of them.
+    /// This host's jitter, from 0 to 1, within the 2 % by which refreshes vary. It is drawn once for all records;
+    /// otherwise every host in a crowd would draw about zero for some record.
     lateness: f64,
     rng: fastrand::Rng,
 }
@@ -118,7 +118,7 @@ impl Browser {
         outputs.extend(found.into_iter().map(output));
     }
 
-    /// Lets another host's question stand for this host's own, if it brings all answers that this host lacks (RFC 6762, 7.3).
+    /// Suppresses this host's own query if another host's query would bring all the missing answers (RFC 6762, 7.3).
     pub(super) fn on_query(&mut self, now: Instant, query: &Message) {
         let is_same = |question: &Question| *question == self.question();
         let mut silenced = query.answers.iter().filter_map(|record| self.instance_of(record));

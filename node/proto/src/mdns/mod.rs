@@ -54,7 +54,7 @@ pub enum Output {
     Multicast(Vec<u8>),
     /// Send this packet to one asker.
     Unicast(SocketAddr, Vec<u8>),
-    /// An instance was heard. It may be this node's own.
+    /// An instance was discovered. It may be this node's own.
     Found {
         /// The instance's name.
         instance: Name,

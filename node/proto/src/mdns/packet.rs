@@ -31,7 +31,7 @@ const CLASS_FLAG: u16 = 0x8000;
 const FLAG_RESPONSE: u16 = 0x8000;
 const FLAG_AUTHORITATIVE: u16 = 0x0400;
 const FLAG_TRUNCATED: u16 = 0x0200;
-/// Messages with an opcode or a response code must be ignored (RFC 6762, 18.3 and 18.11).
+/// The mask of the opcode and response code. Messages with either set must be ignored (RFC 6762, 18.3 and 18.11).
 const OPCODE_AND_RCODE: u16 = 0x780f;
 
 /// A domain name in lower case: each label after its length, without the final zero.

@@ -22,7 +22,7 @@ struct Lan {
 struct Host {
     mdns: Mdns,
     deadline: Instant,
-    /// The first TXT string of each instance that it knows.
+    /// The first TXT string of each instance that the host knows.
     knows: BTreeSet<String>,
     is_plugged: bool,
 }

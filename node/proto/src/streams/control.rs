@@ -6,8 +6,8 @@ use super::{
     link::{Key, Link},
 };
 
-/// A frame to send, made when its turn has come, so that it says what is true then. Of a stream, each kind
-/// waits at most once at a time.
+/// A pending control frame. It is encoded only when it is sent, so its values are current. Each kind is queued at most
+/// once for a stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Control {
     Open(Key),
@@ -19,7 +19,7 @@ pub(super) enum Control {
 }
 
 impl Link {
-    /// `None`: it no longer means anything.
+    /// Builds the frame for `control`. `None` if it has become obsolete.
     pub(super) fn control_frame(&mut self, control: Control) -> Option<Frame> {
         match control {
             Control::Open(key) => {
@@ -44,7 +44,7 @@ impl Link {
         }
     }
 
-    /// A message may have found no credit: tells the other end when it is time.
+    /// Queues a `Blocked` frame if a message lacks credit and the receiver was not told yet.
     pub(super) fn tell_blocked(&mut self, key: Key) {
         if self.get_mut(key).is_some_and(|stream| stream.tx.starts_telling()) {
             self.control.push_back(Control::Blocked(key));

@@ -6,9 +6,9 @@
 pub(super) struct SendCredit {
     /// Bytes of all messages taken, ever.
     taken: u64,
-    /// Bytes that may be taken, ever.
+    /// The total bytes that may be sent over the stream's life.
     limit: u64,
-    /// No honest reader grants further than this beyond what was sent.
+    /// The largest credit that a correct reader can grant beyond the bytes sent.
     window_max: u64,
 }
 
@@ -26,7 +26,7 @@ impl SendCredit {
         self.taken.saturating_add(bytes)
     }
 
-    /// Takes credit for a message; `false` and nothing if there is not enough.
+    /// Consumes credit for a message. Returns `false`, and changes nothing, if there is not enough.
     pub(super) const fn take(&mut self, bytes: u64) -> bool {
         if bytes > self.left() {
             return false;
@@ -35,8 +35,7 @@ impl SendCredit {
         true
     }
 
-    /// Takes a grant in; says whether it grants more than before. One that is stale grants nothing, and
-    /// neither does one that no honest reader could give.
+    /// Applies a grant. Returns whether the limit rose. Stale grants and implausibly large ones are ignored.
     pub(super) const fn grant(&mut self, limit: u64) -> bool {
         if limit <= self.limit || limit - self.taken > self.window_max {
             return false;
@@ -54,9 +53,9 @@ pub(super) struct ReceiveWindow {
     window_max: u64,
     received: u64,
     read: u64,
-    /// As the sender knows it, or soon will.
+    /// The limit last granted to the sender.
     limit: u64,
-    /// The sender wants to reach this and was stopped.
+    /// The offset that the blocked sender wants to reach.
     wanted: Option<u64>,
 }
 
@@ -89,13 +88,13 @@ impl ReceiveWindow {
         debug_assert!(self.read <= self.received, "what is read has come before");
     }
 
-    /// The sender has sent all it may and wants to reach `wanted`.
+    /// Records that the sender is blocked and wants to reach the offset `wanted`.
     pub(super) const fn on_blocked(&mut self, wanted: u64) {
         self.wanted = Some(wanted);
     }
 
-    /// By how much to raise the window: the sender was stopped, and yet all that it sent is read. So the
-    /// reader is not what holds the stream up.
+    /// The bytes by which to grow the window. It grows if the sender is blocked although the reader has read
+    /// everything.
     pub(super) fn wants_growth(&self) -> u64 {
         let Some(wanted) = self.wanted else { return 0 };
         let next = (2 * self.window).max(wanted.saturating_sub(self.read)).min(self.window_max);
@@ -107,8 +106,7 @@ impl ReceiveWindow {
         self.wanted = None;
     }
 
-    /// Whether a grant is worth a frame: half the window was read since the last, or what was read lets a
-    /// stopped sender go on.
+    /// Whether to send a grant: half the window was read since the last one, or a blocked sender could continue.
     pub(super) fn grant_due(&self) -> bool {
         let next = self.read + self.window;
         let frees = self.wanted.is_some_and(|wanted| wanted > self.limit && wanted <= next);

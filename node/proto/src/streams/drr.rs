@@ -1,5 +1,5 @@
-//! Deficit round robin (Shreedhar and Varghese, 1996): each turn adds `weight` quanta of bytes to what a
-//! queue may send; what it does not use for want of a large enough share it keeps for its next turn.
+//! Deficit round robin (Shreedhar and Varghese, 1996). Each turn adds `weight` quanta of bytes to a queue's allowance,
+//! and unused allowance carries over to its next turn.
 //!
 //! The scheduler holds keys, not queues, so it can serve whatever has a next frame of known size.
 
@@ -30,7 +30,7 @@ impl<K> Default for Drr<K> {
 }
 
 impl<K: Copy> Drr<K> {
-    /// A queue has something to send from now on. It must not be in the ring.
+    /// Adds a queue that now has data. It must not be scheduled already.
     pub fn push(&mut self, key: K, weight: u8) {
         let quantum = usize::from(weight.max(1)) * QUANTUM_BYTES;
         self.ring.push_back(Turn { key, quantum, deficit: 0, begun: false });

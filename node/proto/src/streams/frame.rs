@@ -1,9 +1,9 @@
-//! Frames between the two ends of a [`Link`](super::Link): `[kind: u8][body]`, numbers big-endian. The
-//! table stands in `docs/PROTOCOL.md`.
+//! The frames between the two ends of a [`Link`](super::Link): `[kind: u8][body]`, with big-endian numbers.
+//! `docs/PROTOCOL.md` has the table.
 //!
-//! A direction of a stream is called by its sender's *channel*: the index of the stream at the sender in
-//! the low 12 bits, and above them which life of that index it is. A frame of a former life names a
-//! channel that its reader no longer knows.
+//! Each direction of a stream is identified by its sender's *channel*: the stream's index in the low 12 bits, and the
+//! generation of that index above them. So frames of an earlier generation name a channel that the reader no longer
+//! knows.
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -19,19 +19,19 @@ const LAST: u8 = 0x02;
 const INDEX_BITS: u32 = 12;
 const _: () = assert!(STREAMS_MAX == 1 << INDEX_BITS, "an index fills its bits");
 
-/// A direction of one life of a stream, as its sender calls it.
+/// The sender's identifier for one direction of one generation of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Channel(u32);
 
 impl Channel {
-    /// The channel of a life of an index below [`STREAMS_MAX`]. The life's upper bits are lost; by then
-    /// both ends have long let go of the life with the same lower ones.
+    /// The channel for generation `life` of `index`, which is below [`STREAMS_MAX`]. The generation wraps around long
+    /// after both ends have forgotten its previous use.
     #[expect(clippy::cast_possible_truncation, reason = "only the low bits fit")]
     pub(super) fn new(index: u16, life: u64) -> Self {
         Self(((life as u32) << INDEX_BITS) | u32::from(index))
     }
 
-    /// Below [`STREAMS_MAX`].
+    /// The stream's index, below [`STREAMS_MAX`].
     pub(super) const fn index(self) -> usize {
         (self.0 & ((1 << INDEX_BITS) - 1)) as usize
     }
@@ -50,7 +50,8 @@ pub enum Frame {
         first: bool,
         /// Whether it is the message's last piece.
         last: bool,
-        /// At most [`CHUNK_BYTES_MAX`] bytes that follow the frame: take them off the buffer.
+        /// The length of the payload that follows the frame, at most [`CHUNK_BYTES_MAX`]. The caller removes it from
+        /// the buffer.
         length: usize,
     },
     /// A direction begins.
@@ -73,7 +74,7 @@ pub enum Frame {
         /// The absolute number of bytes.
         limit: u64,
     },
-    /// All that may be sent was sent; the sender wants to reach this number of bytes.
+    /// The sender has used all its credit, and wants to reach this offset.
     Blocked {
         /// The direction.
         channel: Channel,
@@ -99,10 +100,10 @@ pub enum Frame {
     },
 }
 
-/// Bytes that are no frame. The sender is at fault; the link cannot go on.
+/// Invalid bytes from the sender. The link cannot continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// A kind that means nothing.
+    /// An unknown frame kind.
     #[error("unknown kind of frame {0:#04x}")]
     UnknownKind(u8),
     /// A payload over [`CHUNK_BYTES_MAX`].
@@ -120,8 +121,8 @@ pub fn message_bytes(length: usize) -> u64 {
 }
 
 impl Frame {
-    /// Takes the next frame off the front of `buffer`, of a data frame all but the payload; `None`: more bytes
-    /// are needed, and nothing was taken. A data frame is taken only if its payload is there too.
+    /// Removes the next frame from `buffer`. A data frame's payload is left there, but must be complete. `None` if more
+    /// bytes are needed.
     ///
     /// # Errors
     /// [`FrameError`].
@@ -176,7 +177,7 @@ impl Frame {
         Ok(Some(frame))
     }
 
-    /// Appends the frame, of a data frame all but the payload.
+    /// Appends the frame to `out`, without the payload of a data frame.
     pub fn encode(&self, out: &mut BytesMut) {
         match *self {
             Self::Data { channel, seq, first, last, length } => {

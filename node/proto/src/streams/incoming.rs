@@ -12,7 +12,7 @@ use super::{
     stream::{Rx, State, Stream},
 };
 
-/// Frames that may wait to be sent: every stream's own, and as many answers.
+/// Maximum queued control frames: those of all streams, and as many answers.
 const CONTROL_MAX: usize = 8 * STREAMS_MAX;
 
 impl Link {
@@ -157,7 +157,7 @@ impl Link {
         }
     }
 
-    /// The other end's channel leads to this life.
+    /// The key of the stream that has this remote channel.
     fn inbound_key(&self, channel: Channel) -> Option<Key> {
         let (known, key) = (*self.inbound.get(channel.index())?)?;
         (known == channel).then_some(key)
@@ -168,7 +168,7 @@ impl Link {
         self.key_at(channel.index()).filter(|key| key.channel() == channel)
     }
 
-    /// The other end no longer speaks of this life.
+    /// Records that the other end has released the stream `key`.
     pub(super) fn release(&mut self, key: Key) {
         self.unbind(key);
         if let Some(id) = self.get(key).map(|stream| stream.id)

@@ -1,4 +1,4 @@
-//! All streams to one peer, over one pipe.
+//! All streams to one peer, over one connection.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,7 +16,7 @@ use super::{
     stream::{Rx, RxError, State, Stream, Tx},
 };
 
-/// Names one life of a stream at this end.
+/// The local handle of one generation of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
     pub(super) index: u16,
@@ -25,7 +25,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Below [`STREAMS_MAX`]; used anew when the stream is gone.
+    /// The stream's index, below [`STREAMS_MAX`]. It is reused after the stream is gone.
     #[must_use]
     pub fn index(self) -> usize {
         self.index.into()
@@ -62,10 +62,10 @@ pub enum Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
-    /// Bytes that are no frame.
+    /// A malformed frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// More was sent than granted.
+    /// The peer exceeded its credit.
     #[error("more was sent on a stream than was granted")]
     Overrun,
     /// A message or a piece that does not follow the one before.
@@ -101,9 +101,9 @@ impl From<RxError> for LinkError {
 #[derive(Debug)]
 pub struct Link {
     pub(super) slots: Vec<Slot>,
-    /// Indices to use anew, the longest free first.
+    /// The free indices, in the order in which they were freed.
     free: VecDeque<u16>,
-    /// The life of each id that the other end may speak of.
+    /// The current generation of each stream id that the other end may refer to.
     pub(super) ids: BTreeMap<StreamId, Key>,
     /// The other end's channels, by their index.
     pub(super) inbound: Vec<Option<(Channel, Key)>>,
@@ -201,8 +201,8 @@ impl Link {
         self.send(now, key, payload, true, false)
     }
 
-    /// As [`try_send`](Self::try_send), for a caller that tries again after [`Event::Writable`]. `first_try`: it
-    /// has not tried this message before.
+    /// As [`try_send`](Self::try_send), for a caller that retries after [`Event::Writable`]. `first_try` is false for a
+    /// retry.
     ///
     /// # Errors
     /// As [`try_send`](Self::try_send).
@@ -239,7 +239,7 @@ impl Link {
         sent
     }
 
-    /// Takes the next message. What is read becomes credit of the other end.
+    /// Takes the next message. Its bytes are returned to the sender as credit.
     pub fn read(&mut self, now: Instant, key: Key) -> Read {
         let disconnected = self.disconnected;
         let Some(stream) = self.get_mut(key) else { return Read::NotConnected };
@@ -261,8 +261,8 @@ impl Link {
         }
     }
 
-    /// Closes a stream for both ends. Handles of this life get `NotConnected` from now on;
-    /// [`Event::Gone`] tells when the other end has let go too. Says whether that is still to come.
+    /// Closes a stream for both ends. Its handles get `NotConnected` from now on. Returns whether [`Event::Gone`] is
+    /// still to come, which happens when the other end has released the stream too.
     pub fn close(&mut self, key: Key, behavior: CloseBehavior) -> bool {
         let Some(stream) = self.get_mut(key) else { return false };
         let id = stream.id;
@@ -282,7 +282,7 @@ impl Link {
         true
     }
 
-    /// The counters of a stream; `None`: that life is over.
+    /// The counters of a stream. `None` if the stream is gone.
     #[must_use]
     pub fn stats(&self, key: Key) -> Option<StreamStats> {
         self.get(key).map(Stream::stats)
@@ -317,7 +317,7 @@ impl Link {
         self.idle = batch.is_empty();
     }
 
-    /// Adds the data frame whose turn it is; `false`: there is none.
+    /// Adds the next scheduled data frame. Returns `false` if there is none.
     fn fill_data(&mut self, batch: &mut Batch) -> bool {
         let slots = &mut self.slots;
         let next = self.ready.next(|key| {
@@ -344,7 +344,7 @@ impl Link {
         true
     }
 
-    /// Whether the writer, which found nothing to write, has something now. Says so once.
+    /// Whether the idle writer must be woken. Clears the flag.
     pub fn take_wake(&mut self) -> bool {
         let work = !self.control.is_empty() || !self.ready.is_empty();
         work && std::mem::replace(&mut self.idle, false)
@@ -380,7 +380,7 @@ impl Link {
         self.next_sweep
     }
 
-    /// Closes what has been idle for too long.
+    /// Closes the streams that have been idle for too long.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.next_sweep.is_none_or(|at| now < at) {
             return;
@@ -409,13 +409,13 @@ impl Link {
         find(&mut self.slots, key)
     }
 
-    /// The life that an index has now.
+    /// The key of the current stream at `index`.
     pub(super) fn key_at(&self, index: usize) -> Option<Key> {
         let slot = self.slots.get(index).filter(|slot| slot.stream.is_some())?;
         Some(Key { index: u16::try_from(index).ok()?, life: slot.life })
     }
 
-    /// All lives that are there.
+    /// The keys of all streams.
     pub(super) fn keys(&self) -> Vec<Key> {
         (0..self.slots.len()).filter_map(|index| self.key_at(index)).collect()
     }
@@ -438,7 +438,7 @@ impl Link {
         Some(key)
     }
 
-    /// The application takes part: this end's direction begins.
+    /// Opens this end's direction of the stream.
     fn begin(&mut self, now: Instant, key: Key, config: StreamConfig) {
         self.incoming.retain(|incoming| *incoming != key);
         if let Some(stream) = self.get_mut(key) {

@@ -1,14 +1,12 @@
-//! Typed streams between this node and one peer: credit, fairness, epochs, closing.
+//! Typed streams between this node and one peer: credit, fairness, generations, closing.
 //!
-//! [`Link`] is the machine: everything that two nodes say to each other over one ordered, lossless
-//! pipe, from the moment it is there until it breaks. It knows neither sockets nor clocks. A stream
-//! is named by an id that both ends chose beforehand; whoever opens the id first creates the stream,
-//! the other end opens the same id or accepts what came. Messages travel in both directions.
+//! [`Link`] is the state machine for one ordered, lossless connection. It knows neither sockets nor clocks. A stream
+//! has an id that both ends agreed on beforehand. The first end to open the id creates the stream; the other opens the
+//! same id or accepts the stream. Messages travel in both directions.
 //!
-//! The pieces: [`frame`] is the codec; `credit` counts what may be sent and what may come;
-//! [`drr`] decides whose turn it is; `stream` holds the two directions of one stream. The relay of
-//! tracks stands beside it ([`crate::relay`]): its queue is a ring that many children read, here
-//! each message has one reader. What both can use, the scheduler, knows nothing of streams.
+//! [`frame`] is the codec, `credit` does flow control, [`drr`] schedules the streams, and `stream` holds the two
+//! directions of one stream. Unlike a track of [`crate::relay`], whose ring many children read, a stream has one reader
+//! for each message.
 
 mod control;
 mod credit;
@@ -31,7 +29,7 @@ pub use frame::FrameError;
 pub use link::{Event, Key, Link, LinkError, Opened};
 pub use stats::StreamStats;
 
-/// Names a stream between two peers; what it means is theirs to agree on.
+/// The id of a stream between two peers. Its meaning is up to the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
@@ -60,14 +58,14 @@ pub enum Reliability {
     Reliable,
 }
 
-/// How this end sends on a stream. The other end has its own.
+/// This end's settings for sending on a stream. The other end has its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamConfig {
     /// The stream's delivery guarantee.
     pub reliability: Reliability,
-    /// On-wire bytes that the other end's application may have left unread at first; 0 asks for the most
-    /// that there is, [`WINDOW_BYTES_MAX`]. The other end grants at least the smaller of this and
-    /// [`WINDOW_BYTES`], and more while its store for this peer lasts.
+    /// The initial window: the on-wire bytes that may be unread at the other end. 0 asks for the maximum,
+    /// [`WINDOW_BYTES_MAX`]. The other end grants at least the smaller of this and [`WINDOW_BYTES`], and more while its
+    /// pool for this peer lasts.
     pub window: u32,
     /// The limit up to which the receiver may grow the window, while its reader keeps up and the window is the
     /// bottleneck. At least `window`, at most [`WINDOW_BYTES_MAX`]. Also bounds a message.
@@ -83,13 +81,13 @@ impl Default for StreamConfig {
 }
 
 impl StreamConfig {
-    /// A window that stays as it is: neither raised nor lowered.
+    /// Sets a window of `bytes` that never grows or shrinks.
     #[must_use]
     pub const fn fixed_window(self, bytes: u32) -> Self {
         Self { window: bytes, window_max: bytes, ..self }
     }
 
-    /// With every number within its bounds.
+    /// A copy with every number clamped to its range.
     const fn normal(self) -> Self {
         let window = match self.window {
             0 | WINDOW_BYTES_MAX.. => WINDOW_BYTES_MAX,
@@ -107,9 +105,9 @@ impl StreamConfig {
 /// The fate of sent but undelivered messages when a stream is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseBehavior {
-    /// They are delivered first.
+    /// Queued messages are delivered before the stream closes.
     DrainThenClose,
-    /// They are dropped, at this end and unread ones at the other.
+    /// Queued messages are dropped, as are unread ones at the other end.
     DropAndClose,
 }
 
@@ -130,7 +128,7 @@ pub enum TrySendError {
     /// The other end's application has not read enough yet.
     #[error("no credit: the reader has not caught up")]
     Backpressure,
-    /// This life of the stream is over: closed by either end, evicted, or the connection broke.
+    /// The stream has ended: it was closed or evicted, or the connection broke.
     #[error("the stream is closed or the peer is not connected")]
     NotConnected,
     /// The message would not fit the stream's greatest window.
@@ -150,7 +148,7 @@ pub enum OpenError {
     /// [`STREAMS_MAX`] streams to this peer are open.
     #[error("too many streams to this peer")]
     TooMany,
-    /// The two ends have not yet let go of the id's former life; try again when they have.
+    /// The previous stream with this id is still closing. Try again later.
     #[error("the stream's former life is still being closed")]
     Closing,
     /// The peer cannot be reached, or the connection broke.
@@ -163,18 +161,18 @@ pub enum OpenError {
 pub enum Read {
     /// The next message.
     Message(Message),
-    /// Nothing yet.
+    /// No message is waiting.
     Empty,
     /// The other end closed the stream, and everything was read.
     End,
-    /// This life of the stream is over.
+    /// The stream has ended.
     NotConnected,
 }
 
 /// Most open streams to one peer, opened by either end.
 pub const STREAMS_MAX: usize = 4096;
-/// The window of a stream by default, in on-wire bytes, and what every stream is granted without question:
-/// [`STREAMS_MAX`] of them, all accepted and none read, hold 256 MiB a peer.
+/// The default window of a stream in on-wire bytes, which is always granted. [`STREAMS_MAX`] unread streams thus hold
+/// 256 MiB for one peer.
 pub const WINDOW_BYTES: u32 = 64 * 1024;
 /// The default limit for a window's growth, in on-wire bytes.
 pub const WINDOW_BYTES_TUNED: u32 = 4 * 1024 * 1024;

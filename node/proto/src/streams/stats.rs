@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// Counters of one life of a stream, at this end. Cheap to take: one lock, no walk.
+/// The counters of one stream at this end. Reading them is cheap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamStats {
     /// The number of the next message sent; on a fire-and-forget stream those lost count too.
@@ -11,7 +11,7 @@ pub struct StreamStats {
     pub rx_seq: u64,
     /// Messages that have come and wait to be read.
     pub rx_pending: usize,
-    /// Their on-wire bytes, with those of a message that has come in part.
+    /// The on-wire bytes of the unread messages, including a partly received one.
     pub rx_pending_bytes: u64,
     /// Messages of the other end that were lost.
     pub rx_missed: u64,
@@ -27,6 +27,6 @@ pub struct StreamStats {
     pub rx_window: u64,
     /// Grants sent.
     pub grants_sent: u64,
-    /// Grants received that granted something.
+    /// The grants received that raised the limit.
     pub grants_received: u64,
 }

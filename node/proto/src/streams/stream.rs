@@ -1,4 +1,4 @@
-//! The two directions of one life of a stream.
+//! The two directions of one stream.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -10,10 +10,10 @@ use super::{
     frame::{CHUNK_BYTES_MAX, Channel, DATA_HEADER_BYTES, Frame, message_bytes},
 };
 
-/// While others wait to be read, small messages share blocks of this size.
+/// Small unread messages share memory blocks of this size.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// One life of a stream.
+/// One generation of a stream.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) id: StreamId,
@@ -35,7 +35,7 @@ pub(super) enum State {
     Draining,
     /// Closed here; the other end has not answered yet.
     Closing,
-    /// Closed by the other end; what came may be read.
+    /// Closed by the other end. Received messages can still be read.
     Ended,
 }
 
@@ -52,7 +52,7 @@ impl Stream {
         }
     }
 
-    /// This end closes: nothing that comes matters any more.
+    /// Closes the stream locally. Further incoming data is ignored.
     pub(super) fn close(&mut self, behavior: CloseBehavior) {
         if behavior == CloseBehavior::DropAndClose {
             self.tx.queue.clear();
@@ -63,7 +63,7 @@ impl Stream {
         self.state = if self.tx.queue.is_empty() { State::Closing } else { State::Draining };
     }
 
-    /// The other end has closed: nothing that is queued matters any more.
+    /// Handles a close by the other end. Queued outgoing data is dropped.
     pub(super) fn end(&mut self, behavior: CloseBehavior) {
         self.tx.queue.clear();
         if behavior == CloseBehavior::DropAndClose
@@ -107,11 +107,11 @@ pub(super) struct Tx {
     /// Bytes of the first message that are sent.
     sent: usize,
     seq: u64,
-    /// The scheduler knows that there is something to send.
+    /// Whether the stream is in the scheduler.
     pub(super) scheduled: bool,
     /// The offset that the last blocked message needs, until the next grant.
     wanted: Option<u64>,
-    /// The value of `wanted` that the receiver was told since a message was last taken.
+    /// The value of `wanted` last sent in a `Blocked` frame. Reset when a message is enqueued.
     told: Option<u64>,
     /// A notice of `wanted` is queued.
     telling: bool,
@@ -187,7 +187,7 @@ impl Tx {
         Some((Frame::Data { channel, seq, first, last, length: payload.len() }, payload))
     }
 
-    /// Whether to tell the other end that a message found no credit: once, and when all before it is sent.
+    /// Whether to send a `Blocked` frame now. It is sent once, after all earlier messages.
     pub(super) fn starts_telling(&mut self) -> bool {
         let news = self.wanted.is_some() && self.wanted != self.told;
         let starts = news && self.queue.is_empty() && !self.telling;
@@ -200,7 +200,7 @@ impl Tx {
         self.wanted
     }
 
-    /// Says whether it grants something.
+    /// Applies a grant. Returns whether the limit rose.
     pub(super) fn on_grant(&mut self, limit: u64) -> bool {
         let granted = self.credit.grant(limit);
         if granted {
@@ -236,13 +236,12 @@ pub(super) struct Rx {
 pub(super) enum RxError {
     /// The sender exceeded its credit.
     Overrun,
-    /// A message does not follow the one before, or a piece the piece before, or it is cut otherwise than
-    /// every [`CHUNK_BYTES_MAX`].
+    /// A message or a piece is out of sequence, or a message is not cut at every [`CHUNK_BYTES_MAX`].
     OutOfOrder,
 }
 
 impl Rx {
-    /// The sender asked for this.
+    /// The receiving half, for the configuration that the sender asked for.
     pub(super) fn new(channel: Channel, config: StreamConfig) -> Self {
         Self {
             channel,
@@ -259,8 +258,8 @@ impl Rx {
         }
     }
 
-    /// Takes a piece of a message. The bytes are copied: what waits to be read must not keep whole read
-    /// buffers, which it shares with other streams, from being freed.
+    /// Adds a piece of a message. The bytes are copied, so that unread messages do not pin read buffers that other
+    /// streams share.
     pub(super) fn push(&mut self, seq: u32, first: bool, last: bool, piece: &[u8]) -> Result<(), RxError> {
         let bytes = (piece.len() + DATA_HEADER_BYTES) as u64;
         if !self.window.receive(bytes) {

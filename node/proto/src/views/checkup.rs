@@ -1,4 +1,4 @@
-//! Round trips to peers, waiting, and what `banyan doctor` finds.
+//! Views for pings, waits, and the findings of `banyan doctor`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,14 +24,14 @@ impl View for Ping {
     const SCHEMA: &'static str = "banyan.ping/v1";
 }
 
-/// `GET /v1/wait/{condition}`: whether it came true in time.
+/// `GET /v1/wait/{condition}`: whether the condition was met in time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Waited {
     /// The condition.
     pub condition: String,
-    /// Whether it is true.
+    /// Whether the condition is met.
     pub met: bool,
-    /// What lacks, if it is not.
+    /// The unmet part of the condition, if any.
     pub missing: Option<String>,
 }
 
@@ -39,7 +39,7 @@ impl View for Waited {
     const SCHEMA: &'static str = "banyan.waited/v1";
 }
 
-/// What was found, check by check.
+/// The findings of all checks.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Checkup {
     /// The worst level of all findings.
@@ -65,38 +65,38 @@ impl View for Checkup {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// It is as it should be.
+    /// The check passed.
     Ok,
-    /// It could not be checked.
+    /// The check could not be run.
     Skipped,
-    /// It works, but not well, or not for long.
+    /// A problem that degrades the node, or soon will.
     Warn,
-    /// It does not work.
+    /// A problem that keeps the node from working.
     Fail,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
-    /// What was looked at: `multicast`, `udp_buffers`, `mtu`, `open_files`, `node`, `peers`, `clock`,
-    /// `version`, `reachable`, `mesh`, `identity`, `tracks` or `disk`.
+    /// The name of the check: `multicast`, `udp_buffers`, `mtu`, `open_files`, `node`, `peers`, `clock`, `version`,
+    /// `reachable`, `mesh`, `identity`, `tracks` or `disk`.
     pub check: String,
-    /// How it is.
+    /// The severity.
     pub level: Level,
-    /// What was seen.
+    /// The observation.
     pub seen: String,
-    /// What to do, where there is something to do.
+    /// The suggested remedy, if any.
     pub next: Option<String>,
 }
 
 impl Finding {
-    /// As it should be.
+    /// A finding for a check that passed.
     #[must_use]
     pub fn ok(check: &str, seen: impl Into<String>) -> Self {
         Self { check: check.to_owned(), level: Level::Ok, seen: seen.into(), next: None }
     }
 
-    /// Something to do.
+    /// A finding with the remedy `next`.
     #[must_use]
     pub fn new(check: &str, level: Level, seen: impl Into<String>, next: impl Into<String>) -> Self {
         Self { check: check.to_owned(), level, seen: seen.into(), next: Some(next.into()) }

@@ -1,4 +1,4 @@
-//! What is asked of a node to change it, and what it answers.
+//! Requests that change a node, and their answers.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ pub struct TagsRequest {
 /// The answer to `POST /v1/tags`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tags {
-    /// All that the node says of itself now.
+    /// All of the node's tags after the change.
     pub tags: BTreeMap<String, String>,
 }
 
@@ -53,9 +53,9 @@ impl View for Tags {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TellRequest {
-    /// What kind of event it is: 1 to 64 bytes.
+    /// The event's name: 1 to 64 bytes.
     pub name: String,
-    /// Anything more: at most 512 bytes.
+    /// The event's payload: at most 512 bytes.
     #[serde(default)]
     pub payload: String,
 }
@@ -82,7 +82,7 @@ pub struct JoinRequest {
 /// The answer to `POST /v1/join`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Joined {
-    /// Who is there.
+    /// The peer that was reached.
     pub peer_id: String,
 }
 
@@ -93,7 +93,7 @@ impl View for Joined {
 /// The answer to `POST /v1/leave`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Left {
-    /// Who has said goodbye.
+    /// The node that has left.
     pub peer_id: String,
 }
 
@@ -105,7 +105,7 @@ impl View for Left {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Log {
-    /// What is logged: `error`, `warn`, `info`, `debug`, `trace`, or `target=level,…`.
+    /// The log filter: `error`, `warn`, `info`, `debug`, `trace`, or `target=level,…`.
     pub filter: String,
 }
 
@@ -129,11 +129,11 @@ impl View for Config {
 /// A setting of the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Setting {
-    /// Its name in configuration files, and with `--` before it on the command line.
+    /// The setting's name in configuration files, and after `--` on the command line.
     pub key: String,
-    /// What it is set to; nothing where the node decides by itself.
+    /// The setting's values. Empty if the node decides by itself.
     pub values: Vec<String>,
-    /// Where that comes from: `flag`, `environment`, `file` or `default`.
+    /// The source of the values: `flag`, `environment`, `file` or `default`.
     pub origin: String,
     /// Whether a changed file takes effect while the node runs, on SIGHUP.
     pub live: bool,

@@ -23,7 +23,7 @@ impl Delivery {
     }
 }
 
-/// A node with a subscriber. Of several subscribers there, the one that has least counts.
+/// A node with a subscriber. If it has several, the one that is furthest behind counts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Receiver {
@@ -86,7 +86,7 @@ pub struct Delivered {
     /// The publication.
     #[serde(flatten)]
     pub published: Published,
-    /// Its receivers, if the request has asked for them.
+    /// The publication's receivers, if the request asked for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receivers: Option<Vec<Receiver>>,
 }

@@ -1,4 +1,4 @@
-//! What happens on a node, as it is told.
+//! The events of a node.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ pub struct EventView {
     pub seq: u64,
     /// Milliseconds since the node started.
     pub at_ms: u64,
-    /// What happened.
+    /// The event.
     #[serde(flatten)]
     pub event: Event,
 }
@@ -21,7 +21,7 @@ impl View for EventView {
     const SCHEMA: &'static str = "banyan.event/v1";
 }
 
-/// What can happen on a node.
+/// A kind of event, with its details.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
@@ -29,7 +29,7 @@ pub enum Event {
     PeerJoined {
         /// The peer.
         peer_id: String,
-        /// What a person calls it.
+        /// The peer's display name.
         label: Option<String>,
     },
     /// A peer is suspected of being gone.
@@ -52,11 +52,11 @@ pub enum Event {
         /// The peer.
         peer_id: String,
     },
-    /// A peer does what no honest one does; told now and then while it lasts.
+    /// A peer violates the protocol. Repeated from time to time while the violation lasts.
     Misbehaved {
         /// The peer.
         peer_id: String,
-        /// What: `forged_op` (it sent what its author did not sign) or `op_flood` (it says far more than its share).
+        /// The violation: `forged_op` (an op that its author did not sign) or `op_flood` (far more ops than its share).
         reason: String,
     },
     /// A link to a peer is up.
@@ -97,8 +97,7 @@ pub enum Event {
         /// Why.
         reason: String,
     },
-    /// A peer passed on, or promised, what the origin of a track has not signed. It is left and not asked again for
-    /// ten minutes.
+    /// A peer forwarded or promised objects that the origin has not signed. It is avoided as a parent for ten minutes.
     PeerLied {
         /// The track.
         track: String,
@@ -129,32 +128,33 @@ pub enum Event {
         track: String,
         /// The child.
         peer_id: String,
-        /// Whom it was told to ask, the first one first.
+        /// The parents suggested to the child, best first.
         to: Vec<String>,
-        /// Why: `uplink_full`, `capacity_lowered`, or `makes_room` (somebody takes its place who feeds others, as it cannot).
+        /// The reason: `uplink_full`, `capacity_lowered`, or `makes_room` (a node that can relay takes the place of
+        /// this leaf).
         reason: String,
     },
-    /// This node's uplink is full. As many children stay as fit, and the others were sent to them.
+    /// This node's uplink is full. The children that fit stay, and the others were redirected to them.
     UplinkFull {
-        /// Bytes a second that it carries.
+        /// The uplink's capacity, in bytes per second.
         bytes_per_s: u64,
         /// How many were sent away.
         moved: usize,
     },
-    /// The link of a child is too slow for the track: it feeds nobody for a minute.
+    /// A child's link is too slow for the track. The child relays to nobody for a minute.
     SlowChild {
         /// The track.
         track: String,
         /// The child.
         peer_id: String,
     },
-    /// The mesh does not carry a track that this node publishes to everybody.
+    /// The mesh cannot deliver a track that this node publishes to every subscriber.
     TooMuch {
         /// The track.
         track: String,
         /// Bytes a second that are published.
         bytes_per_s: u64,
-        /// What would reach everybody.
+        /// The rate that would reach every subscriber, in bytes per second.
         fits_bytes_per_s: u64,
     },
     /// A child was accepted.
@@ -215,20 +215,20 @@ pub enum Event {
         /// Bytes in all; 0 while unknown.
         bytes_total: u64,
     },
-    /// What this node or a peer offers has changed.
+    /// The packages offered by this node or by a peer have changed.
     LibraryChanged {
         /// Packages in the whole mesh, each counted once.
         packages: u64,
     },
-    /// Somebody told the whole mesh something; never twice the same in a node's life.
+    /// A user event that was broadcast to the mesh. A node reports each one only once.
     User {
         /// Names the event in the whole mesh.
         id: String,
-        /// Who told it.
+        /// The sender.
         from: String,
-        /// What kind of event it is.
+        /// The event's name.
         name: String,
-        /// Anything more.
+        /// The event's payload.
         payload: String,
     },
     /// Events are missing here: the reader was too slow or asked for some that are not kept any more, or user events were sent
@@ -273,7 +273,7 @@ impl Event {
         }
     }
 
-    /// Whether it has to do with this peer.
+    /// Whether the event concerns `peer`.
     #[must_use]
     pub fn mentions(&self, peer: &str) -> bool {
         match self {

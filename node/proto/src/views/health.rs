@@ -1,4 +1,4 @@
-//! What a node says of how it is.
+//! The health of a node.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

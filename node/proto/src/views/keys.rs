@@ -1,4 +1,4 @@
-//! Mesh keys and invitations as they are shown: never the secrets themselves, but where one is asked for.
+//! Views of mesh keys and invitations. They contain no secrets, except where one is requested.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub struct KeysView {
     pub invitations: usize,
     /// Connections refused since the start: of another mesh, or without a key.
     pub refused: u64,
-    /// Connections dropped unheard since the start, since too many of their host had failed.
+    /// Connections dropped without a handshake since the start, because their host had failed too often.
     pub ignored: u64,
 }
 
@@ -35,14 +35,14 @@ pub struct KeyView {
     pub in_use: bool,
 }
 
-/// `POST /v1/invitations`: what the answer shows.
+/// The answer to `POST /v1/invitations`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InviteView {
-    /// What the invited node is given: `banyan run --join TOKEN`. A secret.
+    /// The secret token for the invited node: `banyan run --join TOKEN`.
     pub token: String,
-    /// For how long it is good, in seconds.
+    /// The invitation's lifetime, in seconds.
     pub expires_s: u64,
-    /// How many nodes it admits.
+    /// The number of nodes that the invitation admits.
     pub uses: u32,
 }
 
@@ -62,8 +62,8 @@ pub struct InstallRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InviteRequest {
-    /// For how long it is to be good, in seconds.
+    /// The requested lifetime, in seconds.
     pub expires_s: u64,
-    /// How many nodes it is to admit.
+    /// The number of nodes to admit.
     pub uses: u32,
 }

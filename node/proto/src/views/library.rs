@@ -1,4 +1,4 @@
-//! What a node shows of its library.
+//! Views of a node's library.
 
 use std::path::PathBuf;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 
-/// `GET /v1/library`: what the whole mesh offers, as far as this node has heard.
+/// `GET /v1/library`: the packages of the whole mesh, as far as this node knows them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LibraryView {
     /// The folders that this node shares.
     pub roots: Vec<RootView>,
-    /// By name.
+    /// The titles, sorted by name.
     pub titles: Vec<TitleView>,
 }
 
@@ -23,23 +23,23 @@ impl View for LibraryView {
 /// A folder whose sub-folders are packages.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RootView {
-    /// Where it is.
+    /// The folder's path.
     pub path: String,
     /// Packages in it that are complete.
     pub packages: usize,
-    /// Whether it is being read.
+    /// Whether a scan is running.
     pub scanning: bool,
-    /// Why nothing can be fetched into it; missing if it can.
+    /// The reason why the folder is read-only. Missing if it is writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_only: Option<String>,
-    /// What is wrong with it or with packages in it.
+    /// Problems with the folder or its packages.
     pub problems: Vec<String>,
     /// Folders in it that are not shared, since they have no sentinel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unshared: Vec<String>,
 }
 
-/// A title, whoever has it; counted once.
+/// A title, listed once however many peers have it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TitleView {
     /// Its name.
@@ -57,7 +57,7 @@ impl View for TitleView {
 /// One version of a title.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionView {
-    /// What its sentinel says.
+    /// The version from the package's sentinel.
     pub version: String,
     /// The package's id: 64 hexadecimal digits.
     pub package: String,
@@ -77,14 +77,14 @@ pub struct VersionView {
 /// `GET /v1/library/packages/{package}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PackageView {
-    /// Its title's name.
+    /// The title's name.
     pub name: String,
-    /// Itself.
+    /// The package's version and availability.
     #[serde(flatten)]
     pub version: VersionView,
-    /// Its folder here.
+    /// The package's folder on this node.
     pub path: Option<String>,
-    /// Whether that was made by hand: then this node neither updates nor removes it.
+    /// Whether the folder was made by hand. If so, this node neither updates nor removes it.
     #[serde(default)]
     pub made_here: bool,
 }
@@ -96,7 +96,7 @@ impl View for PackageView {
 /// `GET /v1/library/jobs`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobsView {
-    /// Running ones and the last that ended, the newest first.
+    /// The running jobs and the most recently ended ones, newest first.
     pub jobs: Vec<JobView>,
 }
 
@@ -113,14 +113,14 @@ pub struct JobView {
     pub kind: String,
     /// The title's name.
     pub name: String,
-    /// What the package's sentinel says.
+    /// The version from the package's sentinel.
     pub version: Option<String>,
     /// The package's id.
     pub package: Option<String>,
     /// `running`, `waiting` (for a source, or for room on the disk), `done`, `failed` or `cancelled`.
     pub state: String,
-    /// What it is at: `manifest`, `fetching`, `committing`, `unpacking`, `removing`, `checking`,
-    /// `pushing`, or `holding` what was pushed here until others have it, too.
+    /// The current phase: `manifest`, `fetching`, `committing`, `unpacking`, `removing`, `checking`, `pushing`, or
+    /// `holding` (a pushed package waits until other targets have it too).
     pub phase: String,
     /// Bytes done, those before a resumption included.
     pub bytes: u64,
@@ -137,10 +137,10 @@ pub struct JobView {
     pub took_s: f64,
     /// Why it failed.
     pub error: Option<super::ErrorView>,
-    /// Its outcome in a sentence, if there is more to say than its kind does: what it replaced, kept or left undone.
+    /// A sentence on the outcome, if anything was replaced, kept or left undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Whom it fetches from; of a push, whom it pushes to.
+    /// The peers that the job fetches from, or the targets of a push.
     pub sources: Vec<SourceView>,
 }
 
@@ -153,9 +153,9 @@ impl View for JobView {
 pub struct SourceView {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The peer's display name.
     pub label: Option<String>,
-    /// Bytes that came from it and were kept; of a push, that it has.
+    /// The bytes received from the peer and kept. For a push, the bytes that the peer has.
     pub bytes: u64,
     /// Bytes per second at present.
     pub rate: f64,
@@ -174,7 +174,7 @@ pub struct ExplainView {
     pub why: String,
     /// The same in a sentence.
     pub text: String,
-    /// What to do about it, if anything can be done.
+    /// The suggested remedy, if any.
     pub hint: Option<String>,
 }
 
@@ -194,7 +194,7 @@ pub struct StartRequest {
     /// For `push`: `all`, `label=GLOB`, or the id of a peer; all if missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// For `push`: whether the targets install the package, but none before so many percent of them have all of it.
+    /// For `push`: install the package on the targets, but only once this percentage of them has all of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activate_when: Option<u8>,
 }
@@ -205,7 +205,7 @@ pub struct StartRequest {
 pub struct ShareRequest {
     /// The folder, from `/` on.
     pub path: PathBuf,
-    /// Whether it is made if it is not there.
+    /// Whether to create the folder if it is missing.
     #[serde(default)]
     pub create: bool,
 }

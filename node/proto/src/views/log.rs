@@ -1,4 +1,4 @@
-//! `GET /v1/log/lines`: what the node logged last.
+//! `GET /v1/log/lines`: the node's latest log lines.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use super::View;
 /// The last lines of the log, the oldest first; empty if the program that runs the node logs by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogLines {
-    /// Without colours.
+    /// The lines, without colour codes.
     pub lines: Vec<String>,
 }
 

@@ -1,5 +1,4 @@
-//! What a node shows of itself: the shapes of its JSON, shared by the server, the command line and
-//! the library API.
+//! Views: the JSON types that describe a node, shared by the server, the command line and the library API.
 //!
 //! On the wire each view travels inside an [`Envelope`]: `{"schema":"banyan.<thing>/v1","data":…}`.
 
@@ -56,9 +55,9 @@ pub trait View: Serialize {
 pub struct Status {
     /// This node's id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The node's display name.
     pub label: Option<String>,
-    /// What it says of itself beyond that.
+    /// The node's tags.
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
     /// The mesh it belongs to.
@@ -67,7 +66,7 @@ pub struct Status {
     pub version: String,
     /// Listener addresses that others can dial.
     pub addresses: Vec<String>,
-    /// Grows at each restart.
+    /// The incarnation number, which grows at each restart.
     pub incarnation: u64,
     /// Slots offered over all tracks.
     pub capacity: u16,
@@ -83,7 +82,7 @@ pub struct Status {
     pub tracks: Vec<String>,
     /// Seconds since the start.
     pub uptime_s: u64,
-    /// Bytes a second that its uplink carries; missing until it was measured.
+    /// The uplink's capacity in bytes per second. Missing until it is measured.
     #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
 }
@@ -97,7 +96,7 @@ impl View for Status {
 pub struct Peers {
     /// Every known peer but oneself, in the order of their ids.
     pub peers: Vec<Peer>,
-    /// Peers that are there, and to which no connection can be made from here.
+    /// Live peers that this node cannot connect to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<Unreachable>,
 }
@@ -111,11 +110,11 @@ impl View for Peers {
 pub struct Unreachable {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it, if its row is known.
+    /// The peer's display name, if its row is known.
     pub label: Option<String>,
-    /// Where it was dialled.
+    /// The addresses that were dialled.
     pub addresses: Vec<String>,
-    /// What the last dial came to.
+    /// The result of the last dial.
     pub reason: String,
     /// Seconds since the first dial that failed.
     pub since_s: u64,
@@ -126,9 +125,9 @@ pub struct Unreachable {
 pub struct Peer {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The peer's display name.
     pub label: Option<String>,
-    /// What it says of itself beyond that.
+    /// The peer's tags.
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
     /// `alive`, `suspect`, `dead` or `left`.
@@ -180,11 +179,11 @@ pub struct TrackHere {
     pub role: String,
     /// `origin`, `attached`, `seeking` or `stalled`, with the reason where there is one.
     pub state: String,
-    /// Who feeds this node.
+    /// This node's parent.
     pub parent: Option<String>,
     /// Distance from the origin.
     pub depth: Option<u8>,
-    /// Whom this node feeds.
+    /// This node's children.
     pub children: Vec<String>,
     /// `live` or `reliable`; unknown until something was received.
     pub mode: Option<String>,
@@ -210,10 +209,11 @@ pub struct TrackHere {
     pub missing: u64,
     /// Local subscribers.
     pub subscribers: usize,
-    /// Bytes a second that each child is sent, as the origin says; 0 while unknown, or if the track takes all there is.
+    /// The rate to each child in bytes per second, as the origin announces it. 0 while unknown, or for an unpaced
+    /// track.
     #[serde(default)]
     pub needs_bytes_per_s: u64,
-    /// Most children that this node feeds on this track, by what its uplink carries; missing if nothing limits them.
+    /// The most children that this node's uplink allows on this track. Missing if there is no limit.
     #[serde(default)]
     pub children_max: Option<u16>,
 }
@@ -240,21 +240,21 @@ impl View for TreeView {
 pub struct TreeNode {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The peer's display name.
     pub label: Option<String>,
     /// `origin`, `relay`, `leaf`, or `volunteer` (relays it for others' sake alone).
     pub role: String,
-    /// Who feeds it.
+    /// The node's parent.
     pub parent: Option<String>,
     /// Distance from the origin; missing while it is not attached.
     pub depth: Option<u8>,
-    /// How many it feeds on this track.
+    /// The number of the node's children on this track.
     pub children: u16,
     /// Slots that it offers over all tracks.
     pub capacity: u16,
     /// Whether it is attached to the origin.
     pub attached: bool,
-    /// Bytes a second that its uplink carries; missing until it was measured.
+    /// The uplink's capacity in bytes per second. Missing until it is measured.
     #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
 }
@@ -266,15 +266,14 @@ pub struct OffloadView {
     pub track: String,
     /// The peer that publishes it, if one is known.
     pub origin: Option<String>,
-    /// Whether this node is the origin: others hear only of what is forwarded below them.
+    /// Whether this node is the origin. Other nodes get reports only from their own subtrees.
     pub whole: bool,
-    /// Share of all children that peers other than the origin are to feed, in percent; missing while
-    /// nobody is fed.
+    /// The percentage of all children whose parent is not the origin. Missing while there are no children.
     pub intended_percent: Option<f64>,
-    /// Share of all forwarded bytes that peers other than the origin have forwarded, in percent; missing
-    /// while nothing was, and where `whole` is false.
+    /// The percentage of all forwarded bytes that peers other than the origin sent. Missing if nothing was forwarded,
+    /// or if `whole` is false.
     pub measured_percent: Option<f64>,
-    /// Objects that were forwarded, each counted for every child that it was sent to. As far as was reported.
+    /// The forwarded objects reported so far, each counted once for every child that got it.
     pub objects: u64,
     /// The same in payload bytes.
     pub bytes: u64,
@@ -286,26 +285,26 @@ impl View for OffloadView {
     const SCHEMA: &'static str = "banyan.offload/v1";
 }
 
-/// What a peer forwards.
+/// The forwarding done by one peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OffloadPeer {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The peer's display name.
     pub label: Option<String>,
     /// `origin`, `relay`, `leaf`, or `volunteer` (relays it for others' sake alone).
     pub role: String,
-    /// How many it is to feed.
+    /// The number of the peer's children.
     pub children: u16,
-    /// Objects that it has sent to children, as it reported; over all its lives that this node knows of.
+    /// The objects that the peer reports as sent to children, summed over its restarts.
     pub objects: u64,
     /// The same in payload bytes.
     pub bytes: u64,
-    /// To each child that it feeds, since it started.
+    /// The amounts sent to each current child since the peer started.
     pub to: Vec<OffloadChild>,
 }
 
-/// What a child was sent.
+/// The amounts sent to one child.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OffloadChild {
     /// Its id.
@@ -341,7 +340,7 @@ pub struct ErrorView {
     pub code: String,
     /// One line for people.
     pub message: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub hint: Option<String>,
     /// More facts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

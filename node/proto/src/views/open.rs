@@ -17,9 +17,9 @@ pub struct OpenRequest {
 /// The answer to `POST /v1/open`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Opened {
-    /// The address for the browser. A secret: what is behind the `#` admits one browser.
+    /// The URL for the browser. Its fragment is a secret that admits one browser.
     pub url: String,
-    /// For how long it is good, in seconds.
+    /// The URL's lifetime, in seconds.
     pub expires_s: u64,
 }
 

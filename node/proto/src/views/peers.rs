@@ -3,11 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A peer by its id and by what people call it.
+/// A peer's id and display name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct PeerName {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The peer's display name.
     pub label: Option<String>,
 }

@@ -10,7 +10,7 @@ use super::{View, peers::PeerName};
 pub struct Repairs {
     /// Repairs since the start of the node, those that are not listed any more included.
     pub total: u64,
-    /// The last of them.
+    /// The most recent repairs.
     pub repairs: Vec<Repair>,
 }
 
@@ -25,16 +25,17 @@ pub struct Repair {
     pub id: u64,
     /// The track.
     pub track: String,
-    /// When it was noticed that a parent was needed: milliseconds since the node started.
+    /// The time at which the node noticed that it needed a parent, in milliseconds since it started.
     pub at_ms: u64,
-    /// The same by this machine's clock: milliseconds since 1970.
+    /// The same time as Unix time in milliseconds, by this machine's clock.
     pub unix_ms: u64,
     /// Why: `link_down`, `silent`, `stream_closed`, `leaving`, `shed`, `parent_silent`, `parent_gone`, …
     pub cause: String,
-    /// What showed it: `connection`, `silence`, `stream`, `parent` (it said so), `table`, `path`, `seals` or `origin`.
+    /// How the loss was detected: `connection`, `silence`, `stream`, `parent` (the parent announced it), `table`,
+    /// `path`, `seals` or `origin`.
     pub detected_by: String,
-    /// Milliseconds for which nothing had come from the former parent when it was noticed, if known: the
-    /// detection took no longer than that.
+    /// How long the former parent had been silent when the loss was noticed, in milliseconds, if known. An upper bound
+    /// on the detection time.
     pub silent_ms: Option<f64>,
     /// `seeking`, `attached` (no object has come yet), `repaired` (objects flow again) or `given_up` (the
     /// track is not wanted any more).
@@ -43,16 +44,16 @@ pub struct Repair {
     pub from: Option<PeerName>,
     /// The parent found.
     pub to: Option<PeerName>,
-    /// Distance from the origin below it.
+    /// The distance from the origin under the new parent.
     pub depth: Option<u8>,
     /// Candidates asked.
     pub tries: Option<u32>,
     /// Milliseconds from noticing to the open stream from the new parent.
     pub attach_ms: Option<f64>,
-    /// Milliseconds from the last object before to the first after.
+    /// Milliseconds from the last object before the loss to the first after it.
     pub gap_ms: Option<f64>,
     /// Objects that the new parent had waiting for this node and sent at once.
     pub replayed: Option<u64>,
-    /// Objects that nobody held any more.
+    /// Objects that no node held any more.
     pub missing: u64,
 }

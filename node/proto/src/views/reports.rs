@@ -1,4 +1,4 @@
-//! What `banyan demo` and `banyan bench` report. No node shows these.
+//! The reports of `banyan demo` and `banyan bench`. The API does not serve them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,11 +23,11 @@ pub struct DemoReport {
     pub duplicates: u64,
     /// Objects that nodes got over the network a second time, and dropped.
     pub dropped: u64,
-    /// Times that ids were skipped at survivors.
+    /// The number of gaps in the object ids at surviving nodes.
     pub gaps: u64,
-    /// Times that a node went on at another parent after it had lost one.
+    /// The number of times that a node continued from a new parent after a loss.
     pub repairs: usize,
-    /// From the last object before a loss to the first after it.
+    /// The time from the last object before a loss to the first after it.
     pub repair_ms: RepairMs,
     /// The longest time between two objects at each survivor before the first failure.
     pub calm_ms: RepairMs,
@@ -39,7 +39,7 @@ pub struct DemoReport {
     pub children_max: u16,
     /// Most children allowed.
     pub capacity: u16,
-    /// Whether what each survivor received has the SHA-256 of what was published.
+    /// Whether each survivor's output has the SHA-256 of the published data.
     pub sha256_ok: bool,
     /// From the first object to the end of the last survivor's stream.
     pub seconds: f64,
@@ -63,10 +63,10 @@ pub struct RepairMs {
 /// The result of a bench.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BenchReport {
-    /// What it found.
+    /// The results.
     #[serde(flatten)]
     pub results: BenchResults,
-    /// Whether it was ended before its time.
+    /// Whether the run was interrupted.
     pub interrupted: bool,
 }
 
@@ -74,28 +74,28 @@ impl View for BenchReport {
     const SCHEMA: &'static str = "banyan.bench/v1";
 }
 
-/// What each bench finds.
+/// The results of one kind of benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "bench", rename_all = "lowercase")]
 pub enum BenchResults {
-    /// Of `bench fanout`.
+    /// The results of `bench fanout`.
     Fanout(Fanout),
-    /// Of `bench publish`.
+    /// The results of `bench publish`.
     Publish(Publish),
-    /// Of `bench subscribe`.
+    /// The results of `bench subscribe`.
     Subscribe(Subscribe),
 }
 
-/// What `bench fanout` finds.
+/// The results of `bench fanout`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Fanout {
     /// Nodes, the publisher counted.
     pub nodes: u16,
-    /// Most others that a node feeds.
+    /// The maximum number of children of a node.
     pub capacity: u16,
     /// Deepest level of the tree when everything was sent.
     pub depth: u8,
-    /// What happens to a subscriber that cannot keep up.
+    /// The track's mode: live or reliable.
     pub mode: Mode,
     /// Bytes of an object.
     pub size: usize,
@@ -103,7 +103,7 @@ pub struct Fanout {
     pub rate: Option<u32>,
     /// Objects published.
     pub sent: u64,
-    /// At all receivers; rates are those of one.
+    /// Delivery summed over all receivers. The rates are those of one receiver.
     #[serde(flatten)]
     pub delivery: Delivery,
     /// 10^6 payload bytes a second at all receivers together.
@@ -116,12 +116,12 @@ pub struct Fanout {
     pub memory_peak_bytes: Option<u64>,
 }
 
-/// What `bench publish` finds.
+/// The results of `bench publish`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Publish {
     /// The track.
     pub track: String,
-    /// What happens to a subscriber that cannot keep up.
+    /// The track's mode: live or reliable.
     pub mode: Mode,
     /// Bytes of an object.
     pub size: usize,
@@ -137,30 +137,30 @@ pub struct Publish {
     pub mb_per_s: f64,
 }
 
-/// What `bench subscribe` finds.
+/// The results of `bench subscribe`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Subscribe {
     /// The track.
     pub track: String,
     /// Payload bytes received.
     pub bytes: u64,
-    /// Objects that came before they were sent, by the clocks of the two ends.
+    /// Objects whose timestamp lies in the future, because the two clocks differ.
     pub early: u64,
-    /// What arrived.
+    /// The delivery figures.
     #[serde(flatten)]
     pub delivery: Delivery,
 }
 
-/// What arrived.
+/// Figures on the objects that arrived.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Delivery {
-    /// Objects, none twice.
+    /// Distinct objects received.
     pub received: u64,
     /// Objects that did not come.
     pub lost: u64,
     /// Objects that came again, or late.
     pub doubled: u64,
-    /// The time that rates are over.
+    /// The period over which rates are computed, in seconds.
     pub seconds: f64,
     /// Objects a second.
     pub objects_per_s: f64,

@@ -18,7 +18,7 @@ use super::{
     why::{PeerDetail, Why},
 };
 
-/// One shape under its schema name.
+/// A JSON schema with its name.
 #[derive(Debug, Clone, Copy)]
 pub struct Named {
     /// `banyan.<thing>/v1`.
@@ -26,7 +26,7 @@ pub struct Named {
     data: fn(&mut SchemaGenerator) -> Schema,
 }
 
-/// Every shape: first the views, then the items that `--format jsonl` prints of them.
+/// All schemas: first the views, then their items as `--format jsonl` prints them.
 pub const ALL: &[Named] = &[
     view::<Status>(),
     view::<Peers>(),
@@ -91,7 +91,7 @@ impl Named {
         schema
     }
 
-    /// The schema of `{"schema":…,"data":…}`; what it refers to is left with the generator.
+    /// The schema of `{"schema":…,"data":…}`. Referenced definitions stay in `generator`.
     pub fn enveloped(&self, generator: &mut SchemaGenerator) -> Value {
         json!({
             "title": self.name,
@@ -102,12 +102,12 @@ impl Named {
     }
 }
 
-/// The schema of a type; what it refers to is left with the generator.
+/// The schema of a type. Referenced definitions stay in `generator`.
 pub fn schema_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
     generator.subschema_for::<T>().to_value()
 }
 
-/// A generator whose definitions lie where OpenAPI wants them.
+/// A generator that places definitions where OpenAPI expects them.
 #[must_use]
 pub fn openapi_generator() -> SchemaGenerator {
     SchemaSettings::draft2020_12()
@@ -115,7 +115,7 @@ pub fn openapi_generator() -> SchemaGenerator {
         .into_generator()
 }
 
-/// What schemas refer to.
+/// The definitions that schemas refer to.
 pub fn definitions(generator: &mut SchemaGenerator) -> Map<String, Value> {
     generator.take_definitions(true)
 }

@@ -1,11 +1,11 @@
-//! `GET /v1/why/{what}` and `GET /v1/peers/{peer}`: why things are as they are.
+//! `GET /v1/why/{what}` and `GET /v1/peers/{peer}`: explanations of this node's state.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Event, EventView, View, peers::PeerName};
 
-/// Why a peer, or this node's place in a track, is as it is.
+/// An explanation of a peer's state, or of this node's place in a track.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Why {
@@ -19,7 +19,7 @@ impl View for Why {
     const SCHEMA: &'static str = "banyan.why/v1";
 }
 
-/// Why this node is fed on a track by whom it is, or by nobody.
+/// An explanation of why this node has its current parent on a track, or none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WhyTrack {
     /// The track.
@@ -28,9 +28,9 @@ pub struct WhyTrack {
     pub role: Option<String>,
     /// As in [`TrackHere`](super::TrackHere); `idle` if it has no part.
     pub state: String,
-    /// Who publishes the track, if that is known.
+    /// The track's publisher, if known.
     pub origin: Option<PeerName>,
-    /// Who feeds this node.
+    /// This node's parent.
     pub parent: Option<PeerName>,
     /// Distance from the origin.
     pub depth: Option<u8>,
@@ -41,15 +41,15 @@ pub struct WhyTrack {
     pub lenders: Vec<PeerName>,
     /// Parents chosen in advance.
     pub backups: Vec<PeerName>,
-    /// Whom this node feeds.
+    /// This node's children.
     pub children: Vec<PeerName>,
-    /// Bytes a second that this node's uplink carries; missing until it was measured.
+    /// The capacity of this node's uplink in bytes per second. Missing until it is measured.
     #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
-    /// Bytes a second that each child is sent; 0 while unknown, or if the track takes all there is.
+    /// The rate to each child in bytes per second. 0 while unknown, or for an unpaced track.
     #[serde(default)]
     pub needs_bytes_per_s: u64,
-    /// Most children that this node feeds on this track, by what its uplink carries; missing if nothing limits them.
+    /// The most children that this node's uplink allows on this track. Missing if there is no limit.
     #[serde(default)]
     pub children_max: Option<u16>,
     /// The search for a (better) parent, if there is one.
@@ -58,29 +58,29 @@ pub struct WhyTrack {
     pub candidates: Vec<Candidate>,
     /// How many there are.
     pub candidates_total: usize,
-    /// What happened last, the oldest first; at most 16.
+    /// The latest changes, oldest first; at most 16.
     pub moves: Vec<Past>,
 }
 
 /// A search for a parent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Search {
-    /// Why there is one, as in [`Event::ParentChanged`].
+    /// The reason for the search, as in [`Event::ParentChanged`].
     pub reason: String,
     /// Milliseconds since it began.
     pub since_ms: f64,
     /// Candidates asked.
     pub tries: u32,
-    /// What is awaited: `candidates` (nobody can be asked now), `link`, `answer`, `stream`, or `trial`
-    /// (whether the silent parent speaks up).
+    /// The search is waiting for: `candidates` (nobody can be asked now), `link`, `answer`, `stream`, or `trial` (a
+    /// sign of life from the silent parent).
     pub waits_for: String,
-    /// Of whom.
+    /// The peer that is being waited for.
     pub peer: Option<PeerName>,
-    /// Milliseconds that it is awaited yet.
+    /// Milliseconds until the wait times out.
     pub left_ms: f64,
     /// Why the last candidate could not be had.
     pub last_failure: Option<String>,
-    /// Who is asked to relay the track, because every slot is taken.
+    /// The peer that was asked to relay the track, because all slots are taken.
     pub volunteer: Option<PeerName>,
 }
 
@@ -92,9 +92,9 @@ pub struct Candidate {
     /// `parent`, `open`, `doubtful`, `refused`, `unreachable`, `lost`, `unusable`, `unwilling`, `lied`, `silent`,
     /// `full`, `too_deep`, `not_attached`, `other_publication` or `below`.
     pub verdict: String,
-    /// The same as a sentence, with what was refused and why.
+    /// The verdict as a sentence, with the reason for any refusal.
     pub reason: String,
-    /// Milliseconds that it is not asked yet.
+    /// Milliseconds until the peer may be asked again.
     pub left_ms: Option<f64>,
     /// Distance from the origin.
     pub depth: Option<u8>,
@@ -104,36 +104,36 @@ pub struct Candidate {
     pub linked: bool,
     /// Round-trip time of the link, in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// With what weight it is drawn: free · ¼^depth, less if its link is slow.
+    /// The peer's weight in the random choice: free · ¼^depth, less if its link is slow.
     pub weight: f64,
     /// Whether it is a parent chosen in advance.
     pub backup: bool,
 }
 
-/// Something that happened.
+/// A past event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Past {
     /// Milliseconds ago.
     pub ago_ms: f64,
-    /// What.
+    /// The event.
     #[serde(flatten)]
     pub event: Event,
 }
 
-/// What this node knows of a peer, and has to do with it.
+/// This node's knowledge of a peer, and its relation to that peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerDetail {
     /// Its id.
     pub peer_id: String,
-    /// What a person calls it.
+    /// The peer's display name.
     pub label: Option<String>,
     /// Whether it is this very node.
     pub me: bool,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
-    /// Grows at each of its restarts.
+    /// The incarnation number, which grows at each restart of the peer.
     pub incarnation: u64,
-    /// Of its row: grows with each change.
+    /// The version of the peer's row, which grows with each change.
     pub version: u64,
     /// Its listener addresses.
     pub addresses: Vec<String>,
@@ -145,10 +145,10 @@ pub struct PeerDetail {
     pub slots_free: u16,
     /// Whether it relays tracks that it does not follow: `never`, `when-asked` or `always`.
     pub relay: String,
-    /// Bytes a second that its uplink carries; missing until it was measured.
+    /// The uplink's capacity in bytes per second. Missing until it is measured.
     #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
-    /// Who says that it may be gone, if anybody does.
+    /// The current suspicion that the peer is gone, if any.
     pub suspicion: Option<Suspicion>,
     /// The link to it, if there is one.
     pub link: Option<LinkDetail>,
@@ -156,7 +156,7 @@ pub struct PeerDetail {
     pub no_link: Option<NoLink>,
     /// Its part in each track.
     pub tracks: Vec<PeerTrack>,
-    /// What happened with it last, the oldest first; at most 16.
+    /// The latest events that concern the peer, oldest first; at most 16.
     pub events: Vec<EventView>,
 }
 
@@ -167,11 +167,11 @@ impl View for PeerDetail {
 /// A peer is suspected of being gone.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Suspicion {
-    /// Who lost touch with it; not everyone who did needs to be known.
+    /// The nodes known to have lost touch with the peer.
     pub by: Vec<PeerName>,
     /// Milliseconds since then.
     pub since_ms: f64,
-    /// Milliseconds that it has yet to show that it is there.
+    /// Milliseconds left for the peer to refute the suspicion.
     pub left_ms: f64,
 }
 
@@ -186,8 +186,8 @@ pub struct LinkDetail {
     pub silent_ms: f64,
     /// Round-trip time in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// What for: `parent TRACK`, `child TRACK`, `backup TRACK`, `streams`; nothing if it is one of the
-    /// links to random members that keep the mesh together.
+    /// The uses of the link: `parent TRACK`, `child TRACK`, `backup TRACK`, `streams`. Empty for one of the random
+    /// links that keep the mesh connected.
     pub uses: Vec<String>,
 }
 
@@ -200,7 +200,7 @@ pub struct NoLink {
     pub failures: u32,
     /// Milliseconds until it may be dialled again.
     pub retry_ms: Option<f64>,
-    /// What the last dial came to, if it failed.
+    /// The error of the last dial, if it failed.
     pub cause: Option<String>,
 }
 
@@ -213,12 +213,12 @@ pub struct PeerTrack {
     pub role: String,
     /// Distance from the origin.
     pub depth: Option<u8>,
-    /// Who feeds it.
+    /// The peer's parent.
     pub parent: Option<PeerName>,
-    /// How many it feeds.
+    /// The number of the peer's children.
     pub children: u16,
     /// Slots that another child could get.
     pub free: u16,
-    /// What it is to this node: `parent`, `child` or `backup`.
+    /// The peer's relation to this node: `parent`, `child` or `backup`.
     pub to_me: Option<String>,
 }

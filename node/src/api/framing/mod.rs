@@ -17,31 +17,31 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::relay::{Mark, OBJECT_BYTES_MAX};
 
-/// Objects of `bytes` framing are at most this long unless told otherwise, in bytes.
+/// The default maximum size of an object in `bytes` framing.
 pub const OBJECT_BYTES_DEFAULT: usize = 64 * 1024;
-/// What stands before a payload in `length` framing when subscribing, in bytes.
+/// The size of an object's header in `length` framing when subscribing, in bytes.
 pub const HEAD_BYTES: usize = 12;
-/// What stands before a payload in `length` framing when publishing, in bytes.
+/// The size of an object's header in `length` framing when publishing, in bytes.
 const LENGTH_BYTES: usize = 4;
 
-/// With this bit in its length, a reader who comes late can begin with the object.
+/// The bit in the length field that marks an object as a start point.
 pub const START_BIT: u32 = 1 << 31;
-/// With this bit in its length, the object is a part of the header that such a reader needs first.
+/// The bit in the length field that marks an object as part of the header that late readers get first.
 pub const HEADER_BIT: u32 = 1 << 30;
 
 /// How objects are told apart in a stream of bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Framing {
-    /// They are not: payloads follow each other.
+    /// No delimiters: the payloads are concatenated.
     #[default]
     Bytes,
     /// A newline ends each.
     Lines,
-    /// Their length stands before each.
+    /// Each object has a length prefix.
     Length,
 }
 
-/// A word that is no framing.
+/// The error for an unknown framing name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown framing {0:?}: it is bytes, lines or length")]
 pub struct UnknownFraming(String);
@@ -77,7 +77,7 @@ impl FromStr for Framing {
     }
 }
 
-/// A stream that cannot be cut into objects. The stream is at fault; what was cut before it stands.
+/// The stream cannot be cut into objects. The objects before the error remain valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FramingError {
     /// An object is larger than [`OBJECT_BYTES_MAX`].
@@ -102,7 +102,7 @@ pub struct Cutter {
     /// The start of an object whose end has not been seen.
     held: BytesMut,
     chunk: Bytes,
-    /// Of the object that was given last.
+    /// The mark of the last object returned.
     mark: Mark,
 }
 
@@ -114,7 +114,7 @@ impl Cutter {
         Self { framing, object_bytes, held: BytesMut::new(), chunk: Bytes::new(), mark: Mark::Plain }
     }
 
-    /// What the object that was given last is to a reader who comes late.
+    /// The mark of the last object returned: start point, header or plain.
     #[must_use]
     pub const fn mark(&self) -> Mark {
         self.mark
@@ -206,7 +206,7 @@ impl Cutter {
         self.held.extend_from_slice(&part);
     }
 
-    /// The length that the held bytes start with, and the mark in it.
+    /// The length prefix at the front of the held bytes, and its mark.
     fn held_length(&self) -> Option<(usize, Mark)> {
         let head = u32::from_be_bytes(*self.held.first_chunk::<LENGTH_BYTES>()?);
         let length = (head & !(START_BIT | HEADER_BIT)) as usize;
@@ -221,7 +221,7 @@ impl Cutter {
     }
 }
 
-/// What stands before a payload in a subscription with `length` framing.
+/// The header of an object in a subscription with `length` framing.
 #[must_use]
 pub fn head(object_id: u64, length: usize) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];

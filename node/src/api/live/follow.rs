@@ -15,18 +15,19 @@ use crate::{Item, Node, Start, SubscribeOptions, Subscriber};
 
 /// How long a player waits for the first picture before it is told that there is none.
 pub(super) const FIRST: Duration = Duration::from_secs(10);
-/// The last objects of a track may come after the news that nobody publishes it. After so long without one it has paused.
+/// An unpublished track counts as paused after this long without an object. Its last objects may arrive after the news
+/// that the publisher is gone.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The objects of a track, and where it was published anew.
+/// The objects of a track, with notices of gaps, pauses and new publications.
 #[derive(Debug)]
 pub(super) struct Source {
     subscriber: Subscriber,
-    /// Since when nobody publishes the track.
+    /// The time since which the track has had no publisher.
     lost: Option<Instant>,
     /// Whether objects have come since the last pause.
     has_run: bool,
-    /// How it ended, as a trailer says it.
+    /// The reason why the subscription ended, as in the `banyan-end` trailer.
     pub(super) end: &'static str,
 }
 
@@ -48,7 +49,7 @@ impl Source {
         Ok(Self { subscriber, lost: None, has_run: false, end: "shutdown" })
     }
 
-    /// Cancel-safe.
+    /// The next object or notice. Cancel-safe.
     pub(super) async fn next(&mut self) -> Turn {
         loop {
             let deadline = gives_up(&self.subscriber, self.lost);

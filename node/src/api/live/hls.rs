@@ -1,4 +1,4 @@
-//! HLS: a task for each track that somebody watches so. It ends soon after nobody asks any more.
+//! HLS: one segmenter task for each watched track. The task ends soon after the requests stop.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +23,16 @@ use super::{
 };
 use crate::Start;
 
-/// Tracks that are cut at once. Each holds at most about 130 MiB.
+/// Maximum number of tracks segmented at once. Each holds at most about 130 MiB.
 const PLAYLISTS_MAX: usize = 8;
-/// A track is cut for so long after somebody asked.
+/// A track is segmented for this long after the last request.
 const IDLE: Duration = Duration::from_secs(60);
-/// What was cut last is kept for so long after the end of a track.
+/// The last segments are kept for this long after a track ends.
 const ENDED: Duration = Duration::from_secs(15);
-/// After the first segment: what the nodes still hold of the track comes at once, and viewers begin with the newest.
+/// The wait after the first segment, during which the buffered objects arrive, so that viewers start with the newest
+/// segments.
 const CATCH_UP: Duration = Duration::from_millis(200);
-/// How long the first segment may take: as long as a camera from one key frame to the next.
+/// The timeout for the first segment: the longest key frame interval expected of a camera.
 const FIRST: Duration = Duration::from_secs(25);
 
 /// The playlists of a server.
@@ -41,14 +42,14 @@ pub(in super::super) struct Playlists(Arc<Mutex<Inner>>);
 #[derive(Debug, Default)]
 struct Inner {
     playlists: BTreeMap<TrackName, Arc<Playlist>>,
-    /// Segments get numbers from here on, so that those of a track that is watched again are new.
+    /// The next unused segment number. A track that is watched again must not reuse numbers.
     next: u64,
 }
 
 #[derive(Debug)]
 struct Playlist {
     state: Mutex<State>,
-    /// Told when there is something to list, or it has failed.
+    /// Notified when the playlist has a segment, or has failed.
     ready: watch::Sender<bool>,
 }
 
@@ -79,7 +80,7 @@ impl Playlist {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Cuts a track until it ends, or nobody asks.
+    /// Segments a track until it ends or the requests stop.
     async fn run(&self, mut source: Source) {
         let mut follower = Follower::default();
         loop {
@@ -127,7 +128,8 @@ impl Playlist {
     }
 }
 
-/// The playlist of a track. `root` leads from its address to that of the port, and `query` goes behind the names of its files.
+/// The playlist of a track. `root` is the relative path from the playlist to the server's root, and `query` is appended
+/// to each segment's URL.
 pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, query: &str) -> Result<Response, ApiError> {
     let playlist = open(shared, &track).await?;
     let mut ready = playlist.ready.subscribe();
@@ -167,7 +169,7 @@ pub(super) fn segment(shared: &Shared, track: &TrackName, name: &str) -> Result<
     Ok(answer(content_type, data.into()))
 }
 
-/// The playlist of a track, begun if nobody has asked for it lately.
+/// The playlist of a track. Starts its segmenter if none is running.
 async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiError> {
     let known = |inner: &Inner| inner.playlists.get(track).cloned();
     if let Some(playlist) = known(&shared.playlists.lock()) {

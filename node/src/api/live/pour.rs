@@ -1,4 +1,4 @@
-//! A track as one body that goes on for as long as it is published.
+//! A track as a progressive stream: one response body for as long as the track is published.
 
 use std::convert::Infallible;
 
@@ -18,12 +18,12 @@ use super::{
 };
 use crate::{Start, media::Container};
 
-/// What a player asks for.
+/// The container that a player asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Mp4,
     Ts,
-    /// WebM, or Matroska, of which it is a part.
+    /// WebM, or its superset Matroska.
     WebM,
 }
 
@@ -37,7 +37,7 @@ impl Form {
     }
 }
 
-/// A track on its way into a body.
+/// A subscription that fills a response body.
 #[derive(Debug)]
 pub(super) struct Pour {
     source: Source,
@@ -50,7 +50,7 @@ pub(super) struct Pour {
 #[derive(Debug)]
 enum Writer {
     Converted(Form, Box<Converter>),
-    /// The track goes on as it is, once it is known to be one of these.
+    /// The track is passed through, once it is detected as WebM or Matroska.
     WebM(Option<Container>),
 }
 

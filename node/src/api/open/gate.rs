@@ -1,7 +1,7 @@
-//! Who may use the page of the library.
+//! Access control for the library's page.
 //!
-//! `banyan open` is given a ticket, which is good once and for a few minutes. The page exchanges it for a token, which it
-//! shows with every request. Both are forgotten when the page has not been used for a while.
+//! `banyan open` gets a ticket, which is valid once and for a few minutes. The page exchanges it for a token, which it
+//! sends with every request. Both expire when the page has been idle for a while.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -10,16 +10,16 @@ use std::{
 
 use blake3::Hash;
 
-/// A ticket is good for so long.
+/// The lifetime of a ticket.
 pub(super) const TICKET: Duration = Duration::from_secs(10 * 60);
-/// The page is closed when nobody has used it for so long.
+/// The page closes after this long without a request.
 pub(super) const IDLE: Duration = Duration::from_secs(30 * 60);
-/// Tickets that wait, browsers that are admitted, and users whose browsers they are; more replace the oldest.
+/// Maximum number of open tickets, of admitted browsers, and of their users. New ones replace the oldest.
 const TICKETS_MAX: usize = 16;
 const TOKENS_MAX: usize = 32;
 const USERS_MAX: usize = 16;
 
-/// Of secrets only hashes are kept, which are compared in constant time.
+/// The valid tickets and tokens. Only their hashes are stored, and compared in constant time.
 #[derive(Debug)]
 pub(super) struct Gate {
     tickets: VecDeque<(Hash, Instant)>,
@@ -35,7 +35,7 @@ impl Gate {
         Self { tickets: VecDeque::new(), tokens: VecDeque::new(), users: BTreeSet::new(), used: now, closed: false }
     }
 
-    /// Makes a ticket good for a browser of a user of this machine. `false`: the page is closed already.
+    /// Registers a ticket for the local user `uid`. Returns `false` if the page has closed.
     pub(super) fn admit(&mut self, ticket: &str, uid: u32, now: Instant) -> bool {
         if self.closed {
             return false;
@@ -52,7 +52,7 @@ impl Gate {
         true
     }
 
-    /// Takes a ticket, and makes `token` good for it. `false`: the ticket is unknown, too old, or was used.
+    /// Exchanges `ticket` for `token`. Returns `false` if the ticket is unknown, expired or used.
     pub(super) fn redeem(&mut self, ticket: &str, token: &str, now: Instant) -> bool {
         self.tickets.retain(|(_, issued)| now.saturating_duration_since(*issued) < TICKET);
         let ticket = blake3::hash(ticket.as_bytes());
@@ -81,7 +81,7 @@ impl Gate {
         self.users.contains(&uid)
     }
 
-    /// Closes the page for good if nobody has used it for long; else says when to look again.
+    /// Closes the page for good if it is idle. Otherwise returns the time of the next check.
     pub(super) fn close_if_idle(&mut self, now: Instant) -> Option<Instant> {
         let due = self.used + IDLE;
         self.closed |= now >= due;

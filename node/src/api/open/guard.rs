@@ -1,8 +1,8 @@
-//! Which requests to the page of the library are answered.
+//! The checks on requests to the library's page.
 //!
-//! Any page that a browser shows can send requests to this machine, in the name of its user. So a request must call this
-//! machine by its loopback address (another name that leads here belongs to an attacker), must come from the page itself, and
-//! must show its token. The token is in a header, not in a cookie: browsers send the cookies of one port to all others.
+//! Any web page can make its visitor's browser send requests to this machine. So a request must use the loopback
+//! address as its host (against DNS rebinding), must come from the library's page, and must carry its token. The token
+//! is a header rather than a cookie, since browsers send the cookies of one port to all others.
 
 use std::{sync::Arc, time::Instant};
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::net::system::lock;
 
-/// Answers a request that may be answered.
+/// Middleware that passes on only requests that satisfy all checks.
 pub(super) async fn guarded(page: Arc<Page>, request: Request<Body>, next: Next) -> Response {
     let mut response = match check(&request, |token| lock(&page.gate).allows(token, Instant::now())) {
         Ok(()) => next.run(request).await,
@@ -64,17 +64,18 @@ fn is_page(path: &str) -> bool {
     matches!(path, "/" | "/session") || path.starts_with("/library/") || path.starts_with("/page/")
 }
 
-/// What the page is for. Other routes of the API are closed until they are named here.
+/// Whether the page may use `route`. Other API routes are closed until they are listed here.
 fn is_open(route: &str) -> bool {
     matches!(route, "status" | "peers" | "library") || route.starts_with("library/") && route != "library/push"
 }
 
-/// Whatever the port: a tunnel may lead here from another one.
+/// Whether `host` is the loopback address. The port is ignored, since a tunnel may change it.
 fn is_loopback(host: &str) -> bool {
     host.parse::<Authority>().is_ok_and(|host| matches!(host.host(), "127.0.0.1" | "localhost"))
 }
 
-/// What changes something must say that it comes from the page; of the rest nothing may say that it does not.
+/// Whether a request comes from the page. One that changes state must prove it; a read must only not indicate another
+/// site.
 fn comes_from_page(headers: &HeaderMap, host: &str, shows: bool) -> bool {
     let origin = match headers.get(header::ORIGIN) {
         Some(_) => only(headers, &header::ORIGIN).and_then(|origin| origin.strip_prefix("http://")) == Some(host),
@@ -85,7 +86,7 @@ fn comes_from_page(headers: &HeaderMap, host: &str, shows: bool) -> bool {
     origin && (near || shows && fetch("sec-fetch-mode") == Some(b"navigate"))
 }
 
-/// Whoever shows no ticket or token that is good.
+/// The error for a request without a valid ticket or token.
 pub(super) fn stranger() -> ApiError {
     let message = "this page is no longer open here, or its address was used before";
     ApiError::new(StatusCode::UNAUTHORIZED, "denied", message, "run `banyan open` again")

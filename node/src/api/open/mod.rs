@@ -1,8 +1,8 @@
-//! The page on which the user of this machine clicks: what the mesh has, to get, install, update and remove.
+//! The library's page, on which the local user gets, installs, updates and removes packages.
 //!
-//! Other than the [port that only shows](super::http) it changes things. So the node listens for it on a loopback address, only
-//! after `POST /v1/open` on the unix socket, and until nobody has used it for a while; and every request has to show a token
-//! that the [gate] gave out, and to come from the page itself ([guard]).
+//! Unlike the [read-only port](super::http), it changes state. So the node listens for it on a loopback address, only
+//! after `POST /v1/open` on the unix socket, and until nobody has used it for a while; and every request has to show a
+//! token that the [gate] gave out, and to come from the page itself ([guard]).
 //!
 //! | route | answer |
 //! |---|---|
@@ -64,7 +64,7 @@ const FILES: [(&str, &str, &str); 7] = [
     ("/library/folders.js", SCRIPT, include_str!("page/folders.js")),
     ("/library/jobs.js", SCRIPT, include_str!("page/jobs.js")),
 ];
-/// What is said to programs of other users, who get no further.
+/// The response to connections from other local users.
 const REFUSAL: &[u8] =
     b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\ncontent-length: 53\r\nconnection: close\r\n\r\n\
     this page is for the user who ran `banyan open` alone";
@@ -175,7 +175,7 @@ struct Ticket {
     ticket: String,
 }
 
-/// What the page needs to begin.
+/// The page's initial data.
 #[derive(Debug, Serialize)]
 struct Session {
     token: String,
@@ -197,7 +197,7 @@ async fn enter(page: Arc<Page>, body: Body) -> Result<Response, ApiError> {
     Ok(shown(Session { token, home }))
 }
 
-/// 256 random bits as text that an address can have.
+/// 256 random bits as URL-safe text.
 fn secret() -> io::Result<String> {
     Ok(bs58::encode(random()?).into_string())
 }

@@ -10,8 +10,8 @@ use axum::{
 
 use super::Shared;
 
-/// The page runs its own script and style alone, and talks to the node alone. `blob:` is what a track is
-/// watched through.
+/// The content security policy: only the page's own script and style, and connections only to the node. `blob:` is
+/// needed for video.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' blob:; media-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 

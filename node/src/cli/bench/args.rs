@@ -18,7 +18,7 @@ use crate::{
 
 /// Most nodes: all their sockets belong to one process.
 const NODES_MAX: i64 = 64;
-/// Deepest level of a tree unless nodes are told otherwise.
+/// The default maximum depth of a tree.
 const LEVELS: u16 = 16;
 /// Most objects a second that can be asked for.
 const RATE_MAX: i64 = 1_000_000;
@@ -39,7 +39,7 @@ pub(crate) enum Bench {
     Subscribe(Subscribe),
 }
 
-/// What is published.
+/// The load to publish.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Load {
     /// Size of an object: 24 to 16777216 bytes, or 1KiB, 64KiB, 1MiB
@@ -96,7 +96,7 @@ pub(crate) struct Subscribe {
     /// How long to receive, from the first object on
     #[arg(long, value_name = "S", default_value = "10", value_parser = parse_seconds)]
     pub(super) seconds: Duration,
-    /// End when no object came for so many seconds
+    /// End after this many seconds without an object
     #[arg(long, value_name = "S", default_value = "30", value_parser = query::parse_timeout)]
     pub(super) timeout: Duration,
     /// How to report
@@ -152,7 +152,7 @@ EXIT CODES:
   origin vanished";
 
 impl Load {
-    /// Checks what the arguments say together.
+    /// Validates the combination of arguments.
     pub(super) fn check(&self) -> Outcome {
         if self.mode == Mode::Live && self.rate.is_none() {
             let message = "a live track takes everything at once, and subscribers skip what they cannot follow";
@@ -163,7 +163,7 @@ impl Load {
 }
 
 impl Fanout {
-    /// Checks what the arguments say together.
+    /// Validates the combination of arguments.
     pub(super) fn check(&self) -> Outcome {
         if self.capacity == 1 && self.nodes > LEVELS + 1 {
             let message = format!("with --capacity 1 the tree is a chain, which has at most {} nodes", LEVELS + 1);

@@ -38,7 +38,7 @@ const ATTACHED: Duration = Duration::from_secs(60);
 const DELIVERED: Duration = Duration::from_secs(30);
 /// Bytes of a GiB.
 const GIB: f64 = (1u64 << 30) as f64;
-/// Pause between two looks at something.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(20);
 
 pub(super) async fn fanout(args: args::Fanout) -> Outcome {
@@ -60,13 +60,13 @@ pub(super) async fn fanout(args: args::Fanout) -> Outcome {
     verdict(lost, doubled)
 }
 
-/// Nodes that are attached, and what they do.
+/// The attached nodes of the benchmark, and their tasks.
 struct Mesh {
     nodes: Vec<Node>,
     track: TrackName,
     publisher: Publisher,
     receivers: JoinSet<Tally>,
-    /// Ends receivers that wait for what does not come.
+    /// Stops the receivers that are still waiting.
     stop: CancellationToken,
 }
 
@@ -110,7 +110,7 @@ impl Mesh {
         })
     }
 
-    /// Publishes and waits until everything is delivered; a signal ends the one, a second the other.
+    /// Publishes, then waits for delivery. A first signal ends the publishing, a second the waiting.
     async fn run(mut self, args: &args::Fanout, clock: Clock, signals: &mut Signals) -> Outcome<(bool, Fanout)> {
         let cpu_before = process::cpu_seconds();
         let start_ns = clock.now_ns();

@@ -1,7 +1,7 @@
-//! What is published: objects of one size, each when it is due.
+//! The benchmark's load: objects of one size, at a steady rate.
 //!
-//! An object starts with a stamp: what marks it as one of a bench, the publisher's run, its number within
-//! the run from 0, and when it was made. Zeros follow, which nothing under way compresses.
+//! Each object begins with a stamp: a magic number, the id of the run, a sequence number from 0, and the creation time.
+//! The rest is zeros; nothing on the path compresses them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,11 +15,11 @@ use super::args::Load;
 
 /// Bytes of a stamp: the least size of an object.
 pub(super) const STAMP_BYTES: usize = 24;
-/// What a stamp starts with.
+/// The magic number at the start of a stamp.
 const MARK: u32 = u32::from_be_bytes(*b"bnch");
 
-/// Nanoseconds since 1970 that never go back: the clock of the wall when it was made, from then on a
-/// steady one. Copies agree to the nanosecond, other processes as well as the clock of the wall does.
+/// A monotonic clock in Unix nanoseconds: the wall clock at its creation, plus monotonic time since. Copies agree
+/// exactly; other processes agree as well as their wall clocks do.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
     start: Instant,
@@ -37,7 +37,7 @@ impl Clock {
     }
 }
 
-/// Enough for 584 years.
+/// A duration in nanoseconds. 64 bits last for 584 years.
 fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -45,7 +45,7 @@ fn nanoseconds(duration: Duration) -> u64 {
 /// The first bytes of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// Drawn by each publisher, whose numbers start at 0.
+    /// A random id of the publisher's run. Sequence numbers restart with each run.
     pub(super) run: u32,
     pub(super) number: u64,
     /// By the publisher's [`Clock`].
@@ -53,7 +53,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// Reads it; `None` if the object is none of a bench.
+    /// Reads the stamp of `object`. `None` if it is not a benchmark object.
     pub(super) fn read(object: &[u8]) -> Option<Self> {
         let (mark, rest) = object.split_first_chunk()?;
         let (run, rest) = rest.split_first_chunk()?;

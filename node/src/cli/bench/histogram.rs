@@ -1,4 +1,4 @@
-//! Counts of numbers in buckets whose width grows with the numbers: quantiles to 1.6 %, in 30 KiB.
+//! A histogram with logarithmic buckets: quantiles accurate to 1.6 %, in 30 KiB.
 
 /// Buckets for each doubling, as a power of two.
 const BITS: u32 = 6;
@@ -26,14 +26,14 @@ impl Histogram {
         self.max = self.max.max(value);
     }
 
-    /// Adds what another has counted.
+    /// Adds the counts of `other`.
     pub(super) fn merge(&mut self, other: &Self) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(count, more)| *count += more);
         self.total += other.total;
         self.max = self.max.max(other.max);
     }
 
-    /// The number that so many percent are not above, by nearest rank; `None` if nothing was recorded.
+    /// The percentile `percent`, by nearest rank. `None` if nothing was recorded.
     pub(super) fn percentile(&self, percent: u64) -> Option<u64> {
         let rank = u64::try_from((u128::from(self.total) * u128::from(percent)).div_ceil(100)).ok()?.max(1);
         let mut below = 0;

@@ -1,7 +1,7 @@
-//! `banyan bench`: how fast streams get through, in a mesh within this process or in one that runs.
+//! `banyan bench`: measures throughput and latency, in a mesh within this process or in a running one.
 //!
-//! Objects are numbered and stamped with the time (see [`feed`]), so that whoever receives them can
-//! count what is lost or doubled and how long each was under way.
+//! Objects carry a number and a timestamp (see [`feed`]), so a receiver can count losses and duplicates and measure
+//! latency.
 
 mod args;
 mod fanout;
@@ -22,7 +22,7 @@ use crate::views::reports::{BenchReport, BenchResults};
 
 pub(crate) use args::Bench;
 
-/// Measures, and prints what was found.
+/// Runs a benchmark and prints its results.
 pub(crate) async fn bench(bench: Bench) -> Outcome {
     match bench {
         Bench::Fanout(args) => fanout::fanout(args).await,
@@ -39,7 +39,7 @@ fn show(format: ReportFormat, interrupted: bool, results: BenchResults) -> Outco
     }
 }
 
-/// What a bench comes to whose results are shown already.
+/// The exit status of a benchmark whose results are already printed.
 fn verdict(lost: u64, doubled: u64) -> Outcome {
     if lost == 0 && doubled == 0 {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What a bench has found.
+//! Formatting the results of a benchmark.
 
 use super::{histogram::Histogram, tally::Tally};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     views::reports::{BenchReport, BenchResults, Delivery, Fanout, LatencyMs, Publish, Subscribe},
 };
 
-/// Rates count this share of the objects.
+/// The delivery figures of `tally`. The rates are multiplied by `share`.
 pub(super) fn delivery_of(tally: &Tally, seconds: f64, share: f64) -> Delivery {
     Delivery {
         received: tally.objects,

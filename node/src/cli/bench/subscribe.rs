@@ -1,4 +1,4 @@
-//! `banyan bench subscribe`: track of a mesh that runs → what arrived, and when.
+//! `banyan bench subscribe`: receives a track in a running mesh, and reports losses and latency.
 
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
-//! What a receiver got.
+//! Counting the objects that a receiver got.
 
 use super::{feed::Stamp, histogram::Histogram};
 
-/// The objects that came, told by their stamps. The greatest number of a run counts; what is skipped is
-/// lost, what is not above it came again, or late.
+/// Counters of received objects. A skipped sequence number counts as lost; one at or below the highest so far counts as
+/// a duplicate.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Objects, none twice.
+    /// Distinct objects received.
     pub(super) objects: u64,
     /// Their bytes.
     pub(super) bytes: u64,
@@ -15,7 +15,7 @@ pub(super) struct Tally {
     pub(super) doubled: u64,
     /// Objects whose stamp lies in the future: the clocks of the two ends differ.
     pub(super) early: u64,
-    /// Nanoseconds under way.
+    /// Latencies in nanoseconds.
     pub(super) latency: Histogram,
     /// When the first object came, if any did.
     pub(super) first_ns: Option<u64>,
@@ -26,7 +26,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Counts an object; `false` if it is none of a bench.
+    /// Counts an object. Returns `false` if it is not a benchmark object.
     pub(super) fn take(&mut self, now_ns: u64, object: &[u8]) -> bool {
         let Some(stamp) = Stamp::read(object) else { return false };
         let expected = self.next.filter(|(run, _)| *run == stamp.run).map_or(stamp.number, |(_, number)| number);
@@ -45,7 +45,7 @@ impl Tally {
         true
     }
 
-    /// Adds what another receiver has counted.
+    /// Adds the counts of another receiver.
     pub(super) fn merge(&mut self, other: &Self) {
         self.objects += other.objects;
         self.bytes += other.bytes;

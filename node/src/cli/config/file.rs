@@ -20,8 +20,7 @@ use crate::{
 /// Largest configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The file to read: the one that is named, else the first that is there. One that the node cannot look at is passed
-/// over with a warning.
+/// The file to read: `named`, or else the first default that exists. An inaccessible default is skipped with a warning.
 pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<String>) -> Option<PathBuf> {
     let usual = || [own(mesh), folders::settings_of_all().map(|folder| of_mesh(&folder, mesh))].into_iter().flatten();
     let mut is_there = |path: &PathBuf| {
@@ -94,7 +93,7 @@ pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
     Ok(layer)
 }
 
-/// `None` if it is of another kind.
+/// The values of a TOML entry. `None` if it is not of `kind`.
 fn values(kind: Kind, value: &Value) -> Option<Vec<OsString>> {
     let scalar = |value: &Value| match value {
         Value::String(text) => Some(text.into()),

@@ -1,5 +1,5 @@
-//! The settings of `banyan run`. There is one table of them: the arguments themselves, from which names, kinds, defaults
-//! and texts are taken; and one way to read them, whether they come from flags, the environment or a file.
+//! The settings of `banyan run`. Its arguments are the single source of names, types, defaults and help texts, and
+//! flags, environment and file are all parsed the same way.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +23,15 @@ use crate::{
     views::control::{self, Config},
 };
 
-/// What a changed file changes while the node runs.
+/// The settings that a reload can change while the node runs.
 const LIVE: [&str; 5] = ["bootstrap", "capacity", "log", "rule", "tag"];
-/// Arguments that have a variable and no place in a file: which file it is, and what is secret, since settings are shown.
+/// Arguments that have an environment variable but no key in files: the file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
 /// Settings that may stand in a file, and are not shown.
 const SECRETS: [&str; 1] = ["http-password"];
-/// Arguments that are flags and nothing else.
+/// Arguments that exist only as flags.
 const FLAGS: [&str; 2] = ["exit-with-stdin", "help"];
-/// What the names of variables begin with.
+/// The prefix of the environment variables.
 const VARIABLES: &str = "BANYAN_";
 /// Most unknown variables that are named.
 const UNKNOWN_MAX: usize = 16;
@@ -47,7 +47,7 @@ pub(super) struct Setting {
     id: String,
 }
 
-/// What a setting may be set to.
+/// The type of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Switch,
@@ -55,7 +55,7 @@ pub(super) enum Kind {
     Many,
 }
 
-/// What one place sets, by key: flags, the environment, or a file.
+/// The values from one source, by key: flags, the environment, or a file.
 pub(crate) type Layer = BTreeMap<String, Vec<OsString>>;
 
 /// Every setting, in the order of the help.
@@ -63,7 +63,7 @@ pub(super) fn settings() -> Vec<Setting> {
     arguments().into_iter().filter(|setting| !NOT_IN_FILES.contains(&&*setting.key)).collect()
 }
 
-/// The settings, and what only flags and the environment say.
+/// All arguments: the settings, plus those that only flags and the environment can give.
 fn arguments() -> Vec<Setting> {
     let run = Run::augment_args(Command::new("run"));
     run.get_arguments().filter_map(Setting::of).filter(|setting| !FLAGS.contains(&&*setting.key)).collect()
@@ -98,8 +98,8 @@ impl Setting {
         LIVE.contains(&&*self.key)
     }
 
-    /// The values as they are meant, without spaces and quotes around them. An empty one is none: without any, the
-    /// setting is not set.
+    /// The values without surrounding spaces and quotes. Empty values are dropped; with none left, the setting is
+    /// unset.
     fn values(&self, given: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
         let clean = |value: OsString| match value.into_string() {
             Ok(text) if self.key == "rule" => rules(&text),
@@ -109,7 +109,7 @@ impl Setting {
         given.into_iter().flat_map(clean).filter(|value| !value.is_empty()).collect()
     }
 
-    /// As words of the command line.
+    /// The values as command line words.
     fn words(&self, values: &[OsString]) -> Vec<OsString> {
         let flag = OsString::from(format!("--{}", self.key));
         let with = |value: &OsString| [&*flag, OsStr::new("="), value].into_iter().collect();
@@ -119,7 +119,7 @@ impl Setting {
         }
     }
 
-    /// Adds values to a layer, if `banyan run` takes them. `place`: where they come from.
+    /// Validates values and adds them to a layer. `place` names their source for errors.
     pub(super) fn set(
         self,
         layer: &mut Layer,
@@ -156,7 +156,7 @@ impl Setting {
         }
     }
 
-    /// As in a file that sets nothing: text, kind and default.
+    /// The setting as a comment for a template file: help text, type and default.
     pub(super) fn commented(&self) -> String {
         let quoted = |text: &str| format!("\"{text}\"");
         let value = match (self.kind, self.default.first()) {
@@ -178,8 +178,7 @@ fn unquoted(text: &str) -> &str {
     inner.unwrap_or(text).trim()
 }
 
-/// The rules in a text: there are semicolons between them, or after them. A right that stands behind one belongs to the
-/// rule before.
+/// Splits a text into rules at semicolons. A `publish=` or `subscribe=` after a semicolon belongs to the previous rule.
 fn rules(text: &str) -> Vec<OsString> {
     let mut rules: Vec<String> = Vec::new();
     for part in unquoted(text).split([';', '\n']).map(str::trim).filter(|part| !part.is_empty()) {
@@ -194,8 +193,7 @@ fn rules(text: &str) -> Vec<OsString> {
     rules.into_iter().map(OsString::from).collect()
 }
 
-/// The command line as it is first understood: the values of `run` stay text, since the environment and a file may say
-/// more, and all are read alike.
+/// The parser for the first pass. The values of `run` stay text, to be merged with the environment and the file.
 pub(crate) fn lenient(command: Command) -> Command {
     let text = |arg: Arg| match arg.get_action() {
         ArgAction::Set | ArgAction::Append => arg.env(Resettable::Reset).value_parser(OsStringValueParser::new()),
@@ -204,7 +202,7 @@ pub(crate) fn lenient(command: Command) -> Command {
     without_empty(command).mut_subcommand("run", |run| run.mut_args(text))
 }
 
-/// An empty variable counts as none: that is how compose files and emptied environment files have them.
+/// Ignores empty environment variables, which compose files and environment files often contain.
 fn without_empty(command: Command) -> Command {
     let is_empty = |name: &OsStr| env::var_os(name).is_some_and(|value| value.to_string_lossy().trim().is_empty());
     let command = command.mut_args(|arg| match arg.get_env() {
@@ -214,13 +212,13 @@ fn without_empty(command: Command) -> Command {
     command.mut_subcommands(without_empty)
 }
 
-/// The command line with every value of `run` understood, and without the environment.
+/// The parser for the second pass. It parses every value of `run`, and ignores the environment.
 fn strict() -> Command {
     let run = Run::augment_args(Command::new("run")).mut_args(|arg| arg.env(Resettable::Reset));
     Command::new("banyan").subcommand(run)
 }
 
-/// What the flags of `banyan run` say, as [`lenient`] read them.
+/// The flags of `banyan run`, as [`lenient`] parsed them.
 pub(crate) fn flags(given: &ArgMatches) -> Outcome<Flags> {
     let mut layer = Layer::new();
     for setting in arguments() {
@@ -243,7 +241,7 @@ pub(crate) struct Flags {
     exit_with_stdin: bool,
 }
 
-/// What the environment sets.
+/// The settings from the environment.
 pub(super) fn environment(variable: impl Fn(&str) -> Option<OsString>) -> Outcome<Layer> {
     let mut layer = Layer::new();
     for setting in arguments() {
@@ -261,7 +259,7 @@ pub(super) fn environment(variable: impl Fn(&str) -> Option<OsString>) -> Outcom
     Ok(layer)
 }
 
-/// A word for each variable that looks like a setting and is none.
+/// A warning for each variable that looks like a setting but is unknown.
 pub(super) fn unknown(names: impl Iterator<Item = OsString>) -> Vec<String> {
     let known: Vec<String> = arguments().iter().map(Setting::variable).collect();
     let unknown = |name: OsString| {
@@ -280,7 +278,7 @@ pub(super) fn unknown(names: impl Iterator<Item = OsString>) -> Vec<String> {
     names.filter_map(unknown).take(UNKNOWN_MAX).collect()
 }
 
-/// Whether Kubernetes sets a variable, in every pod that runs beside a service named `banyan` or `banyan-…`.
+/// Whether `name` is a variable that Kubernetes sets in pods beside a service named `banyan` or `banyan-…`.
 fn of_kubernetes(name: &str) -> bool {
     let name = format!("_{name}");
     ["_SERVICE_HOST", "_PORT"].iter().any(|end| name.ends_with(end))
@@ -288,7 +286,7 @@ fn of_kubernetes(name: &str) -> bool {
         || ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| name.contains("_PORT_") && name.contains(protocol))
 }
 
-/// What the places come to, each of which counts for more than the next, and where each setting comes from.
+/// Merges the layers (flags over environment over file), and records the source of each setting.
 pub(super) fn resolve(flags: &Flags, environment: &Layer, file: &Layer) -> Outcome<(Run, Vec<control::Setting>)> {
     let places = [("flag", &flags.layer), ("environment", environment), ("file", file)];
     let first = |key: &str| places.iter().position(|(_, layer)| layer.contains_key(key));
@@ -335,7 +333,7 @@ pub(super) fn resolve(flags: &Flags, environment: &Layer, file: &Layer) -> Outco
     Ok((run, settings().into_iter().map(shown).collect()))
 }
 
-/// The settings of a node, and what people should hear of them.
+/// The settings of a node, with any warnings.
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) run: Run,
@@ -343,7 +341,7 @@ pub(crate) struct Loaded {
     pub(crate) warnings: Vec<String>,
 }
 
-/// What the command line, the environment and the configuration file come to.
+/// Loads the settings from the command line, the environment and the configuration file.
 pub(crate) fn load(flags: &Flags) -> Outcome<Loaded> {
     let environment = environment(|name| env::var_os(name))?;
     let (run, _) = resolve(flags, &environment, &Layer::new())?;

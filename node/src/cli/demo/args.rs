@@ -11,7 +11,7 @@ use crate::{
 
 /// Most nodes: each is a process with sockets and threads of its own.
 const NODES_MAX: i64 = 64;
-/// Deepest level of a tree unless nodes are told otherwise.
+/// The default maximum depth of a tree.
 const LEVELS: u16 = 16;
 /// Nodes that are never killed: the publisher and two that receive.
 const SPARED: u16 = 3;
@@ -86,7 +86,7 @@ fn parse_seconds(text: &str) -> Result<u32, String> {
 }
 
 impl Args {
-    /// Checks what the arguments say together.
+    /// Validates the combination of arguments.
     pub(super) fn check(&self) -> Outcome {
         let killable = self.nodes.saturating_sub(SPARED);
         if self.kill > killable {

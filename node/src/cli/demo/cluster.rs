@@ -32,7 +32,7 @@ pub(super) const BOOTSTRAP: usize = 0;
 pub(super) const PUBLISHER: usize = 1;
 /// Time for all nodes to answer.
 const READY: Duration = Duration::from_secs(30);
-/// Pause between two looks at something.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(20);
 
 /// One node.
@@ -165,7 +165,7 @@ impl Cluster {
         })
     }
 
-    /// Ends all nodes and removes their folder, unless it is to be kept; then says where it is.
+    /// Ends all nodes and removes their folder. With `keep`, returns the folder's path instead of removing it.
     pub(super) async fn stop(mut self, keep: bool) -> Option<PathBuf> {
         for member in &mut self.members {
             // An error means that it ended already.

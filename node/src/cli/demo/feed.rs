@@ -1,4 +1,4 @@
-//! What the demo streams, at a steady rate.
+//! The demo's data, sent at a steady rate.
 
 use std::{path::Path, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::{
 use super::args::Args;
 use crate::cli::exit::{Failure, Outcome};
 
-/// What was sent so far.
+/// Counters of the data sent so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sent {
     pub(super) objects: u64,
@@ -65,7 +65,7 @@ impl Feed {
         Ok(Self { file: Some(file), objects: found.len().div_ceil(object_bytes as u64), duration, object_bytes })
     }
 
-    /// Sends everything in `length` framing, each object when it is due. `progress` hears of each.
+    /// Sends all objects in `length` framing, each when it is due, and calls `progress` after each.
     pub(super) async fn run(
         mut self,
         chunks: &mpsc::Sender<Bytes>,
@@ -91,7 +91,7 @@ impl Feed {
         Ok(sent)
     }
 
-    /// The next object behind its length; `None` at the end.
+    /// The next object with its length prefix. `None` at the end.
     async fn next(&mut self, sent: &Sent) -> std::io::Result<Option<Bytes>> {
         let mut payload = vec![0; self.object_bytes];
         match &mut self.file {

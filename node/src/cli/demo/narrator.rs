@@ -1,4 +1,4 @@
-//! Tells what happens, as it happens.
+//! The demo's running commentary.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -13,8 +13,7 @@ use crate::cli::render::style::{Paint, Style};
 /// Time between two lines of progress where they are not written over each other.
 const PROGRESS: Duration = Duration::from_secs(1);
 
-/// Writes to standard output, or to standard error where a JSON report follows. That nobody reads
-/// it is no reason to stop.
+/// Writes to standard output, or to standard error if a JSON report follows. Write errors are ignored.
 #[derive(Debug)]
 pub(super) struct Narrator {
     to_stderr: bool,
@@ -44,7 +43,7 @@ impl Narrator {
         self.write(&format!("\n{text}\n"));
     }
 
-    /// Shows how far things are.
+    /// Shows a line of progress.
     pub(super) fn progress(&mut self, text: &str) {
         let now = Instant::now();
         if !self.to_stderr && io::stdout().is_terminal() {

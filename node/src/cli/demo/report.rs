@@ -1,4 +1,4 @@
-//! What the demo has shown.
+//! The demo's final report.
 
 use std::fmt::Write as _;
 

@@ -33,13 +33,13 @@ const TRACK: &str = "demo/stream";
 const ATTACHED: Duration = Duration::from_secs(30);
 /// Time for survivors to be attached again before the last drawing.
 const SETTLED: Duration = Duration::from_secs(5);
-/// Time for rows to say how many children their peers feed, which they do a little later.
+/// The time allowed for rows to report their numbers of children, which lag a little.
 const COUNTED: Duration = Duration::from_secs(2);
 /// Time for survivors to receive the rest once everything is published.
 const DELIVERED: Duration = Duration::from_secs(30);
-/// Pause between two looks at something.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(50);
-/// Time between two looks at the progress.
+/// The interval between progress updates.
 const PROGRESS: Duration = Duration::from_millis(200);
 
 /// A demo under way.
@@ -48,10 +48,10 @@ pub(super) struct Show<'a> {
     args: &'a Args,
     cluster: &'a mut Cluster,
     narrator: &'a mut Narrator,
-    /// By node; the publisher has none.
+    /// The receiver of each node. The publisher has none.
     receivers: Vec<Option<Receiver>>,
     repairs: Vec<f64>,
-    /// For each failure, and first for the time before: the longest pause at each survivor.
+    /// The longest pause at each survivor: first before any failure, then after each one.
     pauses: Vec<Vec<f64>>,
     killed: u16,
     rng: fastrand::Rng,
@@ -100,7 +100,7 @@ impl<'a> Show<'a> {
         Ok(self.report(&sent, dropped, &sampler, start.elapsed()))
     }
 
-    /// Makes node 1 the origin of the track. What goes into the queue is published.
+    /// Makes node 1 the origin of the track, and returns the queue that feeds it.
     async fn publish(&mut self) -> Outcome<(mpsc::Sender<Bytes>, Publication)> {
         let (chunks, queue) = mpsc::channel(4);
         let path = format!("/v1/tracks/{TRACK}/publish?framing=length&mode=reliable");
@@ -229,7 +229,7 @@ impl<'a> Show<'a> {
         members.filter(|(member, _)| member.alive).filter_map(|(_, receiver)| receiver.as_ref())
     }
 
-    /// Takes what was the longest pause at each survivor since the last failure.
+    /// Records each survivor's longest pause since the last failure.
     fn note_pauses(&mut self) {
         let pauses = self.survivors().map(|receiver| receiver.tally().take_pause().as_secs_f64() * 1e3).collect();
         self.pauses.push(pauses);
@@ -302,7 +302,7 @@ impl<'a> Show<'a> {
     }
 }
 
-/// Whether each parent counts as many children as name it.
+/// Whether each parent's count of children equals the number of nodes that name it as their parent.
 fn counts_agree(tree: &TreeView) -> bool {
     let named = |id: &str| tree.nodes.iter().filter(|node| node.parent.as_deref() == Some(id)).count();
     tree.nodes.iter().all(|node| usize::from(node.children) == named(&node.peer_id))

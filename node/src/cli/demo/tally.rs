@@ -1,4 +1,4 @@
-//! What a node received.
+//! Counting the objects that a node received.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},

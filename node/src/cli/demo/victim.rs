@@ -1,15 +1,15 @@
-//! Whom to kill.
+//! Choosing the node to kill.
 
 use crate::views::{TreeNode, TreeView};
 
-/// Who may be killed.
+/// The constraints on the choice of a victim.
 #[derive(Debug)]
 pub(super) struct Choice<'a> {
     /// Never killed.
     pub(super) publisher: &'a str,
     /// Killed when its time has come, or when no other relay is left.
     pub(super) bootstrap: &'a str,
-    /// Who is still there.
+    /// The nodes that are still alive.
     pub(super) alive: &'a [&'a str],
     /// Whether it is the bootstrap node's turn.
     pub(super) bootstrap_now: bool,

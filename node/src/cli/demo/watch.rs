@@ -1,4 +1,4 @@
-//! Looks at the nodes while they work: their events, and samples of the tree.
+//! Observing the running nodes: their events, and samples of the tree.
 
 use std::{
     sync::{Arc, Mutex},
@@ -15,7 +15,7 @@ use crate::{
 
 /// Time between two samples of the tree.
 const SAMPLE: Duration = Duration::from_millis(100);
-/// Events that wait to be looked at.
+/// The capacity of the event queue.
 const EVENTS: usize = 1024;
 
 /// The events of all nodes, each with the number of its node. Dropping it stops looking.
@@ -44,7 +44,7 @@ impl Watch {
         Ok(Self { queue, _tasks: tasks })
     }
 
-    /// Forgets what happened so far.
+    /// Discards the events so far.
     pub(super) fn forget(&mut self) {
         while self.queue.try_recv().is_ok() {}
     }
@@ -82,7 +82,7 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    /// Starts sampling: at each turn the next of these nodes, as each knows best of itself.
+    /// Starts sampling the nodes in turn, since each knows its own place best.
     pub(super) fn start(clients: Vec<Client>, track: &str) -> Self {
         let extremes = Arc::<Mutex<Extremes>>::default();
         let (shared, path) = (Arc::clone(&extremes), format!("/v1/tracks/{track}/tree"));

@@ -1,4 +1,4 @@
-//! What can be seen of this machine without a node.
+//! Checks of this machine that need no node.
 
 use tokio::task::spawn_blocking;
 

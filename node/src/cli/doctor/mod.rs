@@ -46,7 +46,7 @@ pub(crate) async fn doctor(args: Args) -> Outcome {
     Ok(())
 }
 
-/// Looks at everything. Without a node only this machine is looked at.
+/// Runs all checks. Without a node, only the machine is checked.
 pub(crate) async fn examine(show: &Show) -> Outcome<Checkup> {
     let client = client(show)?;
     let (mut findings, node) = tokio::join!(local::findings(), client.view::<Checkup>("/v1/doctor"));

@@ -1,7 +1,7 @@
-//! Whether multicast works both ways on each interface, as mDNS needs it.
+//! Checking that multicast works both ways on each interface, as mDNS needs.
 //!
-//! A question for nodes goes out on each interface; that it comes back shows that the interface sends and
-//! that the kernel delivers, an answer from another machine shows that the network passes both ways.
+//! A query goes out on each interface. Its loopback copy shows that the interface sends and the kernel delivers. An
+//! answer from another machine shows that the network passes multicast both ways.
 
 use std::{
     collections::BTreeSet,
@@ -98,7 +98,7 @@ fn ask(interface: Ipv4Addr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Who is heard, on whichever socket.
+/// Collects the senders heard on any of the sockets.
 fn listen<'a>(sockets: impl Iterator<Item = &'a Socket>) -> BTreeSet<Ipv4Addr> {
     let sockets: Vec<&Socket> = sockets.collect();
     let mut heard = BTreeSet::new();

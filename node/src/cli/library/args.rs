@@ -110,7 +110,7 @@ pub(super) struct Push {
     /// To whom: all, label=GLOB, or the id of a peer
     #[arg(long, value_name = "TARGETS", default_value = "all", value_parser = checked_targets)]
     pub(super) to: String,
-    /// Install it there, but nowhere before so many percent of the targets have all of it
+    /// Install it on the targets, once this percentage of them has all of it
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     pub(super) activate_when: Option<u8>,
 }
@@ -126,7 +126,7 @@ fn percent(text: &str) -> Result<u8, String> {
 
 #[derive(Debug, Args)]
 pub(super) struct Jobs {
-    /// Its number
+    /// The job's number
     pub(super) id: Option<u64>,
     #[command(flatten)]
     pub(super) read: Read,
@@ -134,7 +134,7 @@ pub(super) struct Jobs {
 
 #[derive(Debug, Args)]
 pub(super) struct Job {
-    /// Its number
+    /// The job's number
     pub(super) id: u64,
     #[command(flatten)]
     pub(super) show: Show,

@@ -18,7 +18,7 @@ pub(super) struct Bar {
 }
 
 impl Bar {
-    /// Draws with `bar` in lines of so many columns.
+    /// Draws with `bar` in lines of `columns` columns.
     pub(super) fn new(bar: ProgressBar, columns: usize) -> Self {
         Self { bar, columns }
     }

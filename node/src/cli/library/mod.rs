@@ -80,7 +80,7 @@ async fn package(Package { package, show }: Package) -> Outcome {
     shown(show.format, package, render::package)
 }
 
-/// Shares a folder, or no longer, or makes one a package.
+/// Sends a request about a folder: share it, unshare it, or make it a package.
 async fn root(method: Method, what: &str, Root { path, show }: Root) -> Outcome {
     let path = std::path::absolute(&path).map_err(|error| {
         Failure::usage(format!("{} is no path: {error}", path.display()), "name a folder that is there")

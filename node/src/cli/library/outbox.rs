@@ -23,18 +23,18 @@ use crate::{
 /// The package's folder in the outbox.
 const FOLDER: &str = "package";
 
-/// Dropping it removes it.
+/// An outbox folder, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct Outbox {
     dir: TempDir,
     title: Title,
-    /// The path in the package of what was given; empty if that is the package itself.
+    /// The path of the sent file or folder within the package. Empty if it is the package itself.
     place: Vec<String>,
 }
 
 impl Outbox {
-    /// An outbox whose package is called like the file or folder, with the time as its version. The content of a folder
-    /// is the package, unless names in it would be taken for the library's: then the package holds the folder itself.
+    /// An outbox whose package is named after `given`, with the time as its version. A folder's contents form the
+    /// package, unless they clash with the library's reserved names; then the package contains the folder.
     pub(super) fn of(given: &Path) -> Outcome<Self> {
         let failed = |error: io::Error| {
             let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
@@ -64,13 +64,14 @@ impl Outbox {
         &self.title
     }
 
-    /// Where the file or folder is at a receiver, of any system, that has the package in `folder`.
+    /// The path of the sent file or folder at a receiver that has the package in `folder`. The receiver may run any
+    /// system.
     pub(super) fn place_in(&self, folder: &str) -> String {
         let separator = if folder.starts_with('/') { "/" } else { "\\" };
         self.place.iter().fold(folder.to_owned(), |path, name| path + separator + name)
     }
 
-    /// What names its package.
+    /// The selector of the outbox's package.
     pub(super) fn selector(&self) -> String {
         format!("{}@{}", self.title.name, self.title.version)
     }
@@ -101,7 +102,7 @@ fn fill(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result
     Ok(names)
 }
 
-/// Gives `from`, and all that is in it, a second name below `to`. Copies what the disk cannot link.
+/// Hard-links the tree `from` to `to`, and copies the files that cannot be linked.
 fn link(from: &Path, to: &Path, depth: usize) -> io::Result<()> {
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
     let metadata = from.symlink_metadata().map_err(named)?;

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Pause between two looks at whether the node has read the outbox.
+/// The polling interval while the node scans the outbox.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Args)]

@@ -23,7 +23,7 @@ use crate::{
     views::{View, library::JobView},
 };
 
-/// First pause between two looks at a job; each is twice as long as the one before.
+/// The first interval between polls of a job. It doubles after each poll.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between two looks at a job.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -59,7 +59,7 @@ pub(super) fn is_running(job: &JobView) -> bool {
     matches!(job.state.as_str(), "running" | "waiting")
 }
 
-/// What a job comes to.
+/// The command's result for a job that has ended.
 fn ended(job: JobView, format: Format) -> Outcome {
     match (job.state.as_str(), job.error) {
         ("done", _) => {
@@ -145,7 +145,7 @@ pub(super) fn columns() -> Option<usize> {
     Some(terminal_size_of(io::stderr()).map_or(80, |(Width(columns), _)| usize::from(columns)))
 }
 
-/// When a line is due: each time that a job begins or ceases to wait, and now and then.
+/// The schedule of progress lines: whenever a job starts or stops waiting, and at intervals.
 #[derive(Debug)]
 pub(super) struct Pace {
     every: Duration,

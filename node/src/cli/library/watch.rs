@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Pause between two looks at the jobs.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Most bars on the screen.
 const BARS_MAX: usize = 16;
@@ -33,7 +33,7 @@ const LINES: Duration = Duration::from_secs(10);
 /// Time between two lines of JSON of a job.
 const JSON_LINES: Duration = Duration::from_secs(1);
 
-/// Follows jobs until a signal comes or the node is gone. Of jobs that ended before, nothing is said.
+/// Follows jobs until a signal comes or the node is gone. Jobs that ended earlier are not shown.
 pub(super) async fn watch(client: &Client, format: Format) -> Outcome {
     let mut signals = Signals::listen()?;
     let mut screen = Screen::new(format);
@@ -47,13 +47,13 @@ pub(super) async fn watch(client: &Client, format: Format) -> Outcome {
     }
 }
 
-/// What is shown of the jobs that run.
+/// The display of the running jobs.
 #[derive(Debug)]
 struct Screen {
     format: Format,
     bars: MultiProgress,
     columns: Option<usize>,
-    /// The jobs that ran when they were looked at last.
+    /// The jobs that were running at the last poll.
     running: BTreeMap<u64, Shown>,
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn sentence(event: &Event) -> String {
     sentence_with(event, |peer| short(peer).to_owned())
 }
 
-/// The same; `name` says what a peer is called.
+/// An event as a sentence, with `name` giving each peer's display name.
 pub(crate) fn sentence_with(event: &Event, name: impl Fn(&str) -> String) -> String {
     match event {
         Event::PeerJoined { peer_id, label } => match label {

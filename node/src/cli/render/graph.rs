@@ -55,7 +55,7 @@ fn facts(node: &TreeNode) -> String {
     format!("{}, {depth}, {}/{}", node.role, node.children, node.capacity)
 }
 
-/// A string of Graphviz; peers may have put anything into what they say of themselves.
+/// Quotes untrusted text as a Graphviz string.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
@@ -70,7 +70,7 @@ fn quoted(text: &str) -> String {
     quoted + "\""
 }
 
-/// Text in which Mermaid sees no syntax.
+/// Escapes text for Mermaid.
 fn entities(text: &str) -> String {
     text.chars().fold(String::new(), |mut out, c| {
         match c {

@@ -26,7 +26,7 @@ pub(crate) fn short(peer_id: &str) -> &str {
 pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);
 
 impl Labels {
-    /// What a peer is called.
+    /// A peer's display name.
     pub(crate) fn name<'a>(&'a self, peer_id: &'a str) -> &'a str {
         self.0.get(peer_id).map_or(short(peer_id), String::as_str)
     }
@@ -75,7 +75,7 @@ pub(crate) fn seconds(seconds: u64) -> String {
     }
 }
 
-/// What the peers of a tree are called: their labels, or short ids.
+/// The display names of a tree's peers: labels, or short ids.
 pub(crate) fn names(tree: &TreeView) -> BTreeMap<&str, &str> {
     tree.nodes.iter().map(|node| (&*node.peer_id, node.label.as_deref().unwrap_or(short(&node.peer_id)))).collect()
 }

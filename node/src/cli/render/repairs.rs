@@ -10,7 +10,7 @@ use crate::views::{
     repairs::{Repair, Repairs},
 };
 
-/// The repairs, the newest last, and what they come to.
+/// The repairs, newest last, and a summary.
 pub(crate) fn repairs(style: Style, view: &Repairs) -> String {
     if view.repairs.is_empty() {
         return "no parent was lost so far\n".to_owned();
@@ -83,7 +83,7 @@ fn clock(unix_ms: u64) -> String {
     format!("{month:02}-{day:02} {hours:02}:{minutes:02}:{seconds:06.3}Z")
 }
 
-/// Month and day of so many days after 1970 (Howard Hinnant, `civil_from_days`: years that begin in March).
+/// The month and day that lie `days` after 1970 (Howard Hinnant's `civil_from_days`, with years that begin in March).
 const fn month_and_day(days: u64) -> (u64, u64) {
     let day_of_era = (days + 719_468) % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

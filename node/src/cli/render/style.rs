@@ -9,7 +9,7 @@ use terminal_size::{Width, terminal_size_of};
 
 use crate::platform::console::has_colours;
 
-/// What standard output can show.
+/// The capabilities of standard output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Style {
     pub(crate) colours: bool,
@@ -35,7 +35,7 @@ impl Style {
     /// Without colours, in lines of any length: for pipes and files.
     pub(crate) const PLAIN: Self = Self { colours: false, width: None };
 
-    /// What standard output can show, as `NO_COLOR`, `TERM` and `COLUMNS` have it.
+    /// The style for standard output, honouring `NO_COLOR`, `TERM` and `COLUMNS`.
     pub(crate) fn of_stdout() -> Self {
         let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
         let terminal = io::stdout().is_terminal();

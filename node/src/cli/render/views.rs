@@ -37,7 +37,7 @@ pub(crate) fn status(style: Style, status: &Status) -> String {
     )
 }
 
-/// Who is in the mesh.
+/// The table of peers.
 pub(crate) fn peers(style: Style, peers: &Peers) -> String {
     let unreachable: String = peers.unreachable.iter().map(unreachable).collect();
     if peers.peers.is_empty() {
@@ -70,7 +70,7 @@ fn unreachable(peer: &Unreachable) -> String {
         .replace(|letter: char| is_unprintable(letter) && letter != '\n', "?")
 }
 
-/// What is published and followed.
+/// The table of tracks.
 pub(crate) fn tracks(style: Style, tracks: &Tracks) -> String {
     if tracks.tracks.is_empty() {
         return "no track is known\n".to_owned();
@@ -94,7 +94,7 @@ pub(crate) fn tracks(style: Style, tracks: &Tracks) -> String {
     table(style, &["TRACK", "STATE", "ORIGIN", "MEMBERS", "HERE", "MODE", "NEXT ID", "MISSING"], &rows)
 }
 
-/// How a track is published; that it is signed goes without saying.
+/// A track's mode. Integrity is mentioned only if the track is unsigned.
 fn mode(here: &TrackHere) -> Option<String> {
     let unsigned = if here.integrity.as_deref() == Some("none") { ", unsigned" } else { "" };
     Some(format!("{}{unsigned}", here.mode.as_deref()?))

@@ -1,4 +1,4 @@
-//! Why a peer, or this node's place in a track, is as it is.
+//! Rendering the explanations of `banyan why`.
 
 use super::{
     Labels,
@@ -68,7 +68,7 @@ fn track(style: Style, why: &WhyTrack, labels: &Labels) -> String {
     text
 }
 
-/// What this node's uplink carries, what the track needs of it, and how many children that makes.
+/// The uplink's capacity, the track's rate, and the number of children that fit.
 fn uplink(why: &WhyTrack) -> Option<String> {
     let carries = why.uplink_bytes_per_s.map(|carries| format!("carries {}", mbit(carries)));
     let needs = Some(why.needs_bytes_per_s).filter(|needs| *needs > 0);
@@ -87,7 +87,7 @@ fn here(why: &WhyTrack) -> String {
     }
 }
 
-/// Why the parent is the one it is.
+/// The reason why the current parent was chosen.
 fn chosen(why: &WhyTrack) -> String {
     let parent = why.parent.as_ref().map(|parent| &parent.peer_id);
     let last = why.moves.iter().rev().find_map(|past| match &past.event {

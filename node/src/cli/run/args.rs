@@ -1,4 +1,4 @@
-//! What `banyan run` takes; each option is a [setting](crate::cli::config), too.
+//! The options of `banyan run`. Each is also a [setting](crate::cli::config).
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -27,10 +27,10 @@ pub(crate) struct Run {
         help = format!("A file with settings [default: {}, if it is there]", folders::SETTINGS)
     )]
     pub(crate) config: Option<PathBuf>,
-    /// What people call this node: A-Z a-z 0-9 _ -
+    /// This node's display name: A-Z a-z 0-9 _ -
     #[arg(long, value_parser = parse_label)]
     pub(crate) label: Option<Label>,
-    /// What this node says of itself beyond that, may be repeated
+    /// A tag that describes this node to the others; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = control::parse_tag)]
     pub(crate) tag: Vec<(String, String)>,
     /// Who may publish and who may follow a track, or all whose names begin so: "cam/*: publish=WHO subscribe=WHO", where
@@ -134,7 +134,7 @@ pub(crate) struct Run {
 pub(crate) enum Relay {
     /// Only what it follows
     Never,
-    /// If every slot among those who follow the track is taken
+    /// Also other tracks, if all slots of their subscribers are taken
     WhenAsked,
     /// The same, and asked before nodes that say when-asked
     Always,

@@ -1,4 +1,4 @@
-//! What `banyan run` prints when the node has started.
+//! The greeting that `banyan run` prints when the node has started.
 
 use std::{
     io::{self, Write},

@@ -135,7 +135,7 @@ fn invitation(secret: &Secret) -> Outcome<Token> {
     })
 }
 
-/// Takes up an invitation, which also says which mesh is meant.
+/// Redeems an invitation, which also sets the mesh's name.
 async fn take_up(token: &Token, args: &mut Run) -> Outcome {
     if args.at.mesh != token.mesh && args.at.mesh.as_str() != "default" {
         let message = format!("the invitation is to mesh {}, not to {}", token.mesh, args.at.mesh);
@@ -150,8 +150,8 @@ async fn take_up(token: &Token, args: &mut Run) -> Outcome {
     Ok(())
 }
 
-/// Until a signal says that the node is to leave; meanwhile SIGHUP has the settings read again. When the
-/// terminal is gone that the node was started on, SIGHUP says so and means to leave.
+/// Waits for a signal to leave. SIGHUP reloads the settings, unless the node's terminal was closed: then it means to
+/// leave.
 async fn until_told(signals: &mut Signals, reload: &Reload) {
     let terminals = terminals();
     while signals.next_kind().await == Signal::Hangup && terminals == self::terminals() {
@@ -159,7 +159,7 @@ async fn until_told(signals: &mut Signals, reload: &Reload) {
     }
 }
 
-/// Whether what the node says goes to a terminal: it does no more once that was closed.
+/// Whether the node's output goes to a terminal. This becomes false when the terminal is closed.
 fn terminals() -> [bool; 2] {
     [io::stdout().is_terminal(), io::stderr().is_terminal()]
 }

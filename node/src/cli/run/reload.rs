@@ -22,7 +22,7 @@ use crate::{
     views::control::{Config, Setting},
 };
 
-/// What is needed to change settings.
+/// The state needed to reload the settings.
 pub(super) struct Reload {
     pub(super) flags: Flags,
     pub(super) node: Node,
@@ -32,7 +32,7 @@ pub(super) struct Reload {
     pub(super) secrets: Secrets,
 }
 
-/// Tells whether a setting has changed of which not all is shown.
+/// Hashes of the secret settings, to detect changes in them.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Secrets(BTreeMap<&'static str, u64>);
 
@@ -52,7 +52,7 @@ impl Secrets {
 }
 
 impl Reload {
-    /// Reads the file again and changes what can be changed. A broken file changes nothing.
+    /// Reads the file again and applies the settings that can change. An invalid file changes nothing.
     pub(super) async fn reload(&self) {
         let keys_changed = self.reload_keys();
         let loaded = config::load(&self.flags).and_then(|loaded| check(&loaded.run).map(|()| loaded));

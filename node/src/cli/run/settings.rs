@@ -86,7 +86,7 @@ pub(super) fn data_dir(args: &Run) -> Outcome<PathBuf> {
     }
 }
 
-/// Everything, unless something is named.
+/// The packages that may be offered: all, unless `packages` names some.
 fn allow_list(packages: &[String]) -> AllowList {
     let mut allow = AllowList::default();
     for package in packages {

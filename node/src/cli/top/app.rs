@@ -1,4 +1,4 @@
-//! What `top` holds: keys, snapshots and events in, what to draw out. Pure.
+//! The state machine of `top`: keys, snapshots and events go in, the state to draw comes out.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -18,12 +18,12 @@ use crate::{
 
 /// Lines of events that are kept.
 const EVENTS_MAX: usize = 1000;
-/// Moves of other peers that one snapshot tells of.
+/// Maximum number of parent changes reported from one snapshot.
 const MOVES_MAX: usize = 8;
 /// How long a peer that moved stands out.
 const MOVED: Duration = Duration::from_secs(5);
 
-/// What comes in.
+/// An input of the state machine.
 #[derive(Debug)]
 pub(super) enum Input {
     Key(KeyEvent),
@@ -35,7 +35,7 @@ pub(super) enum Input {
     Tick,
 }
 
-/// What is to be done besides drawing.
+/// The action required besides redrawing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
     Stay,
@@ -54,7 +54,7 @@ pub(super) struct Snapshot {
     pub(super) offload: Option<OffloadView>,
 }
 
-/// What the keys go to.
+/// The pane that has the keyboard focus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pane {
     Tree,
@@ -63,7 +63,7 @@ pub(super) enum Pane {
     Events,
 }
 
-/// What lies over the panes.
+/// The overlay above the panes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Over {
     Help,
@@ -73,7 +73,7 @@ pub(super) enum Over {
     Peer(String),
 }
 
-/// One line of the feed.
+/// One line of the event feed.
 #[derive(Debug, Clone)]
 pub(super) struct Told {
     pub(super) at: Instant,
@@ -100,9 +100,9 @@ pub(super) struct App {
     pub(super) rates: Rates,
     pub(super) events: VecDeque<Told>,
     pub(super) trouble: Option<String>,
-    /// Marked lines of the tree, the tracks, the peers and the events.
+    /// The selected lines of the tree, the tracks, the peers and the events.
     pub(super) marked: [usize; 4],
-    /// First lines that are shown of each, kept by the drawing.
+    /// The scroll position of each pane, updated while drawing.
     pub(super) tops: [usize; 4],
     track: Option<String>,
     folded: BTreeSet<String>,
@@ -199,7 +199,7 @@ impl App {
         Flow::Track
     }
 
-    /// Rows of the tree; the mark stays with its peer.
+    /// Rebuilds the rows of the tree, keeping the same peer selected.
     fn lay_out(&mut self) {
         let marked = self.row().map(|row| row.peer.clone());
         let tree = self.snapshot.as_ref().and_then(|snapshot| snapshot.tree.as_ref());
@@ -284,7 +284,7 @@ impl App {
         self.moved.get(peer).is_some_and(|at| now.saturating_duration_since(*at) < MOVED)
     }
 
-    /// What a peer is called.
+    /// A peer's display name.
     pub(super) fn name_of<'a>(&'a self, peer: &'a str) -> &'a str {
         let known = self.peers().iter().find(|known| known.peer_id == peer).and_then(|known| known.label.as_deref());
         let own = self.snapshot.as_ref().map(|snapshot| &snapshot.status).filter(|status| status.peer_id == peer);
@@ -375,7 +375,7 @@ impl App {
         Flow::Stay
     }
 
-    /// To the parent, or folds what is open below.
+    /// Folds the selected subtree, or moves to the parent if it is already folded.
     fn ascend(&mut self) -> Flow {
         let Some(row) = self.row().cloned() else { return Flow::Stay };
         if row.kids > 0 && !self.folded.contains(&row.peer) {
@@ -387,7 +387,7 @@ impl App {
         Flow::Stay
     }
 
-    /// Unfolds, or to the first child.
+    /// Unfolds the selected subtree, or moves to its first child.
     fn descend(&mut self) -> Flow {
         let Some(row) = self.row().cloned() else { return Flow::Stay };
         if self.folded.contains(&row.peer) { self.fold(&row.peer) } else { self.step(isize::from(row.kids > 0)) }

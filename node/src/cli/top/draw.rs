@@ -1,4 +1,4 @@
-//! Draws what [`App`] holds; usable from 80 × 24 on, and cut off below.
+//! Drawing the state of [`App`]. Needs 80 × 24 characters; smaller terminals cut it off.
 
 use std::time::{Duration, Instant};
 
@@ -68,7 +68,7 @@ impl Canvas<'_, '_> {
         if self.app.colours { Style::new().add_modifier(Modifier::DIM) } else { Style::new() }
     }
 
-    /// A line above a pane; answers the area below it.
+    /// Draws a pane's title line, and returns the area below it.
     fn pane(&mut self, area: Rect, pane: Option<Pane>, title: &str, told: &str) -> Rect {
         let focused = pane.is_some_and(|pane| pane == self.app.focus);
         let bold = Style::new().add_modifier(Modifier::BOLD);

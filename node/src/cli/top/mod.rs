@@ -1,8 +1,7 @@
-//! `banyan top`: the mesh live, in a terminal.
+//! `banyan top`: a live view of the mesh in a terminal.
 //!
-//! [`App`] is a pure machine: keys, snapshots and events go in, [`draw`] shows what it holds. What is here
-//! moves them: one task reads the node once a second and when it tells of a change, one follows its events,
-//! one thread reads the keyboard.
+//! [`App`] is a pure state machine, and [`draw`] renders it. This module does the IO: one task polls the node once a
+//! second and after each change, one task follows its events, and one thread reads the keyboard.
 
 mod app;
 mod draw;
@@ -32,12 +31,12 @@ use super::{
 };
 use app::{App, Flow, Input, Snapshot};
 
-/// How often the node is read, and how soon after it tells of a change.
+/// The polling interval, and the shorter delay after an event.
 const EVERY: Duration = Duration::from_secs(1);
 const SOON: Duration = Duration::from_millis(150);
-/// How often the keyboard's thread looks whether it is still needed.
+/// The interval at which the keyboard thread checks whether to exit.
 const KEY_WAIT: Duration = Duration::from_millis(100);
-/// Inputs that wait to be shown; whoever brings more waits.
+/// The capacity of the input queue.
 const INPUTS: usize = 256;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -107,7 +106,7 @@ pub(super) async fn top(args: Args) -> Outcome {
     shown
 }
 
-/// Everything that is shown, read at once.
+/// Reads one snapshot of the node.
 async fn read(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
     let (status, peers, tracks) =
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;

@@ -1,4 +1,4 @@
-//! Rates from counters that are read again and again.
+//! Rates computed from successive readings of counters.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,7 +9,7 @@ use crate::views::Track;
 
 /// Rates that are kept, about a second apart.
 const POINTS_MAX: usize = 300;
-/// Counters that are read sooner than this after one another give no rate.
+/// The minimum interval between two readings that give a rate.
 const EVERY: Duration = Duration::from_millis(900);
 
 /// Counters of a track in an epoch.
@@ -20,7 +20,7 @@ struct Counters {
     counts: [u64; 3],
 }
 
-/// What flows through the node, over all its tracks.
+/// The node's throughput, summed over all its tracks.
 #[derive(Debug, Default)]
 pub(super) struct Rates {
     before: Option<(Instant, BTreeMap<String, Counters>)>,

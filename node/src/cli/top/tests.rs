@@ -301,7 +301,7 @@ proptest! {
     }
 }
 
-/// What it takes to take a snapshot in and draw it; the best of several.
+/// The time to apply and draw one snapshot; the best of several runs.
 fn frame_time(nodes: &[TreeNode]) -> Duration {
     let now = Instant::now();
     let mut app = started(now);

@@ -1,8 +1,9 @@
-//! Which of its addresses a node tells the mesh: a row has room for a few, and a machine may have dozens.
+//! Choosing the addresses that a node advertises. A row has room for a few, and a machine may have dozens.
 //!
-//! Behind a port mapping the useful address is none of the machine's own. The user can name it; else peers tell where they see this
-//! node. Such an *observed* address is advertised on trial, and withdrawn if a peer cannot dial it back. An address
-//! that peers have only dialled may be a load balancer's, which leads here now and then, so its trials go on at growing intervals.
+//! Behind a port mapping, the useful address is not one of the machine's own. The user can configure it; otherwise
+//! peers report where they see this node. Such an *observed* address is advertised on trial, and withdrawn if a peer
+//! cannot dial it back. An address that peers have only dialled may belong to a load balancer, so its trials are
+//! repeated at growing intervals.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +15,7 @@ use banyan_gossip::row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 
 use crate::net::host::{Multiaddr, Protocol};
 
-/// Own addresses at which peers came, that are remembered.
+/// Maximum number of own addresses remembered as having been dialled by peers.
 const USED_MAX: usize = 16;
 /// Observed addresses that are remembered, and that are advertised at a time.
 const OBSERVED_MAX: usize = 8;
@@ -29,11 +30,11 @@ const TRIAL_INTERVAL_MAX: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 struct Observed {
     address: Multiaddr,
-    /// Connections of this node have come from it, so it is no load balancer's.
+    /// Whether this node's own connections have come from the address, which rules out a load balancer.
     is_source: bool,
     passes: u32,
     failed_last: bool,
-    /// When to have it dialled back; `None`: never again.
+    /// The time of the next dial-back, if there is to be one.
     trial_at: Option<Instant>,
     withdrawn: Option<Instant>,
 }
@@ -126,19 +127,19 @@ impl OwnAddresses {
         self.listening.retain(|known| known != address);
     }
 
-    /// A peer came by this address. Says whether it is the first.
+    /// Records that a peer has dialled `address`. Returns whether it is the first to do so.
     pub(super) fn used(&mut self, address: &Multiaddr) -> bool {
         self.used.len() < USED_MAX && ip(address).is_some_and(|ip| !ip.is_unspecified() && self.used.insert(ip))
     }
 
-    /// The port on which this node can be reached by TCP, if it is one.
+    /// The port of this node's first TCP listener, if it has one.
     pub(super) fn port(&self) -> Option<u16> {
         self.listening.iter().find_map(tcp_port)
     }
 
-    /// The addresses that others are likeliest to reach: the observed ones, those of the default route (the first two of `likeliest`), by which
-    /// peers came, of network cards (the rest of `likeliest`), then any. Those that mean this machine or one link only are told
-    /// when there are no others.
+    /// The addresses to advertise, best first: observed ones, those of the default route (the first two of
+    /// `likeliest`), those that peers have dialled, those of network cards (the rest of `likeliest`), then any.
+    /// Loopback and link-local addresses are used only if there are no others.
     pub(super) fn advertised(&self, likeliest: &[IpAddr]) -> Vec<String> {
         if !self.named.is_empty() {
             return self.named.iter().map(ToString::to_string).collect();

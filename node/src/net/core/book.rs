@@ -1,4 +1,4 @@
-//! Keeps the address book on disk: seldom, and not in the way of the node's one task.
+//! Saving the address book: rarely, and without blocking the core task.
 
 use std::{
     path::PathBuf,
@@ -10,8 +10,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::Core;
 use crate::{mesh::AddressBook, platform::files::write_private};
 
-/// Between two looks at what has changed: as long as the node runs, but within these. So a young mesh survives a power cut
-/// as well, and an old one writes little.
+/// The bounds of the interval between saves, which otherwise equals the node's uptime. So a young mesh survives a power
+/// cut, and an old one writes little.
 const LOOK: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// The book and its file.
@@ -53,7 +53,7 @@ impl Core {
         }
     }
 
-    /// The node ends: what it knows now is what its next life begins with.
+    /// Saves the book at shutdown, for the next start.
     pub(super) async fn close_book(&mut self) {
         for _ in 0..2 {
             // One that is under way may be out of date.

@@ -1,4 +1,4 @@
-//! What changes the node while it runs.
+//! Requests that change a running node.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -17,25 +17,25 @@ use crate::net::{host::Multiaddr, seeds::Members, types::NodeError};
 /// A change that a user of the node asks for.
 #[derive(Debug)]
 pub(crate) enum ControlRequest {
-    /// Offer so many slots.
+    /// Set the number of slots.
     Capacity(u16, oneshot::Sender<()>),
-    /// Say these things in the own row, and no longer those. The answer: all that is said now.
+    /// Set and remove tags. The answer is the new set of tags.
     Tags {
         set: BTreeMap<String, String>,
         unset: Vec<String>,
         reply: oneshot::Sender<Result<BTreeMap<String, String>, NodeError>>,
     },
-    /// Say this and nothing else in the own row.
+    /// Replace all tags.
     AllTags(BTreeMap<String, String>, oneshot::Sender<Result<(), NodeError>>),
-    /// Go by these rules.
+    /// Replace the access rules.
     Rules(Rules, oneshot::Sender<()>),
-    /// Tell the whole mesh. The answer: the event's id.
+    /// Broadcast a user event. The answer is the event's id.
     Tell { name: String, payload: String, reply: oneshot::Sender<Result<String, UserEventError>> },
-    /// Dial an address once. The answer: who is there.
+    /// Dial an address once. The answer is the peer found there.
     Join(Multiaddr, oneshot::Sender<Result<PeerId, NodeError>>),
-    /// Join by these addresses from now on, and by those that an invitation named.
+    /// Replace the bootstrap addresses, keeping those from an invitation.
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
-    /// Who is in the mesh, and where.
+    /// List the members and their addresses.
     Members(oneshot::Sender<Members>),
 }
 

@@ -105,7 +105,7 @@ impl Core {
     }
 }
 
-/// What names a user event in the whole mesh, as text.
+/// The mesh-wide id of a user event, as text.
 pub(super) fn event_id(id: &OpId) -> String {
     format!("{}.{}.{}", id.author, id.incarnation, id.version)
 }

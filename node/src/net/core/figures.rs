@@ -8,14 +8,14 @@ use crate::{
     views::{Status, Track},
 };
 
-/// Most tracks that are told apart; the rest have no figures of their own.
+/// Maximum number of tracks with metrics of their own.
 const TRACKS_MAX: usize = 64;
 
 /// A node at a moment.
 #[derive(Debug)]
 pub(crate) struct Figures {
     pub(crate) status: Status,
-    /// Other peers, by what became of them.
+    /// The number of other peers in each state.
     pub(crate) peers: [(&'static str, usize); 4],
     /// Tracks in which the node has a part, at most 64.
     pub(crate) tracks: Vec<TrackFigures>,
@@ -25,7 +25,7 @@ pub(crate) struct Figures {
 #[derive(Debug)]
 pub(crate) struct TrackFigures {
     pub(crate) track: Track,
-    /// Shares of what others than the origin forward, if the node is the origin: intended and actual, 0 to 1.
+    /// The intended and the measured share, 0 to 1, that relays forward. Known only at the origin.
     pub(crate) offload: [Option<f64>; 2],
 }
 

@@ -1,4 +1,4 @@
-//! A node that is stopped first hands over what its publishers have given it, and its receipts.
+//! The handover at shutdown: a node first delivers its publishers' remaining objects, and its receipts.
 
 use std::{
     sync::Arc,
@@ -17,7 +17,7 @@ use crate::{
 };
 
 const HANDOVER: Wait = Wait { goal: Goal::Held, patience: Duration::from_secs(3), limit: Duration::from_secs(20) };
-/// Interval between two looks at whether an origin still wants a receipt.
+/// The interval between checks of whether an origin still wants a receipt.
 const LOOK: Duration = Duration::from_millis(25);
 /// Most receivers that the error names.
 const NAMES_MAX: usize = 10;

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Something done by the main loop itself, as often as this.
+/// A callback that the core task calls at a fixed interval.
 #[derive(Clone)]
 pub(crate) struct Heartbeat {
     interval: Duration,

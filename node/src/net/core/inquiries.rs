@@ -10,7 +10,8 @@ use crate::{
     net::delivery::canvass::Round,
 };
 
-/// The longest pause between two rounds of a canvass is this much for each live peer, within [`PAUSE`].
+/// The longest pause between two rounds of a canvass is this duration times the number of live peers, clamped to
+/// [`PAUSE`].
 const PAUSE_FOR_PEER: Duration = Duration::from_millis(10);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// Most silent receivers of a publication that are dialled after a round. Nodes of version 0.1.0 pass no inquiry on.
@@ -57,7 +58,7 @@ impl Core {
         statement
     }
 
-    /// Without a purpose the result is dropped.
+    /// Starts an inquiry. Without a `purpose`, its result is dropped.
     pub(super) fn inquire(&mut self, now: Instant, inquiry: Inquiry, purpose: Option<Purpose>) {
         let own = self.answer(now, &inquiry);
         let id = self.mesh.inquire(now, inquiry, own);

@@ -22,24 +22,24 @@ use crate::{
 /// Events that are shown with a peer.
 const EVENTS_SHOWN: usize = 16;
 
-/// What the core knows for a checkup.
+/// The core task's input to a checkup.
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
     pub(crate) listens: usize,
     pub(crate) capacity: u16,
     pub(crate) peers: usize,
-    /// Those that are linked, the peers on other machines first.
+    /// The linked peers, those on other machines first.
     pub(crate) linked: Vec<PeerName>,
     /// How many of them are on other machines.
     pub(crate) remote: usize,
     pub(crate) mesh: MeshName,
     /// Why connections were refused in the greeting, and how often each.
     pub(crate) refusals: Vec<(String, u64)>,
-    /// Peers that were met with two lives at the same time.
+    /// Peers that were seen running as two processes at once.
     pub(crate) twins: Vec<PeerName>,
-    /// Tracks of which nobody feeds this node, and why.
+    /// The tracks on which this node has no parent, each with the reason.
     pub(crate) hungry: Vec<(String, String)>,
-    /// Peers that are there, and to which no connection can be made.
+    /// Live peers that this node cannot connect to.
     pub(crate) unreachable: Vec<Unreachable>,
     /// The port on which this node listens.
     pub(crate) port: Option<u16>,
@@ -96,7 +96,7 @@ impl Core {
         }
     }
 
-    /// What a checkup needs to know.
+    /// Collects the facts for a checkup.
     pub(super) fn facts(&self) -> Facts {
         let status = self.status();
         let hungry = inspect::tracks(&self.mesh).tracks.into_iter().filter_map(|track| {

@@ -1,4 +1,4 @@
-//! What the library needs of the mesh: rows, links, and the streams that peers open.
+//! The library's interface to the mesh: rows, links, and incoming streams.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ impl LibraryLinks {
         Self { inbox, held: BTreeSet::new(), waiting: BTreeMap::new() }
     }
 
-    /// What live tracks say to the library.
+    /// The rate limit that live tracks impose on the library.
     pub(super) fn pace(&self) -> SharedPace {
         self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), Inbox::pace)
     }

@@ -19,7 +19,7 @@ use crate::{
     views::Event,
 };
 
-/// A link that breaks sooner than this was taken away by the peer.
+/// A link that breaks sooner than this counts as dropped by the peer.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
 /// A link in use.
@@ -32,7 +32,7 @@ pub(crate) struct LinkHandle {
     pub(super) dialled: Option<Multiaddr>,
     /// Whether the peer runs on this machine.
     pub(super) is_local: bool,
-    /// What came on data streams of the peer.
+    /// Signs of life from the peer's data streams.
     pub(super) activity: Arc<Activity>,
 }
 
@@ -58,12 +58,12 @@ pub(crate) struct Setup {
     outer: Option<Multiaddr>,
 }
 
-/// What a dial is for.
+/// The purpose of a dial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DialFor {
     Peer(PeerId),
     Bootstrap(usize),
-    /// A user of the node waits for it.
+    /// A join that a user of the node waits for.
     Join,
 }
 

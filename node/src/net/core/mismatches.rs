@@ -13,13 +13,13 @@ const REASONS_MAX: usize = 16;
 /// Characters of each.
 const REASON_CHARS_MAX: usize = 120;
 
-/// Peers whose lives are remembered.
+/// Maximum number of peers whose process instances are remembered.
 const PEERS_MAX: usize = 1_024;
 
-/// Links that a peer may take away at once before that tells something.
+/// After this many links in a row that a peer drops at once, assume that another node has this node's identity.
 const TAKEN_MIN: u32 = 3;
 
-/// How long it is told that a peer was met in two places.
+/// How long a duplicate identity stays reported.
 const TOLD_FOR: Duration = Duration::from_secs(600);
 
 /// See the module.
@@ -36,9 +36,9 @@ pub(super) struct Mismatches {
 struct Lives {
     now: u64,
     before: Option<u64>,
-    /// When a life came back that had been followed by another: nobody comes back from that.
+    /// The time at which a replaced instance greeted again, which shows two processes with one identity.
     twin: Option<Instant>,
-    /// Links in a row that the peer has taken away at once, without a word.
+    /// The number of consecutive links that the peer dropped at once, without a reason.
     taken: u32,
 }
 
@@ -51,7 +51,7 @@ impl Mismatches {
         }
     }
 
-    /// A peer greeted; `instance` tells its lives apart.
+    /// Records a greeting. `instance` identifies the peer's process.
     pub(super) fn greeted(&mut self, now: Instant, peer: PeerId, instance: u64) {
         if self.lives.len() >= PEERS_MAX && !self.lives.contains_key(&peer) {
             self.lives.pop_first();
@@ -66,8 +66,8 @@ impl Mismatches {
         }
     }
 
-    /// The link to a peer that runs on broke; `taken` says that this was at once, and without a word. Says whether somebody
-    /// else must have this node's key: the peer then keeps the link to that one, again and again.
+    /// Records that the link to a live peer broke; `taken` means at once and without a reason. Returns whether another
+    /// node must have this node's key, since the peer keeps preferring its link to that one.
     pub(super) fn link_ended(&mut self, peer: &PeerId, taken: bool) -> bool {
         let Some(lives) = self.lives.get_mut(peer) else {
             return false;
@@ -76,7 +76,7 @@ impl Mismatches {
         lives.taken >= TAKEN_MIN
     }
 
-    /// Another node has this node's key. Says whether that is news.
+    /// Records that another node has this node's key. Returns whether that is new.
     pub(super) fn doubled(&mut self, now: Instant) -> bool {
         let news = !self.is_doubled(now);
         self.doubled = Some(now);
@@ -93,7 +93,7 @@ impl Mismatches {
         self.refusals.iter().map(|(reason, times)| (reason.clone(), *times)).collect()
     }
 
-    /// Peers that were met in two places lately.
+    /// The peers recently seen as two processes at once.
     pub(super) fn twins(&self, now: Instant) -> impl Iterator<Item = PeerId> {
         let lately = move |at: Instant| now.saturating_duration_since(at) < TOLD_FOR;
         self.lives.iter().filter(move |(_, lives)| lives.twin.is_some_and(lately)).map(|(peer, _)| *peer)

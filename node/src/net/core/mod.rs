@@ -1,9 +1,7 @@
-//! The node's one task: it owns the [`Mesh`], feeds it what links, host and users say, and carries
-//! out what it wants.
+//! The core task. It owns the [`Mesh`], feeds it the inputs of links, host and users, and carries out its outputs.
 //!
-//! It never waits for a peer: control messages go into bounded queues, objects pass by it
-//! altogether (see [`super::data`]). When a queue is full, gossip is dropped (anti-entropy heals
-//! it); for anything else the link is closed.
+//! It never waits for a peer: control messages go into bounded queues, and objects bypass it (see [`super::data`]).
+//! When a queue is full, gossip is dropped, since anti-entropy repairs it; any other message closes the link.
 
 mod addresses;
 mod book;
@@ -80,12 +78,12 @@ use tracks::{LocalTrack, Publication, Retained};
 use unreached::Unreached;
 use user_events::UserEvents;
 
-/// What a user of the node asks for.
+/// A request from a user of the node.
 #[derive(Debug)]
 pub(crate) enum Request {
     Publish(TrackName, Terms, oneshot::Sender<Result<Publisher, NodeError>>),
-    /// Whether a track may be published now: its former publication here has reached those that wait for it, and no peer that
-    /// may publish it has yet to answer.
+    /// Asks whether a track may be published now: its previous publication here has reached its subscribers, and no
+    /// rival publisher's answer is pending.
     IsThrough(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
     Status(oneshot::Sender<Status>),
@@ -99,28 +97,28 @@ pub(crate) enum Request {
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
     Offload(TrackName, oneshot::Sender<Result<OffloadView, NodeError>>),
     Repairs(oneshot::Sender<Repairs>),
-    /// Asks a peer, and, if true, has it dial back.
+    /// Pings a peer and, if the flag is set, has it dial back.
     Ping(String, bool, Reply),
     Facts(oneshot::Sender<Facts>),
     Why(String, oneshot::Sender<Result<Why, NodeError>>),
     PeerDetail(String, oneshot::Sender<Result<PeerDetail, NodeError>>),
     /// For the metrics.
     Figures(oneshot::Sender<Figures>),
-    /// What changes the node while it runs.
+    /// A change to the running node.
     Control(ControlRequest),
     /// The session that carries streams to a peer.
     Session(PeerId, SessionReply),
     Shutdown(oneshot::Sender<()>),
 }
 
-/// What the node's other tasks tell.
+/// A report from one of the node's other tasks.
 #[derive(Debug)]
 pub(crate) enum FromTask {
     /// A connection was greeted.
     Greeted(Box<Setup>),
     /// A greeting failed.
     NotGreeted { dial: Option<u64>, reason: String },
-    /// A child said what it wants.
+    /// A child has sent its opening.
     ChildOpening { peer: PeerId, stream: Stream, opening: Opening },
     /// A feed has ended.
     FeedEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
@@ -130,7 +128,7 @@ pub(crate) enum FromTask {
     PullOpened { track: TrackName, peer: PeerId, ticket: u64, begin: Begin },
     /// A pull has ended.
     PullEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
-    /// A parent passes on what the origin has not signed.
+    /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
     /// This node opened a session for streams, or could not.
     SessionOpened { peer: PeerId, id: SessionId, stream: Result<Stream, String> },
@@ -150,7 +148,7 @@ pub(crate) enum FromTask {
     HandedOver,
 }
 
-/// What a core starts with.
+/// The components that the core task starts with.
 pub(crate) struct Parts {
     pub(crate) mesh: Mesh,
     pub(crate) host: Host,
@@ -160,7 +158,7 @@ pub(crate) struct Parts {
     pub(crate) started: Instant,
     pub(crate) data_dir: Option<DataDir>,
     pub(crate) bootstraps: watch::Sender<Vec<Multiaddr>>,
-    /// So many of them were named by the user; the others are known from an invitation.
+    /// The number of bootstrap addresses that the user gave. The others come from an invitation.
     pub(crate) bootstraps_named: usize,
     /// The addresses that the user has told this node to advertise.
     pub(crate) advertise: Vec<Multiaddr>,
@@ -177,23 +175,23 @@ pub(crate) struct Parts {
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
 
-/// Messages from links that wait to be handled; beyond it their readers wait, and so do the peers.
+/// The capacity of the queue of messages from links. When it is full, the readers and so the peers wait.
 const INBOX_MESSAGES: usize = 1024;
-/// Messages handled before timers and everybody else are looked at, and how long that may take.
+/// The most messages, and the longest time, before timers and other inputs get a turn.
 const BURST: usize = 256;
 /// See [`BURST`].
 const BURST_TIME: Duration = Duration::from_millis(5);
 /// Requests answered in one turn of the loop.
 const REQUESTS_MAX: usize = 16;
-/// How often tracks are looked after while anything happens on one of them, and while nothing does: an idle
-/// node is woken by little else.
+/// The interval between track ticks while any track is active, and while all are idle. An idle node wakes for little
+/// else.
 const TRACK_TICK: Duration = Duration::from_millis(50);
 /// See [`TRACK_TICK`].
 const QUIET_TICK: Duration = Duration::from_millis(200);
 /// How long after [`Mesh`] says it has left the links may take to write what is queued.
 const GOODBYE: Duration = Duration::from_millis(300);
 
-/// The node's one task.
+/// The state of the core task.
 pub(crate) struct Core {
     mesh: Mesh,
     host: Host,
@@ -206,28 +204,28 @@ pub(crate) struct Core {
     keys: Arc<dyn Keys>,
     started: Instant,
     meters: Arc<Meters>,
-    /// When the turn of the loop began that is under way.
+    /// The start time of the current turn of the loop.
     woke: Instant,
     links: BTreeMap<PeerId, LinkHandle>,
-    /// What each dial under way is for, by its number.
+    /// The purpose of each pending dial, by its number.
     dials: BTreeMap<u64, links::DialFor>,
     next_dial: u64,
-    /// Who waits for a dial, by its number.
+    /// The users waiting for a join, by dial number.
     joining: BTreeMap<u64, oneshot::Sender<Result<PeerId, NodeError>>>,
     own_addresses: OwnAddresses,
     tracks: BTreeMap<TrackName, LocalTrack>,
-    /// What each of their rings may keep.
+    /// The memory that each track's ring may use.
     shares: Shares,
     next_tick: Option<Instant>,
     traffic_sampled: Instant,
     spares: Spares,
-    /// One clone lives with each stream of a child on which nothing was said yet.
+    /// A counter of children's streams that await their opening: each holds one clone.
     unopened: Arc<()>,
     sessions: Sessions,
     library: LibraryLinks,
     events: Arc<EventLog>,
     repairs: RepairLog,
-    /// For how long nothing had come over links that are being closed.
+    /// How long each closing link had been silent.
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
     /// Views that wait for a census.
@@ -505,7 +503,7 @@ impl Core {
         }
     }
 
-    /// Carries out everything that the mesh wants.
+    /// Carries out all pending outputs of the mesh.
     fn carry_out(&mut self) {
         self.obey();
         while self.take_statements() {

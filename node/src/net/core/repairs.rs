@@ -16,7 +16,7 @@ impl Core {
         self.repairs.view(self.started_unix_ms(), |peer| inspect::name(&self.mesh, peer))
     }
 
-    /// What this machine's clock showed when the node started.
+    /// The node's start time as Unix time, in milliseconds.
     fn started_unix_ms(&self) -> u64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(now.saturating_sub(self.started.elapsed()).as_millis()).unwrap_or(u64::MAX)
@@ -40,7 +40,7 @@ impl Core {
         self.repairs.attached(Instant::now(), track, found);
     }
 
-    /// For how long nothing has come from a peer, if it is linked or was until a moment ago.
+    /// How long `peer` has been silent, if it is linked or was until a moment ago.
     fn silence(&self, peer: &PeerId) -> Option<Duration> {
         let link = || Some((self.mesh.links().link(peer)?.heard(), self.links.get(peer)?.activity.last()));
         let open = link().map(|(control, data)| control.max(data).elapsed());

@@ -1,8 +1,8 @@
-//! Data streams opened in advance to the backups of parents.
+//! Spare data streams, opened in advance to backup parents.
 //!
-//! To open a stream costs a dial, a handshake and two negotiations when there is no connection yet: 10 to
-//! 50 ms on a busy machine, in the moment when a parent is lost. So a node keeps a stream open to each of
-//! its backups on which nothing was said yet; the first thing said is the opening, as on any data stream.
+//! Without a connection, opening a stream costs a dial, a handshake and two negotiations: 10 to 50 ms on a busy
+//! machine, just when a parent is lost. So a node keeps an unused stream open to each backup, and sends the opening
+//! when it needs the stream.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,20 +17,20 @@ use crate::net::host::Stream;
 
 /// Most streams kept, over all tracks: each is a connection of its own, about 100 KiB at either end.
 const SPARES_MAX: usize = 8;
-/// How often they are looked after.
+/// The interval between checks of the spare streams.
 const SPARES_TICK: Duration = Duration::from_millis(500);
-/// How long a peer is left alone that closed one, or to which none could be opened.
+/// The pause before retrying a peer that closed or refused a spare stream.
 const SPARES_PAUSE: Duration = Duration::from_secs(30);
-/// Streams of children on which nothing was said yet that may stay so; others have 5 s. A node near the
-/// origin is the backup of many.
+/// Maximum number of children's spare streams kept open; further ones time out after 5 s. A node near the origin is the
+/// backup of many.
 pub(super) const SPARES_SERVED_MAX: usize = 64;
 
-/// The streams that nothing was said on yet.
+/// The spare streams.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
-    /// `None`: being opened.
+    /// The spare stream to each peer. `None` while it is being opened.
     streams: BTreeMap<PeerId, Option<Stream>>,
-    /// Whom not to try again before when.
+    /// The earliest retry time for each peer that failed.
     paused: BTreeMap<PeerId, Instant>,
     due: Option<Instant>,
 }
@@ -53,7 +53,7 @@ impl Spares {
         }
     }
 
-    /// Keeps those that are wanted and still open. Returns to whom others are to be opened.
+    /// Drops the streams that are closed or no longer `wanted`. Returns the peers that need a new one.
     fn renew(&mut self, now: Instant, wanted: &BTreeSet<PeerId>) -> Vec<PeerId> {
         self.paused.retain(|_, until| *until > now);
         self.streams.retain(|peer, stream| {
@@ -70,7 +70,7 @@ impl Spares {
     }
 }
 
-/// A peer says nothing on a stream before the opening, so that whatever can be read is its end.
+/// Whether a spare stream is still open. The peer sends nothing before the opening, so a readable stream has ended.
 fn is_open(stream: &mut Stream) -> bool {
     stream.read(&mut [0]).now_or_never().is_none()
 }

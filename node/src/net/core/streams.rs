@@ -27,7 +27,7 @@ use crate::{
 /// Answers a request for a session.
 pub(crate) type SessionReply = oneshot::Sender<Result<Arc<Session>, OpenError>>;
 
-/// How often it is seen which links are needed.
+/// The interval between checks of which links the sessions need.
 const TICK: Duration = Duration::from_secs(5);
 
 /// The sessions of the node.
@@ -35,7 +35,7 @@ const TICK: Duration = Duration::from_secs(5);
 pub(super) struct Sessions {
     peers: BTreeMap<PeerId, PeerStreams>,
     incoming: Arc<Incoming>,
-    /// Of sessions that this node opened.
+    /// The number of the next session that this node opens.
     next_number: u64,
     pub(super) next_tick: Option<Instant>,
 }
@@ -56,7 +56,7 @@ struct PeerStreams {
     live: Option<Live>,
     opening: Option<AbortHandle>,
     waiting: Vec<SessionReply>,
-    /// It came before its peer's link was up.
+    /// A session that arrived before the link to its peer was up.
     parked: Option<(SessionId, Stream)>,
     /// The latest session that the peer opened.
     last: SessionId,
@@ -254,7 +254,7 @@ impl Core {
         self.sessions.peers.get(peer).is_some_and(PeerStreams::is_needed)
     }
 
-    /// Sees which links are needed.
+    /// Releases the links that sessions no longer need.
     pub(super) fn tend_sessions(&mut self, now: Instant) {
         for streams in self.sessions.peers.values_mut() {
             streams.waiting.retain(|reply| !reply.is_closed());

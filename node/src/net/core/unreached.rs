@@ -1,6 +1,5 @@
-//! Peers that are there and cannot be reached from here: they are heard by multicast, or others have links to them, and yet
-//! no connection comes about. What keeps two such machines apart is between them: a firewall, or a wireless network that
-//! keeps its clients from each other.
+//! Live peers that cannot be reached from here. They are heard by multicast or linked to others, yet every dial fails.
+//! The cause lies between the two machines: a firewall, or client isolation in a wireless network.
 
 use std::{
     collections::BTreeMap,
@@ -9,29 +8,29 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-/// Peers that are remembered.
+/// Maximum number of peers tracked.
 const PEERS_MAX: usize = 256;
-/// Dials that have to fail before anything is said: one may have come too soon.
+/// The failed dials needed for a report, since a single one may have come too early.
 const DIALS: u32 = 2;
 /// A failure older than this says nothing about now.
 const FRESH: Duration = Duration::from_secs(120);
-/// A member may still count as alive for so long after it has died.
+/// A dead member may still count as alive for this long.
 const DOUBT: Duration = Duration::from_secs(30);
-/// Between two warnings about one peer.
+/// The minimum interval between two warnings about one peer.
 const WARN_PAUSE: Duration = Duration::from_secs(3600);
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Unreached(BTreeMap<PeerId, Failing>);
 
-/// Dials that failed, one after another.
+/// A series of failed dials to one peer.
 #[derive(Debug, Clone)]
 pub(super) struct Failing {
-    /// Where it was dialled.
+    /// The addresses that were dialled.
     pub(super) addresses: Vec<String>,
-    /// What the last dial came to.
+    /// The error of the last dial.
     pub(super) reason: String,
-    /// When the first one failed.
+    /// The time of the first failure.
     pub(super) since: Instant,
     dials: u32,
     last: Instant,
@@ -64,24 +63,24 @@ impl Unreached {
         *failing = Failing { addresses, reason, dials: failing.dials + 1, last: now, ..failing.clone() };
     }
 
-    /// It said by multicast that it is there.
+    /// Records that `peer` was heard by multicast.
     pub(super) fn heard(&mut self, peer: &PeerId, at: Instant) {
         if let Some(failing) = self.0.get_mut(peer) {
             failing.heard = Some(at);
         }
     }
 
-    /// There is a link, or somebody else answered.
+    /// Forgets the failures, because there is a link or a different node answered.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         self.0.remove(peer);
     }
 
-    /// What came of dialling a peer.
+    /// The failed dials to `peer`, if any.
     pub(super) fn get(&self, peer: &PeerId) -> Option<&Failing> {
         self.0.get(peer)
     }
 
-    /// Those that are there all the same; `is_live` says that others see it so.
+    /// The peers that are alive despite the failed dials. `is_live` gives the view of other nodes.
     pub(super) fn peers(
         &self,
         now: Instant,
@@ -90,7 +89,7 @@ impl Unreached {
         self.0.iter().filter(move |(peer, failing)| failing.is_there(now, is_live(peer))).map(|(peer, at)| (*peer, at))
     }
 
-    /// Whether this peer is one of them, and it is time to say so.
+    /// Whether `peer` is alive but unreachable, and a warning is due.
     pub(super) fn is_due(&mut self, now: Instant, peer: &PeerId, is_live: bool) -> Option<&Failing> {
         let failing = self.0.get_mut(peer).filter(|failing| failing.is_there(now, is_live))?;
         if failing.warned.is_some_and(|at| now.saturating_duration_since(at) < WARN_PAUSE) {

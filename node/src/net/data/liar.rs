@@ -11,7 +11,7 @@ use crate::net::line::Line;
 use crate::relay::{Frame, frame::HEADER_BYTES};
 use crate::{From, Integrity, Item, Mode, Node, PublishOptions, SubscribeOptions, Subscriber, views::Event};
 
-/// What a node sends in place of a frame.
+/// The frame that the lying node sends instead of `frame`.
 pub(crate) fn change(line: &Line, frame: Frame) -> Frame {
     match frame {
         Frame::Chunk(mut chunk) if line.lies.load(Ordering::Relaxed) && chunk.wire.len() > HEADER_BYTES => {
@@ -45,7 +45,7 @@ async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     timeout(DEADLINE, polling).await.unwrap_or_else(|_| panic!("{what}"))
 }
 
-/// Reads all there is, and checks that it is what was published.
+/// Reads a track to its end, and checks it against the published objects.
 async fn read_all(mut subscriber: Subscriber) -> u64 {
     let mut expected = 0;
     loop {

@@ -54,7 +54,7 @@ pub(crate) enum DataError {
 }
 
 impl DataError {
-    /// Whether only a parent that lies makes this happen.
+    /// Whether this error can only come from a dishonest parent.
     pub(crate) const fn is_lie(&self) -> bool {
         match self {
             Self::Pull(error) => error.is_lie(),
@@ -101,8 +101,8 @@ pub(crate) async fn write_opening(stream: &mut (impl AsyncWrite + Unpin), openin
     Ok(stream.flush().await?)
 }
 
-/// Reads what a child says first. A patient reader waits for the first byte as long as the stream is there:
-/// a child may open it long before it has anything to say.
+/// Reads a child's opening. A `patient` reader has no timeout for the first byte, since a child may open a spare stream
+/// long before using it.
 pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient: bool) -> Result<Opening, DataError> {
     let mut length = [0; 2];
     if patient {
@@ -121,7 +121,7 @@ pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient:
     timeout(OPENING_TIMEOUT, read).await.map_err(|_| DataError::TimedOut)?
 }
 
-/// How long a parent may take to hear that nothing is owed any more.
+/// The time allowed for sending the farewell that releases a claim at the parent.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

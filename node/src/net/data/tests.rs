@@ -110,7 +110,7 @@ async fn a_child_that_is_gone_keeps_its_claim_and_one_that_leaves_does_not() {
     assert_eq!((acked, waited), (4, false));
 }
 
-/// A stream that its remote has dropped after it had said something. That is met before what was said is read.
+/// A stream that the remote dropped after writing. Writes to it fail before its data is read.
 struct Dropped {
     said: futures::io::Cursor<Vec<u8>>,
     met: bool,

@@ -18,7 +18,7 @@ use crate::{
     relay::Mode,
 };
 
-/// Pause before the second look at a publication that goes on. Each further pause is twice as long.
+/// The pause before the second round for a running publication. It doubles after each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Receivers that prefer a rival's publication are waited for no longer than this.
 pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
@@ -42,12 +42,12 @@ pub(crate) struct Watch {
 pub(crate) struct Round {
     /// At most [`SUBJECTS_MAX`].
     pub(crate) watches: Vec<Arc<Watch>>,
-    /// Whether to go by the table alone in a crowd, where an inquiry costs more than this one is worth.
+    /// Whether to rely on the peer table alone in a crowd, where an inquiry would cost too much.
     pub(crate) spares_crowd: bool,
     pub(crate) reply: oneshot::Sender<Option<Duration>>,
 }
 
-/// How long to wait, and for what.
+/// The goal and the timeouts of a wait.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wait {
     pub(crate) goal: Goal,
@@ -70,7 +70,7 @@ impl Watch {
         lock(&self.tally)
     }
 
-    /// The question for the next round. Also tells the list what the ring knows.
+    /// The question for the next round. Also updates the list with the ring's bounds.
     pub(crate) fn subject(&self, now: Instant) -> Subject {
         let (track, follows_up) = (self.track.clone(), self.follows_up);
         let Some(line) = &self.line else {
@@ -106,7 +106,7 @@ impl Canvasser {
         answer.await.map_err(|_| NodeError::Shutdown)
     }
 
-    /// Notes the receivers of a publication while it goes on, so that those that are gone at its end can be named.
+    /// Records the receivers of a running publication, so that any that are gone at its end can be named.
     pub(crate) async fn observe(self, watch: Arc<Watch>) {
         let mut pause = FIRST_PAUSE;
         while self.round(std::slice::from_ref(&watch), pause == FIRST_PAUSE).await.is_ok() {
@@ -115,7 +115,7 @@ impl Canvasser {
         }
     }
 
-    /// Asks until the wait is over for each publication. The lists then say how far the receivers have come.
+    /// Repeats inquiries until the wait is over for each publication. The lists then hold the receivers' progress.
     pub(crate) async fn wait(&self, mut watches: Vec<Arc<Watch>>, wait: Wait) -> Result<(), NodeError> {
         let (begun, mut pause) = (Instant::now(), Duration::ZERO);
         loop {

@@ -22,7 +22,7 @@ use crate::{
 
 /// Most records of readings that are over, of about 100 bytes each. The oldest gives way.
 const RECORDS_MAX: usize = 4_096;
-/// How long a node that is stopped waits for an origin to ask for a receipt, and then for the answer to be on its way.
+/// How long a stopping node waits for an origin to ask for its receipt, and then for the answer to be sent.
 const ASKED_WITHIN: Duration = Duration::from_secs(3);
 const ANSWERED_WITHIN: Duration = Duration::from_millis(400);
 
@@ -59,7 +59,7 @@ struct Counts {
     next: AtomicU64,
 }
 
-/// A reading that is over.
+/// The record of a finished reading.
 #[derive(Debug)]
 struct Record {
     account: u64,
@@ -68,7 +68,7 @@ struct Record {
     joined: Instant,
     closed: Instant,
     consumed: Option<u64>,
-    /// Until then the node should stay, so that the origin gets this record.
+    /// The time until which the node should stay up, so that the origin can collect this record.
     wanted_until: Instant,
 }
 
@@ -196,7 +196,8 @@ impl Account {
         self.pass(id, id.saturating_add(1));
     }
 
-    /// The subscriber hears of the objects `from..to`. Those before them of which it has not heard were skipped.
+    /// Records that the subscriber was told of the objects `from..to`. Earlier ones that it was not told of count as
+    /// skipped.
     pub(crate) fn pass(&mut self, from: u64, to: u64) {
         let next = self.counts.next.load(Relaxed);
         self.skipped = self.skipped.saturating_add(from.saturating_sub(next));

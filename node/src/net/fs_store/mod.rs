@@ -1,7 +1,7 @@
 //! The [`Store`](crate::library::store::Store) on a real disk.
 //!
-//! Each path is walked part by part from the open root, and no part may be a symbolic link, so that
-//! whoever can write into the library cannot lead an operation out of it.
+//! Each path is resolved component by component from the open root, and symbolic links are refused. So someone who can
+//! write into the library cannot redirect an operation out of it.
 
 #[cfg(unix)]
 mod unix;

@@ -96,7 +96,7 @@ fn links_within_a_package_are_taken_for_what_they_lead_to() {
     }
 }
 
-/// The first release accepted them in packages, which have ids and are installed somewhere.
+/// Version 0.1.0 accepted such names, so existing packages with them must keep their ids.
 #[test]
 fn names_that_only_windows_cannot_hold_stay_part_of_a_package() {
     let dir = tempfile::tempdir().expect("temporary directory");

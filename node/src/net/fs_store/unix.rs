@@ -1,4 +1,4 @@
-//! With `openat` and its like, which take a name in an open folder.
+//! The store for Unix, built on `openat` and related calls.
 
 use std::{
     fs::File,
@@ -25,12 +25,12 @@ pub struct FsStore {
     root: OwnedFd,
     path: PathBuf,
     read_only: Option<String>,
-    /// The file that keeps others out.
+    /// The lock file.
     lock: OnceLock<OwnedFd>,
     has_lasting_inodes: bool,
 }
 
-/// An open file of it.
+/// An open file of the store.
 #[derive(Debug)]
 pub struct FsFile {
     file: File,
@@ -57,13 +57,13 @@ impl FsStore {
         Ok(Self { root, path: path.to_owned(), read_only, lock: OnceLock::new(), has_lasting_inodes })
     }
 
-    /// Where it is.
+    /// The store's root folder.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether its path leads to another folder by now: a disk was mounted there, or taken away.
+    /// Whether the root's path now leads to a different folder, because a disk was mounted or removed.
     #[must_use]
     pub fn is_replaced(&self) -> bool {
         let (Ok(own), Ok(there)) = (fs::fstat(&self.root), fs::stat(&self.path)) else { return false };
@@ -79,7 +79,7 @@ impl FsStore {
         Ok(dir)
     }
 
-    /// Opens the folder that a path is in; with the last part of the path.
+    /// Opens the parent folder of `path`, and returns it with the last component.
     fn place<'a>(&self, path: &'a str) -> Result<(OwnedFd, &'a str), StoreError> {
         let parts = parts(path)?;
         let (name, above) = parts.split_last().ok_or_else(|| StoreError::BadPath(path.to_owned()))?;
@@ -96,8 +96,7 @@ fn failed(path: &str) -> impl FnOnce(Errno) -> StoreError {
     }
 }
 
-/// Whether a file keeps its number for as long as it is there. File systems that are made for Windows or run as
-/// programs make numbers up, and others when they are asked again.
+/// Whether inode numbers are stable. Windows file systems and FUSE may invent different ones at each lookup.
 #[cfg(target_os = "linux")]
 fn has_lasting_inodes(root: &OwnedFd) -> bool {
     const FAT: u32 = 0x4d44;
@@ -119,7 +118,7 @@ const fn is_unsupported(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::NOTTY)
 }
 
-/// Whether a file system cannot write down a name that was to be made. The folder is there: it is open.
+/// Whether `error`, from creating an entry in an open folder, means that the file system rejects the name.
 const fn is_refused_name(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::ILSEQ | Errno::NOENT)
 }

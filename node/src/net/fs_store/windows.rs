@@ -1,7 +1,7 @@
-//! With paths, as Windows has no calls that take a name in an open folder.
+//! The store for Windows, built on paths since there is no `openat`.
 //!
-//! Each folder on the way is held open meanwhile, and in a way that keeps others from renaming or removing it: so what
-//! was no link when it was looked at is none when the path is used.
+//! Each folder on a path is held open so that others cannot rename or remove it. So a folder that was checked cannot
+//! become a link before the path is used.
 
 use std::{
     fs::{self, File, Metadata as FileMetadata, OpenOptions},
@@ -20,7 +20,7 @@ use crate::{
     platform::files::patiently,
 };
 
-/// A folder on a disk. It cannot be moved or removed while this is there.
+/// A folder on a disk, which cannot be moved or removed while the store is open.
 #[derive(Debug)]
 pub struct FsStore {
     /// Absolute and verbatim, so that it may be longer than 260 characters and no part is a device.
@@ -28,21 +28,21 @@ pub struct FsStore {
     path: PathBuf,
     held: File,
     read_only: Option<String>,
-    /// The file that keeps others out.
+    /// The lock file.
     lock: OnceLock<File>,
 }
 
-/// An open file of it.
+/// An open file of the store.
 #[derive(Debug)]
 pub struct FsFile {
     file: File,
     path: String,
-    /// Where it is, for those who can only read it and want it durable.
+    /// The file's path, needed to sync a file that was opened read-only.
     at: PathBuf,
     can_write: bool,
 }
 
-/// A path that can be used as long as this is there.
+/// A path whose parent folders are held open.
 struct Place {
     at: PathBuf,
     _above: Vec<File>,
@@ -51,16 +51,15 @@ struct Place {
 const SHARE_READ: u32 = 1;
 const SHARE_WRITE: u32 = 2;
 const SHARE_DELETE: u32 = 4;
-/// Folders cannot be opened without.
+/// The flag that is required to open a folder.
 const BACKUP_SEMANTICS: u32 = 0x0200_0000;
 /// Opens a link itself.
 const OPEN_REPARSE_POINT: u32 = 0x0020_0000;
-/// Of files that are more than they seem: links, but also those that are compressed or elsewhere.
+/// The attribute of links, and also of some compressed or offloaded files.
 const REPARSE_POINT: u32 = 0x400;
 /// 1970, in units of 100 ns since 1601.
 const EPOCH: i128 = 116_444_736_000_000_000;
-/// What the system says of a folder that it does not make durable: no such function, access denied, bad handle, bad
-/// argument.
+/// The errors for a folder that cannot be synced: invalid function, access denied, invalid handle, invalid parameter.
 const UNSUPPORTED: [i32; 4] = [1, 5, 6, 87];
 
 impl FsStore {
@@ -75,13 +74,13 @@ impl FsStore {
         Ok(Self { root, path: path.to_owned(), held, read_only, lock: OnceLock::new() })
     }
 
-    /// Where it is.
+    /// The store's root folder.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether its path leads to another folder by now: a disk was taken away, and there is another in its place.
+    /// Whether the root's path now leads to a different folder, because the disk was swapped.
     #[must_use]
     pub fn is_replaced(&self) -> bool {
         self.held.metadata().is_err() && self.root.is_dir()
@@ -101,7 +100,7 @@ impl FsStore {
         Ok(Place { at, _above: above })
     }
 
-    /// A name in a folder that is there.
+    /// Resolves `path`, whose parent folder must exist.
     fn place(&self, path: &str) -> Result<Place, StoreError> {
         let parts = parts(path)?;
         let (name, above) = parts.split_last().ok_or_else(|| StoreError::BadPath(path.to_owned()))?;
@@ -118,7 +117,7 @@ fn open_dir(at: &Path, write: bool) -> io::Result<File> {
     patiently_shared(|| options.custom_flags(BACKUP_SEMANTICS | OPEN_REPARSE_POINT).open(at))
 }
 
-/// Waits while others rename or remove what is opened, but not where access is denied for good.
+/// Retries `open` while another process renames or removes the file, but not if access is denied for good.
 fn patiently_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     const ACCESS_DENIED: i32 = 5;
     let opened = patiently(|| match open() {
@@ -128,7 +127,8 @@ fn patiently_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T>
     opened.flatten()
 }
 
-/// A part that names what it seems to name: `a:b` is a stream of `a`, `a.` is `a`, `BANYAN~1` may be `.banyan`.
+/// Rejects components that Windows would reinterpret: `a:b` is a stream of `a`, `a.` is `a`, `BANYAN~1` may be
+/// `.banyan`.
 fn checked<'a>(path: &str, part: &'a str) -> Result<&'a str, StoreError> {
     match PackagePath::new(part) {
         Ok(name) if !name.is_foreign_to_windows() => Ok(part),
@@ -230,7 +230,7 @@ impl Store for FsStore {
         file.file.set_len(len).map_err(failed(&file.path))
     }
 
-    /// There are no modes.
+    /// Does nothing: Windows has no execute bit.
     fn set_executable(&self, _: &FsFile, _executable: bool) -> Result<(), StoreError> {
         Ok(())
     }
@@ -309,8 +309,8 @@ impl Store for FsStore {
         patiently_shared(|| fs::create_dir(&place.at)).map_err(failed(path))
     }
 
-    /// As far as the system does it: NTFS writes names into its journal in their order, so that none is lost before one that
-    /// was made later.
+    /// Syncs a folder if the system supports it. NTFS journals names in order, so an earlier name is never lost while a
+    /// later one survives.
     fn sync_dir(&self, path: &str) -> Result<(), StoreError> {
         let place = self.dir(path, &parts(path)?)?;
         match open_dir(&place.at, true).and_then(|dir| dir.sync_all()) {

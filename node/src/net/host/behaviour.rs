@@ -1,4 +1,4 @@
-//! What runs on the swarm: our streams, connection limits, identify, Kademlia, mDNS.
+//! The swarm's behaviours: Banyan's streams, connection limits, identify, Kademlia, mDNS.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -36,7 +36,7 @@ pub(super) struct Behaviour {
     pub(super) kad: kad::Behaviour<kad::store::MemoryStore>,
 }
 
-/// How often a connected peer is asked anew who it is.
+/// The interval between identify requests to a connected peer.
 const IDENTIFY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Dials that wait for their connection, Kademlia's included.
 const PENDING_OUTGOING_MAX: u32 = 128;
@@ -68,7 +68,7 @@ impl Behaviour {
     }
 }
 
-/// What nodes of this mesh say of themselves to identify.
+/// The protocol version that nodes of this mesh report to identify.
 pub(super) fn identify_version(config: &HostConfig) -> String {
     format!("/banyan/{}/1", config.mesh)
 }
@@ -114,7 +114,7 @@ impl Streams {
         self.queue.push_back(ToSwarm::NotifyHandler { peer_id: peer, handler, event: reply });
     }
 
-    /// `here` is this end's address, if it is known.
+    /// Creates a connection's handler. `here` is the local address, if known.
     fn handler(&self, role: Role, here: Option<&Multiaddr>, remote: &Multiaddr) -> Handler {
         let same_machine = ip_of(remote).is_some_and(|remote| {
             remote.is_loopback() || self.own.contains(&remote) || here.and_then(ip_of) == Some(remote)

@@ -1,9 +1,9 @@
-//! The certificate by which a peer shows its id.
+//! Verifying the certificate that proves a peer's id.
 //!
-//! `libp2p-tls` refuses those that are not valid yet, which in 1970 are all: they begin in 1975. A board without a battery
-//! has that date until it finds a time server, and on an isolated network for good. The dates say nothing about a peer, as
-//! each node makes its certificate anew at every start; so while the clock cannot be right they are not looked at. All else
-//! is verified as the specification asks, of certificates as `libp2p-tls` makes them.
+//! `libp2p-tls` refuses certificates that are not valid yet, and its own begin in 1975. A board without a battery
+//! believes it is 1970 until it finds a time server, and on an isolated network for good. Each node makes a new
+//! certificate at every start, so the dates mean nothing, and they are ignored while the clock is clearly wrong.
+//! Everything else is verified as the specification requires.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,11 +12,11 @@ use libp2p_tls::certificate::{self, P2pCertificate};
 use rustls::{SignatureScheme, crypto::ring, pki_types::CertificateDer};
 use x509_parser::{certificate::X509Certificate, oid_registry::Oid, prelude::FromDer};
 
-/// What the peer's key signs before the key of the certificate.
+/// The prefix that the peer signs together with the certificate's key.
 const SIGNED: &[u8] = b"libp2p-tls-handshake:";
 /// The extension that holds the peer's key and signature.
 const EXTENSION: [u64; 9] = [1, 3, 6, 1, 4, 1, 53594, 1, 1];
-/// Before this time since 1970 no clock is right, and no certificate valid.
+/// The start of the certificates' validity, as Unix time. A clock that shows an earlier time is wrong.
 const DATES_BEGIN: Duration = Duration::from_secs(6 * 365 * 24 * 3600);
 
 /// The algorithm of the signature, in DER.
@@ -46,7 +46,7 @@ impl<'a> Certificate<'a> {
         if now >= UNIX_EPOCH + DATES_BEGIN { Ok(Self::Dated(certificate::parse(der)?)) } else { undated(der) }
     }
 
-    /// Who shows it.
+    /// The peer that the certificate belongs to.
     pub(super) fn peer(&self) -> PeerId {
         match self {
             Self::Dated(certificate) => certificate.peer_id(),
@@ -101,7 +101,7 @@ fn undated<'a>(der: &CertificateDer<'_>) -> Result<Certificate<'a>, Refused> {
     Ok(Certificate::Undated { key, peer: host_key.to_peer_id() })
 }
 
-/// The content of a DER field of this type, and what follows it.
+/// The content of a DER field with type `tag`, and the bytes after it.
 fn field(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
     let (&[found, length], rest) = der.split_first_chunk()?;
     let (length, rest) = match length {

@@ -1,8 +1,8 @@
-//! Which connection carries the data streams to each peer.
+//! Choosing the connection that carries the data streams to each peer.
 //!
-//! Bulk shares no connection with control: on a full 100 Mbit link that would cost the heartbeats
-//! 100 ms instead of 5. So data streams go over a connection of their own, dialled at the first one. When that
-//! cannot be had (no address, refused, or not within [`FALLBACK_AFTER`]), the link's connection serves.
+//! Data does not share a connection with control messages: on a full 100 Mbit link, heartbeats would take 100 ms
+//! instead of 5. So the first data stream dials a separate connection. If that fails, or takes longer than
+//! [`FALLBACK_AFTER`], the link's connection is used.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use libp2p::swarm::ConnectionId;
 
 use super::{DialFailure, OpenError, handler::Reply};
 
-/// A data connection that is not there by then is no longer waited for if there is a link.
+/// After this time, streams stop waiting for the data connection and use the link's, if there is one.
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 /// After a failed dial the link's connection is used at once, for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ const YOUNG: Duration = Duration::from_secs(5);
 /// Most streams that wait for the data connection of one peer.
 const WAITING_MAX: usize = super::DATA_STREAMS;
 
-/// What to do for a request.
+/// The action to take for a request.
 #[derive(Debug)]
 pub(super) enum Decision {
     /// Open the stream on this connection.
@@ -37,7 +37,7 @@ pub(super) enum Decision {
 /// The data connections, by peer.
 #[derive(Debug, Default)]
 pub(super) struct DataConnections {
-    /// At most one entry a peer that was dialled: bounded by the dials and connections, and by [`RETRY_AFTER`].
+    /// The state of each dialled peer. Bounded by the dials and connections, and by [`RETRY_AFTER`].
     peers: BTreeMap<PeerId, State>,
 }
 
@@ -91,7 +91,7 @@ impl DataConnections {
         Decision::Dial
     }
 
-    /// The data connection is there: the streams to open on it.
+    /// Records a new data connection. Returns the streams to open on it.
     pub(super) fn connected(&mut self, now: Instant, peer: PeerId, connection: ConnectionId) -> Vec<Reply> {
         match self.peers.insert(peer, State::Open { connection, since: now }) {
             Some(State::Dialing { waiting, .. }) => waiting,
@@ -99,7 +99,7 @@ impl DataConnections {
         }
     }
 
-    /// The dial failed: the streams to open on the link; without a link they are answered.
+    /// Records a failed dial. Returns the streams to open on the link; without a link they get an error.
     pub(super) fn failed(
         &mut self,
         now: Instant,
@@ -121,7 +121,7 @@ impl DataConnections {
         Vec::new()
     }
 
-    /// A connection closed. If that of the peer's data did at once, it counts as a failed dial.
+    /// Records a closed connection. A data connection that closes at once counts as a failed dial.
     pub(super) fn closed(&mut self, now: Instant, peer: PeerId, connection: ConnectionId) {
         let Some(State::Open { connection: open, since }) = self.peers.get(&peer) else { return };
         if *open != connection {
@@ -134,7 +134,7 @@ impl DataConnections {
         }
     }
 
-    /// What is open to this peer takes no more streams.
+    /// Stops using the current data connection to `peer` for new streams.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         if matches!(self.peers.get(peer), Some(State::Open { .. })) {
             self.peers.remove(peer);
@@ -150,8 +150,7 @@ impl DataConnections {
         waiting.min()
     }
 
-    /// Streams that have waited long enough and whose peer has a link: to be opened on that. The others
-    /// wait on.
+    /// The streams that have waited too long, and can be opened on their peer's link instead.
     pub(super) fn overdue(
         &mut self,
         now: Instant,

@@ -32,7 +32,7 @@ const OWN_MAX: usize = 64;
 /// Names a dial while it is under way.
 pub(super) type DialId = u64;
 
-/// What a dial is for.
+/// The purpose of a dial.
 #[derive(Debug)]
 pub(super) enum Purpose {
     /// A link: the dialer opens the control stream.
@@ -89,7 +89,7 @@ pub(super) struct Dials {
 }
 
 impl Dials {
-    /// `None`: too many are under way.
+    /// Starts a dial. `None` if too many are pending.
     pub(super) fn start(&mut self, purpose: Purpose) -> Option<DialId> {
         if self.dials.len() >= DIALS_MAX {
             return None;
@@ -108,7 +108,7 @@ impl Dials {
         self.connections.insert(connection, id);
     }
 
-    /// The connection is decided: the dial that waited for it.
+    /// Removes and returns the dial that waited for `connection`.
     pub(super) fn detach(&mut self, connection: ConnectionId) -> Option<DialId> {
         self.connections.remove(&connection)
     }
@@ -200,7 +200,7 @@ impl OwnAddresses {
     }
 }
 
-/// What the swarm's error means, and which addresses led to this host itself.
+/// Maps the swarm's error to a failure, and lists the addresses that led to this host itself.
 pub(super) fn classify(error: &DialError, knows_peer: bool) -> (DialFailure, Vec<Multiaddr>) {
     let failure = match error {
         DialError::Transport(errors) => {
@@ -276,8 +276,8 @@ fn classify_transport(address: &Multiaddr, error: &TransportError<io::Error>) ->
     DialFailure::Handshake(format!("{address}: {line}"))
 }
 
-/// The failure that tells most about why there is no link. That one of a known peer's addresses leads
-/// here says little (its loopback address does); of an unknown peer's it says all.
+/// The most informative of `failures`. Reaching this host itself ranks low for a known peer, whose loopback address
+/// always leads here, and high for an unknown one.
 fn most_telling(failures: impl IntoIterator<Item = DialFailure>, knows_peer: bool) -> Option<DialFailure> {
     failures.into_iter().min_by_key(|failure| match failure {
         DialFailure::NotThisMesh => 0,

@@ -1,4 +1,4 @@
-//! The swarm task's part that dials: links, and connections for data streams.
+//! The dialling part of the swarm task: links, and connections for data streams.
 
 use std::{collections::BTreeMap, time::Instant};
 

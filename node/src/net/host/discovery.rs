@@ -1,12 +1,11 @@
 //! Finding peers: mDNS on the local network, Kademlia beyond the gossiped table.
 //!
-//! mDNS. [`mdns`](super::mdns) hears who is there, and [`Neighbours`] decides when to report them.
+//! [`mdns`](super::mdns) discovers peers, and [`Neighbours`] decides when to report them.
 //!
-//! Kademlia. Server mode; no periodic bootstrap, because one costs a connection to every peer of a
-//! small mesh. What is learnt about peers goes into the routing table in batches, because each
-//! insertion into a small table starts a bootstrap; a lookup inserts at once what has waited. Without
-//! a lookup it goes there only when somebody asks, or in a mesh that is larger than the gossiped tables: in
-//! a smaller one each node would dial dozens of others for nothing half a minute after its start.
+//! Kademlia runs in server mode without periodic bootstraps, each of which would connect to every peer of a small mesh.
+//! Peers enter the routing table in batches, because each insertion into a small table starts a bootstrap. A batch is
+//! inserted before a lookup, when another node asks, or periodically if the mesh has outgrown the gossiped tables. In a
+//! smaller mesh, each node would dial dozens of others for nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +38,7 @@ const ADDRESSES_MAX: usize = 16;
 
 /// Kademlia: peers that wait to be put into the routing table.
 const LEARNT_MAX: usize = 1024;
-/// Kademlia: how often they are put there.
+/// Kademlia: the interval between batches of insertions.
 const LEARN_EVERY: Duration = Duration::from_secs(30);
 /// Kademlia: lookups at once.
 const LOOKUPS_MAX: usize = 64;
@@ -49,7 +48,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const PROVIDER_TTL: Duration = Duration::from_secs(30 * 60);
 const PROVIDER_REPUBLISH: Duration = Duration::from_secs(10 * 60);
 
-/// Kademlia as the module says. Its memory: 1,024 keys of 20 providers, and the routing table.
+/// Builds the Kademlia behaviour. It stores up to 1,024 keys of 20 providers, and the routing table.
 pub(super) fn kademlia(protocol: StreamProtocol, me: Libp2pId) -> kad::Behaviour<kad::store::MemoryStore> {
     let mut config = kad::Config::new(protocol);
     config
@@ -154,7 +153,7 @@ impl Discovery {
         }
     }
 
-    /// To be called about every second. Gives peers to be told.
+    /// Call about once a second. Returns the peers to report.
     pub(super) fn on_tick(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) -> Vec<HostEvent> {
         if self.wide && now >= self.learn_at && !self.learnt.is_empty() {
             self.learn(now, swarm);
@@ -176,12 +175,13 @@ impl Discovery {
         }
     }
 
-    /// Others will ask this node for whom they do not know by gossip.
+    /// Starts filling the routing table, since other nodes will ask this one for peers that gossip has not told them
+    /// of.
     pub(super) const fn widen(&mut self) {
         self.wide = true;
     }
 
-    /// A peer of this mesh and where it can be dialled: for the routing table.
+    /// Queues a peer of this mesh and its addresses for the routing table.
     pub(super) fn add_known(&mut self, peer: Libp2pId, addresses: Vec<Multiaddr>) {
         for address in addresses.iter().map(resolve::bare) {
             if resolve::dialable(&address).is_ok() {
@@ -265,7 +265,7 @@ fn note(
     addresses.len() < ADDRESSES_MAX && addresses.insert(address)
 }
 
-/// Kademlia tells providers without their addresses, which it keeps with the query and in its store.
+/// Adds addresses to a provider. Kademlia reports providers without them, but keeps them in its query and its store.
 fn found(swarm: &mut Swarm<Behaviour>, key: [u8; 32], provider: Libp2pId) -> Option<HostEvent> {
     let peer = ids::from_libp2p(&provider)?;
     let kad = &mut swarm.behaviour_mut().kad;

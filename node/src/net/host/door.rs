@@ -1,5 +1,5 @@
-//! The door of a host: the admission handshake on the first stream of each connection, and who is not
-//! even listened to. The rules are in [`crate::admission`].
+//! The door: the admission handshake on the first stream of each connection, and the rate limit on failing hosts. The
+//! rules are in [`crate::admission`].
 
 use std::{
     future::{Future, poll_fn},
@@ -33,7 +33,7 @@ use crate::admission::{
 };
 use crate::net::system::lock;
 
-/// What a host admits by; clones share it, and changes hold for the connections that come.
+/// A host's keys, invitations and rate limit. Clones share them, and changes apply to later connections.
 #[derive(Debug, Clone, Default)]
 pub struct Door(Arc<Shared>);
 
@@ -48,17 +48,17 @@ struct Shared {
     ignored: AtomicU64,
 }
 
-/// Connections that did not get through the door, since the start.
+/// Counts of the connections not admitted since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Refusals {
     /// Of another mesh, with another key, or without one; dialled or accepted.
     pub refused: u64,
-    /// Dropped unheard, since too many from that host had failed.
+    /// Connections dropped without a handshake, because their host had failed too often.
     pub ignored: u64,
 }
 
 impl Door {
-    /// A door that opens to these keys, and keeps changes in these files.
+    /// A door that admits the holders of `keyring`, and saves changes to `store`.
     #[must_use]
     pub fn new(keyring: Keyring, store: KeyStore) -> Self {
         let filed = Mutex::new(keyring.keys().to_vec());
@@ -71,10 +71,10 @@ impl Door {
         self.0.store.keys.as_deref()
     }
 
-    /// Changes the keys or invitations: on disk first, so that what holds also lasts.
+    /// Changes the keys or invitations. They are saved before they take effect.
     ///
     /// # Errors
-    /// What the change says, or [`KeyError::File`]; then nothing has changed.
+    /// The error of `change`, or [`KeyError::File`]. Nothing has changed then.
     pub fn change<E>(&self, change: impl FnOnce(&mut Keyring) -> Result<(), E>) -> Result<(), KeyError>
     where
         KeyError: From<E>,
@@ -129,7 +129,7 @@ impl Door {
         if admitted { self.gate().succeeded(now, host) } else { self.gate().failed(now, host) }
     }
 
-    /// Who was turned away.
+    /// The counts of refused connections.
     #[must_use]
     pub fn refusals(&self) -> Refusals {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
@@ -148,7 +148,8 @@ impl Door {
         self.settle(muxer, done).await
     }
 
-    /// Who does not like what it hears closes the connection in order, which tells it from one that broke off.
+    /// Finishes a handshake. A refusing end closes the connection cleanly, which distinguishes a refusal from a broken
+    /// connection.
     async fn settle(&self, muxer: &mut StreamMuxerBox, done: io::Result<()>) -> io::Result<()> {
         let Err(error) = done else { return Ok(()) };
         let refused = closed(&error);
@@ -249,7 +250,7 @@ async fn say_hello(
     Ok(answer)
 }
 
-/// What both ends of a connection are, for its handshake.
+/// The identities of a connection's two ends, to which its handshake is bound.
 pub(super) fn binding(mesh: &MeshName, dialer: PeerId, listener: PeerId) -> Binding {
     Binding { dialer, listener, mesh: mesh.clone() }
 }

@@ -32,7 +32,7 @@ pub(super) enum Bulk {
 }
 
 impl Bulk {
-    /// Which connection carries it: what is large and in no hurry has one of its own.
+    /// The index of the connection that carries this protocol. Large, unhurried transfers get their own.
     pub(super) const fn carrier(self) -> usize {
         match self {
             Self::Data | Self::Streams => 0,
@@ -40,7 +40,7 @@ impl Bulk {
         }
     }
 
-    /// As many connections carry bulk to a peer at most.
+    /// The maximum number of bulk connections to one peer.
     pub(super) const CARRIERS: usize = 2;
 }
 
@@ -52,13 +52,13 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    /// Says whether anybody still wants the answer.
+    /// Sends the result. Returns whether the requester is still waiting.
     pub(super) fn send(self, result: Result<Stream, OpenError>) -> bool {
         self.answer.send(result).is_ok()
     }
 }
 
-/// What a connection is for, at the end that knows it.
+/// The purpose of a connection, as far as this end knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     /// Dialled as a link: opens the control stream.
@@ -78,7 +78,7 @@ pub(super) struct Protocols {
     pub(super) library: StreamProtocol,
 }
 
-/// What a handler tells.
+/// An event from a handler.
 #[derive(Debug)]
 pub(super) enum Event {
     /// The control stream is there.
@@ -100,7 +100,7 @@ pub(super) struct Handler {
     protocols: Protocols,
     streams_max: usize,
     role: Role,
-    /// The remote runs on this machine: what it is sent uses no link.
+    /// Whether the remote runs on this machine, so that its traffic does not use the uplink.
     same_machine: bool,
     /// The control stream is there, or was asked for.
     has_control: bool,
@@ -111,7 +111,7 @@ pub(super) struct Handler {
     queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>>,
 }
 
-/// What an outbound stream is for.
+/// The purpose of an outbound stream.
 #[derive(Debug)]
 pub(super) enum Request {
     Control,

@@ -24,7 +24,7 @@ const BYTES_MAX: usize = 128 * 1024;
 pub(super) struct Intake<S> {
     inner: S,
     buffer: Vec<u8>,
-    /// Of `buffer`, what was read and not yet handed on.
+    /// The offset in `buffer` of the first unconsumed byte.
     start: usize,
     end: usize,
     /// The deadline for the first byte, until that has come.

@@ -41,7 +41,7 @@ fn with_port(address: &Multiaddr, change: impl Fn(u16) -> u16) -> Multiaddr {
     address.iter().map(part).collect()
 }
 
-/// `None`: one of the ports is taken. What this machine does not have, IPv6 for example, is left out.
+/// Opens all listeners. `None` if a port is taken. Address families that this machine lacks are skipped.
 fn all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Option<Vec<ListenerId>> {
     let mut usable = Vec::new();
     for address in addresses {

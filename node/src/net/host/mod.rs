@@ -66,9 +66,9 @@ pub struct HostConfig {
     pub listen: Vec<Multiaddr>,
     /// Whether to find peers on the local network by mDNS.
     pub mdns: bool,
-    /// Bounds.
+    /// Limits on connections and streams.
     pub limits: Limits,
-    /// Who is admitted.
+    /// The admission keys.
     pub door: Door,
 }
 
@@ -115,7 +115,7 @@ pub enum HostError {
     Listen {
         /// The first address that failed.
         address: Multiaddr,
-        /// What the system said.
+        /// The operating system's error.
         reason: String,
     },
     /// The transport could not be set up.
@@ -130,13 +130,13 @@ pub enum DialFailure {
     /// No address answered.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// An address is none that this host can dial, or no name resolved.
+    /// The address cannot be dialled by this host, or no name resolved.
     #[error("bad address: {0}")]
     BadAddress(String),
     /// Another peer than the expected one answered.
     #[error("{found} answered instead of the expected peer")]
     WrongPeer {
-        /// Who answered.
+        /// The peer that answered.
         found: PeerId,
     },
     /// The remote is in another mesh, or has another mesh key.
@@ -172,7 +172,7 @@ pub enum OpenError {
     /// No answer in time.
     #[error("timed out")]
     TimedOut,
-    /// As many streams as allowed are open, or being opened.
+    /// The limit of open and opening streams is reached.
     #[error("too many streams")]
     TooMany,
     /// The host has stopped.
@@ -180,7 +180,7 @@ pub enum OpenError {
     Stopped,
 }
 
-/// What a host tells.
+/// An event from a host.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum HostEvent {
@@ -191,7 +191,7 @@ pub enum HostEvent {
     },
     /// An address is no longer listened on.
     ListenClosed {
-        /// The address, as it was told.
+        /// The address, as it was reported earlier.
         address: Multiaddr,
     },
     /// A control stream is negotiated: a link.
@@ -206,9 +206,9 @@ pub enum HostEvent {
         dialer: bool,
         /// The number of the [`Host::try_dial`] that led here.
         dial: Option<u64>,
-        /// The remote's address; of an incoming connection its port says nothing.
+        /// The remote's address. For an incoming connection, its port is meaningless.
         address: Multiaddr,
-        /// The own address by which the remote came, if it dialled.
+        /// The local address that the remote dialled, for an incoming connection.
         reached: Option<Multiaddr>,
     },
     /// The connection of a link is gone.
@@ -241,11 +241,11 @@ pub enum HostEvent {
     },
     /// A [`Host::try_dial`] led to no link.
     DialFailed {
-        /// Its number.
+        /// The dial's number.
         dial: u64,
-        /// The peer, as it was asked for.
+        /// The peer that was requested.
         peer: Option<PeerId>,
-        /// The addresses, as they were asked for.
+        /// The addresses that were requested.
         addresses: Vec<Multiaddr>,
         /// Why.
         reason: DialFailure,
@@ -256,7 +256,7 @@ pub enum HostEvent {
         peer: PeerId,
         /// Where, without `/p2p/…`.
         addresses: Vec<Multiaddr>,
-        /// When it was heard last.
+        /// The time at which the peer was last heard.
         heard: Instant,
     },
     /// Kademlia found a provider. An empty list of addresses: none is known.
@@ -270,7 +270,7 @@ pub enum HostEvent {
     },
 }
 
-/// What the swarm task is told.
+/// A command to the swarm task.
 #[derive(Debug)]
 enum Command {
     Dial { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
@@ -334,7 +334,7 @@ impl Host {
         self.me
     }
 
-    /// What the swarm counts, under `libp2p_…`.
+    /// The swarm's metrics, named `libp2p_…`.
     pub(super) fn metrics(&self) -> Arc<Registry> {
         Arc::clone(&self.metrics)
     }
@@ -432,8 +432,8 @@ impl Host {
         self.commands.try_send(Command::FindProviders { key }).is_ok()
     }
 
-    /// Feeds Kademlia's routing table with a peer of this mesh, and from then on with all that connect: for meshes in
-    /// which gossip does not tell everybody of everybody. `false`: the command queue is full.
+    /// Adds a peer to Kademlia's routing table, and from then on every peer that connects. For meshes too large for
+    /// gossip to spread every row. `false`: the command queue is full.
     pub fn add_known(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> bool {
         self.commands.try_send(Command::AddKnown { peer, addresses }).is_ok()
     }

@@ -1,7 +1,7 @@
-//! The peers that mDNS has heard, and when they are reported for dialling.
+//! The peers discovered by mDNS, and the schedule for reporting them to be dialled.
 //!
-//! A peer without a connection is reported again every [`REPORT_INTERVAL`], because its first dial may have failed. The end of
-//! its records only ends that repetition: it says nothing about whether the peer lives.
+//! A peer without a connection is reported again every [`REPORT_INTERVAL`], because its first dial may have failed.
+//! When its records expire the reports stop, but the peer is not considered dead.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use super::{
 const PEERS_MAX: usize = 4096;
 /// Interval between reports of the peers without a connection.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Strangers in each of those reports. Every dial of one costs both ends a handshake in vain.
+/// Maximum strangers in each report. Dialling one wastes a handshake at both ends.
 const STRANGERS_PER_REPORT: usize = 2;
 /// About this many hosts dial a newcomer at once, however many hear it. The others learn of it by gossip.
 const GREETERS: usize = 8;
@@ -35,7 +35,7 @@ struct Neighbour {
     heard: Instant,
     /// Each address, and when it expires.
     addresses: BTreeMap<Multiaddr, Instant>,
-    /// It answered a dial, and belongs to another mesh or another program.
+    /// Whether the peer answered a dial, but belongs to another mesh or program.
     is_stranger: bool,
 }
 

@@ -9,8 +9,8 @@ use libp2p::{Multiaddr, multiaddr::Protocol};
 
 use super::{ids::Libp2pId, interfaces};
 
-/// Where nodes listen that are not told, and where others look for them. IANA has given it and those after it to nobody, and no system
-/// chooses it for outgoing connections.
+/// The default port for listening and for bootstrap addresses. It and the following ports are unassigned by IANA, and
+/// lie outside of the ephemeral ranges.
 pub const DEFAULT_PORT: u16 = 22_692;
 /// Most addresses of one dial; more are ignored.
 pub(super) const ADDRESSES_MAX: usize = 16;
@@ -21,13 +21,13 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest text quoted in an error, in characters.
 const QUOTE_MAX: usize = 160;
 
-/// A text that is no address.
+/// The error for a text that is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no address: {reason}")]
 pub struct AddressError {
     /// The text, cut to 160 characters.
     pub text: String,
-    /// What is wrong with it.
+    /// The cause.
     pub reason: &'static str,
 }
 
@@ -86,7 +86,7 @@ fn read(text: &str) -> Result<Multiaddr, &'static str> {
     Ok(Multiaddr::empty().with(Protocol::Dns(host.into())).with(Protocol::Tcp(port)))
 }
 
-/// The host and the port, or the port that nodes have if they are not told.
+/// Splits a text into host and port. The port defaults to [`DEFAULT_PORT`].
 fn split_port(text: &str) -> Result<(&str, u16), &'static str> {
     let bracket = text.rfind(']').unwrap_or(0);
     match text[bracket..].matches(':').count() {
@@ -105,7 +105,7 @@ fn is_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// Where an address leads, read from its parts.
+/// The parsed parts of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) host: Name,
@@ -201,7 +201,7 @@ pub(super) fn bare(address: &Multiaddr) -> Multiaddr {
     address
 }
 
-/// The address without the interface that it is meant on.
+/// The address without its zone.
 pub(super) fn unzoned(address: &Multiaddr) -> Multiaddr {
     address.iter().filter(|part| !matches!(part, Protocol::Ip6zone(_))).collect()
 }
@@ -211,8 +211,8 @@ pub(super) fn is_loopback(address: &Multiaddr) -> bool {
     matches!(Shape::of(address), Ok(Shape { host: Name::Ip(ip), .. }) if ip.is_loopback())
 }
 
-/// Replaces names by the IP addresses that the system's resolver knows now, and link-local addresses without a zone by one
-/// for each interface. What cannot be dialled or resolved is left out; the last reason for that is told.
+/// Resolves names to IP addresses, and expands a link-local address without a zone to one for each interface. Unusable
+/// addresses are dropped, and the last reason is returned.
 pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Option<String>) {
     resolve_at_most(addresses, IPS_PER_NAME_MAX).await
 }

@@ -31,14 +31,14 @@ impl Stream {
         Self { inner, drives: false, same_machine, on_link, _slot: slot }
     }
 
-    /// Whether the peer runs on this machine, so that what it is sent uses no link.
+    /// Whether the peer runs on this machine, so that its traffic does not use the uplink.
     pub(crate) const fn is_same_machine(&self) -> bool {
         self.same_machine
     }
 
-    /// From now on, what comes for the stream's connection wakes whoever reads the stream, without another task between.
-    /// Until the stream is dropped, that task must read on soon whenever it is woken, or pause by a read into an empty buffer.
-    /// No stream drives the connection of a link: control messages must not depend on its reader.
+    /// Makes this stream's reader drive the connection, which saves a task switch for incoming data. Until the stream
+    /// is dropped, the reader must read promptly when woken, or announce a pause by reading into an empty buffer. A
+    /// link's connection is never driven this way, since control messages must not depend on a data reader.
     pub(crate) const fn drive(&mut self) {
         self.drives = !self.on_link;
     }

@@ -56,7 +56,7 @@ const STRANGERS_PAUSE: Duration = Duration::from_secs(60);
 /// Slow housekeeping.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The swarm and what this host knows beside it.
+/// The swarm, with this host's additional state.
 pub(super) struct Driver {
     pub(super) swarm: Swarm<Behaviour>,
     listeners: Vec<ListenerId>,
@@ -65,20 +65,20 @@ pub(super) struct Driver {
     pub(super) dials: Dials,
     pub(super) lookups: JoinSet<(DialId, Vec<Multiaddr>, Option<String>)>,
     pub(super) own: OwnAddresses,
-    /// By [`Bulk::carrier`].
+    /// The data connections, indexed by [`Bulk::carrier`].
     pub(super) data: [DataConnections; Bulk::CARRIERS],
     /// Connections with a control stream.
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
-    /// Connections without one that carry bulk streams.
+    /// Connections that carry bulk streams and no control stream.
     carriers: BTreeMap<ConnectionId, PeerId>,
     /// Connections of [`Purpose::Identify`] that have done their job.
     identified: BTreeSet<ConnectionId>,
-    /// Where connections lead; of a dialled one, the address dialled.
+    /// The remote address of each connection. For an outgoing one, the address dialled.
     remotes: BTreeMap<ConnectionId, Multiaddr>,
-    /// By which own addresses incoming connections came.
+    /// The local address of each incoming connection.
     reached: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) discovery: Discovery,
-    /// Incoming connections that never became one: strangers, garbage, too slow.
+    /// The count of incoming connections whose handshake failed or timed out.
     failed_incoming: u64,
     door: Door,
     /// When strangers were last warned of, and how many there had been by then.
@@ -185,7 +185,7 @@ impl Driver {
         }
     }
 
-    /// Says once a minute that somebody is turned away.
+    /// Warns, at most once a minute, that connections were refused.
     fn warn_of_strangers(&mut self) {
         let (now, refusals) = (Instant::now(), self.door.refusals());
         let (told, before) = self.strangers;
@@ -402,8 +402,8 @@ impl Driver {
         self.fail_link(connection, DialFailure::Denied(format!("closed before the link was up: {cause}")));
     }
 
-    /// Bulk serves a link. What a broken network leaves of these connections swallows new streams for as long
-    /// as TCP waits between its tries, well after the peer is back.
+    /// Closes the bulk connections to `peer` when its link ends. After a network failure they would swallow new streams
+    /// until TCP's next retransmission, long after the peer is back.
     fn close_carriers(&mut self, peer: PeerId) {
         self.data.iter_mut().for_each(|data| data.forget(&peer));
         for (connection, _) in self.carriers.iter().filter(|(_, other)| **other == peer) {

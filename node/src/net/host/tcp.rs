@@ -1,11 +1,10 @@
-//! TCP as libp2p has it, but for two things.
+//! The TCP transport of libp2p, with two additions.
 //!
-//! It also dials link-local addresses of IPv6: they mean something on one interface only, and libp2p does not take its name,
-//! `/ip6zone/eth0/ip6/fe80::1/tcp/4001`.
+//! It dials IPv6 link-local addresses with a zone, such as `/ip6zone/eth0/ip6/fe80::1/tcp/4001`, which libp2p does not
+//! accept.
 //!
-//! And it does not wait for a packet that was lost. Systems ask again for a connection after a whole second, and on a link
-//! that is full, as that of a publisher whom everybody asks at once, many of these packets are lost. So another connection
-//! is begun sooner, and the first that stands is taken.
+//! It also works around lost SYN packets, which systems retransmit only after a second and which a full link often
+//! drops. A second connection is started sooner, and the first to succeed is used.
 
 use std::{
     io,
@@ -32,7 +31,7 @@ use super::{
     transport::DIAL_TIMEOUT,
 };
 
-/// A connection that does not stand by then is begun once more.
+/// A second connection is started if the first is not established after this time.
 const AGAIN: Duration = Duration::from_millis(300);
 
 /// See the module.
@@ -44,7 +43,8 @@ impl Tcp {
     }
 }
 
-/// The first of two connections that stands. The second is not begun if the first is there, or refused, in time.
+/// The first of two connections to be established. The second is not started if the first succeeds or is refused in
+/// time.
 async fn sooner<T>(
     mut first: BoxFuture<'static, io::Result<T>>,
     second: BoxFuture<'static, io::Result<T>>,
@@ -55,12 +55,12 @@ async fn sooner<T>(
     }
 }
 
-/// Gives up a connection that does not stand after [`DIAL_TIMEOUT`].
+/// Fails a connection that is not established after [`DIAL_TIMEOUT`].
 async fn limited<T>(connect: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Where an address with a zone leads; `None`: it has none.
+/// The socket address for an address with a zone. `None` if it has no zone.
 fn zoned(address: &Multiaddr) -> Option<io::Result<SocketAddr>> {
     let Ok(Shape { host: Name::Ip(IpAddr::V6(ip)), zone: Some(zone), port, quic: false, .. }) = Shape::of(address)
     else {

@@ -55,8 +55,7 @@ use super::{
 
 /// The application protocol that libp2p asks for.
 const ALPN: &[u8] = b"libp2p";
-/// What one connection may hold as ciphertext that the socket does not take yet: a frame of the muxer, with room to spare, so that it
-/// is taken whole.
+/// The limit on one connection's unsent ciphertext: enough for a whole muxer frame.
 const BUFFER_BYTES: usize = 2 * FRAME_BYTES;
 
 /// The connection upgrade: authenticates the remote and encrypts.

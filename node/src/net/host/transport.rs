@@ -48,7 +48,7 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host that has answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// Bytes of a TCP connection that wait in the system before they are sent first: a frame.
+/// The limit on a TCP connection's unsent bytes in the kernel: one frame.
 const UNSENT_BYTES: u32 = 128 * 1024;
 
 /// QUIC: silence after which a connection is dead. Longer than the scheduling gaps of a busy machine
@@ -84,8 +84,7 @@ pub(super) enum Refused {
     NoNode,
 }
 
-/// Keeps an error of the system visible: the `source` of the `Either`s that libp2p wraps errors in is
-/// the source of what they hold.
+/// Wraps an I/O error so that it stays visible as a `source`. The `Either`s of libp2p would skip it otherwise.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Carrier(#[source] io::Error);
@@ -132,8 +131,8 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     Ok(either.boxed())
 }
 
-/// Lets no more bytes wait in the system than [`UNSENT_BYTES`]: there they would be ahead of whatever matters more, and
-/// nobody here would see that they wait. Within a machine nothing does.
+/// Limits the socket's unsent bytes to [`UNSENT_BYTES`]. More would queue ahead of urgent data, unseen by this node.
+/// Loopback sockets are not limited.
 fn hold_back(socket: &tokio::net::TcpStream) {
     let ends = socket.peer_addr().and_then(|peer| Ok((peer.ip(), socket.local_addr()?.ip())));
     if ends.is_ok_and(|(peer, local)| peer == local) {
@@ -152,15 +151,15 @@ struct Checked {
     door: Door,
 }
 
-/// Who answered, and the connection.
+/// The remote peer, and the connection.
 pub(super) type Output = (Libp2pId, StreamMuxerBox);
 
 /// How a connection came about.
 #[derive(Debug, Clone, Copy)]
 enum Way {
-    /// To a peer, if one is expected.
+    /// An outgoing connection, with the expected peer if known.
     Dialled(Option<Libp2pId>),
-    /// From a host, if its address is one of IP.
+    /// An incoming connection, with the remote IP address if it has one.
     Accepted(Option<IpAddr>),
 }
 

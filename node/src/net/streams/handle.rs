@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::session::{Notifiers, Session};
 use crate::streams::{CloseBehavior, Key, Message, Read, StreamId, StreamStats, TrySendError};
 
-/// A handle of one life of a stream. Clones, and handles from opening the id again, share it; dropping them
-/// does not close it.
+/// A handle of a stream. Clones, and handles from opening the same id again, share the stream. Dropping them does not
+/// close it.
 #[derive(Debug, Clone)]
 pub struct StreamHandle {
     pub(super) session: Arc<Session>,
@@ -49,12 +49,11 @@ impl StreamHandle {
         self.send_all(&mut VecDeque::from([payload])).await
     }
 
-    /// Sends messages, taking each off the front as it is sent; waits for credit. What one call brings is
-    /// enqueued in as few steps as credit allows, which small messages gain most from. Cancel-safe: what is
-    /// left in `messages` was not sent.
+    /// Sends `messages` from the front, waiting for credit. They are enqueued in as few steps as credit allows, which
+    /// helps small messages most. Cancel-safe: the messages that remain were not sent.
     ///
     /// # Errors
-    /// As [`send`](Self::send), of the message that is at the front.
+    /// As [`send`](Self::send), for the message at the front.
     pub async fn send_all(&self, messages: &mut VecDeque<Bytes>) -> Result<(), TrySendError> {
         let mut first_try = true;
         let mut push = || {
@@ -90,15 +89,15 @@ impl StreamHandle {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// [`TrySendError::NotConnected`]: this life of the stream is over.
+    /// [`TrySendError::NotConnected`]: the stream has ended.
     pub async fn recv(&self) -> Result<Option<Message>, TrySendError> {
         let mut messages = Vec::with_capacity(1);
         self.recv_many(&mut messages, 1).await?;
         Ok(messages.pop())
     }
 
-    /// Appends the messages that are there, at most `limit`, after waiting for the first; how many there
-    /// were. 0 as the `None` of [`recv`](Self::recv), or if the limit is 0. Cancel-safe.
+    /// Waits for a message, then appends up to `limit` available ones to `messages`. Returns their number: 0 where
+    /// [`recv`](Self::recv) returns `None`, or if `limit` is 0. Cancel-safe.
     ///
     /// # Errors
     /// As [`recv`](Self::recv).
@@ -132,9 +131,9 @@ impl StreamHandle {
         }
     }
 
-    /// Closes the stream for both ends, and waits until the other end has let go; with
-    /// [`CloseBehavior::DrainThenClose`] everything has arrived there by then. A cancelled call closes all the
-    /// same. All handles of this life get `NotConnected` from now on.
+    /// Closes the stream for both ends, and waits until the other end has released it; with
+    /// [`CloseBehavior::DrainThenClose`] everything has arrived there by then. A cancelled call closes all the same.
+    /// All its handles get `NotConnected` from now on.
     ///
     /// # Errors
     /// [`TrySendError::NotConnected`]: it was closed before by the other end, or the connection broke.

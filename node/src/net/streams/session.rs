@@ -27,7 +27,7 @@ pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Notifiers {
     pub(super) readable: Notify,
     pub(super) writable: Notify,
-    /// Held by the one who waits for credit; the next wait for it.
+    /// Held by the sender that waits for credit. Other senders queue behind it.
     pub(super) sending: tokio::sync::Mutex<()>,
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Options to write a file that only its owner may read, if they make it.
+/// Options for writing a file that, if newly created, only its owner may read.
 pub(crate) fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
@@ -68,8 +68,8 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
     Ok(Some(file))
 }
 
-/// Whether only those can read a key file who may: the node's user, root, and the group that root gave it to, as in secret
-/// volumes and with systemd credentials.
+/// Whether a key file is readable only by the node's user, by root, and by a group that root chose, as in secret
+/// volumes and systemd credentials.
 fn secluded(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), String> {
     const ROOT: u32 = 0;
     let path = path.display();
@@ -101,12 +101,12 @@ pub(crate) mod tests {
 
     pub(crate) use std::os::unix::fs::symlink;
 
-    /// Sets what its owner, its group and others may do with a file.
+    /// Sets a file's permission bits.
     pub(crate) fn set_mode(path: &Path, mode: u32) {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("changed");
     }
 
-    /// Whether this is what they may do.
+    /// Whether a file has the permission bits `mode`.
     pub(crate) fn has_mode(path: &Path, mode: u32) -> bool {
         fs::symlink_metadata(path).expect("is there").mode() & 0o777 == mode
     }
@@ -116,7 +116,7 @@ pub(crate) mod tests {
         has_mode(path, 0o600)
     }
 
-    /// What a file takes of the disk, in bytes.
+    /// The disk space that a file uses, in bytes.
     pub(crate) fn space(path: &Path) -> u64 {
         fs::metadata(path).expect("is there").blocks() * 512
     }

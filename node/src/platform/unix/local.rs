@@ -1,4 +1,4 @@
-//! The unix socket on which a node serves its API: where it is, and whose it is.
+//! The unix socket of a node's API: its path and its ownership.
 //!
 //! A socket file outlives a killed node. So a file that nobody answers on is replaced, one that
 //! somebody answers on is refused, and anything that is not a socket is never touched. Looking and
@@ -52,7 +52,7 @@ pub(crate) async fn connect(path: &Path) -> io::Result<Stream> {
     Stream::connect(path).await
 }
 
-/// A bound socket. Dropping it removes the file, if it is still this one.
+/// A bound socket. Dropping it removes the file, unless that has been replaced.
 #[derive(Debug)]
 pub struct Socket {
     listener: UnixListener,
@@ -109,7 +109,7 @@ impl Socket {
         Ok(self.listener.accept().await?.0)
     }
 
-    /// Where it is.
+    /// The socket's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.file.path

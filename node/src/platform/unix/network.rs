@@ -1,4 +1,4 @@
-//! Options of sockets, and what the system says of its names and interfaces.
+//! Socket options, and the system's host names and interfaces.
 
 use std::{
     fs, io,
@@ -13,12 +13,12 @@ pub(crate) fn host_name() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).ok()
 }
 
-/// A file with lines of an address and its names.
+/// The path of the hosts file.
 pub(crate) fn hosts_file() -> PathBuf {
     "/etc/hosts".into()
 }
 
-/// A file in which lines that begin with `search` or `domain` name the domains that are searched.
+/// The path of the resolver's configuration, which lists the search domains.
 pub(crate) fn resolver_file() -> PathBuf {
     "/etc/resolv.conf".into()
 }
@@ -29,12 +29,12 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_port(true)
 }
 
-/// Lets a TCP listener have a port that connections which have just ended still hold, and no other.
+/// Sets `SO_REUSEADDR`, so that a TCP listener can bind a port that only closed connections still hold.
 pub(crate) fn take_port_of_ended(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)
 }
 
-/// What a socket is bound to that listens to a multicast group.
+/// The bind address for a socket that receives from a multicast `group`.
 pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
     group
 }
@@ -59,7 +59,7 @@ pub(crate) fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets no more bytes wait in the system, where it can be told so.
+/// Limits the socket's unsent bytes in the kernel, on systems that support it.
 pub(crate) fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]
     socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes)?;
@@ -67,7 +67,7 @@ pub(crate) fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Re
     Ok(())
 }
 
-/// Whether an interface is a port of a bridge or a bond, which speaks for it.
+/// Whether an interface is a member of a bridge or a bond.
 pub(crate) fn is_port_of_another(interface: &str) -> bool {
     has(interface, "master")
 }
@@ -77,7 +77,7 @@ pub(crate) fn is_card(interface: &str) -> bool {
     has(interface, "device")
 }
 
-/// Whether Linux says this of an interface.
+/// Whether the interface's folder in sysfs has the entry `what`.
 fn has(interface: &str, what: &str) -> bool {
     Path::new("/sys/class/net").join(interface).join(what).exists()
 }

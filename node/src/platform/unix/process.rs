@@ -1,4 +1,4 @@
-//! What this process costs and may have, and its child processes.
+//! This process's resource use and limits, and its child processes.
 
 use std::{env, ffi::OsString, fs, io, os::unix::process::CommandExt, process};
 
@@ -24,7 +24,7 @@ pub(crate) fn memory_peak_bytes() -> Option<u64> {
     status("VmHWM:")
 }
 
-/// A size that Linux tells of this process.
+/// A size from `/proc/self/status`.
 fn status(name: &str) -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -36,12 +36,12 @@ pub(crate) fn open_files() -> Option<usize> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count())
 }
 
-/// How many it may have open; `None`: any number.
+/// The limit on open files. `None` if there is none.
 pub(crate) fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Lets this process open as many files as the system allows at all: each connection is one, of a bench both ends.
+/// Raises the limit on open files to the hard limit. Each connection uses one file, and two in a benchmark.
 pub(crate) fn raise_open_files_max() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // Without it, fewer nodes work.
@@ -58,7 +58,8 @@ pub(crate) fn shield(command: &mut Command) {
     command.process_group(0);
 }
 
-/// Begins this program anew, as the same process, with other words and further variables. Returns only if that fails.
+/// Replaces this process with the same program, with the arguments `words` and the added `variables`. Returns only on
+/// failure.
 pub(crate) fn begin_anew(words: &[OsString], variables: &[(String, String)]) {
     if let (Ok(program), Some((name, words))) = (env::current_exe(), words.split_first()) {
         let _ = process::Command::new(program)
@@ -78,7 +79,7 @@ pub(crate) fn opener() -> Option<&'static str> {
     (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")).then_some("xdg-open")
 }
 
-/// Whether the program was started by a click on its file: here that does not happen.
+/// Whether the program was started by a double click. Always false on Unix.
 pub(crate) const fn is_clicked() -> bool {
     false
 }

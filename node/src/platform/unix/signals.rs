@@ -6,7 +6,7 @@ use tokio::signal::unix::{self, SignalKind, signal};
 
 use crate::platform::Signal;
 
-/// While this is there, the system does not end the program for them.
+/// Signal handlers. While they exist, the signals do not end the process.
 #[derive(Debug)]
 pub(crate) struct Signals {
     interrupt: unix::Signal,
@@ -23,7 +23,7 @@ impl Signals {
         })
     }
 
-    /// The next of them. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::End,

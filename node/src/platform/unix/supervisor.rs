@@ -14,7 +14,7 @@ use rustix::fs::fstat;
 pub(crate) struct Supervisor(Option<(UnixDatagram, SocketAddr)>);
 
 impl Supervisor {
-    /// The one that `NOTIFY_SOCKET` names.
+    /// The supervisor that `NOTIFY_SOCKET` names.
     pub(crate) fn from_environment() -> Self {
         let open = |name: String| -> io::Result<_> {
             let address = match name.strip_prefix('@') {
@@ -28,7 +28,7 @@ impl Supervisor {
         Self(env::var("NOTIFY_SOCKET").ok().and_then(|name| open(name).ok()))
     }
 
-    /// Tells it the state: `READY=1`, `WATCHDOG=1`, `STOPPING=1`, …
+    /// Sends a state: `READY=1`, `WATCHDOG=1`, `STOPPING=1`, …
     pub(crate) fn tell(&self, state: &str) {
         if let Some((socket, address)) = &self.0 {
             // A supervisor that does not listen is not waited for.
@@ -36,7 +36,7 @@ impl Supervisor {
         }
     }
 
-    /// How often it wants to hear that the node is alive: twice in the time after which it gives up.
+    /// The interval for watchdog messages: half of the supervisor's timeout.
     pub(crate) fn watchdog(&self) -> Option<Duration> {
         self.0.as_ref()?;
         let number = |name| env::var(name).ok()?.parse::<u64>().ok();
@@ -46,7 +46,7 @@ impl Supervisor {
     }
 }
 
-/// A socket that is no file.
+/// The address of a socket in the abstract namespace.
 #[cfg(target_os = "linux")]
 fn abstract_name(name: &str) -> io::Result<SocketAddr> {
     <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)

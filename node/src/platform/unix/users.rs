@@ -1,4 +1,4 @@
-//! The users of this machine, and whose program is at the other end of a connection.
+//! The users of this machine, and the owner of a local TCP connection.
 
 use std::{
     fs::File,
@@ -16,8 +16,8 @@ pub(crate) fn own() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-/// The number of the user who connected from `client` to `server`; `None` if the system does not tell. Then nobody could read
-/// an answer either, or there are no such tables.
+/// The uid of the process that connected from `client` to `server`. `None` if the connection is gone or the system has
+/// no such tables.
 pub(crate) fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(client), SocketAddr::V4(server)) = (client, server) else { return None };
     TABLES.iter().find_map(|path| {
@@ -40,7 +40,7 @@ fn find(table: &str, client: SocketAddrV4, server: SocketAddrV4) -> Option<u32> 
     })
 }
 
-/// An address as the tables have it: the bytes of the address as a number of this machine.
+/// An address in the format of those tables: its bytes as a native-endian number.
 fn written(address: SocketAddrV4) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
 }

@@ -9,7 +9,7 @@ use std::{
 
 use ratatui::crossterm::ansi_support::supports_ansi;
 
-/// What a write says when the other end of a pipe is closed, beside `BrokenPipe`.
+/// The error of a write to a closed pipe, besides `BrokenPipe`.
 const PIPE_NOT_CONNECTED: i32 = 233;
 
 /// Standard input.
@@ -30,7 +30,7 @@ pub(crate) fn output() -> io::Result<Box<dyn Write + Send>> {
     Ok(Box::new(Pipe(File::from(output.as_handle().try_clone_to_owned()?))))
 }
 
-/// Says of every pipe that is closed that it is broken.
+/// A pipe that reports every kind of closing as `BrokenPipe`.
 #[derive(Debug)]
 struct Pipe(File);
 
@@ -47,7 +47,7 @@ impl Write for Pipe {
     }
 }
 
-/// Whether terminals show colours here. Old consoles are told to.
+/// Whether the console shows colours. Enables them on old consoles.
 pub(crate) fn has_colours() -> bool {
     supports_ansi()
 }

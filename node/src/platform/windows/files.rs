@@ -17,7 +17,7 @@ use super::process::user_sid;
 
 /// How long another program, a virus scanner above all, may hold a file that is to be replaced.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// What the system says of files that are open elsewhere: access denied, sharing violation, lock violation.
+/// The errors for a file that is open elsewhere: access denied, sharing violation, lock violation.
 const IN_USE: [i32; 3] = [5, 32, 33];
 
 /// Makes a folder that only its owner may enter, and those above it.
@@ -33,7 +33,7 @@ pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Leaves access to the user and to the system, also of what will be in the folder.
+/// Restricts a folder and its future contents to the user and the system.
 fn seclude(path: &Path) -> io::Result<()> {
     let user = user_sid().ok_or_else(|| io::Error::other("the system does not say who runs this program"))?;
     let system = env::var_os("SystemRoot").map_or_else(|| r"C:\Windows".into(), PathBuf::from);
@@ -64,7 +64,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     patiently(|| fs::rename(&temporary, path))
 }
 
-/// Does something to a file or folder again and again while others hold it, for some seconds. Blocks.
+/// Retries `operation` for some seconds while another process holds the file. Blocks.
 pub(crate) fn patiently<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let (start, mut pause) = (Instant::now(), Duration::from_millis(5));
     loop {
@@ -100,7 +100,7 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     fs4::available_space(path)
 }
 
-/// A path without links, as people write it: without `\\?\` before it where it can do without.
+/// A path with links resolved, and without the `\\?\` prefix where possible.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     dunce::canonicalize(path)
 }
@@ -116,14 +116,14 @@ pub(crate) mod tests {
         symlink_file(to, at)
     }
 
-    /// There are no modes.
+    /// Does nothing: Windows has no modes.
     pub(crate) const fn set_mode(_: &Path, _mode: u32) {}
 
     pub(crate) const fn has_mode(_: &Path, _mode: u32) -> bool {
         true
     }
 
-    /// What a file takes of the disk, in bytes: not known here.
+    /// The disk space that a file uses. Unknown on Windows.
     pub(crate) const fn space(_: &Path) -> u64 {
         0
     }

@@ -22,7 +22,7 @@ pub(crate) fn settings_of_all() -> Option<PathBuf> {
     named("PROGRAMDATA")
 }
 
-/// Where the system's service has its socket: there is none.
+/// The socket of the system's service. Windows has none.
 pub(crate) const fn service_socket(_: &MeshName) -> Option<PathBuf> {
     None
 }

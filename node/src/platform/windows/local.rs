@@ -32,7 +32,7 @@ use tokio::{
 pub const PATH_BYTES_MAX: usize = 256;
 /// Where all pipes are.
 const PIPES: &str = r"\\.\pipe\";
-/// What the system says when each instance of a pipe has a client.
+/// The error for a pipe whose instances are all busy.
 const BUSY: i32 = 231;
 /// How long a client waits for an instance.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -53,8 +53,7 @@ fn pipe(path: &Path) -> io::Result<String> {
     Ok(format!("{PIPES}banyan-{}", &blake3::hash(whole.as_bytes()).to_hex()[..32]))
 }
 
-/// One end of a connection. When the other one is closed, the system says that the pipe is broken, where sockets come to
-/// their end.
+/// One end of a pipe. It reports a closed peer as the end of the stream, as sockets do, instead of as an error.
 #[derive(Debug)]
 pub(crate) struct Pipe<T>(T);
 
@@ -102,7 +101,7 @@ pub(crate) async fn connect(path: &Path) -> io::Result<Pipe<NamedPipeClient>> {
 pub struct Socket {
     path: PathBuf,
     name: String,
-    /// What the next client connects to.
+    /// The pipe instance for the next client.
     next: Mutex<NamedPipeServer>,
     _anchor: Anchor,
 }
@@ -153,7 +152,7 @@ impl Socket {
         }
     }
 
-    /// Where it is.
+    /// The pipe's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path

@@ -1,4 +1,4 @@
-//! Options of sockets, and what the system says of its names and interfaces.
+//! Socket options, and the system's host names and interfaces.
 
 use std::{
     env, io,
@@ -13,13 +13,13 @@ pub(crate) fn host_name() -> Option<String> {
     env::var("COMPUTERNAME").ok()
 }
 
-/// A file with lines of an address and its names.
+/// The path of the hosts file.
 pub(crate) fn hosts_file() -> PathBuf {
     let system = env::var_os("SystemRoot").map_or_else(|| r"C:\Windows".into(), PathBuf::from);
     system.join(r"System32\drivers\etc\hosts")
 }
 
-/// A file in which lines that begin with `search` or `domain` name the domains that are searched: there is none.
+/// The path of the resolver's configuration. Windows has none.
 pub(crate) fn resolver_file() -> PathBuf {
     PathBuf::new()
 }
@@ -29,13 +29,13 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)
 }
 
-/// Lets a TCP listener have a port that connections which have just ended still hold, and no other: so it is anyway, while
-/// the option that other systems have for this would let two programs have the same port.
+/// Does nothing: Windows already lets a listener bind a port of closed connections, and its `SO_REUSEADDR` would let
+/// two programs share a port.
 pub(crate) const fn take_port_of_ended(_: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// What a socket is bound to that listens to a multicast group: the system refuses the group's own address.
+/// The bind address for a socket that receives from a multicast `group`. Windows refuses the group's own address.
 pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
     match group {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -48,17 +48,17 @@ pub(crate) const fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     SocketAddr::new(bound_for_group(group.ip()), group.port())
 }
 
-/// Leaves out what comes in for groups that only other sockets have joined: so it is anyway.
+/// Does nothing: on Windows a socket receives only the groups that it has joined.
 pub(crate) const fn hear_joined_groups_only(_: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets no more bytes wait in the system, where it can be told so: here it cannot.
+/// Does nothing: Windows cannot limit a socket's unsent bytes.
 pub(crate) const fn limit_unsent(_: &tokio::net::TcpStream, _bytes: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether an interface is a port of a bridge or a bond, which speaks for it: those have no addresses here.
+/// Whether an interface is a member of a bridge or a bond. On Windows such members have no addresses.
 pub(crate) const fn is_port_of_another(_interface: &str) -> bool {
     false
 }

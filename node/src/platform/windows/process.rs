@@ -1,11 +1,11 @@
-//! What this process costs and may have, and its child processes.
+//! This process's resource use and limits, and its child processes.
 
 use std::{ffi::OsString, io, process};
 
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 use tokio::process::{Child, Command};
 
-/// So that Ctrl-C reaches only whom it is meant for.
+/// The creation flag that keeps Ctrl-C from reaching a child process.
 const NEW_PROCESS_GROUP: u32 = 0x200;
 
 /// Seconds of processor time used so far, all threads together.
@@ -24,7 +24,7 @@ pub(crate) const fn memory_peak_bytes() -> Option<u64> {
     None
 }
 
-/// The user who runs this process, as access lists call him.
+/// The security identifier (SID) of this process's user.
 pub(crate) fn user_sid() -> Option<String> {
     let kind = ProcessRefreshKind::nothing().with_user(UpdateKind::Always);
     of_this(kind, |process| process.user_id().map(|id| id.to_string())).flatten()
@@ -41,12 +41,12 @@ pub(crate) const fn open_files() -> Option<usize> {
     None
 }
 
-/// How many it may have open: any number.
+/// The limit on open files. Windows has none.
 pub(crate) const fn open_files_max() -> Option<u64> {
     None
 }
 
-/// Lets this process open as many files as the system allows: so it is anyway.
+/// Does nothing: Windows has no limit on open files.
 pub(crate) const fn raise_open_files_max() {}
 
 /// All limits of this process, as text for people: there are none.
@@ -59,7 +59,7 @@ pub(crate) fn shield(command: &mut Command) {
     command.creation_flags(NEW_PROCESS_GROUP);
 }
 
-/// Begins this program anew with words that all may see: here only its user sees them.
+/// Does nothing: on Windows other users cannot read a command line.
 pub(crate) const fn begin_anew(_words: &[OsString], _variables: &[(String, String)]) {}
 
 /// The command that opens an address in the user's browser.

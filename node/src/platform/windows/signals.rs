@@ -8,7 +8,8 @@ use tokio::signal::windows::{
 
 use crate::platform::Signal;
 
-/// While this is there, the system does not end the program for them, but within 5 s of the closing of the console.
+/// Signal handlers. While they exist, the signals do not end the process, except that Windows ends it 5 s after its
+/// console closes.
 #[derive(Debug)]
 pub(crate) struct Signals {
     interrupt: CtrlC,
@@ -22,7 +23,7 @@ impl Signals {
         Ok(Self { interrupt: ctrl_c()?, r#break: ctrl_break()?, close: ctrl_close()?, shutdown: ctrl_shutdown()? })
     }
 
-    /// The next of them. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,8 +1,8 @@
-//! There is no supervisor that a program could tell of its state: services of Windows are not supported.
+//! A stub: Windows services are not supported, so there is no supervisor to notify.
 
 use std::time::Duration;
 
-/// None.
+/// A supervisor that does nothing.
 #[derive(Debug)]
 pub(crate) struct Supervisor;
 

@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 
 pub(crate) const BANYAN: &str = env!("CARGO_BIN_EXE_banyan");
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(40);
 
 /// Node 0 shows itself on a TCP port. It publishes the track `cam/1`, to which all others subscribe, unless the fleet is quiet.
@@ -66,7 +66,7 @@ impl Fleet {
         assert!(publisher.wait().expect("it ends").success());
     }
 
-    /// Publishes something to which more may come, until the publisher's input is dropped.
+    /// Publishes `content`, and keeps the track open until the publisher's input is dropped.
     pub(crate) fn begin(&self, track: &str, content: &[u8]) -> Child {
         let mut publisher =
             self.command(0, &format!("publish {track}")).stdin(Stdio::piped()).spawn().expect("it runs");
@@ -103,7 +103,7 @@ impl Fleet {
         })
     }
 
-    /// What a node shows; nothing while it does not answer.
+    /// A node's view. Empty while the node does not answer.
     pub(crate) fn view(&self, at: usize, what: &str) -> Option<Value> {
         let output = self.command(at, &format!("{what} --format json")).stdin(Stdio::null()).output().ok()?;
         Some(serde_json::from_slice::<Value>(&output.stdout).ok()?["data"].take())
@@ -142,7 +142,7 @@ impl Drop for Fleet {
     }
 }
 
-/// Looks until there is an answer.
+/// Polls `look` until it returns a value.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + LIMIT;
     loop {

@@ -10,10 +10,10 @@ use std::{
 
 use serde_json::Value;
 
-/// Time for anything to happen.
+/// The timeout of every wait in these tests.
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 
-/// The program, away from what the environment sets.
+/// The program's command, with a clean environment.
 pub(crate) fn banyan(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
     command.args(words).stdin(Stdio::null());
@@ -65,13 +65,13 @@ impl Process {
         Some(document["data"].take())
     }
 
-    /// Where others reach it.
+    /// The node's listen address.
     pub(crate) fn address(&self) -> String {
         let status = self.json(&["status"]).expect("it answers");
         status["addresses"][0].as_str().expect("it listens").to_owned()
     }
 
-    /// What a command goes on writing, line by line.
+    /// Runs a command, and returns its output line by line.
     pub(crate) fn follow(&self, words: &[&str]) -> (Child, BufReader<ChildStdout>) {
         let socket = self.socket.to_str().expect("it is text");
         let mut child = banyan(words).args(["--socket", socket]).stdout(Stdio::piped()).spawn().expect("it runs");

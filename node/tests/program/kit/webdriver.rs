@@ -84,7 +84,7 @@ impl Browser {
         self.command("POST", "/goog/cdp/execute", &command);
     }
 
-    /// Writes what is seen to a file among those of the tests.
+    /// Saves a screenshot among the tests' output files.
     pub(crate) fn shoot(&mut self, name: &str) {
         let image = self.command("GET", "/screenshot", &Value::Null);
         let image = decoded(image.as_str().expect("base 64"));
@@ -92,7 +92,7 @@ impl Browser {
         std::fs::write(path, image).expect("it is writable");
     }
 
-    /// What went wrong in the page, but for answers that say that something is not there.
+    /// The page's errors, except for "not found" responses.
     pub(crate) fn errors(&mut self) -> Vec<String> {
         let log = self.command("POST", "/se/log", &json!({ "type": "browser" }));
         let messages = log.as_array().expect("a list").iter().filter_map(|line| line["message"].as_str());

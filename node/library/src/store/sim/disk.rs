@@ -45,12 +45,12 @@ pub(super) enum Node {
     },
     Dir {
         live: BTreeMap<String, Inode>,
-        /// With the number of the change that each comes from.
+        /// The durable entries, each with the number of the change that made it.
         durable: BTreeMap<String, (u64, Option<Inode>)>,
     },
 }
 
-/// Names that change together.
+/// Changes of names that are applied atomically.
 #[derive(Debug, Clone)]
 pub(super) struct NameChange {
     pub(super) number: u64,
@@ -66,10 +66,10 @@ pub(super) struct Disk {
     pub(super) fault: Option<Fault>,
     pub(super) stopped: bool,
     pub(super) space: u64,
-    /// Whether all files may be run, whatever is said.
+    /// Whether the disk ignores modes and shows all files as executable.
     pub(super) without_modes: bool,
     pub(super) read_only: bool,
-    /// Files that are open, as long as their tokens last.
+    /// The open files. A file counts as open while its token is alive.
     pub(super) open: Vec<(Inode, Weak<()>)>,
 }
 
@@ -161,7 +161,7 @@ impl Disk {
         }
     }
 
-    /// `None`: nothing is there. Fails where a part before the last is no folder.
+    /// Looks up a path. `None` if it does not exist; an error if one of its parents is no folder.
     pub(super) fn find(&self, path: &str) -> Result<Option<Inode>, StoreError> {
         let mut inode = ROOT;
         for part in parts(path)? {

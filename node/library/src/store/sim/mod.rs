@@ -19,7 +19,7 @@ use super::{Access, DirEntry, Kind, Metadata, Store, StoreError};
 type Inode = u64;
 const ROOT: Inode = 0;
 
-/// What happens at the operation with the number `at`.
+/// The fault injected at operation number `at`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) at: u64,
@@ -28,17 +28,17 @@ pub(crate) struct Fault {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum What {
-    /// It and all that follow fail without effect.
+    /// This operation and all later ones fail without effect.
     StopBefore,
-    /// It takes effect; it and all that follow report a failure.
+    /// This operation takes effect, but it and all later ones report a failure.
     StopAfter,
-    /// It fails once: no space. A write is done by half.
+    /// This operation fails for lack of space. A write is half done.
     Full,
-    /// It fails once: the disk. A write is done by half, a failed sync loses what it should have kept.
+    /// This operation fails with an I/O error. A write is half done, and a sync loses its data.
     Io,
 }
 
-/// Which of the changes that were not synced outlive the loss of power.
+/// The unsynced changes that survive a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     None,
@@ -47,11 +47,11 @@ pub(crate) enum Keep {
     Content,
     /// The names, but not the files' content.
     Names,
-    /// Each on its own by chance; writes also in part.
+    /// Each change survives at random, given this seed. Writes may survive in part.
     Random(u64),
 }
 
-/// See the module. Clones are the same disk; [`SimStore::fork`] makes another.
+/// A simulated disk. Clones share the disk; [`SimStore::fork`] makes an independent copy.
 #[derive(Debug, Clone)]
 pub(crate) struct SimStore(Arc<Mutex<Disk>>);
 
@@ -84,7 +84,7 @@ impl SimStore {
         self.0.lock().expect("nothing panics while it is held")
     }
 
-    /// A copy that goes its own way: nothing stopped, no fault planned.
+    /// An independent copy of the disk, running and without planned faults.
     pub(crate) fn fork(&self) -> Self {
         let mut disk = self.disk().clone();
         (disk.stopped, disk.fault, disk.open) = (false, None, Vec::new());
@@ -100,12 +100,12 @@ impl SimStore {
         self.disk().fault = Some(fault);
     }
 
-    /// Bytes that may still be written.
+    /// Limits the bytes that may still be written.
     pub(crate) fn limit_space(&self, bytes: u64) {
         self.disk().space = bytes;
     }
 
-    /// Like a disk that is made for Windows.
+    /// Makes the disk ignore file modes, like a Windows file system.
     pub(crate) fn forget_modes(&self) {
         self.disk().without_modes = true;
     }
@@ -123,14 +123,14 @@ impl SimStore {
         self.disk().read_only = true;
     }
 
-    /// What is there after the power has come back.
+    /// The disk as it is after a power loss.
     pub(crate) fn lose_power(&self, keep: Keep) -> Self {
         let mut disk = self.disk().clone();
         disk.lose_power(keep);
         Self(Arc::new(Mutex::new(disk)))
     }
 
-    /// A hash of all that is seen.
+    /// A hash of the disk's visible contents.
     pub(crate) fn image(&self) -> [u8; 32] {
         let disk = self.disk();
         let mut hasher = blake3::Hasher::new();
@@ -149,7 +149,7 @@ impl SimStore {
         hasher.finalize().into()
     }
 
-    /// Makes all durable.
+    /// Makes all changes durable.
     pub(crate) fn settle(&self) {
         self.disk().lose_power(Keep::All);
     }

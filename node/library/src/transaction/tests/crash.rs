@@ -10,7 +10,7 @@ use crate::store::{
     write_new,
 };
 
-/// What the user has saved beside what is installed.
+/// A file that the user has saved in the installation.
 const SAVE: &str = "p/local/saves/1";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ enum Case {
     Remove,
 }
 
-/// Version in place, version installed.
+/// The package version on disk, and the installed version.
 type State = (Option<u64>, Option<u64>);
 
 struct World {
@@ -33,9 +33,9 @@ struct World {
     base: SimStore,
     before: State,
     after: State,
-    /// What recovery makes of an image of the disk.
+    /// The cached result of recovery for each disk image.
     recovered: RefCell<BTreeMap<[u8; 32], (State, bool)>>,
-    /// Images from which every crash of the recovery was tried, and on which a download went on.
+    /// Disk images that were already tested with crashes during recovery and with a resumed download.
     tried: RefCell<BTreeSet<([u8; 32], Option<usize>)>>,
 }
 
@@ -60,7 +60,7 @@ impl World {
         Self { case, origins, base, before, after, recovered: RefCell::default(), tried: RefCell::default() }
     }
 
-    /// What is fetched.
+    /// The source package of the download.
     fn origin(&self) -> &Origin {
         &self.origins[usize::from(self.case == Case::Update)]
     }
@@ -80,7 +80,7 @@ impl World {
         }
     }
 
-    /// What a reader sees. Panics if anything is torn.
+    /// The state that a reader sees. Panics if it is inconsistent.
     fn look(&self, disk: &SimStore) -> State {
         // Without recovery, as one that runs beside the operation.
         let disk = disk.fork();
@@ -110,7 +110,7 @@ impl World {
         state == self.before || state == self.after
     }
 
-    /// Recovers; what is left must be whole and nothing else. Says whether a download can go on.
+    /// Runs recovery and checks that the result is complete and clean. Returns whether a download can be resumed.
     fn recover(&self, disk: &SimStore, context: &dyn std::fmt::Debug) -> (State, bool) {
         let image = disk.image();
         if let Some(known) = self.recovered.borrow().get(&image) {
@@ -203,7 +203,7 @@ impl World {
         unreachable!("recovery ends");
     }
 
-    /// A download goes on with what the journal tells of, and ends well.
+    /// Resumes a download from its journal, and checks that it completes.
     fn go_on(&self, disk: &SimStore, saved: &[Piece], context: &dyn std::fmt::Debug) {
         if !self.tried.borrow_mut().insert((disk.image(), Some(saved.len()))) {
             return;
@@ -225,7 +225,7 @@ impl World {
         assert_eq!(self.look(&durable), self.after, "{context:?}");
     }
 
-    /// One operation after the other fails; then it is tried again, or the power is lost.
+    /// Fails each disk operation in turn, then either retries or cuts the power.
     fn fail_everywhere(&self) -> u64 {
         let mut points = 0;
         for at in 0.. {

@@ -58,7 +58,7 @@ impl Origin {
         &self.files[self.manifest.files()[at.file].path.as_str()][at.offset as usize..][..at.bytes as usize]
     }
 
-    /// Whether the files are there as they should be.
+    /// Whether `dir` holds the expected files.
     fn is_in(&self, disk: &SimStore, dir: &str) -> bool {
         self.manifest.files().iter().all(|file| {
             let path = format!("{dir}/{}", file.path);
@@ -75,7 +75,7 @@ fn open(disk: &SimStore) -> Arc<Library<SimStore>> {
     library
 }
 
-/// Fetches what is missing, with a checkpoint after every second piece.
+/// Fetches the missing pieces, with a checkpoint after every second one.
 fn fetch(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,

@@ -1,4 +1,4 @@
-//! Who may do what when.
+//! Tests of which operations are allowed in which states.
 
 use super::*;
 use crate::{

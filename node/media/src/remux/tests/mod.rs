@@ -6,7 +6,7 @@ use proptest::{collection::vec, prelude::*, sample::Index};
 
 use super::*;
 
-/// A recorded stream and what is in it.
+/// A recorded stream and its expected contents.
 type Recorded = (&'static str, &'static [u8], Option<Codec>, Option<Codec>);
 
 const SAMPLES: [Recorded; 6] = [
@@ -18,7 +18,7 @@ const SAMPLES: [Recorded; 6] = [
     ("flv", include_bytes!("../../../../tests/media/h264-aac.flv"), Some(Codec::H264), Some(Codec::Aac)),
 ];
 
-/// Reads a stream that comes in these sizes; the last read takes the rest.
+/// Demuxes a stream that is read in chunks of `sizes`. The last read takes the rest.
 fn events(mut stream: &[u8], sizes: &[usize]) -> Vec<Event> {
     let (mut reader, mut events) = (Reader::default(), Vec::new());
     for size in sizes.iter().copied().chain([usize::MAX]) {
@@ -56,7 +56,7 @@ fn to_ts(streams: &Streams, samples: &[Sample]) -> Vec<u8> {
     out
 }
 
-/// What is coded, and whether one can begin with it.
+/// The data and key frame flag of each sample of `kind`.
 fn coded(samples: &[Sample], kind: Kind) -> Vec<(bool, Bytes)> {
     samples.iter().filter(|sample| sample.kind == kind).map(|sample| (sample.key, sample.data.clone())).collect()
 }

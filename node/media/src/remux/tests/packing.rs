@@ -9,10 +9,10 @@ use super::{
 
 const STEP: i64 = 3_600;
 
-/// A picture as a decoder meets it.
+/// A picture as the decoder receives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Picture {
-    /// Ticks from the first picture's decoding to the decoding and showing of this one.
+    /// The decoding and presentation times, in ticks since the first picture's decoding time.
     times: (i64, i64),
     key: bool,
     /// The picture parameter set that is in force.
@@ -33,7 +33,7 @@ impl Choices {
         self.below(2) == 1
     }
 
-    /// The bytes in parts of at most this length.
+    /// Splits `bytes` into parts of at most `most` bytes.
     fn parts<'a>(&mut self, mut bytes: &'a [u8], most: usize) -> Vec<&'a [u8]> {
         let mut parts = Vec::new();
         while !bytes.is_empty() {
@@ -147,7 +147,7 @@ fn as_ts(video: &[Picture], choices: &mut Choices) -> Vec<u8> {
     std::iter::repeat_n(0xEE, choices.below(2) * choices.below(188)).chain(framed).collect()
 }
 
-/// A record with the first parameter sets, and the samples behind lengths of so many bytes.
+/// A configuration record with the first parameter sets, and the length-prefixed samples.
 fn with_lengths(video: &[Picture], choices: &mut Choices) -> (Vec<u8>, Vec<Vec<u8>>) {
     let (length_bytes, has_sets) = (2 + 2 * choices.below(2), choices.below(4) > 0);
     let mut record = vec![1, 66, 0, 10, 0xFB + length_bytes as u8];
@@ -201,7 +201,7 @@ fn as_mp4(video: &[Picture], choices: &mut Choices) -> Vec<u8> {
     out
 }
 
-/// The pictures that a viewer gets who begins with the key frame at this index, or at the beginning.
+/// The pictures that a viewer gets when starting at key frame `from`, or at the beginning.
 fn decoded(stream: &[u8], choices: &mut Choices, from: usize) -> Vec<Picture> {
     let mut follower = Follower::default();
     choices.parts(stream, 3000).into_iter().for_each(|part| follower.push(part).expect("it is known"));

@@ -1,4 +1,4 @@
-//! Single things that other writers do, and files that are played.
+//! Tests of the quirks of other muxers, and of file playback.
 
 use std::{io::Cursor, time::Duration};
 
@@ -22,7 +22,7 @@ const WHOLE: &[u8] = include_bytes!("../../../../tests/media/whole.mp4");
 /// The index is behind the data, the video has B pictures, wide pixels and a rotation, and the sound a PCE.
 const FILM: &[u8] = include_bytes!("../../../../tests/media/film.mp4");
 
-/// All samples of a stream that has ended, and how often its streams were told.
+/// All samples of a finished stream, and the number of its `Streams` events.
 fn followed(stream: &[u8]) -> (Vec<Sample>, usize) {
     let mut follower = Follower::default();
     follower.push(stream).and_then(|()| follower.flush()).expect("it is known");

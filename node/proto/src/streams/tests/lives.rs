@@ -1,4 +1,4 @@
-//! Opening, closing, and living again.
+//! Tests of opening, closing and reopening streams.
 
 use super::*;
 use crate::streams::frame::Frame;

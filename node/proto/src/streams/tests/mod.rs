@@ -31,7 +31,7 @@ impl Pair {
         }
     }
 
-    /// Hands at most `bytes` of what an end wrote to the other.
+    /// Delivers up to `bytes` of the data that `end` has written.
     fn carry(&mut self, end: usize, bytes: usize) {
         let bytes = bytes.min(self.pipes[end].len());
         let mut part = self.pipes[end].split_to(bytes);
@@ -42,7 +42,7 @@ impl Pair {
         self.pipes[end].extend_from_slice(&rest);
     }
 
-    /// Everything that wants to goes through.
+    /// Delivers data in both directions until none is left.
     fn settle(&mut self) {
         for _ in 0..100 {
             let mut quiet = true;
@@ -86,7 +86,7 @@ impl Pair {
         .collect()
     }
 
-    /// Sends until it is refused; says how many on-wire bytes went.
+    /// Sends until a message is refused. Returns the on-wire bytes sent.
     fn flood(&mut self, end: usize, key: Key, length: usize) -> u64 {
         let mut sent = 0;
         while self.send(end, key, &vec![0; length]).is_ok() {

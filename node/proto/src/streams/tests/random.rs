@@ -1,16 +1,16 @@
-//! Many short random histories, checked against what each end knows it did; and random bytes.
+//! Property tests: short random histories checked against a model, and random input bytes.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// What one end's handle of a life was used for.
+/// The model of one end of one stream generation.
 #[derive(Default)]
 struct Life {
-    /// Marks every message: unlike any other life's.
+    /// A tag in every message, unique to this generation.
     mark: u8,
     sent: u64,
-    /// By the mark of whoever sent: how many were read.
+    /// The number of messages read, by the sender's tag.
     heard: BTreeMap<u8, u64>,
     over: bool,
 }

@@ -1,4 +1,4 @@
-//! What the library shows.
+//! Rendering the library's views.
 
 use super::{
     amount, seconds, short,
@@ -33,7 +33,7 @@ pub(crate) fn titles(style: Style, library: &LibraryView) -> String {
     table(style, &["NAME", "VERSION", "SIZE", "PEERS", "HERE"], &rows) + &roots(style, library)
 }
 
-/// What is here of a title: the state of its newest version, or which other version is in which state.
+/// The local state of a title: that of its newest version, or else of the other version that is here.
 fn here(title: &TitleView) -> String {
     let states = title.versions.iter().enumerate().filter_map(|(index, version)| {
         let state = version.here.as_ref()?;
@@ -168,7 +168,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     text
 }
 
-/// What has come of a push at each target. `place` finds what was sent in the package's folder there.
+/// The outcome of a push at each target. `place` maps a target's package folder to the path of the sent file.
 pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> String) -> String {
     let row = |target: &SourceView| {
         let outcome = match target.state.split_once(": ").unwrap_or((&target.state, "")) {
@@ -199,7 +199,7 @@ pub(crate) fn task(job: &JobView) -> String {
     one_line(&format!("{} {}", job.kind, title(job)))
 }
 
-/// How far a job is, on one line; in a few words where there is little room.
+/// A job's progress on one line, shortened if `columns` is small.
 pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     let columns = columns.unwrap_or(usize::MAX);
     let mut parts = Vec::new();
@@ -224,7 +224,7 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     one_line(&parts.join(", "))
 }
 
-/// What has come of a job that is done.
+/// The outcome of a finished job.
 pub(crate) fn outcome(job: &JobView) -> String {
     if let Some(note) = &job.note {
         return one_line(note);

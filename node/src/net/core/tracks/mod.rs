@@ -54,28 +54,29 @@ pub(super) type StreamKey = (PeerId, u64);
 #[derive(Debug)]
 pub(super) struct LocalTrack {
     shared: Arc<SharedTrack>,
-    /// What this node publishes.
+    /// This node's publication.
     published: Option<Arc<Line>>,
     /// When this node's publication ended.
     ended: Option<Instant>,
-    /// How long it is served after that.
+    /// How long the publication is served after its end.
     served_for: Duration,
-    /// While a subscriber waits for the newest object: when to look for its holder, and the pause after that.
+    /// While a subscriber waits for the newest object: the time of the next search for its holder, and the pause after
+    /// that.
     seeks_newest: Option<(Instant, Duration)>,
     whereabouts: Whereabouts,
     pulls: BTreeMap<StreamKey, Pulling>,
     feeds: BTreeMap<StreamKey, Feeding>,
-    /// What was sent to each child.
+    /// The amounts sent to each child.
     sent: BTreeMap<PeerId, Arc<Sent>>,
-    /// What was sent to those that are fed no more.
+    /// The total sent to former children.
     sent_before: Volume,
-    /// Who borrows stripes here, what all of them ever got, and how many bytes that were at the last sample of traffic.
+    /// The current borrowers, the total lent so far, and its bytes at the last traffic sample.
     borrowers: Vec<(PeerId, AbortHandle)>,
     lent: Arc<Sent>,
     lent_sampled: u64,
-    /// When the tree was told what was sent.
+    /// The time at which the amounts sent were last reported to the tree.
     reported: Instant,
-    /// The epoch, and what had arrived of it and for how long its publisher had waited at the last sample of traffic.
+    /// The epoch, the bytes received, and the publisher's total wait, at the last traffic sample.
     sampled: (u64, u64, Duration),
     /// Streams of children that the tree has not judged yet.
     waiting: BTreeMap<StreamKey, (Stream, Opening)>,
@@ -136,7 +137,7 @@ impl LocalTrack {
         }
     }
 
-    /// What was sent to all children and borrowers ever, and to each that is fed now.
+    /// The total sent to all children and borrowers, and the amount for each current child.
     fn forwarded(&mut self) -> (Volume, Vec<(PeerId, Volume)>) {
         let feeds = &self.feeds;
         let before = &mut self.sent_before;
@@ -151,7 +152,7 @@ impl LocalTrack {
         (children.iter().fold(before.plus(self.lent.volume()), |sum, (_, volume)| sum.plus(*volume)), children)
     }
 
-    /// What the parent had already when the stream from it opened.
+    /// The number of objects that `parent` already held when its stream opened.
     pub(super) fn replayed(&self, parent: &PeerId) -> Option<u64> {
         let begin = self.pulls.get(&(*parent, self.ticket_of(parent)?))?.begin?;
         Some(begin.newest - begin.from)
@@ -186,7 +187,7 @@ impl Core {
         local
     }
 
-    /// Has a track looked after at the next tick, also if it rests.
+    /// Schedules a visit to `track` at the next tick, even if it is idle.
     pub(super) fn wake_track(&mut self, track: &TrackName) {
         if let Some(local) = self.tracks.get_mut(track) {
             local.rest = None;
@@ -253,8 +254,8 @@ impl Core {
         self.tracks.iter().filter_map(in_transit).collect()
     }
 
-    /// Whether a publication that has just ended here has reached everyone who waited for it: if the next one began before,
-    /// they would follow that one, and never know of this.
+    /// Whether the publication that just ended here has reached all waiting subscribers. If the next one began earlier,
+    /// they would follow that one and miss this.
     pub(super) fn is_through(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };

@@ -1,4 +1,4 @@
-//! Tracks on which nothing happens are left alone, so that the work of a node follows its traffic and not the number of its tracks.
+//! Idle tracks are skipped, so that a node's work depends on its traffic rather than on its number of tracks.
 
 use std::{
     sync::Arc,
@@ -7,8 +7,8 @@ use std::{
 
 use crate::net::line::{Line, SharedTrack};
 
-/// Least and most time between two visits to a resting track, for what depends on time alone: the age of its ring, and its end.
-/// Between them, a track rests as long as it has been silent.
+/// The bounds of the interval between visits to an idle track, which age its ring and notice its end. Otherwise the
+/// interval equals the time that the track has been silent.
 const REST: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 /// The state in which a resting track was left.
@@ -21,7 +21,7 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    /// To be taken before the visit, so that nothing is missed that happens during it.
+    /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack, table_revision: u64) -> Self {
         // Before the line: if another one begins after this, the track signals it.
         let changes = shared.changed.times();

@@ -29,10 +29,10 @@ use crate::{
     relay::{Opening, Terms, epochs, pull::Begin, track::ReaderId},
 };
 
-/// How long opening the data stream to a new parent may take before another is tried.
+/// The timeout for opening the data stream to a new parent.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a parent is to be asked for.
+/// The publication to request from a parent.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::net::core) struct Publication {
     pub(in crate::net::core) epoch: u64,
@@ -51,20 +51,20 @@ pub(super) struct Feeding {
     pub(super) remote: bool,
     /// Bytes that were given to the child's connections when traffic was last sampled.
     pub(super) written: u64,
-    /// For how long they had been blocked by then.
+    /// The time that those connections had been blocked by then.
     pub(super) blocked: Duration,
-    /// Whether the child gets only what the others leave.
+    /// Whether the child gets only the bandwidth that the others leave.
     pub(super) deferred: bool,
 }
 
 impl Feeding {
-    /// How long the next object has been here that was not taken for the child, and how long that can be at most.
+    /// The age of the next object not yet taken for the child, and the maximum possible age.
     pub(super) fn behind(&self, now: Instant) -> (Duration, Option<Duration>) {
         let track = self.line.lock();
         (track.behind(now, self.reader), track.reach(now))
     }
 
-    /// A child that does not answer holds nobody up for longer than one that is gone.
+    /// Lapses the claim of an unresponsive child, so that it delays others no longer than a lost child would.
     pub(super) fn tend(&self, lapsed: bool) {
         self.line.acking(|track| track.set_lapsed(self.reader, lapsed));
     }
@@ -74,12 +74,12 @@ impl Feeding {
 #[derive(Debug)]
 pub(super) struct Pulling {
     pub(super) task: AbortHandle,
-    /// Has the parent told that nothing is owed any more, once everything below this is consumed.
+    /// Tells the pull task to release its claim at the parent, once all objects below the given id are consumed.
     leave: oneshot::Sender<Option<u64>>,
     /// Where the stream began, once it is open.
     pub(super) begin: Option<Begin>,
     pub(super) loans: Loans,
-    /// What is pulled, if the stream was opened on the link's connection.
+    /// The publication being pulled, if the stream uses the link's connection.
     on_link: Option<Publication>,
     /// The stream on the link's connection whose place this one takes. It ends once this one is open.
     pub(super) replaced: Option<Box<Self>>,
@@ -95,7 +95,7 @@ impl Pulling {
 impl Core {
     // --- Pulling from parents ----------------------------------------------------------------
 
-    /// `age`: how long ago the publication began, if the parent says so.
+    /// Opens the stream from a parent. `age` is the publication's age, if the parent has told it.
     pub(in crate::net::core) fn open_pull(
         &mut self,
         track: TrackName,
@@ -302,7 +302,7 @@ pub(super) fn addresses_of(mesh: &mesh::Mesh, peer: &PeerId) -> Vec<Multiaddr> {
     row.into_iter().flat_map(|row| &row.addresses).filter_map(|address| address.parse().ok()).collect()
 }
 
-/// What a pull tells the core.
+/// A report from a pull task to the core task.
 struct Report {
     tasks: mpsc::Sender<FromTask>,
     track: TrackName,

@@ -1,4 +1,4 @@
-//! What becomes of tracks in time: rings age, trees hear what they hold, and what nobody needs is closed.
+//! Periodic work on tracks: ageing rings, telling trees the rings' bounds, and closing unused tracks.
 
 use std::{
     sync::Arc,
@@ -28,7 +28,7 @@ use crate::{
 /// How long a node whose subscribers are done goes on feeding children that are not.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Between two questions to Kademlia for a track of which no origin is known; doubled each time, up to 64 times.
+/// The first interval between Kademlia lookups for a track without a known origin. It doubles, up to 64 times this.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between two reports of what was forwarded, and that of a light track in a crowd, where reports would outweigh the objects.
@@ -41,7 +41,7 @@ const BURST_BYTES: u64 = 128 * 1024;
 /// How soon a track needs the next visit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::net::core) enum Need {
-    /// Nothing has come or gone, and nobody is waited for.
+    /// No data has moved, and nothing is pending.
     Quiet,
     /// A few bytes have come on a slow track in a crowd.
     Slow,
@@ -99,13 +99,13 @@ impl Core {
         }
     }
 
-    /// Whether gossip may not tell everybody of everybody: only then Kademlia is of use, and each question and each
-    /// announcement costs messages to dozens of peers.
+    /// Whether the mesh may be too large for gossip to spread every row. Only then is Kademlia worth its cost of dozens
+    /// of messages for each lookup or announcement.
     fn is_wide(&self) -> bool {
         self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2
     }
 
-    /// Announces one of the tracks that this node publishes, if that is to be done: hundreds at once would drown others.
+    /// Announces one of this node's tracks in Kademlia, if any is due. Hundreds at once would flood the peers.
     fn provide_next(&mut self) {
         if self.is_wide()
             && let Some((track, local)) =
@@ -235,8 +235,8 @@ impl Core {
         }
     }
 
-    /// Of two origins the greater is followed by everyone; the other one's publisher is told, and its
-    /// node takes part like any other.
+    /// Ends this node's publication if a rival origin has won. The publisher is told, and the node becomes an ordinary
+    /// member of the tree.
     fn yield_if_overtaken(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track).filter(|local| local.published.is_some()) else {
             return;
@@ -302,7 +302,7 @@ impl Core {
     }
 }
 
-/// Under which Kademlia key the providers of a track are found.
+/// The Kademlia key of a track's providers.
 fn track_key(track: &TrackName) -> [u8; 32] {
     *blake3::hash(track.as_str().as_bytes()).as_bytes()
 }

@@ -1,4 +1,4 @@
-//! Samples of what goes out to other machines, for the mesh to fit its trees to the uplink.
+//! Samples of outgoing traffic to other machines, from which the mesh fits its trees to the uplink.
 
 use std::time::{Duration, Instant};
 

@@ -65,8 +65,8 @@ pub(super) fn heard(texts: &[String], from: IpAddr, interface: &Interface) -> Op
     (!addresses.is_empty()).then_some((peer, addresses))
 }
 
-/// Whether an address may lie in another network of this site, from which the router `from` repeats mDNS. No packet on
-/// the LAN shall make nodes dial arbitrary hosts of the IPv4 internet.
+/// Whether `ip` may be in another local network, whose mDNS the router `from` repeats. A packet on the LAN must not
+/// make nodes dial arbitrary IPv4 hosts on the internet.
 fn may_be_reflected(ip: IpAddr, from: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => v4.is_private() || Subnet { ip: from, prefix_bits: 16 }.contains(ip),

@@ -34,7 +34,7 @@ const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 
 /// Interval between scans for interfaces that have come, gone or changed.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
-/// Peers that were found and wait to be taken.
+/// The capacity of the queue of discovered peers.
 const FOUND_MAX: usize = 1024;
 /// Pause after an error of a socket, as when the network is down.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
@@ -183,7 +183,7 @@ fn open(interface: &Interface, v6: bool) -> io::Result<(UdpSocket, SocketAddr)> 
     Ok((UdpSocket::from_std(socket.into())?, group))
 }
 
-/// One interface, one IP version.
+/// The mDNS task for one interface and one IP version.
 struct Task {
     me: Libp2pId,
     machine: mdns::Mdns,

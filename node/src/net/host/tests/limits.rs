@@ -1,4 +1,4 @@
-//! Bounds, and strangers.
+//! Tests of connection limits and of strangers.
 
 use tokio::net::TcpStream;
 

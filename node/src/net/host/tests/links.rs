@@ -1,4 +1,4 @@
-//! Links, and why there is none.
+//! Tests of links and of failed dials.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use super::{DialFailure, Door, Host, HostConfig, HostEvent, Limits, Multiaddr, P
 const TCP: &str = "/ip4/127.0.0.1/tcp/0";
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 
-/// A host with what it told so far.
+/// A host with its pending events.
 struct Test {
     host: Host,
     events: mpsc::Receiver<HostEvent>,

@@ -1,13 +1,11 @@
-//! A connection and who drives it.
+//! A connection, and the tasks that drive it.
 //!
-//! libp2p polls each connection in a task of its own. Left at that, whatever is sent wakes that task, and whatever
-//! comes wakes it before the task that reads: two more tasks a hop, with all of libp2p's bookkeeping each time. So a
-//! stream that is written or read drives its connection itself, and the socket wakes a stream that reads [`driving`] in
-//! place of the connection's task. What comes for that stream goes straight to whoever reads it, and what is
-//! written straight to the socket: it lies in no buffer between.
+//! libp2p polls each connection in a task of its own, which would add two task switches to every hop. So a stream that
+//! is written or read drives its connection itself, and the socket wakes a stream that reads through [`driving`]
+//! instead of the connection's task. That stream's data goes straight between the socket and the caller, with no buffer
+//! between.
 //!
-//! Reading never waits for writing: answers wait in a bounded queue. So two ends that are both full cannot wait for each
-//! other.
+//! Reading never waits for writing: answers wait in a bounded queue. So two full ends cannot deadlock.
 
 use std::{
     cell::Cell,
@@ -33,18 +31,18 @@ use super::{
     session::{Body, Session, StreamId},
 };
 
-/// Bytes that are read at a time if they are of a stream that is not the one being read, or that is gone.
+/// The read size for data of a stream that is not being read, or is gone.
 const KEEP_BYTES: usize = 64 * 1024;
 const SKIP_BYTES: usize = 4 * 1024;
-/// Frames that are read in one go, before others have their turn.
+/// Maximum frames read before yielding to other tasks.
 const FRAMES_MAX: usize = 64;
 
 thread_local! {
     static DRIVING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Reads a stream such that what comes for its connection wakes the reader directly. Until the stream is
-/// dropped, its task must poll it soon whenever it is woken, or pause by a read into an empty buffer.
+/// Runs `read` so that incoming data wakes the reader directly. Until the stream is dropped, its task must poll it
+/// promptly when woken, or announce a pause by reading into an empty buffer.
 pub(in super::super) fn driving<T>(read: impl FnOnce() -> T) -> T {
     DRIVING.set(true);
     let result = read();
@@ -57,7 +55,7 @@ pub(super) fn is_driving() -> bool {
     DRIVING.get()
 }
 
-/// Whom the socket wakes when there is something to read.
+/// The waker for a readable socket.
 #[derive(Debug)]
 struct Readable {
     task: Arc<AtomicWaker>,
@@ -65,11 +63,11 @@ struct Readable {
     driver: Mutex<Option<Waker>>,
 }
 
-/// Whom the socket wakes when it takes more.
+/// The wakers for a writable socket.
 #[derive(Debug)]
 struct Writable {
     task: Arc<AtomicWaker>,
-    /// There is something to be sent that is none of the writers'.
+    /// Whether frames are pending that no writer will send.
     is_owed: AtomicBool,
     writers: Mutex<Vec<Waker>>,
 }
@@ -138,7 +136,7 @@ impl<C> Shared<C> {
         lock(&self.state)
     }
 
-    /// Whom the socket wakes from now on, every time, when there is something to read.
+    /// Sets the waker to wake whenever the socket becomes readable.
     pub(super) fn set_driver(&self, waker: &Waker) {
         let mut driver = lock(&self.readable.driver);
         if driver.as_ref().is_some_and(|driver| driver.will_wake(waker)) {
@@ -156,7 +154,7 @@ impl<C> Shared<C> {
         drop(former);
     }
 
-    /// Who is to be woken when the socket takes more. It may have done so just before: look again after this.
+    /// Registers `waker` for a writable socket. The socket may just have become writable, so check again afterwards.
     pub(super) fn wait_to_write(&self, waker: &Waker) {
         let mut writers = lock(&self.writable.writers);
         // One that wakes nobody must not keep the connection's task from being woken.
@@ -171,29 +169,29 @@ impl<C> Shared<C> {
 #[derive(Debug)]
 pub(super) struct Connection<C> {
     pub(super) session: Session,
-    /// Until it is closed.
+    /// The socket, until it is closed.
     io: Option<C>,
     on_readable: Waker,
     on_writable: Waker,
     writable: Arc<Writable>,
-    /// The header that comes, and how much of it has.
+    /// The incoming header, and the number of its bytes received.
     header: ([u8; HEADER_BYTES], usize),
-    /// The data that comes.
+    /// The incoming frame's payload.
     body: Option<Body>,
-    /// What is left of a frame of which the socket took only a part.
+    /// The unsent rest of a partly written frame.
     rest: Vec<u8>,
     flushed: bool,
     failed: Option<io::ErrorKind>,
 }
 
-/// What there is of a stream to be read to a buffer.
+/// A stream whose data is read directly into a buffer.
 pub(super) struct Direct<'a> {
     pub(super) stream: StreamId,
     pub(super) buffer: &'a mut [u8],
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
-    /// What the connection ended with, if it has.
+    /// The error that ended the connection, if any.
     pub(super) fn failed(&self) -> Option<io::Error> {
         self.failed.map(io::Error::from)
     }
@@ -206,7 +204,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         }
     }
 
-    /// Takes in what has come, but for the data of one stream if it is wanted directly: says how much of that there was.
+    /// Processes incoming frames. Data of the `direct` stream goes into its buffer; returns the number of those bytes.
     pub(super) fn take_in(&mut self, direct: Option<Direct<'_>>) -> usize {
         let opened = self.session.opened();
         let count = self.take_frames(direct);
@@ -251,7 +249,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         count
     }
 
-    /// Whether the data that comes is this stream's, with nothing before it.
+    /// Whether the incoming payload belongs to `stream`, and no buffered data precedes it.
     fn is_direct(&mut self, stream: StreamId) -> bool {
         self.body.is_some_and(|body| body.stream == stream) && self.session.flow(stream).received.is_empty()
     }
@@ -279,7 +277,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Poll::Ready(Ok(read))
     }
 
-    /// Reads some of the data that comes.
+    /// Reads part of the incoming payload.
     fn read_body(&mut self, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let (Some(io), Some(body)) = (&mut self.io, &mut self.body) else { return Poll::Ready(Ok(0)) };
         let most = buffer.len().min(body.left);
@@ -292,7 +290,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Poll::Ready(Ok(read))
     }
 
-    /// Reads some of the data that comes for a stream that is not being read.
+    /// Buffers part of the incoming payload for a stream that is not being read.
     fn read_for_others(&mut self) -> Poll<io::Result<usize>> {
         let Some(Body { stream, left, .. }) = self.body else { return Poll::Ready(Ok(0)) };
         let Some(mut kept) = self.session.take_received(stream) else { return self.read_body(&mut [0; SKIP_BYTES]) };
@@ -304,7 +302,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         read
     }
 
-    /// Ready when the socket has taken all that was written, and takes more.
+    /// Ready when all written data is in the socket, and the socket accepts more.
     pub(super) fn poll_drained(&mut self) -> Poll<io::Result<()>> {
         let Some(io) = &mut self.io else { return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())) };
         let mut cx = Context::from_waker(&self.on_writable);
@@ -345,7 +343,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Poll::Ready(Ok(()))
     }
 
-    /// Writes the frames that wait and the first `length` bytes of these parts; what the socket does not take at once is kept.
+    /// Writes the pending frames and the first `length` bytes of `parts`. Bytes that the socket does not accept are
+    /// buffered.
     fn write(&mut self, parts: &[IoSlice<'_>], length: usize) -> io::Result<()> {
         let Some(io) = &mut self.io else { return Err(io::ErrorKind::ConnectionAborted.into()) };
         let out = &mut self.session.out;
@@ -378,7 +377,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Ok(())
     }
 
-    /// Sends what waits without waiting for it: the connection's task goes on with it if need be.
+    /// Sends pending frames without blocking. The connection's task sends any rest.
     pub(super) fn send_out(&mut self) {
         if self.session.out.is_empty() {
             return;

@@ -8,16 +8,16 @@ pub(super) const ACK: u16 = 2;
 pub(super) const FIN: u16 = 4;
 pub(super) const RST: u16 = 8;
 
-/// What a frame is about.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// `length` bytes of the stream follow.
     Data,
     /// The remote may be sent `length` bytes more on the stream.
     WindowUpdate,
-    /// To be answered with the same `length`; it is of no stream.
+    /// A ping, to be answered with the same `length`. It belongs to no stream.
     Ping,
-    /// The connection ends, for the reason `length`; it is of no stream.
+    /// The end of the connection, with the reason in `length`. It belongs to no stream.
     GoAway,
 }
 

@@ -1,8 +1,8 @@
 //! Yamux, the stream muxer of a connection: `/yamux/1.0.0`, as libp2p and others speak it.
 //!
-//! The `yamux` crate copies whatever is sent once and whatever comes twice, and writes to the socket frame by frame: half
-//! of what a relay's processor did. This one hands on what it is given and asks the socket for what
-//! somebody reads. The tests have them talk to each other.
+//! The `yamux` crate copies sent data once and received data twice, and writes frame by frame, which took half of a
+//! relay's processor time. This implementation passes buffers straight to and from the socket. The tests check that the
+//! two interoperate.
 
 use std::{
     future::{Future, Ready, ready},
@@ -101,7 +101,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
     }
 }
 
-/// The connection goes with its muxer, whoever still holds a stream.
+/// Dropping the muxer closes the connection, even if streams are still held.
 impl<C: AsyncRead + AsyncWrite + Unpin> Drop for Muxer<C> {
     fn drop(&mut self) {
         let io = self.shared.lock().shut();

@@ -17,20 +17,20 @@ use super::{
 };
 use crate::{net::writing::BATCH_BYTES, relay::frame::CHUNK_BYTES_MAX};
 
-/// Largest frame that is sent: a batch with the chunk that it ends with, which may be beyond its bound, and their headers.
-/// What is over would cost a frame and a system call of its own. A hop carries 2 to 2.5 times as much with 128 KiB as with 16 KiB.
+/// The largest frame sent: a batch, its last chunk (which may exceed the batch limit), and their headers. Any excess
+/// would cost another frame and system call. A hop carries 2 to 2.5 times as much with 128 KiB as with 16 KiB.
 pub(in super::super) const FRAME_BYTES: usize = BATCH_BYTES + CHUNK_BYTES_MAX + 1024;
 
 /// A write below this size waits for the next one, or for a flush.
 const SMALL_BYTES: usize = 512;
-/// What such writes wait for at most.
+/// The most bytes of small writes that are gathered.
 const GATHERED_BYTES: usize = 4 * 1024;
 
-/// See the module. Dropping it without closing it resets it.
+/// One stream of the muxer. Dropping it without closing it resets it.
 pub(in super::super) struct Substream<C: AsyncRead + AsyncWrite + Unpin> {
     id: StreamId,
     shared: Arc<Shared<C>>,
-    /// What comes for the connection may wake the reader of this stream.
+    /// Whether this stream's reader drives the connection.
     drives: bool,
 }
 
@@ -52,7 +52,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Substream<C> {
         }
     }
 
-    /// Does something for which the socket has to take more; if it does not yet, the task is woken when it does.
+    /// Runs `act`, which needs a writable socket. If the socket is full, the task is woken when it has room.
     fn poll_socket(&self, cx: &Context<'_>, mut act: impl FnMut() -> Poll<io::Result<()>>) -> Poll<io::Result<()>> {
         let result = act();
         if result.is_pending() {

@@ -19,7 +19,7 @@ type Test = Muxer<Compat<DuplexStream>>;
 const BYTES: usize = 4 * 1024 * 1024;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Both ends of a connection that holds so many bytes.
+/// Both ends of a connection that buffers `buffer` bytes.
 fn pair(buffer: usize) -> (Test, Test) {
     let (a, b) = tokio::io::duplex(buffer);
     (Muxer::new(a.compat(), true), Muxer::new(b.compat(), false))
@@ -33,7 +33,7 @@ async fn accept(muxer: &mut Test) -> Substream<Compat<DuplexStream>> {
     poll_fn(|cx| muxer.poll_inbound_unpin(cx)).await.expect("comes")
 }
 
-/// Bytes that tell where they stand in their stream.
+/// Test data whose bytes depend on their offset in the stream.
 fn pattern(from: usize, length: usize) -> Vec<u8> {
     (from..from + length).map(|at| (at / 251 + at) as u8).collect()
 }
@@ -49,7 +49,7 @@ async fn send(mut stream: impl AsyncWrite + Unpin) {
     stream.close().await.expect("closed");
 }
 
-/// Reads it.
+/// Reads a stream's test data.
 async fn receive(mut stream: impl AsyncRead + Unpin) {
     let (mut at, mut buffer) = (0, vec![0; 48 * 1024]);
     loop {
@@ -64,7 +64,7 @@ async fn receive(mut stream: impl AsyncRead + Unpin) {
     assert_eq!(at, BYTES);
 }
 
-/// Tells once all streams have come and the tasks of all are over.
+/// Signals `done` once all streams have arrived and their tasks have finished.
 fn tell_if_done(cx: &mut Context<'_>, work: &mut JoinSet<()>, all_came: bool, done: &mpsc::Sender<()>) {
     while let Poll::Ready(Some(result)) = work.poll_join_next(cx) {
         result.expect("stream task");
@@ -201,7 +201,7 @@ async fn a_reader_that_pauses_leaves_the_connection_to_its_task() {
     tokio::time::timeout(std::time::Duration::from_secs(60), accepted).await.expect("it is woken").expect("accepted");
 }
 
-/// Sends much while as much comes, says so, and reads on: what was sent need not have left yet.
+/// Sends and receives much data at once, signals `done`, and keeps reading so that buffered data can leave.
 async fn exchange(stream: Driving, done: oneshot::Sender<()>) {
     let (mut reading, mut writing) = stream.split();
     let send = async {
@@ -220,7 +220,7 @@ async fn exchange(stream: Driving, done: oneshot::Sender<()>) {
     let _ = reading.read(&mut [0]).await;
 }
 
-/// The connections' own tasks accept nothing and are polled for what is owed to nobody's stream.
+/// The connection tasks accept nothing, and are polled only for control frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_drive_their_connection() {
     let ((mut a, stream), (mut b, came)) = linked().await;
@@ -254,7 +254,7 @@ async fn a_connection_whose_driver_is_gone_wakes_its_own_task() {
     timeout(PATIENCE, accepted).await.expect("is woken").expect("accepts");
 }
 
-/// Whoever reads a stream takes in the next one that is opened, and is not who accepts it.
+/// A stream's reader may process the opening of another stream, which must still reach the acceptor.
 #[tokio::test]
 async fn a_stream_that_another_takes_in_is_accepted() {
     let ((mut a, _stream), (mut b, mut came)) = linked().await;
@@ -316,7 +316,7 @@ async fn small_writes_leave_together() {
     assert_eq!(read.expect("came"), 3 * (header::HEADER_BYTES + 1));
 }
 
-/// What was sent before a stream is dropped still comes, and the other end may not go on.
+/// Data sent before a stream is dropped still arrives, and the other end can no longer write.
 #[tokio::test]
 async fn a_dropped_stream_is_reset_after_what_was_sent() {
     let ((mut a, mut stream), (_b, mut came)) = linked().await;
@@ -332,7 +332,7 @@ async fn a_dropped_stream_is_reset_after_what_was_sent() {
     assert_eq!(came.write(b"more").await.expect_err("nobody reads it").kind(), io::ErrorKind::BrokenPipe);
 }
 
-/// Two ends of a connection, of which the first knows no bound of streams.
+/// Two ends of a connection, of which the first ignores the limit on streams.
 struct Unbound {
     near: DuplexStream,
     far: Test,
@@ -370,7 +370,7 @@ impl Unbound {
         result
     }
 
-    /// What the other end has sent so far, which is no data.
+    /// The control frames that the other end has sent so far.
     async fn answers(&mut self) -> Vec<header::Header> {
         let (mut answers, mut bytes) = (Vec::new(), [0; header::HEADER_BYTES]);
         while let Poll::Ready(read) =
@@ -384,7 +384,7 @@ impl Unbound {
 }
 
 proptest::proptest! {
-    /// Frames of any kind with any bytes for data: the end that reads them may close, and does nothing else.
+    /// Arbitrary frames can at most make the reading end close the connection.
     #[test]
     fn nonsense_ends_a_connection_at_most(frames in proptest::collection::vec(nonsense(), 0..60), dialled: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");

@@ -1,4 +1,4 @@
-//! The streams of a connection, without its IO: who may send how much, what is to be answered, what has ended.
+//! The state of a connection's streams, without IO: flow control, pending answers, closed streams.
 //!
 //! Specification: <https://github.com/hashicorp/yamux/blob/master/spec.md>. Windows grow as those of QUIC do: doubled
 //! when half of one was consumed within two round trips.
@@ -18,14 +18,12 @@ use super::header::{ACK, BadHeader, FIN, HEADER_BYTES, Header, Kind, RST, SYN};
 pub(super) const STREAMS_MAX: usize = 2112;
 /// Streams that the remote opened and nobody accepted yet; more are reset.
 pub(super) const BACKLOG_MAX: usize = 1024;
-/// What may be sent on a stream at first, either way.
+/// The initial window of a stream, in each direction.
 pub(super) const WINDOW_BYTES: u32 = 256 * 1024;
-/// Receive windows of a connection, in all: 528 MiB for the first windows of all streams, and what is left for those that
-/// the path needs larger. The worst case of a connection's memory, reached only if all streams have stopped
-/// being read.
+/// The total of a connection's receive windows: 528 MiB for the initial windows of all streams, and the rest for
+/// growth. This is a connection's worst-case memory, reached only if no stream is read.
 pub(super) const WINDOWS_BYTES: usize = 544 * 1024 * 1024;
-/// Frames of our own that wait to be sent. It takes a remote that makes us answer and does not read to pile them up: one that
-/// reads has an answer for each window of data at most.
+/// The limit on queued control frames. Only a remote that provokes answers without reading them can reach it.
 const OUT_BYTES_MAX: usize = 64 * 1024;
 /// The round trip is measured this often.
 const PING_EVERY: Duration = Duration::from_secs(10);
@@ -53,17 +51,17 @@ pub(super) enum Violation {
 /// The data that follows a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Body {
-    /// To whom it belongs, while that is there.
+    /// The stream that the data belongs to, if it still exists.
     pub(super) stream: StreamId,
     pub(super) left: usize,
-    /// The remote sends nothing after it.
+    /// Whether this is the remote's last data on the stream.
     fin: bool,
 }
 
 /// One stream.
 #[derive(Debug)]
 pub(super) struct Flow {
-    /// What has come and was not read.
+    /// Received data that was not read yet.
     pub(super) received: BytesMut,
     /// Nothing more comes.
     pub(super) read_closed: bool,
@@ -75,9 +73,9 @@ pub(super) struct Flow {
     flags: u16,
     /// Bytes that the remote may still send.
     granted: u32,
-    /// What it may send at most at a time.
+    /// The size of the receive window.
     window: u32,
-    /// Read since the remote was last allowed to send more, and when that was.
+    /// The bytes read since the last window update, and the time of that update.
     consumed: u32,
     updated: Instant,
     pub(super) reader: Option<Waker>,
@@ -106,7 +104,7 @@ impl Flow {
         wake(&mut self.writer);
     }
 
-    /// Takes what has come and was not read, as much as there is room for.
+    /// Moves buffered data into `buffer`, as much as fits.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> usize {
         let count = self.received.len().min(buffer.len());
         self.received.copy_to_slice(&mut buffer[..count]);
@@ -132,7 +130,7 @@ pub(super) struct Session {
     backlog: VecDeque<StreamId>,
     /// Frames without data, or with little, that are to be sent, in order.
     pub(super) out: Vec<u8>,
-    /// By how much windows may still grow.
+    /// The bytes by which windows may still grow.
     spare: usize,
     /// The remote says that it closes the connection.
     pub(super) gone: bool,
@@ -142,7 +140,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// The two ends of a connection differ in who `dialled`.
+    /// Creates a session. `dialled` says which end this is.
     pub(super) fn new(dialled: bool) -> Self {
         Self {
             next_id: if dialled { 1 } else { 2 },
@@ -182,7 +180,7 @@ impl Session {
         self.backlog.pop_front()
     }
 
-    /// Takes a header that came. Says what data follows.
+    /// Handles a received header. Returns the payload that follows.
     ///
     /// # Errors
     /// [`Violation`].
@@ -253,7 +251,7 @@ impl Session {
         Ok(())
     }
 
-    /// All data of a frame has come.
+    /// Handles the end of a frame's payload.
     pub(super) fn on_body_end(&mut self, body: &Body) {
         if let Some(flow) = self.streams.get_mut(&body.stream).filter(|_| body.fin) {
             flow.read_closed = true;
@@ -261,12 +259,12 @@ impl Session {
         }
     }
 
-    /// What has come and was not read, to add to it.
+    /// Takes out the stream's unread data, so that the caller can append to it.
     pub(super) fn take_received(&mut self, id: StreamId) -> Option<BytesMut> {
         self.streams.get_mut(&id).map(|flow| std::mem::take(&mut flow.received))
     }
 
-    /// Puts it back.
+    /// Returns the buffer taken by `take_received`.
     pub(super) fn keep(&mut self, id: StreamId, received: BytesMut) {
         if let Some(flow) = self.streams.get_mut(&id) {
             if !received.is_empty() {
@@ -276,7 +274,7 @@ impl Session {
         }
     }
 
-    /// So many bytes of a stream were read.
+    /// Records that `length` bytes of a stream were read.
     pub(super) fn on_read(&mut self, now: Instant, id: StreamId, length: usize) {
         let Self { streams, spare, rtt, .. } = self;
         let flow = streams.get_mut(&id).expect("a stream exists as long as its handle");
@@ -299,7 +297,7 @@ impl Session {
         self.send(Header { kind: Kind::WindowUpdate, flags, stream: id, length });
     }
 
-    /// Sends the header for so many bytes of data, which must follow.
+    /// Queues the header for `length` bytes of data, which must follow.
     pub(super) fn begin_data(&mut self, id: StreamId, length: usize) {
         let length = u32::try_from(length).expect("frames are small");
         let flow = self.flow(id);
@@ -316,7 +314,7 @@ impl Session {
         self.out.truncate(end);
     }
 
-    /// Nothing more is sent on a stream.
+    /// Closes the sending half of a stream.
     pub(super) fn close_writing(&mut self, id: StreamId) {
         let flow = self.flow(id);
         if !std::mem::replace(&mut flow.write_closed, true) {
@@ -325,7 +323,7 @@ impl Session {
         }
     }
 
-    /// Nobody here has the stream any more.
+    /// Forgets a stream whose local handle was dropped.
     pub(super) fn drop_stream(&mut self, id: StreamId) {
         let Some(flow) = self.streams.remove(&id) else { return };
         self.spare += (flow.window - WINDOW_BYTES) as usize;
@@ -345,7 +343,7 @@ impl Session {
         self.send(Header { kind: Kind::GoAway, flags: 0, stream: 0, length: at_fault.into() });
     }
 
-    /// All who wait for anything are to look again.
+    /// Wakes all waiting readers and writers.
     pub(super) fn wake_all(&mut self) {
         self.streams.values_mut().for_each(Flow::wake);
     }

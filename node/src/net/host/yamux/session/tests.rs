@@ -6,7 +6,7 @@ fn header(kind: Kind, flags: u16, stream: u32, length: u32) -> [u8; HEADER_BYTES
     Header { kind, flags, stream, length }.encode()
 }
 
-/// The frames that wait to be sent, taken.
+/// Takes the frames that are queued for sending.
 fn sent(session: &mut Session) -> Vec<Header> {
     let out = std::mem::take(&mut session.out);
     out.chunks(HEADER_BYTES).map(|bytes| Header::decode(bytes.try_into().expect("whole")).expect("good")).collect()
@@ -98,7 +98,7 @@ fn a_stream_ends_as_it_was_left() {
 }
 
 proptest! {
-    /// Whatever comes, no more waits to be sent and no more is granted than is stated.
+    /// No input makes the send queue or the granted windows exceed their limits.
     #[test]
     fn nothing_that_comes_breaks_a_bound(
         frames in prop::collection::vec((0u8..5, 0u16..16, 0u32..400, prop::sample::select(vec![0, 1, 255 * 1024, u32::MAX])), 0..2_000),
