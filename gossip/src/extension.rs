@@ -6,6 +6,8 @@ use crate::{Row, TrackKey};
 
 /// Most tracks in the roll call of one row.
 const ROLL_CALL_MAX: usize = 16;
+/// Longest site, in bytes. A row with a longer one has no site.
+pub const SITE_BYTES_MAX: usize = 64;
 
 /// The extension of a row. Its presence says that the owner speaks the protocol of version 0.1.1.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -14,12 +16,26 @@ pub struct RowExtension {
     sparse: bool,
     #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]
     roll_call: Vec<u64>,
+    #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
 }
 
 impl RowExtension {
     /// An extension with the first 16 tracks of `roll_call`; see the getters.
     pub fn new(sparse: bool, roll_call: impl Iterator<Item = TrackKey>) -> Self {
-        Self { sparse, roll_call: roll_call.take(ROLL_CALL_MAX).map(TrackKey::number).collect() }
+        Self { sparse, roll_call: roll_call.take(ROLL_CALL_MAX).map(TrackKey::number).collect(), site: None }
+    }
+
+    /// The same extension with another [site](Self::site).
+    #[must_use]
+    pub fn with_site(self, site: Option<&str>) -> Self {
+        Self { site: site.filter(|site| is_site(site)).map(str::to_owned), ..self }
+    }
+
+    /// The owner's site: a name or a subnet, followed by `~` and a tag if the owner has learned the site from delays.
+    #[must_use]
+    pub fn site(&self) -> Option<&str> {
+        self.site.as_deref()
     }
 
     /// Whether the owner may follow or relay tracks that neither its row nor its digest names.
@@ -58,8 +74,12 @@ impl RowExtension {
             Row { x: Option<RowExtension> },
         }
         let Extended::Row { x } = ciborium::de::from_reader_with_recursion_limit(op, 16).ok()?;
-        x
+        x.map(|x| Self { site: x.site.filter(|site| is_site(site)), ..x })
     }
+}
+
+fn is_site(text: &str) -> bool {
+    (1..=SITE_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
 }
 
 #[cfg(test)]
@@ -76,12 +96,24 @@ mod tests {
         let row = RowBody { capacity: 7, uplink: Some(9), ..RowBody::default() }.to_row(id, Presence::Alive);
         let keys: Vec<TrackKey> =
             (0..=ROLL_CALL_MAX).map(|n| TrackKey::of(&TrackName::new(&format!("t/{n}")).expect("valid"))).collect();
-        let bytes = RowExtension::new(true, keys.iter().copied()).encode_with(&row);
+        let site = "s".repeat(SITE_BYTES_MAX);
+        let bytes = RowExtension::new(true, keys.iter().copied()).with_site(Some(&site)).encode_with(&row);
         let plain = Op::Row(row);
         assert_eq!(ciborium::from_reader::<Op, _>(&bytes[..]).expect("unknown keys are skipped"), plain);
         assert!(bytes.len() <= encode(&plain).len() + crate::own_row::EXTENSION_BYTES_MAX);
         let read = RowExtension::decode_from(&bytes).expect("it has one");
         assert!(read.is_sparse() && read.calls_roll(keys[ROLL_CALL_MAX - 1]) && !read.calls_roll(keys[ROLL_CALL_MAX]));
+        assert_eq!(read.site(), Some(&*site));
         assert_eq!(RowExtension::decode_from(&encode(&plain)), None);
+    }
+
+    #[test]
+    fn a_site_that_is_too_long_or_has_control_characters_is_no_site() {
+        let id = OpId { author: PeerId::from_key_bytes([1; 32]), incarnation: 2, version: 3 };
+        let row = RowBody::default().to_row(id, Presence::Alive);
+        for site in ["s".repeat(SITE_BYTES_MAX + 1), "\u{1b}[2J".to_owned(), String::new()] {
+            let bytes = RowExtension { site: Some(site), ..RowExtension::default() }.encode_with(&row);
+            assert_eq!(RowExtension::decode_from(&bytes), Some(RowExtension::default()));
+        }
     }
 }

@@ -6,6 +6,7 @@
 //! incarnation, left if the row says so, alive otherwise. Suspicion is local and changes no row.
 
 mod entry;
+mod sites;
 mod sums;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use std::{
 pub use self::tracks::Publication;
 pub(crate) use self::{entry::Entry, sums::bucket};
 use self::{
+    sites::SiteIndex,
     sums::{Sums, Term},
     tombstones::Tombstones,
     tracks::TrackIndex,
@@ -326,6 +328,7 @@ impl PeerTable {
 #[derive(Debug, Clone, Default)]
 struct Derived {
     tracks: TrackIndex,
+    sites: SiteIndex,
     sums: Sums,
     tombstones: Tombstones,
     live: usize,
@@ -346,6 +349,9 @@ impl Derived {
     fn add(&mut self, peer: PeerId, entry: &Entry) {
         if let Some(row) = entry.live_row() {
             self.tracks.insert(row);
+            if let Some(site) = entry.extension().and_then(RowExtension::site) {
+                self.sites.insert(site, peer);
+            }
             self.live += 1;
             self.digests += usize::from(has_digest(row));
             self.sparse += usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
@@ -362,6 +368,9 @@ impl Derived {
     fn subtract(&mut self, peer: PeerId, entry: &Entry) {
         if let Some(row) = entry.live_row() {
             self.tracks.remove(row);
+            if let Some(site) = entry.extension().and_then(RowExtension::site) {
+                self.sites.remove(site, &peer);
+            }
             self.live -= 1;
             self.digests -= usize::from(has_digest(row));
             self.sparse -= usize::from(entry.extension().is_some_and(RowExtension::is_sparse));

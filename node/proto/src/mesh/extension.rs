@@ -37,6 +37,12 @@ pub enum Extension {
     /// User events that the sender knows of. The driver compares them with its [`History`](super::history::History).
     #[serde(rename = "h")]
     History(Ages),
+    /// A round of a survey of sites: answer at once, and survey too if the number of hops is above 0.
+    #[serde(rename = "e")]
+    Echo(u32, u8),
+    /// The answer to an echo: its round, and the sender's least round-trip time to any peer, in microseconds.
+    #[serde(rename = "f")]
+    Echoed(u32, Option<u32>),
 }
 
 impl Extension {
@@ -75,6 +81,8 @@ impl Mesh {
             Extension::Starving(track) => self.on_starving(now, from, &track),
             Extension::Vacate => self.on_vacate(now, from),
             Extension::History(_) => {}
+            Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
+            Extension::Echoed(round, floor_us) => self.on_echoed(now, from, round, floor_us),
         }
         self.settle(now);
     }

@@ -100,6 +100,7 @@ pub struct Link {
     /// The ping whose answer measures the round-trip time.
     awaited: Option<(u32, Instant)>,
     rtt: Option<Duration>,
+    least_rtt: Option<Duration>,
     silence: Silence,
     /// Extra silence allowed, compared with the parent of a fast track; follows from `pace`.
     slack: Duration,
@@ -128,6 +129,11 @@ impl Link {
     #[must_use]
     pub const fn rtt(&self) -> Option<Duration> {
         self.rtt
+    }
+
+    /// The least round-trip time so far: that of the path without queues.
+    pub(super) const fn least_rtt(&self) -> Option<Duration> {
+        self.least_rtt
     }
 
     /// For how long nothing was heard of it, if it has not answered in time either. On a slow link the time that a child would
@@ -297,6 +303,7 @@ impl Links {
             unanswered: None,
             awaited: None,
             rtt: None,
+            least_rtt: None,
             silence: Silence::None,
         };
         self.links.insert(peer, link);
@@ -374,6 +381,7 @@ impl Links {
             let sample = now.saturating_duration_since(sent);
             // As TCP smooths it (RFC 6298): an eighth of the news.
             link.rtt = Some(link.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
+            link.least_rtt = Some(link.least_rtt.map_or(sample, |least| least.min(sample)));
         }
     }
 

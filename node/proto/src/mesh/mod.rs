@@ -12,6 +12,7 @@
 //! what they cause comes out as outputs too. Everything else only looks.
 
 mod address_book;
+mod backoff;
 mod budget;
 mod census;
 mod connector;
@@ -35,6 +36,7 @@ mod seek;
 pub mod select;
 mod session;
 mod settle;
+mod sites;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -70,6 +72,7 @@ use offload::{Forwarded, Offload};
 use parts::Parts;
 use search::Searches;
 pub use session::{Session, supersedes};
+use sites::Sites;
 use trees::Trees;
 use uplink::{Headroom, Sounding, Uplink};
 use volunteer::Askers;
@@ -83,6 +86,7 @@ pub mod unstable {
         extension::Extension,
         history::{Ages, History},
         inquiry::{Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
+        sites::Notice,
         tally::{Goal, RECEIVERS_MAX, Tally},
     };
 }
@@ -111,6 +115,7 @@ pub struct Mesh {
     /// Of what this node published last.
     last_epoch: u64,
     slots: SlotPool,
+    sites: Sites,
     uplink: Uplink,
     sounding: Sounding,
     headroom: Headroom,
@@ -170,6 +175,7 @@ impl Mesh {
             life,
             last_epoch: 0,
             slots: SlotPool::new(capacity),
+            sites: Sites::default(),
             uplink: Uplink::new(now),
             sounding: Sounding::default(),
             headroom: Headroom::default(),
@@ -263,7 +269,7 @@ impl Mesh {
         // A node that leaves dials nobody any more.
         let connector = self.connector.deadline().filter(|_| self.leaving.is_none());
         let trees = [self.trees.next_wake(), self.parts.at, self.row_due(), self.census.deadline()];
-        let own = [self.gossip.poll_timeout(), self.links.deadline(), connector, self.leaving];
+        let own = [self.gossip.poll_timeout(), self.links.deadline(), connector, self.leaving, self.sites.deadline()];
         trees.into_iter().chain(own).flatten().chain([self.next_idle_check]).min()
     }
 
@@ -298,6 +304,7 @@ impl Mesh {
         if self.connector.deadline().is_some_and(|at| at <= now) && self.leaving.is_none() {
             self.reconcile(now);
         }
+        self.on_sites_timeout(now);
         if self.next_idle_check <= now {
             self.release_idle_links(now);
         }

@@ -35,7 +35,8 @@ impl Mesh {
             (self.row_changed, self.row_made, self.free_told) = (false, now, free);
             self.review_size();
             let body = self.row_body();
-            self.gossip.update_extended(now, body, self.budget.extension(), self.budget.is_relaxed());
+            let extension = self.budget.extension().with_site(self.sites.own());
+            self.gossip.update_extended(now, body, extension, self.budget.is_relaxed());
         }
         if let Some(feeders) = self.trees.take_feeders() {
             self.links.set_parents(now, feeders);

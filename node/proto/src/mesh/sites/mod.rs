@@ -1,0 +1,309 @@
+//! This node's site: the nodes that it reaches without crossing a narrow link.
+//!
+//! A site is declared, as a name or a subnet. While heavy traffic flows, nodes [survey] their round-trip times, which show a
+//! full link, and correct their sites by a [vote]. The row tells the site, and trees and downloads go by the rows
+//! (`docs/decisions/0018-sites.md`).
+
+mod survey;
+#[cfg(test)]
+mod tests;
+mod vote;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::{State, Tree};
+use survey::{Distance, Finding, MARGIN, Survey};
+use vote::Ballot;
+
+use super::{Mesh, Output, backoff::Backoff, connector::Dial, extension::Extension};
+
+/// A survey spreads over this many links from the node that begins it. The nodes at its edge only tell their floors.
+const HOPS: u8 = 2;
+/// First and longest pause between surveys that this node begins while nothing changes.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
+/// Longest pause before this node joins another node's survey.
+const JOIN_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After this time without a reason for a survey, the next reason is a new one.
+const CALM: Duration = Duration::from_secs(5);
+/// Duration of the vote after a survey, and the mean interval of its steps: time for a few changed rows to arrive.
+const VOTE_FOR: Duration = Duration::from_secs(2);
+const VOTE_INTERVAL: Duration = Duration::from_millis(100);
+/// A node that finds fewer near peers than this dials [`DIALS`] more peers for the next survey.
+const NEAR_MIN: usize = 2;
+const DIALS: usize = 4;
+/// Most far peers that are remembered.
+const FAR_MAX: usize = 256;
+/// Most notices that wait for [`Mesh::poll_notice`]. A driver that never calls it loses the oldest.
+const NOTICES_MAX: usize = 64;
+
+/// News about sites, for logs and users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// This node has learned from delays that it is in this site.
+    SiteLearned(String),
+    /// The path between two sites does not carry a track that this node publishes.
+    NarrowLink {
+        /// The track.
+        track: TrackName,
+        /// The site that sends.
+        from: String,
+        /// The site that receives.
+        to: String,
+        /// Bytes a second that arrive.
+        carries: u64,
+        /// Bytes a second of the track.
+        needs: u64,
+    },
+}
+
+/// The own site, and the evidence for it.
+#[derive(Debug)]
+pub(super) struct Sites {
+    declared: Option<String>,
+    learned: Option<String>,
+    /// The survey in progress, and the hops that its echoes carry.
+    survey: Option<(Survey, u8)>,
+    /// The end, this node's floor and the findings of the last survey.
+    last: Option<(Instant, Duration, BTreeMap<PeerId, Finding>)>,
+    /// Peers that were found far. A link is full only until the trees avoid it, so later surveys do not show them as far.
+    far: BTreeSet<PeerId>,
+    /// The next step of the vote, and its end.
+    vote: Option<(Instant, Instant)>,
+    pause: Backoff,
+    /// The time of the last reason for a survey, and the [`Mesh::situation`] then.
+    wanted: Option<(Instant, [usize; 2])>,
+    notices: VecDeque<Notice>,
+}
+
+impl Default for Sites {
+    fn default() -> Self {
+        Self {
+            declared: None,
+            learned: None,
+            survey: None,
+            last: None,
+            far: BTreeSet::new(),
+            vote: None,
+            pause: Backoff::new(PAUSE),
+            wanted: None,
+            notices: VecDeque::new(),
+        }
+    }
+}
+
+impl Sites {
+    pub(super) fn own(&self) -> Option<&str> {
+        self.learned.as_deref().or(self.declared.as_deref())
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let survey = self.survey.as_ref().and_then(|(survey, _)| survey.deadline());
+        survey.into_iter().chain(self.vote.map(|(at, _)| at)).min()
+    }
+
+    fn finding(&self, peer: &PeerId) -> Option<Finding> {
+        self.last.as_ref()?.2.get(peer).copied()
+    }
+
+    /// Whether the last survey has found a queue at a peer's own link, and none at this node's.
+    pub(super) fn is_congested(&self, peer: &PeerId) -> bool {
+        let floors = self.last.as_ref().map(|(_, own, _)| *own).zip(self.finding(peer));
+        floors.is_some_and(|(own, finding)| stands_out(finding.floor, own))
+    }
+
+    fn has_rested(&self, now: Instant, pause: Duration) -> bool {
+        self.survey.is_none() && self.last.as_ref().is_none_or(|(ended, ..)| now >= *ended + pause)
+    }
+
+    pub(super) fn notify(&mut self, notice: Notice) {
+        if self.notices.len() == NOTICES_MAX {
+            self.notices.pop_front();
+        }
+        self.notices.push_back(notice);
+    }
+}
+
+/// Whether a floor holds a queue that the `usual` floor does not.
+fn stands_out(floor: Duration, usual: Duration) -> bool {
+    floor > 4 * usual + MARGIN
+}
+
+#[doc(hidden)]
+impl Mesh {
+    /// Declares this node's site: a name or a subnet. Another declaration ends what was learned.
+    pub fn set_site(&mut self, now: Instant, site: Option<String>) {
+        if self.sites.declared != site {
+            self.sites = Sites { declared: site, ..Sites::default() };
+            self.row_changed = true;
+            self.settle(now);
+        }
+    }
+
+    /// This node's site, declared or learned.
+    #[must_use]
+    pub fn site(&self) -> Option<&str> {
+        self.sites.own()
+    }
+
+    /// Looks for full links, because heavy traffic flows. Call it as often as that is so: surveys back off by themselves.
+    pub fn survey_sites(&mut self, now: Instant) {
+        let situation = self.situation();
+        if self.sites.wanted.replace((now, situation)).is_none_or(|(at, before)| now > at + CALM || before != situation)
+        {
+            self.sites.pause.reset();
+        }
+        if self.sites.has_rested(now, self.sites.pause.wait()) {
+            self.sites.pause.fail();
+            self.begin_survey(now, HOPS);
+        }
+    }
+
+    /// Whether the last survey has found a queue between this node's link and that of `peer`.
+    #[must_use]
+    pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
+        let (finding, least) = self.sites.finding(peer).zip(self.links.link(peer)?.least_rtt())?;
+        Some(finding.distance == Distance::Far && finding.rtt > least + MARGIN)
+    }
+
+    /// The next notice. Poll it along with [`Mesh::poll_output`].
+    pub fn poll_notice(&mut self) -> Option<Notice> {
+        self.sites.notices.pop_front()
+    }
+}
+
+impl Mesh {
+    /// Numbers whose change may fill another link: the sites, and the levels of the unpaced tracks that begin here.
+    fn situation(&self) -> [usize; 2] {
+        let unpaced = self.trees.values().filter(|tree| tree.state() == State::Origin && tree.load().takes_all());
+        [self.table().sites().count(), unpaced.map(Tree::height).map(usize::from).sum()]
+    }
+
+    /// Whether a narrow link may lie between this node and `peer`, by the rows or by the last survey.
+    pub(super) fn is_far(&self, peer: &PeerId) -> bool {
+        let is_found_far = || self.sites.finding(peer).is_some_and(|finding| finding.distance == Distance::Far);
+        self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && is_found_far()
+    }
+
+    /// Whether `peer` is far, or the survey in progress suggests that the path to it has a queue.
+    pub(super) fn seems_far(&self, peer: &PeerId) -> bool {
+        self.is_far(peer) || self.sites.survey.as_ref().is_some_and(|(survey, _)| survey.is_late(peer))
+    }
+
+    fn begin_survey(&mut self, now: Instant, hops: u8) {
+        let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
+        peers.retain(|peer| self.speaks_extensions(peer));
+        self.rng.shuffle(&mut peers);
+        // Two sites of two nodes are the least that a survey can tell apart.
+        if peers.len() >= 3 {
+            self.sites.survey = Some((Survey::new(self.rng.u32(..), peers), hops));
+            self.step_survey(now);
+        }
+    }
+
+    pub(super) fn on_echo(&mut self, now: Instant, from: PeerId, round: u32, hops: u8) {
+        let current = self.sites.survey.as_ref().and_then(|(survey, _)| survey.floor());
+        let recent = self.sites.last.as_ref().filter(|(ended, ..)| now < *ended + PAUSE.0).map(|(_, floor, _)| *floor);
+        let floor = current.or(recent).map(|floor| u32::try_from(floor.as_micros()).unwrap_or(u32::MAX));
+        self.send_extension(from, Extension::Echoed(round, floor));
+        let found_far = self.sites.vote.is_some();
+        let pause = if found_far { PAUSE.0 } else { JOIN_PAUSE_MAX };
+        if hops > 0 && self.sites.has_rested(now, pause) {
+            self.begin_survey(now, hops.min(HOPS) - 1);
+        }
+    }
+
+    pub(super) fn on_echoed(&mut self, now: Instant, from: PeerId, round: u32, floor_us: Option<u32>) {
+        if let Some((survey, _)) = &mut self.sites.survey {
+            survey.on_answer(now, &from, round, floor_us.map(|us| Duration::from_micros(us.into())));
+        }
+    }
+
+    pub(super) fn on_sites_timeout(&mut self, now: Instant) {
+        if self.sites.survey.as_ref().and_then(|(survey, _)| survey.deadline()).is_some_and(|at| at <= now) {
+            self.step_survey(now);
+        }
+        if let Some((_, until)) = self.sites.vote.take_if(|(at, _)| *at <= now) {
+            self.vote(now);
+            // Jitter, so that neighbours do not swap their sites in step.
+            let next = now + VOTE_INTERVAL.mul_f64(0.5 + self.rng.f64());
+            self.sites.vote = (next < until).then_some((next, until));
+        }
+    }
+
+    /// Sends the next round of echoes, or ends the survey.
+    fn step_survey(&mut self, now: Instant) {
+        let Some((mut survey, hops)) = self.sites.survey.take() else { return };
+        let Some((round, mut peers)) = survey.next_round(now) else { return self.end_survey(now, &survey) };
+        // On a busy machine the peer that is asked last answers last.
+        self.rng.shuffle(&mut peers);
+        peers.into_iter().for_each(|peer| self.send_extension(peer, Extension::Echo(round, hops)));
+        self.sites.survey = Some((survey, hops));
+    }
+
+    fn end_survey(&mut self, now: Instant, survey: &Survey) {
+        let (findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
+        let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
+        let (table, sites) = (self.gossip.table(), &mut self.sites);
+        // A finding that has not led to different sites is replaced by the new one.
+        sites.far.retain(|peer| table.is_far(&self.me, peer));
+        if at(Distance::Near).count() >= NEAR_MIN && at(Distance::Near).all(|peer| sites.far.contains(&peer)) {
+            // The machine may have been carried to another site.
+            let is_left = at(Distance::Far).filter(|peer| table.is_near(&self.me, peer)).count() >= NEAR_MIN;
+            sites.far.retain(|_| !is_left);
+        }
+        let room = FAR_MAX.saturating_sub(sites.far.len());
+        sites.far.extend(at(Distance::Far).take(room));
+        let has_far = at(Distance::Far).next().is_some();
+        let usual = survey::quantile(findings.values().map(|finding| finding.floor).collect(), 2);
+        // A node whose links all cross a full link has that link's queue in its floor.
+        let lacks_near = if has_far {
+            at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN
+        } else {
+            usual.is_some_and(|usual| stands_out(floor, usual)) && self.slots.used() == 0
+        };
+        sites.vote = has_far.then_some((now, now + VOTE_FOR));
+        sites.last = Some((now, floor, findings));
+        if lacks_near {
+            self.dial_for_survey(now);
+        }
+    }
+
+    fn vote(&mut self, now: Instant) {
+        let (table, sites) = (self.gossip.table(), &self.sites);
+        let Some((.., findings)) = &sites.last else { return };
+        let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
+        let ballot = |peer: &PeerId| Ballot {
+            peer: *peer,
+            site: table.site(peer),
+            distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
+        };
+        let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
+        if let Some(site) = vote::choose(self.me, sites.own(), &ballots) {
+            self.sites.notify(Notice::SiteLearned(site.clone()));
+            (self.sites.learned, self.row_changed) = (Some(site), true);
+            self.on_site_learned(now);
+        }
+    }
+
+    /// Dials peers that may be near: a member of each site to which there is no link, then random ones.
+    fn dial_for_survey(&mut self, now: Instant) {
+        let (table, links) = (self.gossip.table(), &self.links);
+        let unlinked = table.sites().filter(|(_, members)| members.iter().all(|peer| links.link(peer).is_none()));
+        let mut peers: Vec<PeerId> = unlinked.take(DIALS).filter_map(|(_, of)| self.rng.choice(of).copied()).collect();
+        peers.extend((0..4 * DIALS).filter_map(|_| Some(table.sample_live(&mut self.rng)?.peer)));
+        let mut seen = BTreeSet::from([self.me]);
+        peers.retain(|peer| seen.insert(*peer) && links.link(peer).is_none() && !self.sites.far.contains(peer));
+        peers.retain(|peer| !self.connector.is_dialling(peer));
+        for peer in peers.into_iter().take(DIALS) {
+            if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
+                self.outputs.push_back(Output::Dial { peer, addresses });
+            }
+        }
+    }
+
+    fn on_site_learned(&mut self, _now: Instant) {}
+}

@@ -1,0 +1,141 @@
+//! A survey: a few rounds of echoes to the linked peers, which tell whether a full link lies between this node and each of them.
+//!
+//! The round-trip time between two nodes is the sum of the queues at their own links and those in between. A node's *floor*, its
+//! least round-trip time to any peer, holds the queues of its own link, and the delay of a busy processor or of Wi-Fi. Answers
+//! carry the floor. A peer is *far* if its round-trip time is much longer than both floors together.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+/// Rounds of a survey, and their interval. Together they outlast the 200 ms for which BBR drains a queue.
+const ROUNDS: usize = 6;
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for the answers to the last round.
+const LAST_ANSWERS: Duration = Duration::from_millis(150);
+/// Most peers in a survey.
+pub(super) const PEERS_MAX: usize = 16;
+/// A far peer's round-trip time exceeds this factor times both floors, plus the margin: queues vary by about their own length,
+/// and a scheduler delays a process by a few milliseconds.
+const FAR_FACTOR: u32 = 2;
+pub(super) const MARGIN: Duration = Duration::from_millis(3);
+/// A near peer answers this many times sooner than the median far one.
+const NEAR_FACTOR: u32 = 3;
+
+/// A survey in progress.
+#[derive(Debug)]
+pub(super) struct Survey {
+    /// The number of the first round; later rounds count up from it.
+    first: u32,
+    /// The time of each round so far.
+    sent: Vec<Instant>,
+    peers: BTreeMap<PeerId, Answers>,
+}
+
+#[derive(Debug, Default)]
+struct Answers {
+    rtts: [Option<Duration>; ROUNDS],
+    floor: Option<Duration>,
+}
+
+/// The position of a peer, by one survey.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Distance {
+    /// The peer answers much sooner than the far ones.
+    Near,
+    /// A full link, or a long one, lies between the two nodes' own links.
+    Far,
+    /// Neither: no peer is far, or the peer's own link explains the delay.
+    Unclear,
+}
+
+/// A survey's result for one peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Finding {
+    pub(super) distance: Distance,
+    /// The lower quartile of the round-trip times: noise only adds delay.
+    pub(super) rtt: Duration,
+    /// The peer's floor.
+    pub(super) floor: Duration,
+}
+
+impl Survey {
+    pub(super) fn new(first: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
+        let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
+        Self { first, sent: Vec::new(), peers }
+    }
+
+    /// The time of the next round, or of the end; `None` before the first round.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let is_answered = self.peers.values().all(|answers| answers.rtts[ROUNDS - 1].is_some());
+        let last = *self.sent.last()?;
+        Some(match self.sent.len() {
+            ROUNDS if is_answered => last,
+            ROUNDS => last + LAST_ANSWERS,
+            _ => last + ROUND_INTERVAL,
+        })
+    }
+
+    /// Begins the next round. Returns its number and its peers; `None` after the last round.
+    pub(super) fn next_round(&mut self, now: Instant) -> Option<(u32, Vec<PeerId>)> {
+        let round = (self.sent.len() < ROUNDS).then(|| self.first.wrapping_add(self.sent.len() as u32))?;
+        self.sent.push(now);
+        Some((round, self.peers.keys().copied().collect()))
+    }
+
+    pub(super) fn on_answer(&mut self, now: Instant, from: &PeerId, round: u32, floor: Option<Duration>) {
+        let round = round.wrapping_sub(self.first) as usize;
+        if let Some((answers, sent)) = self.peers.get_mut(from).zip(self.sent.get(round)) {
+            answers.rtts[round].get_or_insert(now.saturating_duration_since(*sent));
+            answers.floor = floor.or(answers.floor);
+        }
+    }
+
+    /// This node's floor: the median, over the rounds so far, of the least round-trip time.
+    pub(super) fn floor(&self) -> Option<Duration> {
+        let least = |round: usize| self.peers.values().filter_map(|answers| answers.rtts[round]).min();
+        quantile((0..ROUNDS).filter_map(least).collect(), 2)
+    }
+
+    /// The lower quartile of a peer's round-trip times. An echo without an answer has taken until `now` at least.
+    fn rtt(&self, now: Instant, answers: &Answers) -> Option<Duration> {
+        let rtt = |(rtt, sent): (&Option<Duration>, &Instant)| rtt.unwrap_or(now.saturating_duration_since(*sent));
+        quantile(answers.rtts.iter().zip(&self.sent).map(rtt).collect(), 4)
+    }
+
+    /// Whether a peer answers clearly later than the quickest one, by the rounds so far.
+    pub(super) fn is_late(&self, peer: &PeerId) -> bool {
+        let least = self.peers.get(peer).map(|answers| answers.rtts.iter().flatten().min());
+        let limit = self.floor().map(|floor| 2 * FAR_FACTOR * floor + MARGIN);
+        least.zip(limit).is_some_and(|(least, limit)| least.is_none_or(|least| *least > limit))
+    }
+
+    /// The result for each peer that has told its floor.
+    pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
+        let own = self.floor().unwrap_or_default();
+        let finding = |answers: &Answers| {
+            let (rtt, floor) = self.rtt(now, answers).zip(answers.floor)?;
+            let is_far = rtt > FAR_FACTOR * (own + floor) + MARGIN;
+            Some(Finding { distance: if is_far { Distance::Far } else { Distance::Unclear }, rtt, floor })
+        };
+        let mut findings: BTreeMap<PeerId, Finding> =
+            self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();
+        let far = findings.values().filter(|finding| finding.distance == Distance::Far);
+        let far = quantile(far.map(|finding| finding.rtt).collect(), 2).unwrap_or_default();
+        for finding in findings.values_mut().filter(|finding| finding.distance == Distance::Unclear) {
+            if finding.rtt * NEAR_FACTOR < far {
+                finding.distance = Distance::Near;
+            }
+        }
+        findings
+    }
+}
+
+/// The value below which one part in `parts` of `values` lies.
+pub(super) fn quantile(mut values: Vec<Duration>, parts: usize) -> Option<Duration> {
+    values.sort_unstable();
+    values.get(values.len() / parts).copied()
+}

@@ -1,0 +1,109 @@
+//! Surveys and votes in networks that are drawn from a seed.
+
+use super::{
+    survey::Survey,
+    vote::{Ballot, choose},
+    *,
+};
+
+const SUBNET: &str = "10.0.0.0/16";
+
+/// Hosts in sites, with a queue at some trunks and at some of the hosts' own links.
+struct Network {
+    sites: Vec<usize>,
+    trunks: Vec<Duration>,
+    links: Vec<Duration>,
+    rng: fastrand::Rng,
+}
+
+const fn peer(host: usize) -> PeerId {
+    PeerId::from_key_bytes([host as u8; 32])
+}
+
+impl Network {
+    fn draw(seed: u64, sites: usize) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let trunks =
+            (0..sites).map(|site| Duration::from_millis(if site == 0 { 0 } else { rng.u64(20..50) })).collect();
+        let mut hosts: Vec<usize> = (0..sites).flat_map(|site| vec![site; rng.usize(3..=15 / sites)]).collect();
+        rng.shuffle(&mut hosts);
+        let links = vec![Duration::from_micros(100); hosts.len()];
+        Self { sites: hosts, trunks, links, rng }
+    }
+
+    /// A round-trip time in which each queue has between a half and all of its length, and a scheduler may add 5 ms.
+    fn rtt(&mut self, a: usize, b: usize) -> Duration {
+        let (from, to) = (self.sites[a], self.sites[b]);
+        let between = if from == to { Duration::ZERO } else { self.trunks[from] + self.trunks[to] };
+        let noise = Duration::from_micros(if self.rng.u8(..4) == 0 { self.rng.u64(..5_000) } else { 0 });
+        (self.links[a] + self.links[b] + between).mul_f64(0.5 + self.rng.f64() / 2.0) + noise
+    }
+
+    /// The sites that the hosts settle on after one survey.
+    fn learn(&mut self, declared: Option<&str>) -> Vec<Option<String>> {
+        let (count, mut now) = (self.sites.len(), Instant::now());
+        let others = |host: usize| (0..count).filter(move |other| *other != host);
+        let mut surveys: Vec<Survey> = (0..count).map(|host| Survey::new(7, others(host).map(peer))).collect();
+        while let Some((round, _)) = surveys.iter_mut().map(|survey| survey.next_round(now)).last().flatten() {
+            for (host, other) in (0..count).flat_map(|host| others(host).map(move |other| (host, other))) {
+                let (rtt, floor) = (self.rtt(host, other), surveys[other].floor());
+                surveys[host].on_answer(now + rtt, &peer(other), round, floor);
+            }
+            now += Duration::from_millis(50);
+        }
+        let mut sites = vec![declared.map(str::to_owned); count];
+        for host in (0..20 * count).map(|_| self.rng.usize(..count)) {
+            let findings = surveys[host].findings(now);
+            let ballot = |other: usize| Ballot {
+                peer: peer(other),
+                site: sites[other].as_deref(),
+                distance: findings[&peer(other)].distance,
+            };
+            let chosen = choose(peer(host), sites[host].as_deref(), &others(host).map(ballot).collect::<Vec<_>>());
+            sites[host] = chosen.or(sites[host].take());
+        }
+        sites
+    }
+}
+
+#[test]
+fn hosts_agree_on_sites_that_are_the_sides_of_the_full_links() {
+    for seed in 0..200 {
+        let mut network = Network::draw(seed, 2 + seed as usize % 3);
+        let learned = network.learn((seed % 2 == 0).then_some(SUBNET));
+        for (a, b) in (0..learned.len()).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            assert_eq!(learned[a] == learned[b], network.sites[a] == network.sites[b], "seed {seed}: {learned:?}");
+        }
+    }
+}
+
+#[test]
+fn queues_at_the_own_links_of_hosts_make_no_site() {
+    for seed in 0..200 {
+        let mut network = Network::draw(seed, 1);
+        for link in &mut network.links {
+            *link += Duration::from_millis(if network.rng.bool() { network.rng.u64(..80) } else { 0 });
+        }
+        let learned = network.learn(Some(SUBNET));
+        assert!(learned.iter().all(|site| site.as_deref() == Some(SUBNET)), "seed {seed}: {learned:?}");
+    }
+}
+
+fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
+    let all = groups.iter().flat_map(|(site, distance, count)| vec![(*site, *distance); *count]);
+    all.zip(1..).map(|((site, distance), host)| Ballot { peer: peer(host), site: Some(site), distance }).collect()
+}
+
+#[test]
+fn a_name_is_kept_until_its_other_bearers_are_far() {
+    let wide = ballots(&[("north", Distance::Near, 1), ("south", Distance::Near, 8), ("west", Distance::Far, 4)]);
+    assert_eq!(choose(peer(0), Some("north"), &wide), None);
+    let wrong = ballots(&[("north", Distance::Far, 4), ("south", Distance::Near, 3)]);
+    assert_eq!(choose(peer(0), Some("north"), &wrong).as_deref(), Some("south"));
+}
+
+#[test]
+fn a_newcomer_joins_the_learned_site_of_its_near_peers() {
+    let found = ballots(&[("10.0.0.0/16~aaaaaa", Distance::Far, 6), ("10.0.0.0/16~bbbbbb", Distance::Near, 3)]);
+    assert_eq!(choose(peer(0), Some(SUBNET), &found).as_deref(), Some("10.0.0.0/16~bbbbbb"));
+}

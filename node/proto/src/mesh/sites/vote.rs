@@ -1,0 +1,65 @@
+//! The choice of a site from what a survey has found: label propagation (Raghavan and others, 2007), in which far peers vote
+//! against their sites.
+//!
+//! A node stays in its site unless a large part of that site is far. Then it joins the site of its near peers, or founds one.
+//! So the smaller side of a full link leaves, and a single wrong finding changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use banyan_gossip::{PeerId, unstable::SITE_BYTES_MAX};
+
+use super::survey::Distance;
+
+/// A peer's vote for its site if the peer is near, and against it if the peer is far. A node leaves a site of which two fifths
+/// are far: with half, both sides of an even split might stay.
+const FOR: i32 = 2;
+const AGAINST: i32 = 3;
+/// Far peers needed to found a site.
+const FAR_MIN: usize = 2;
+/// Bytes of the `~` and the tag of a learned site.
+const TAG_BYTES: usize = 7;
+
+/// One peer's vote.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ballot<'a> {
+    pub(super) peer: PeerId,
+    pub(super) site: Option<&'a str>,
+    pub(super) distance: Distance,
+}
+
+/// The name or subnet from which a site was learned, or the site itself.
+fn base(site: &str) -> &str {
+    site.split_once('~').map_or(site, |(base, _)| base)
+}
+
+/// The site to which node `me` moves from `own`; `None` if it stays.
+pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>]) -> Option<String> {
+    let mut scores: BTreeMap<&str, i32> = own.map(|own| (own, FOR)).into_iter().collect();
+    for (ballot, site) in ballots.iter().filter_map(|ballot| Some((ballot, ballot.site?))) {
+        *scores.entry(site).or_default() += match ballot.distance {
+            Distance::Near => FOR,
+            Distance::Far => -AGAINST,
+            Distance::Unclear if own == Some(site) => FOR,
+            Distance::Unclear => 0,
+        };
+    }
+    let at = |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).map(|ballot| ballot.peer);
+    let near: BTreeSet<PeerId> = at(Distance::Near).collect();
+    let is_refuted = own.is_none_or(|own| scores[own] <= 0) && at(Distance::Far).count() >= FAR_MIN;
+    // Names and subnets also mark links that are dear without being full, so only a refuted one is left for another.
+    let is_open = |site: &str| is_refuted || base(site) == own.map_or("", base);
+    let open = scores.iter().filter(|(site, score)| **score > 0 && is_open(site));
+    let chosen = match open.min_by_key(|(site, score)| (-**score, **site)) {
+        Some((site, _)) => (*site).to_owned(),
+        None if is_refuted => founded(own.unwrap_or_default(), me.min(*near.first()?)),
+        None => return None,
+    };
+    (own != Some(&chosen)).then_some(chosen)
+}
+
+/// A new site for a part of `former`. Nodes with the same `least` near peer found the same one.
+fn founded(former: &str, least: PeerId) -> String {
+    let tag = blake3::keyed_hash(least.key_bytes(), former.as_bytes()).to_hex();
+    let base = Some(base(former)).filter(|base| base.len() + TAG_BYTES <= SITE_BYTES_MAX).unwrap_or_default();
+    format!("{base}~{}", &tag[..TAG_BYTES - 1])
+}
