@@ -27,6 +27,7 @@ mod random;
 mod rolling_restart;
 mod setup;
 mod sharing;
+mod sites;
 mod slow_relay;
 mod split;
 mod starved;
@@ -37,7 +38,7 @@ mod waiting_crowd;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::{measure::Report, world::World};
+use crate::{measure::Report, sites::CASES, world::World};
 
 /// What a scenario is run with.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,7 +55,7 @@ pub struct Params {
     pub tracks: Option<usize>,
     /// Cores that all hosts share, where computing costs time; the scenario's own choice if not given.
     pub cores: Option<usize>,
-    /// Whether figures beyond the scenario's bounds are a violation, where computing costs time.
+    /// Whether figures beyond the scenario's bounds are a violation, where computing costs time or there are sites.
     pub bounds: bool,
     /// Share of the interior that is killed, in percent, where a scenario kills.
     pub kill: u32,
@@ -73,13 +74,24 @@ pub struct Scenario {
     pub name: &'static str,
     /// What must hold.
     pub claim: &'static str,
-    /// Hosts that the tests run it with.
+    /// Hosts that the tests run it with; 0 if its plan decides.
     pub nodes: usize,
     run: fn(&mut World, &Params, &mut Report),
 }
 
 /// All of them.
-pub const ALL: &[Scenario] = &[
+pub const ALL: &[Scenario] = &{
+    let mut all = [sites::DRAWN; ONE_SITE.len() + CASES.len() + 1];
+    let mut index = 0;
+    while index < all.len() - 1 {
+        all[index] = if index < ONE_SITE.len() { ONE_SITE[index] } else { sites::case(index - ONE_SITE.len()) };
+        index += 1;
+    }
+    all
+};
+
+/// Those that are not made from a [plan](crate::sites::Plan).
+const ONE_SITE: &[Scenario] = &[
     flash_crowd::SCENARIO,
     cold_crowd::SCENARIO,
     kill_interior::SCENARIO,

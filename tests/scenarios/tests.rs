@@ -1,6 +1,9 @@
 //! Every scenario at a small size; the same seeds give the same runs.
 
-use banyan_sim::scenarios::{self, Params};
+use banyan_sim::{
+    scenarios::{self, Params},
+    sites::CASES,
+};
 
 fn run(name: &str, params: Params) -> banyan_sim::measure::Report {
     let scenario = scenarios::find(name).expect("there is such a scenario");
@@ -24,7 +27,8 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random"];
+            let mut tested = vec![$($name,)* "liar", "random", "drawn"];
+            tested.extend(CASES.iter().map(|case| case.name));
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -83,6 +87,15 @@ fn a_mesh_larger_than_the_tables_is_repaired_without_loss() {
 #[test]
 fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
     assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
+}
+
+#[test]
+fn runs_with_sites_keep_the_invariants_and_repeat() {
+    for seed in 1..=4 {
+        let params = Params { bounds: false, ..Params::new(0, seed) };
+        let [first, second] = [(); 2].map(|()| run("drawn", params.clone()).trace);
+        assert_eq!(first, second, "seed {seed}");
+    }
 }
 
 /// Four kinds of lies.

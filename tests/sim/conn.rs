@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use banyan_gossip::TrackName;
 use banyan_node::{mesh::Control, relay::Frame};
 
-use crate::{queue::Nanos, uplink::Unsent};
+use crate::{queue::Nanos, trunk::Passage, uplink::Unsent};
 
 /// What travels.
 #[derive(Debug)]
@@ -45,6 +45,7 @@ pub(crate) struct Pipe {
     pub(crate) in_flight: usize,
     /// What waits for its turn on an uplink that has a rate.
     pub(crate) unsent: Unsent,
+    pub(crate) passage: Passage,
 }
 
 /// A connection of two hosts. Side 0 dialled.

@@ -139,6 +139,8 @@ pub struct Host {
     pub(crate) downlink: Option<Downlink>,
     /// Its uplink is a medium that carries what it gets, too.
     pub(crate) is_station: bool,
+    /// Its site; 0 is the hub.
+    pub(crate) site: usize,
     /// Its wall clock, in milliseconds.
     pub(crate) wall_ms: u64,
     /// It crashes after so many more outputs, or loses power in the midst of a write.
@@ -162,6 +164,7 @@ impl Host {
             uplink: None,
             downlink: None,
             is_station: false,
+            site: 0,
             wall_ms,
             doomed: None,
         }

@@ -24,7 +24,9 @@ mod processor;
 pub mod queue;
 #[path = "../scenarios/mod.rs"]
 pub mod scenarios;
+pub mod sites;
 pub mod sweep;
 mod trace;
+mod trunk;
 mod uplink;
 pub mod world;

@@ -7,6 +7,7 @@ use banyan_sim::{
     cost_plot,
     measure::Report,
     scenarios::{self, Params, Scenario},
+    sites::Tally,
     sweep,
 };
 use clap::{Parser, ValueEnum};
@@ -38,7 +39,7 @@ struct Args {
     /// Cores that all hosts share, where computing costs time.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     cores: Option<u16>,
-    /// Where computing costs time: report the figures also if they are beyond the scenario's bounds.
+    /// Where computing costs time or there are sites: report the figures also if they are beyond the scenario's bounds.
     #[arg(long)]
     no_bounds: bool,
     /// Encode and decode every message.
@@ -126,6 +127,7 @@ const fn use_huge_pages() {}
 
 fn run(scenario: &Scenario, args: &Args) -> ExitCode {
     let (mut done, mut failed) = (0_u64, 0_u64);
+    let mut tally = (scenario.name == "drawn" && args.seeds.is_some()).then(Tally::default);
     let began = Instant::now();
     for seed in args.seeds.clone().unwrap_or(args.seed..=args.seed) {
         let params = Params {
@@ -142,7 +144,11 @@ fn run(scenario: &Scenario, args: &Args) -> ExitCode {
             timeline: args.timeline,
         };
         let started = Instant::now();
-        match scenario.run(&params) {
+        let result = scenario.run(&params);
+        if let Some(tally) = &mut tally {
+            tally.add(result.as_ref().ok().and_then(|report| report.get("slowest_share")).unwrap_or(0.0));
+        }
+        match result {
             Ok(_) if args.quiet => {}
             Ok(mut report) => {
                 report.set("wall_s", started.elapsed().as_secs_f64());
@@ -161,6 +167,10 @@ fn run(scenario: &Scenario, args: &Args) -> ExitCode {
     }
     if args.quiet || done > 1 {
         println!("{done} runs of {}, {failed} violations, {:.1} s", scenario.name, began.elapsed().as_secs_f64());
+    }
+    if let Some(tally) = tally {
+        println!("{tally}");
+        failed += u64::from(!tally.holds() && !args.no_bounds);
     }
     if failed > 0 { ExitCode::from(8) } else { ExitCode::SUCCESS }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use banyan_gossip::TrackName;
 use banyan_tree::{Event, MoveReason};
 use serde::Serialize;
 
@@ -24,6 +25,9 @@ pub struct Repair {
     /// Candidates asked.
     pub tries: u32,
 }
+
+/// The time, the subscriber, the track and the id of an object that was delivered.
+pub type Delivery = (Nanos, u32, TrackName, u64);
 
 /// Most values of a kind that are kept: 3 MiB, and more than short runs have.
 const KEPT_MAX: usize = 100_000;
@@ -48,6 +52,8 @@ pub struct Measure {
     pauses: BTreeMap<u32, (Nanos, Nanos)>,
     /// Times from the publication of an object to its delivery.
     latencies: VecDeque<Nanos>,
+    /// Deliveries that have not been taken yet, if they are recorded.
+    arrivals: Option<Vec<Delivery>>,
 }
 
 impl Measure {
@@ -87,9 +93,22 @@ impl Measure {
         }
     }
 
-    pub(crate) fn on_object(&mut self, now: Nanos, host: u32) {
+    pub(crate) fn on_object(&mut self, now: Nanos, host: u32, track: &TrackName, id: u64) {
+        if let Some(arrivals) = &mut self.arrivals {
+            arrivals.push((now, host, track.clone(), id));
+        }
         let (last, longest) = self.pauses.entry(host).or_insert((now, 0));
         (*last, *longest) = (now, (now - *last).max(*longest));
+    }
+
+    /// Records every delivery from now on, until it is [taken](Self::take_arrivals).
+    pub fn record_arrivals(&mut self) {
+        self.arrivals = Some(Vec::new());
+    }
+
+    /// The deliveries since the last call.
+    pub fn take_arrivals(&mut self) -> Vec<Delivery> {
+        self.arrivals.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub(crate) fn on_latency(&mut self, latency: Nanos) {

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Bytes that a connection sends before it is another one's turn.
-const TURN_BYTES: usize = 16 * 1024;
+pub(crate) const TURN_BYTES: usize = 16 * 1024;
 /// Bytes that wait for their turn, of one connection: a data stream takes no more, and then nothing until half is sent.
 const UNSENT_BYTES: usize = 128 * 1024;
 /// Messages that wait for their turn; a sender that has more gives the link up.
@@ -78,9 +78,10 @@ impl Downlink {
         self.free
     }
 
-    /// Bytes that a connection may have under way: more would be lost in front of the downlink.
-    pub(crate) fn window(&self) -> usize {
-        TURN_BYTES + (u128::from(self.rate) * u128::from(DOWNLINK_QUEUE) / u128::from(SECOND)) as usize
+    /// Bytes that a connection may have under way: more would be lost in front of the downlink. `latency` is that of
+    /// the trunks on the way.
+    pub(crate) fn window(&self, latency: Nanos) -> usize {
+        TURN_BYTES + (u128::from(self.rate) * u128::from(DOWNLINK_QUEUE + latency) / u128::from(SECOND)) as usize
     }
 }
 
@@ -151,10 +152,10 @@ impl Unsent {
 }
 
 /// Bytes on the wire, with the headers of Ethernet, IP and TCP.
-const fn wire_bytes(size: usize) -> usize {
+pub(crate) const fn wire_bytes(size: usize) -> usize {
     size + 66 * (size / 1448 + 1)
 }
 
-const fn time_of(bytes: usize, rate: u64) -> Nanos {
+pub(crate) const fn time_of(bytes: usize, rate: u64) -> Nanos {
     (bytes as u128 * SECOND as u128 / rate as u128) as Nanos
 }

@@ -143,7 +143,7 @@ impl Ledger {
 
 impl World {
     pub(crate) fn on_object(&mut self, host: u32, track: &TrackName, epoch: u64, id: u64, bytes: &[u8]) {
-        self.measure.on_object(self.now, host);
+        self.measure.on_object(self.now, host, track, id);
         let ledger = &mut self.checks.ledger;
         ledger.delivered += 1;
         *ledger.got.entry((host, track.clone(), epoch)).or_default() += 1;

@@ -39,7 +39,7 @@ impl World {
             }
             return;
         }
-        let one_way = self.net.transit(host, to);
+        let one_way = self.net.transit(host, to) + self.trunk_latency(host, to);
         let target = &self.hosts[to as usize];
         if target.process.is_some() && self.costs {
             self.begin_handshake(host, to, Carries::Link { dial, session });
@@ -60,7 +60,7 @@ impl World {
         }
         let life = self.hosts[host as usize].life;
         let conn = self.conns.add([from, host], [from_life, life], Use::Link);
-        let done = self.ready_at(host) + self.net.transit(host, from);
+        let done = self.ready_at(host) + self.net.transit(host, from) + self.trunk_latency(host, from);
         if let Some(conn) = self.conns.get_mut(conn) {
             conn.pipes[0].last = done;
             conn.pipes[1].last = done;

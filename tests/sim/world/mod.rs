@@ -12,6 +12,7 @@ mod life;
 mod processors;
 mod time;
 mod transit;
+mod trunks;
 mod uplinks;
 
 use std::time::{Duration, Instant};
@@ -35,6 +36,7 @@ use crate::{
     processor::Cores,
     queue::{Nanos, Queue},
     trace::Trace,
+    trunk::Trunk,
     uplink::Uplink,
 };
 
@@ -71,6 +73,8 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub(crate) conns: Conns,
     uplinks: Vec<Uplink>,
+    /// From the hub to site 1, from site 1 to the hub, and so on.
+    trunks: Vec<Trunk>,
     machines: Vec<Cores>,
     /// Whether computing costs time.
     pub(crate) costs: bool,
@@ -106,6 +110,7 @@ impl World {
             hosts: Vec::new(),
             conns: Conns::default(),
             uplinks: Vec::new(),
+            trunks: Vec::new(),
             machines: Vec::new(),
             costs: false,
             net,

@@ -5,6 +5,7 @@ use crate::{
     conn::{ConnId, Packet},
     host::Arrival,
     queue::{MS, Nanos},
+    trunk::Crossing,
 };
 
 /// What happens next.
@@ -30,6 +31,10 @@ pub(crate) enum Event {
     Dispatch(usize),
     /// An uplink has sent what it was sending.
     Sent(usize),
+    /// The queue of a trunk has room.
+    Admit(usize),
+    /// A packet has come to the site of its receiver.
+    Crossed(Crossing),
 }
 
 impl World {
@@ -69,6 +74,8 @@ impl World {
             Event::Runnable(host) => self.ask_for_core(host),
             Event::Dispatch(machine) => self.dispatch(machine),
             Event::Sent(uplink) => self.on_sent(uplink),
+            Event::Admit(trunk) => self.on_admission(trunk),
+            Event::Crossed(Crossing { conn, to, packet, size, .. }) => self.last_hop(conn, to, packet, size, self.now),
         }
     }
 

@@ -5,6 +5,7 @@ use crate::{
     conn::{Conn, ConnId, Packet, Pipe, Use},
     host::Arrival,
     queue::{MS, Nanos},
+    trunk::Crossing,
 };
 
 /// Packets that wait for a partition to heal; a sender that has more gives the link up.
@@ -54,6 +55,20 @@ impl World {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
+        let [one, other] = conn.ends.map(|host| self.hosts[host as usize].site);
+        conn.pipes[to].in_flight += size;
+        if one == other {
+            return self.last_hop(id, to, packet, size, sent);
+        }
+        conn.pipes[to].passage.waiting += size;
+        self.cross(Crossing { conn: id, to, packet, size, hops: 0, time: sent.saturating_sub(self.now) });
+    }
+
+    /// A packet is in the site of its receiver, or will be at `sent`.
+    pub(super) fn last_hop(&mut self, id: ConnId, to: usize, packet: Packet, size: usize, sent: Nanos) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
         let (from_host, to_host) = (conn.ends[1 - to], conn.ends[to]);
         let at = sent + self.net.transit(from_host, to_host);
         let receiver = &mut self.hosts[to_host as usize];
@@ -64,7 +79,6 @@ impl World {
         };
         let pipe = &mut conn.pipes[to];
         pipe.last = pipe.last.max(at);
-        pipe.in_flight += size;
         self.queue.push(pipe.last, Event::Deliver { conn: id, side: to, packet, size });
     }
 

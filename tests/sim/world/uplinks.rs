@@ -4,8 +4,11 @@ use super::{Event, World};
 use crate::{
     conn::{ConnId, Packet},
     host::Arrival,
-    uplink::{Downlink, Uplink},
+    uplink::{Downlink, TURN_BYTES, Uplink},
 };
+
+/// A connection with so many bytes in front of a full trunk sends no more.
+const BEFORE_TRUNK_BYTES: usize = 2 * TURN_BYTES;
 
 impl World {
     /// Gives the link of a host a rate, in bytes a second up and down, or changes it. Hosts without one send 1 Gbit/s, and
@@ -50,14 +53,15 @@ impl World {
 
     /// A direction of a connection that has something to send, and may, waits for its turn.
     pub(super) fn want_turn(&mut self, id: ConnId, to: usize) {
-        let Some(conn) = self.conns.get_mut(id) else {
+        let Some([from_host, to_host]) = self.conns.get(id).map(|conn| [conn.ends[1 - to], conn.ends[to]]) else {
             return;
         };
-        let [from_host, to_host] = [1 - to, to].map(|side| conn.ends[side]);
+        let latency = self.trunk_latency(from_host, to_host);
         let (from, receiver) = (&self.hosts[from_host as usize], &self.hosts[to_host as usize]);
-        let window = receiver.downlink.as_ref().map_or(usize::MAX, Downlink::window);
-        let pipe = &mut conn.pipes[to];
-        let may = from.powered && pipe.in_flight < window && self.net.reaches(from_host, to_host);
+        let window = receiver.downlink.as_ref().map_or(usize::MAX, |downlink| downlink.window(latency));
+        let pipe = &mut self.conns.get_mut(id).expect("it was there just now").pipes[to];
+        let has_room = pipe.in_flight < window && pipe.passage.waiting < BEFORE_TRUNK_BYTES;
+        let may = from.powered && has_room && self.net.reaches(from_host, to_host);
         if let Some(uplink) = from.uplink.filter(|_| may && pipe.unsent.wants_turn()) {
             self.uplinks[uplink].wait(id, to);
             self.next_turn(uplink);

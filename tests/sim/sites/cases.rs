@@ -1,0 +1,204 @@
+//! Networks with a name.
+
+use banyan_node::relay::Mode;
+
+use super::{Action, FOLLOW_AHEAD, Must, Plan, Track};
+
+/// A claim, and the plan that puts it to the test.
+#[derive(Debug, Clone, Copy)]
+pub struct Case {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// What must hold.
+    pub claim: &'static str,
+    /// Makes the plan.
+    pub plan: fn() -> Plan,
+}
+
+/// All of them.
+pub const CASES: &[Case] = &[
+    Case {
+        name: "two-sites",
+        claim: "a live track that fits a trunk three times reaches six hosts beyond it in time, without settings",
+        plan: two_sites,
+    },
+    Case {
+        name: "two-sites-reliable",
+        claim: "a reliable track gets four fifths of a trunk, without settings",
+        plan: || Plan {
+            tracks: vec![Track { mode: Mode::Reliable, mbit: None, ..live(0.0) }],
+            must: Must { share: 0.8 / super::PAYLOAD, ..Must::default() },
+            ..Plan::new(&[6, 6], 200.0, 50.0)
+        },
+    },
+    Case {
+        name: "four-sites-6",
+        claim: "a live track that takes 30 % of each trunk reaches four sites, without settings",
+        plan: || four_sites(6.0),
+    },
+    Case {
+        name: "four-sites-14",
+        claim: "a live track that takes 70 % of each trunk reaches four sites, without settings",
+        plan: || four_sites(14.0),
+    },
+    Case {
+        name: "leaf-publisher",
+        claim: "a live track from a site at the end of a trunk reaches four sites, without settings",
+        plan: || Plan { tracks: vec![Track { origin: 1, ..live(14.0) }], ..four_sites(14.0) },
+    },
+    Case {
+        name: "named-sites",
+        claim: "a track enters a site that has a name once, from the first second",
+        plan: || wide_trunks().named(),
+    },
+    Case {
+        name: "subnets",
+        claim: "a track enters a subnet once, from the first second",
+        plan: || Plan { routed: true, ..wide_trunks() },
+    },
+    Case {
+        name: "distant-subnets",
+        claim: "a track enters a subnet that is 20 ms away once, from the first second",
+        plan: || distant(Plan { routed: true, ..wide_trunks() }),
+    },
+    Case {
+        name: "distant-sites",
+        claim: "a live track reaches six hosts beyond a narrow trunk of 20 ms in time, without settings",
+        plan: || distant(two_sites()),
+    },
+    Case {
+        name: "entry-killed",
+        claim: "another host takes over from the entry of a named site within 300 ms, and nothing is lost",
+        plan: || entry_killed(Plan { seconds: 8, judged_from: 2, ..two_sites().named() }),
+    },
+    Case {
+        name: "entry-killed-bare",
+        claim: "the same for a reliable track, without settings",
+        plan: || entry_killed(Plan { tracks: vec![Track { mode: Mode::Reliable, ..live(15.0) }], ..two_sites() }),
+    },
+    Case {
+        name: "wrong-name",
+        claim: "hosts that have the name of another site leave nobody without the track",
+        plan: || {
+            let mut plan = Plan { must: Must::ALL, ..two_sites().named() };
+            (plan.hosts[1].name, plan.hosts[2].name) = (plan.hosts[2].name.clone(), plan.hosts[1].name.clone());
+            plan
+        },
+    },
+    Case {
+        name: "entry-one-slot",
+        claim: "a track enters a site once although the first host there has one slot",
+        plan: || first_with_capacity(1),
+    },
+    Case {
+        name: "entry-no-slot",
+        claim: "a track enters a site once although the first host there has no slot",
+        plan: || first_with_capacity(0),
+    },
+    Case {
+        name: "site-no-slots",
+        claim: "the hosts of a site in which nobody has a slot are all fed from outside",
+        plan: || {
+            let mut plan = Plan { tracks: vec![live(6.0)], must: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
+            plan.hosts.iter_mut().filter(|host| host.site == 1).for_each(|host| host.capacity = Some(0));
+            plan
+        },
+    },
+    Case {
+        name: "second-publication",
+        claim: "a second publication fits the trunk from its first second, without settings",
+        plan: || Plan {
+            tracks: vec![Track { end: Some(15.0), ..live(15.0) }, Track { start: 25.0, ..live(15.0) }],
+            judged_from: 26,
+            seconds: 32,
+            ..two_sites()
+        },
+    },
+    Case {
+        name: "weather-calm",
+        claim: "a heavy track after a light one loses nothing: the yardstick of the next two",
+        plan: || weather(&[]),
+    },
+    Case {
+        name: "weather-links",
+        claim: "four seconds of slow links are forgotten after half a minute",
+        plan: || weather(&[(3.0, Action::Links(Some(3.0))), (7.0, Action::Links(None))]),
+    },
+    Case {
+        name: "weather-stall",
+        claim: "a stall of half of the nodes is forgotten after half a minute",
+        plan: || weather(&[(5.5, Action::Stall(1.5))]),
+    },
+    Case {
+        name: "sixty-slow-hosts",
+        claim: "a live track that takes a fifth of a link reaches 60 hosts of 10 Mbit/s within 500 ms",
+        plan: || Plan {
+            tracks: vec![live(2.0)],
+            seconds: 25,
+            must: Must { p99_ms: Some(500.0), ..Must::ALL },
+            ..Plan::new(&[60], 10.0, 0.0)
+        },
+    },
+];
+
+/// Bound for "one copy", with control traffic.
+const ONE_COPY: Option<f64> = Some(1.1);
+
+const fn live(mbit: f64) -> Track {
+    Track { origin: 0, mode: Mode::Live, mbit: Some(mbit), start: 0.0, end: None }
+}
+
+fn two_sites() -> Plan {
+    Plan {
+        tracks: vec![live(15.0)],
+        must: Must { p99_ms: Some(200.0), trunk_load: Some(0.8), ..Must::ALL },
+        ..Plan::new(&[6, 6], 1_000.0, 50.0)
+    }
+}
+
+fn four_sites(mbit: f64) -> Plan {
+    Plan { tracks: vec![live(mbit)], must: Must::ALL, ..Plan::new(&[4, 5, 5, 5], 100.0, 20.0) }
+}
+
+/// Trunks that would carry a copy for every host.
+fn wide_trunks() -> Plan {
+    Plan {
+        tracks: vec![live(8.0)],
+        judged_from: 1,
+        seconds: 8,
+        must: Must { copies: ONE_COPY, ..Must::ALL },
+        ..Plan::new(&[4, 4, 4], 100.0, 100.0)
+    }
+}
+
+fn distant(mut plan: Plan) -> Plan {
+    plan.trunks.iter_mut().for_each(|trunk| trunk.delay_ms = 20);
+    plan
+}
+
+fn entry_killed(mut plan: Plan) -> Plan {
+    plan.events.push((plan.judged_from as f64 + 2.0, Action::KillEntry(1)));
+    Plan { must: Must { pause_ms: Some(300.0), trunk_load: Some(0.8), ..Must::ALL }, ..plan }
+}
+
+/// Host 1 is alone in its site until the others come.
+fn first_with_capacity(capacity: u16) -> Plan {
+    let mut plan = Plan { must: Must { copies: ONE_COPY, ..Must::ALL }, ..two_sites().named() };
+    plan.hosts[1].capacity = Some(capacity);
+    plan.hosts.iter_mut().skip(2).filter(|host| host.site == 1).for_each(|host| host.late = Some(2.0));
+    plan
+}
+
+/// A light track through weather that ends after 7 s, and a heavy track half a minute later.
+fn weather(events: &[(f64, Action)]) -> Plan {
+    const READ: f64 = 37.0;
+    Plan {
+        tracks: vec![Track { end: Some(12.0), ..live(2.0) }, Track { start: READ + FOLLOW_AHEAD + 0.5, ..live(30.0) }],
+        object_bytes: 8 * 1024,
+        events: [events, &[(READ, Action::ReadEstimates)]].concat(),
+        judged_from: 44,
+        seconds: 52,
+        must: Must { p99_ms: Some(200.0), estimate: Some(0.5), ..Must::ALL },
+        ..Plan::new(&[10], 100.0, 0.0)
+    }
+}

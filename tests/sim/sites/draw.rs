@@ -1,0 +1,147 @@
+//! Networks drawn from a seed, with rates that a debug build carries on two cores.
+
+use std::fmt;
+
+use banyan_node::relay::Mode;
+use fastrand::Rng;
+
+use super::{Action, Must, Plan, Track, Trunk};
+
+/// The slowest host gets this part of the best possible in every network, and [`SHARE_USUAL`] in nine of ten.
+const SHARE_MIN: f64 = 0.5;
+const SHARE_USUAL: f64 = 0.7;
+
+/// The typical rate of the narrowest link, times the number of hosts, is at most this.
+const TOTAL_MBIT: f64 = 120.0;
+
+/// The network of a seed.
+#[must_use]
+pub fn draw(seed: u64) -> Plan {
+    // The first numbers of neighbouring seeds are alike.
+    let rng = &mut Rng::with_seed(seed).fork();
+    let mut plan = network(rng);
+    add_tracks(rng, &mut plan);
+    add_comings_and_goings(rng, &mut plan);
+    plan
+}
+
+fn between(rng: &mut Rng, low: f64, high: f64) -> f64 {
+    low + rng.f64() * (high - low)
+}
+
+fn network(rng: &mut Rng) -> Plan {
+    let mut sites: Vec<usize> = (0..rng.usize(1..=4)).map(|_| rng.usize(1..=8)).collect();
+    if let [only] = &mut sites[..] {
+        *only = (*only).max(3);
+    }
+    let narrow = between(rng, 5.0, 16.0).min(TOTAL_MBIT / sites.iter().sum::<usize>() as f64);
+    let usual = narrow * if sites.len() == 1 { 1.0 } else { between(rng, 1.5, 8.0) };
+    let mut plan = Plan::new(&sites, usual, narrow);
+    rng.shuffle(&mut plan.hosts);
+    let is_wide_area = rng.u8(..3) == 0;
+    for trunk in &mut plan.trunks {
+        let down = narrow * if rng.u8(..4) == 0 { between(rng, 2.0, 6.0) } else { between(rng, 1.0, 1.5) };
+        let up = down * if rng.u8(..4) == 0 { between(rng, 0.6, 1.0) } else { 1.0 };
+        *trunk = Trunk { mbit: [down, up], delay_ms: if is_wide_area { rng.u64(1..=20) } else { 0 } };
+    }
+    if rng.bool() {
+        for _ in 0..rng.usize(1..=3) {
+            let slow = rng.usize(..plan.hosts.len());
+            plan.hosts[slow].mbit = between(rng, 0.7 * narrow, 1.4 * narrow).min(usual);
+        }
+    }
+    plan.object_bytes = 4096 << rng.u8(..3);
+    plan.must = Must { share: SHARE_MIN, ..Must::default() };
+    match rng.u8(..4) {
+        0 => plan.named(),
+        1 => Plan { routed: true, ..plan },
+        _ => plan,
+    }
+}
+
+/// Tracks that fit: those with a rate take a part of what the network carries, and one may take the rest.
+fn add_tracks(rng: &mut Rng, plan: &mut Plan) {
+    let mut is_flat_out = false;
+    for _ in 0..rng.usize(1..=3) {
+        let mode = if rng.u8(..3) == 0 { Mode::Reliable } else { Mode::Live };
+        let takes_rest = mode == Mode::Reliable && !std::mem::replace(&mut is_flat_out, true);
+        let weight = (!takes_rest).then(|| between(rng, 0.3, 1.0));
+        plan.tracks.push(Track { origin: rng.usize(..plan.hosts.len()), mode, mbit: weight, start: 0.0, end: None });
+    }
+    let everybody: Vec<usize> = (0..plan.hosts.len()).collect();
+    let rates = |unit: f64| plan.tracks.iter().map(|track| unit * track.mbit.unwrap_or(0.0)).collect();
+    let unit = plan.highest(&everybody, rates) * between(rng, 0.2, if is_flat_out { 0.5 } else { 0.8 });
+    plan.tracks.iter_mut().filter_map(|track| track.mbit.as_mut()).for_each(|weight| *weight *= unit);
+
+    // A host that cannot keep up with live tracks must not slow down the others.
+    let laggard = rng.usize(..plan.hosts.len());
+    if rng.u8(..5) == 0 && plan.tracks.iter().all(|track| track.mode == Mode::Live && track.origin != laggard) {
+        let all: f64 = plan.tracks.iter().filter_map(|track| track.mbit).sum();
+        let link = &mut plan.hosts[laggard].mbit;
+        *link = link.min(all * between(rng, 0.5, 0.9));
+    }
+}
+
+fn add_comings_and_goings(rng: &mut Rng, plan: &mut Plan) {
+    let publishes = |host: &usize| plan.tracks.iter().any(|track| track.origin == *host);
+    let mut others: Vec<usize> = (1..plan.hosts.len()).filter(|host| !publishes(host)).collect();
+    rng.shuffle(&mut others);
+    // One follower is there all the time.
+    others.pop();
+    let [late, killed] = [3, 2].map(|most| if rng.bool() { rng.usize(1..=most) } else { 0 });
+    let mut others = others.into_iter();
+    for host in others.by_ref().take(late) {
+        plan.hosts[host].late = Some(between(rng, 1.0, 6.0));
+    }
+    plan.events.extend(others.take(killed).map(|host| (between(rng, 3.0, 15.0), Action::Kill(host))));
+}
+
+/// The slowest hosts' shares of the best possible, over many networks.
+#[derive(Debug, Default)]
+pub struct Tally {
+    networks: usize,
+    good: usize,
+}
+
+impl Tally {
+    /// Counts a network.
+    pub fn add(&mut self, share: f64) {
+        self.networks += 1;
+        self.good += usize::from(share >= SHARE_USUAL);
+    }
+
+    /// Whether at most one network of each ten, or part of ten, is below the usual share.
+    #[must_use]
+    pub const fn holds(&self) -> bool {
+        self.networks - self.good <= self.networks.div_ceil(10)
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { networks, good } = self;
+        let verdict = if self.holds() { "kept" } else { "BROKEN: nine of ten were claimed" };
+        let percent = SHARE_USUAL * 100.0;
+        write!(
+            f,
+            "the slowest gets at least {percent:.0} % of the best possible in {good} of {networks} networks; {verdict}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_drawn_network_carries_its_tracks() {
+        for seed in 0..2_000 {
+            let plan = draw(seed);
+            assert_eq!(plan, draw(seed));
+            let hosts: Vec<usize> = (0..plan.hosts.len()).filter(|host| !plan.is_too_slow(*host)).collect();
+            let best = plan.best(&hosts);
+            let times = plan.highest(&hosts, |times| best.iter().map(|rate| rate * times).collect());
+            assert!(times > 0.999 && best.iter().all(|rate| *rate > 0.0), "seed {seed}: {plan}: {best:?}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The figures of a run, and the bounds that they must keep.
+
+use banyan_node::relay::Mode;
+
+use super::{Flowed, PAYLOAD, Plan, Record};
+
+/// Bounds for the [`Figures`] of the same names. No object of a reliable track may ever be lost.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Must {
+    /// At least.
+    pub share: f64,
+    /// Whether `lost` must be 0.
+    pub lossless: bool,
+    /// At most.
+    pub p99_ms: Option<f64>,
+    /// At most.
+    pub pause_ms: Option<f64>,
+    /// At most.
+    pub copies: Option<f64>,
+    /// At most.
+    pub trunk_load: Option<f64>,
+    /// At least.
+    pub estimate: Option<f64>,
+}
+
+impl Must {
+    /// Everybody gets every object, at the full rate.
+    pub const ALL: Self = Self {
+        share: 0.97,
+        lossless: true,
+        p99_ms: None,
+        pause_ms: None,
+        copies: None,
+        trunk_load: None,
+        estimate: None,
+    };
+}
+
+/// The worst values in the judged time, over the tracks that last to the end and the hosts that survive. A host whose link is
+/// slower than the tracks counts only in `share`.
+#[derive(Debug, Clone, Default)]
+pub struct Figures {
+    /// The lowest rate of a track at a host, as a part of the best that the network allows.
+    pub share: f64,
+    /// That host.
+    pub slowest: usize,
+    /// That rate.
+    pub slowest_mbit: f64,
+    /// Objects that never arrived, summed over the hosts.
+    pub lost: usize,
+    /// The same of reliable tracks in the whole run. A late host is owed the objects from its first one on.
+    pub lost_reliable: usize,
+    /// The 99th percentile of a host's latency.
+    pub p99_ms: f64,
+    /// The longest time without an object.
+    pub pause_ms: f64,
+    /// For each trunk, the copies of the tracks that it carried, in the direction with more.
+    pub copies: Vec<f64>,
+    /// The part of a trunk's rate that was used.
+    pub trunk_load: f64,
+    /// The lowest estimate of an uplink, as a part of the link's rate, if any node had one.
+    pub estimate: Option<f64>,
+}
+
+impl Figures {
+    /// Sums up a complete record.
+    #[must_use]
+    pub fn new(plan: &Plan, record: &Record) -> Self {
+        let seconds = plan.judged_from..plan.seconds;
+        let mut figures = Self { share: f64::INFINITY, ..Self::default() };
+        let mut best = vec![0.0; plan.tracks.len()];
+        for second in seconds.clone() {
+            let hosts: Vec<_> = record.running(plan, second as f64).filter(|host| !plan.is_too_slow(*host)).collect();
+            best.iter_mut().zip(plan.best(&hosts)).for_each(|(mean, rate)| *mean += rate / seconds.len() as f64);
+        }
+        for host in record.running(plan, f64::MAX) {
+            let followed = (0..plan.tracks.len()).filter(|at| plan.tracks[*at].origin != host);
+            let followed = followed.filter(|at| plan.tracks[*at].end.is_none());
+            let mbit = |track: usize| {
+                let bytes = record.tracks[track].arrivals(host, &seconds).count() * plan.object_bytes;
+                bytes as f64 * 8e-6 / seconds.len() as f64
+            };
+            if plan.is_too_slow(host) {
+                figures.add_rate(host, followed.map(mbit).sum(), PAYLOAD * plan.hosts[host].mbit);
+                continue;
+            }
+            for track in followed {
+                figures.add_rate(host, mbit(track), best[track]);
+                figures.add_objects(plan, host, plan.tracks[track].mode, &record.tracks[track]);
+            }
+        }
+        for site in 1..=plan.trunks.len() {
+            let usage = record.usage(plan, site, &seconds);
+            figures.copies.push(usage.iter().filter_map(|way| way.copies).fold(0.0, f64::max));
+            figures.trunk_load = usage.iter().map(|way| way.load).fold(figures.trunk_load, f64::max);
+        }
+        let estimates = record.estimates.iter().zip(&plan.hosts);
+        figures.estimate =
+            estimates.filter_map(|(node, host)| Some(node.as_ref()?.uplink_mbit? / host.mbit)).reduce(f64::min);
+        figures
+    }
+
+    fn add_rate(&mut self, host: usize, mbit: f64, best: f64) {
+        if mbit / best < self.share {
+            (self.share, self.slowest, self.slowest_mbit) = (mbit / best, host, mbit);
+        }
+    }
+
+    fn add_objects(&mut self, plan: &Plan, host: usize, mode: Mode, flowed: &Flowed) {
+        let (seconds, got) = (plan.judged_from..plan.seconds, &flowed.got[host]);
+        let came = |id: usize| got.get(id).copied().flatten();
+        self.lost += flowed.published(&seconds).filter(|id| came(*id).is_none()).count();
+        if mode == Mode::Reliable {
+            let first = plan.hosts[host].late.and_then(|_| got.iter().position(Option::is_some)).unwrap_or(0);
+            self.lost_reliable += (first..flowed.sent.len()).filter(|id| came(*id).is_none()).count();
+        }
+        let mut latencies: Vec<f64> =
+            flowed.published(&seconds).filter_map(|id| Some(came(id)? - flowed.sent[id])).collect();
+        latencies.sort_unstable_by(f64::total_cmp);
+        let p99 = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
+        self.p99_ms = self.p99_ms.max(p99 * 1e3);
+        let mut last = seconds.start as f64;
+        for at in flowed.arrivals(host, &seconds).chain([seconds.end as f64]) {
+            self.pause_ms = self.pause_ms.max((at - std::mem::replace(&mut last, at)) * 1e3);
+        }
+    }
+
+    /// The copies in the trunk that carried the most.
+    #[must_use]
+    pub fn copies_max(&self) -> Option<f64> {
+        self.copies.iter().copied().reduce(f64::max)
+    }
+
+    /// The bounds that were broken, in words.
+    #[must_use]
+    pub fn broken(&self, must: &Must) -> Vec<String> {
+        let mut broken = Vec::new();
+        if self.share < must.share {
+            let (host, share, least) = (self.slowest, self.share * 100.0, must.share * 100.0);
+            broken.push(format!("h{host} gets {share:.0} % of the best possible, not {least:.0} %"));
+        }
+        if self.lost_reliable > 0 {
+            broken.push(format!("{} objects of a reliable track are lost", self.lost_reliable));
+        } else if must.lossless && self.lost > 0 {
+            broken.push(format!("{} objects are lost", self.lost));
+        }
+        for (what, value, most) in [
+            ("p99 in ms", self.p99_ms, must.p99_ms),
+            ("the pause in ms", self.pause_ms, must.pause_ms),
+            ("the number of copies in a trunk", self.copies_max().unwrap_or(0.0), must.copies),
+            ("the load of a trunk", self.trunk_load, must.trunk_load),
+        ] {
+            broken.extend(most.filter(|most| value > *most).map(|most| format!("{what} is {value:.2}, above {most}")));
+        }
+        if let Some((part, least)) = self.estimate.zip(must.estimate).filter(|(part, least)| part < least) {
+            broken.push(format!("an estimate is {part:.2} of its link, below {least}"));
+        }
+        broken
+    }
+}
