@@ -2,14 +2,18 @@
 //!
 //! `e2e faults` runs all faults and prints a table; `e2e strangers` measures the cost of unauthorised connections; `e2e
 //! soak` lets nodes die for as long as it is told. See `docs/FAULTS.md`. `e2e links` measures hosts whose links have a
-//! rate. `e2e crowd`, `many`, `quiet` and `overload` measure what a node costs, and `e2e scale` is their short form.
+//! rate, `e2e sites` sites behind narrow trunks. `e2e crowd`, `many`, `quiet` and `overload` measure what a node costs, and
+//! `e2e scale` is their short form.
 
+mod cpu;
 mod faults;
 mod lab;
 mod links;
+mod load;
 mod network;
 mod node;
 mod scale;
+mod sites;
 mod soak;
 mod stage;
 mod strangers;
@@ -46,6 +50,8 @@ enum What {
     Soak(soak::Args),
     /// Measures tracks between hosts whose links have a rate, with default settings.
     Links(links::Args),
+    /// Measures tracks and packages between sites behind narrow trunks, also in networks drawn from a seed.
+    Sites(sites::Args),
     /// Measures what a publication costs a waiting crowd, and kills a part of the crowd.
     Crowd(scale::crowd::Args),
     /// Measures many hosts that publish and follow each other, also beside NATS.
@@ -81,7 +87,7 @@ fn main() -> ExitCode {
 }
 
 fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
-    if matches!(what, What::Faults(_)) && std::fs::File::open("/dev/net/tun").is_err() {
+    if matches!(what, What::Faults(_) | What::Sites(_)) && std::fs::File::open("/dev/net/tun").is_err() {
         eprintln!("cannot make TAP devices here; skipped");
         return Ok(ExitCode::from(network::SKIPPED));
     }
@@ -95,6 +101,7 @@ fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
         What::Strangers(args) => strangers::run(banyan, &args)?,
         What::Soak(args) => soak::run(banyan, &args)?,
         What::Links(args) => return links::run(banyan, &args),
+        What::Sites(args) => return sites::run(banyan, &args),
         What::Crowd(args) => return scale::crowd::run(banyan, &args),
         What::Many(args) => return scale::many::run(banyan, &args),
         What::Quiet(args) => return scale::quiet::run(banyan, &args),

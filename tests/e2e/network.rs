@@ -45,50 +45,103 @@ pub(crate) fn enter() -> Done<Option<ExitCode>> {
 #[derive(Debug)]
 pub(crate) struct Network {
     hosts: usize,
+    trunks: usize,
 }
 
 /// The longest queueing delay of a packet.
 const QUEUE: &str = "50ms";
 /// The burst size: about the buffer of a small switch. With 16 KiB, the timers of 24 ports take half of two cores.
 const BURST: &str = "64kb";
+/// The last byte of the router's address in every subnet.
+const ROUTER: usize = 254;
 
 impl Network {
     /// Hosts with links of these rates, in Mbit/s.
     pub(crate) fn new(links: &[f64]) -> Done<Self> {
-        let network = Self::connect(links.len())?;
-        for (place, rate) in links.iter().enumerate() {
-            let (host, port) = (namespace(place + 1), format!("port{}", place + 1));
-            command(&format!("tc qdisc add dev {port} root {}", limit(*rate)))?;
-            command(&format!("tc -n {host} qdisc add dev eth0 root {}", limit(*rate)))?;
+        let hosts: Vec<_> = links.iter().map(|rate| (0, *rate)).collect();
+        Self::with_sites(&hosts, &[], false, |_, ends| lay_cable(ends))
+    }
+
+    /// Hosts, each with its site and the rate of its link. A site is a switch, and each site after site 0 hangs on that
+    /// one by a trunk with a rate from it and a rate to it. `lay` makes the two devices of a site's trunk. The sites are
+    /// one subnet unless they are `routed`; then this namespace is the router.
+    pub(crate) fn with_sites(
+        hosts: &[(usize, f64)],
+        trunks: &[[f64; 2]],
+        routed: bool,
+        lay: impl Fn(usize, [&str; 2]) -> Done,
+    ) -> Done<Self> {
+        let sites: Vec<usize> = hosts.iter().map(|(site, _)| *site).collect();
+        let network = Self::connect(&sites, trunks.len(), routed)?;
+        for (place, (_, rate)) in hosts.iter().enumerate() {
+            network.limit(place, *rate)?;
+        }
+        for (site, rates) in (1..).zip(trunks) {
+            let [down, up] = trunk_ends(site);
+            lay(site, [&down, &up])?;
+            command(&format!("ip link set dev {up} master switch{site} up"))?;
+            if routed {
+                command(&format!("ip address add {}/24 dev {down}", address_in(site, ROUTER)))?;
+                command(&format!("ip link set dev {down} up"))?;
+            } else {
+                command(&format!("ip link set dev {down} master switch0 up"))?;
+            }
+            for (device, rate) in [down, up].iter().zip(rates) {
+                command(&format!("tc qdisc add dev {device} root {}", trunk_limit(*rate)))?;
+            }
         }
         Ok(network)
     }
 
-    /// Hosts whose links have no rate, and who know each other's hardware addresses. All namespaces of a machine share one
-    /// ARP cache, by default of 1,024 entries, beyond which packets are dropped; permanent entries do not count.
+    /// Hosts whose links have no rate.
     #[allow(dead_code, reason = "the benchmark beside other systems does not")]
     pub(crate) fn unlimited(hosts: usize) -> Done<Self> {
-        let network = Self::connect(hosts)?;
-        let entry =
-            |host| format!("neighbour add {} lladdr {} dev eth0 nud permanent\n", address(host), hardware(host));
+        Self::connect(&vec![0; hosts], 0, false)
+    }
+
+    /// Makes the switches, and a host in each of `sites`.
+    fn connect(sites: &[usize], trunks: usize, routed: bool) -> Done<Self> {
+        let network = Self { hosts: sites.len(), trunks };
+        for site in 0..=trunks {
+            command(&format!("ip link add name switch{site} up type bridge"))?;
+        }
+        if routed {
+            fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
+            // Otherwise the switch of a site answers for the router, and packets bypass the trunk.
+            fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")?;
+            command(&format!("ip address add {}/24 dev switch0", address_in(0, ROUTER)))?;
+        }
+        let subnet = |host: usize| if routed { sites[host - 1] } else { 0 };
         let batch = format!("{FOLDER}/neighbours");
-        for host in 1..=hosts {
-            fs::write(&batch, (1..=hosts).filter(|other| *other != host).map(entry).collect::<String>())?;
+        for (host, site) in (1..).zip(sites) {
+            lay_cable([&format!("port{host}"), "cable"])?;
+            add_host_in(subnet(host), host, "cable")?;
+            command(&format!("ip link set dev port{host} master switch{site} up"))?;
+            // All namespaces of a machine share one ARP cache, by default of 1,024 entries, beyond which packets are
+            // dropped; permanent entries do not count.
+            let entry = |other| {
+                let (address, hardware) = (address_in(subnet(other), other), hardware(other));
+                format!("neighbour add {address} lladdr {hardware} dev eth0 nud permanent\n")
+            };
+            let others = (1..=sites.len()).filter(|other| *other != host && subnet(*other) == subnet(host));
+            let gateway = routed.then(|| format!("route replace default via {}\n", address_in(*site, ROUTER)));
+            fs::write(&batch, others.map(entry).chain(gateway).collect::<String>())?;
             command(&format!("ip -n {} -batch {batch}", namespace(host)))?;
         }
         Ok(network)
     }
 
-    fn connect(hosts: usize) -> Done<Self> {
-        let network = Self { hosts };
-        command("ip link add name switch type bridge")?;
-        command("ip link set dev switch up")?;
-        for host in 1..=hosts {
-            command(&format!("ip link add name port{host} type veth peer name cable"))?;
-            add_host(host, "cable")?;
-            command(&format!("ip link set dev port{host} master switch up"))?;
-        }
-        Ok(network)
+    /// Bytes that each trunk has carried from site 0 and to site 0. The counters are those of the queues, since a device
+    /// leaves out the headers of offloaded segments.
+    #[allow(dead_code, reason = "the benchmark beside other systems does not")]
+    pub(crate) fn trunk_bytes(&self) -> Done<Vec<[u64; 2]>> {
+        let shown = Command::new("tc").args(["-json", "-statistics", "qdisc", "show"]).output()?;
+        let queues: Vec<serde_json::Value> = serde_json::from_slice(&shown.stdout)?;
+        let bytes = |device: String| {
+            let queue = queues.iter().find(|queue| queue["dev"] == device.as_str() && queue["kind"] == "tbf");
+            queue.and_then(|queue| queue["bytes"].as_u64()).ok_or_else(|| format!("{device} has no counter"))
+        };
+        (1..=self.trunks).map(trunk_ends).map(|[down, up]| Ok([bytes(down)?, bytes(up)?])).collect()
     }
 
     /// Bytes that all hosts together have sent: those that the ports of the switch have received.
@@ -99,11 +152,10 @@ impl Network {
         Ok(ports.filter_map(|(_, counters)| counters.split_whitespace().next()?.parse::<u64>().ok()).sum())
     }
 
-    /// Changes the rate of a link, both ways; places begin with 0.
-    #[allow(dead_code, reason = "the benchmark beside other systems does not")]
+    /// Sets the rate of a link, both ways; places begin with 0.
     pub(crate) fn limit(&self, place: usize, rate: f64) -> Done {
-        command(&format!("tc qdisc change dev port{} root {}", place + 1, limit(rate)))?;
-        command(&format!("tc -n {} qdisc change dev eth0 root {}", namespace(place + 1), limit(rate)))
+        command(&format!("tc qdisc replace dev port{} root {}", place + 1, limit(rate)))?;
+        command(&format!("tc -n {} qdisc replace dev eth0 root {}", namespace(place + 1), limit(rate)))
     }
 }
 
@@ -114,7 +166,10 @@ impl Drop for Network {
             let _ = command(&format!("ip link del dev port{host}"));
             remove_host(host);
         }
-        let _ = command("ip link del dev switch");
+        let trunks = (1..=self.trunks).flat_map(trunk_ends);
+        for device in trunks.chain((0..=self.trunks).map(|site| format!("switch{site}"))) {
+            let _ = command(&format!("ip link del dev {device}"));
+        }
     }
 }
 
@@ -129,9 +184,25 @@ pub(crate) fn namespace_file(host: usize) -> String {
     format!("/run/netns/{}", namespace(host))
 }
 
-/// The IP address of a host.
+/// The IP address of a host where there is one subnet.
+#[allow(dead_code, reason = "the benchmark beside other systems does not")]
 pub(crate) fn address(host: usize) -> String {
-    format!("10.78.0.{host}")
+    address_in(0, host)
+}
+
+/// The IP address of a host in a subnet.
+pub(crate) fn address_in(subnet: usize, host: usize) -> String {
+    format!("10.78.{subnet}.{host}")
+}
+
+/// The devices of a site's trunk: the one that sends from site 0, and the one that sends to it.
+fn trunk_ends(site: usize) -> [String; 2] {
+    [format!("trunk{site}down"), format!("trunk{site}up")]
+}
+
+/// Makes two devices that are joined by a cable.
+pub(crate) fn lay_cable([one, other]: [&str; 2]) -> Done {
+    command(&format!("ip link add name {one} type veth peer name {other}"))
 }
 
 fn hardware(host: usize) -> String {
@@ -139,11 +210,16 @@ fn hardware(host: usize) -> String {
 }
 
 /// Makes a host with its [`address`]; `device` becomes its `eth0`.
+#[allow(dead_code, reason = "the benchmark beside other systems does not")]
 pub(crate) fn add_host(host: usize, device: &str) -> Done {
+    add_host_in(0, host, device)
+}
+
+fn add_host_in(subnet: usize, host: usize, device: &str) -> Done {
     let namespace = namespace(host);
     command(&format!("ip netns add {namespace}"))?;
     command(&format!("ip link set dev {device} netns {namespace} name eth0 address {}", hardware(host)))?;
-    command(&format!("ip -n {namespace} address add {}/24 brd + dev eth0", address(host)))?;
+    command(&format!("ip -n {namespace} address add {}/24 brd + dev eth0", address_in(subnet, host)))?;
     command(&format!("ip -n {namespace} link set dev lo up"))?;
     command(&format!("ip -n {namespace} link set dev eth0 up"))?;
     command(&format!("ip -n {namespace} route add default dev eth0"))
@@ -162,6 +238,11 @@ pub(crate) fn remove_host(host: usize) {
 
 fn limit(rate: f64) -> String {
     format!("tbf rate {}kbit burst {BURST} latency {QUEUE}", (rate * 1000.0).round())
+}
+
+/// A queue of 30 ms, and a burst of 10 ms: [`BURST`] would add 100 ms to the queue of a trunk of 5 Mbit/s.
+fn trunk_limit(rate: f64) -> String {
+    format!("tbf rate {}kbit burst {} latency 30ms", (rate * 1000.0).round(), (rate * 1250.0).max(16_384.0).round())
 }
 
 /// Runs a command whose arguments have no spaces.

@@ -13,7 +13,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::lab::Done;
+use super::network::{self, Done};
 
 /// How a node is started.
 #[derive(Debug, Clone)]
@@ -48,6 +48,12 @@ impl Spec {
             environment: Vec::new(),
             arguments,
         }
+    }
+
+    /// A node with default settings in the network namespace of a host, whose files are in `folder`.
+    pub(crate) fn on_host(banyan: &Path, host: usize, name: &str, folder: &Path) -> Self {
+        let before = ["ip", "netns", "exec", &network::namespace(host)].map(str::to_owned).to_vec();
+        Self { before, ..Self::with_defaults(banyan, name, folder.join(name), folder.join(format!("{name}.sock"))) }
     }
 
     pub(crate) fn listen(&mut self, address: &str) {
@@ -195,6 +201,20 @@ impl Node {
         self.here(track).and_then(|here| Some(here["children"].as_array()?.len())).unwrap_or(0)
     }
 
+    /// Writes down what the node says of itself, beside its log.
+    pub(crate) fn save(&self) -> Done {
+        for (name, path) in [
+            ("events", "/v1/events?since=all&follow=false"),
+            ("status.json", "/v1/status"),
+            ("tracks.json", "/v1/tracks"),
+            ("repairs.json", "/v1/repairs"),
+            ("metrics", "/metrics"),
+        ] {
+            fs::write(self.spec.data_dir.with_extension(name), self.text(path).unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
     // --- What the system says ----------------------------------------------------------------
 
     /// Memory in use, in bytes.
@@ -225,6 +245,16 @@ impl Drop for Node {
         // One that is stopped does not end before it is killed, which it is.
         self.kill();
     }
+}
+
+/// An empty folder `name` for the nodes of a case: in `keep`, or in memory.
+pub(crate) fn fresh_folder(keep: Option<&Path>, name: &str) -> Done<PathBuf> {
+    let folder = keep.unwrap_or(Path::new(network::FOLDER)).join(name);
+    if folder.exists() {
+        fs::remove_dir_all(&folder)?;
+    }
+    fs::create_dir_all(&folder)?;
+    Ok(folder)
 }
 
 /// A command whose process is killed when this one ends, even if it is stopped at that time. Append the program and its

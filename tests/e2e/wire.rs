@@ -35,7 +35,7 @@ const QUEUE_MAX: Duration = Duration::from_millis(200);
 /// The same where many share a medium.
 const AIR_QUEUE_MAX: Duration = Duration::from_millis(50);
 /// Longest frame, with its header.
-const FRAME_BYTES_MAX: usize = 2048;
+pub(crate) const FRAME_BYTES_MAX: usize = 2048;
 
 /// The segment.
 #[derive(Clone, Default)]

@@ -30,3 +30,13 @@ mod trace;
 mod trunk;
 mod uplink;
 pub mod world;
+
+/// Parses the seeds `A..B` of a command line, both included.
+///
+/// # Errors
+/// A sentence for the person who typed them.
+pub fn parse_seeds(text: &str) -> Result<std::ops::RangeInclusive<u64>, String> {
+    let (first, last) = text.split_once("..").ok_or("write it as A..B")?;
+    let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
+    Ok(number(first)?..=number(last)?)
+}

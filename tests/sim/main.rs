@@ -6,6 +6,7 @@ use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Instant};
 use banyan_sim::{
     cost_plot,
     measure::Report,
+    parse_seeds,
     scenarios::{self, Params, Scenario},
     sites::Tally,
     sweep,
@@ -75,12 +76,6 @@ struct Args {
 enum Format {
     Table,
     Json,
-}
-
-fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
-    let (first, last) = text.split_once("..").ok_or("write it as A..B")?;
-    let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
-    Ok(number(first)?..=number(last)?)
 }
 
 fn main() -> ExitCode {

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use banyan_node::relay::Mode;
+
 use super::Args;
-use crate::lab::Done;
+use crate::{lab::Done, load::Pace};
 
 /// One measurement.
 #[derive(Debug, Clone)]
@@ -29,6 +31,15 @@ pub(super) enum Flow {
     Full,
     /// A live track of so many Mbit/s.
     Live(f64),
+}
+
+impl Flow {
+    pub(super) const fn pace(self) -> Pace {
+        match self {
+            Self::Full => Pace { mode: Mode::Reliable, mbit: None },
+            Self::Live(mbit) => Pace { mode: Mode::Live, mbit: Some(mbit) },
+        }
+    }
 }
 
 /// The link of the relay with the most children falls to a rate, in Mbit/s.

@@ -5,11 +5,10 @@
 
 mod air;
 mod cases;
-mod load;
 mod report;
 
 use std::{
-    fs::{self, File},
+    fs::File,
     path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
@@ -19,14 +18,15 @@ use serde_json::Value;
 
 use self::{
     air::Stations,
-    cases::{Case, Flow, Trouble},
-    load::{Publisher, Receiver, wait_until},
-    report::{Cpu, Place, Report},
+    cases::{Case, Trouble},
+    report::{Place, Report},
 };
 use crate::{
+    cpu::Cpu,
     lab::Done,
+    load::{Publisher, Receiver, wait_until},
     network::{self, Network},
-    node::{Node, Spec, eventually},
+    node::{Node, Spec, eventually, fresh_folder},
 };
 
 /// What is measured, and how it is reported.
@@ -100,11 +100,7 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
 }
 
 fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
-    let folder = args.keep.as_deref().unwrap_or(Path::new(network::FOLDER)).join(&case.name);
-    if folder.exists() {
-        fs::remove_dir_all(&folder)?;
-    }
-    fs::create_dir_all(&folder)?;
+    let folder = fresh_folder(args.keep.as_deref(), &case.name)?;
     // What is declared first is dropped last: nodes end before their hosts do.
     let _stations = if case.shared { Some(Stations::new(case.links.len(), case.links[0])?) } else { None };
     let network = if case.shared { None } else { Some(Network::new(&case.links)?) };
@@ -114,14 +110,14 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
     let nodes = start(banyan, case, args, &folder)?;
     let epoch = Instant::now();
     let receivers: Vec<Receiver> =
-        nodes[1..].iter().map(|node| Receiver::start(&node.spec.socket, TRACK, epoch)).collect();
+        nodes[1..].iter().map(|node| Receiver::start(&node.spec.socket, TRACK, "oldest", epoch)).collect();
     for node in &nodes[1..] {
         eventually(PATIENCE, || node.here(TRACK)?["subscribers"].as_u64().filter(|subscribers| *subscribers > 0))
             .ok_or_else(|| format!("{} does not subscribe", node.spec.name))?;
     }
 
     let cpu = Cpu::now(&nodes);
-    let publisher = Publisher::start(&nodes[0].spec.socket, TRACK, case.flow, args.size as usize, epoch)?;
+    let publisher = Publisher::start(&nodes[0].spec.socket, TRACK, case.flow.pace(), args.size as usize, epoch)?;
     let trouble = match case.trouble {
         Some(Trouble { after, rate }) => {
             wait_until(Instant::now() + after);
@@ -148,7 +144,7 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
     let _ = eventually(rest, || receivers.iter().all(|receiver| receiver.next() >= sent.len() as u64).then_some(()));
     let got = receivers.iter().map(Receiver::take).collect();
     if args.keep.is_some() {
-        save(&nodes, &folder)?;
+        nodes.iter().try_for_each(Node::save)?;
     }
     Ok(Report { case: case.clone(), size: args.size, sent, got, places, ended, cpu, trouble })
 }
@@ -157,13 +153,11 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
 fn start(banyan: &Path, case: &Case, args: &Args, folder: &Path) -> Done<Vec<Node>> {
     let mut nodes = Vec::new();
     for host in 1..=case.links.len() {
-        let at = |what: &str| folder.join(format!("h{host}{what}"));
         let banyan = match &args.old {
             Some(old) if case.old_hosts.is_some_and(|odd| host % 2 == usize::from(odd)) => &old.canonicalize()?,
             _ => banyan,
         };
-        let mut spec = Spec::with_defaults(banyan, &format!("h{host}"), at(""), at(".sock"));
-        spec.before = ["ip", "netns", "exec", &network::namespace(host)].map(str::to_owned).to_vec();
+        let mut spec = Spec::on_host(banyan, host, &format!("h{host}"), folder);
         spec.args(&case.run_args.split_whitespace().collect::<Vec<_>>());
         nodes.push(Node::new(spec));
     }
@@ -181,19 +175,4 @@ fn below(nodes: &[Node], parent: usize) -> Vec<usize> {
     let here = nodes[parent].here(TRACK).unwrap_or_default();
     let children: Vec<&str> = here["children"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     (0..nodes.len()).filter(|place| nodes[*place].peer_id().is_ok_and(|id| children.contains(&id.as_str()))).collect()
-}
-
-/// Writes down what nodes say of themselves, beside their logs.
-fn save(nodes: &[Node], folder: &Path) -> Done {
-    for node in nodes {
-        for (name, path) in [
-            ("events", "/v1/events?since=all&follow=false"),
-            ("tracks.json", "/v1/tracks"),
-            ("repairs.json", "/v1/repairs"),
-            ("metrics", "/metrics"),
-        ] {
-            fs::write(folder.join(format!("{}.{name}", node.spec.name)), node.text(path).unwrap_or_default())?;
-        }
-    }
-    Ok(())
 }

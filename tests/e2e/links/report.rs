@@ -1,15 +1,14 @@
 //! What became of every object, summed up.
 
-use std::{fmt::Write as _, fs, io, time::Duration};
+use std::{fmt::Write as _, io, time::Duration};
 
 use serde_json::{Value, json};
 
 use super::{
     TRACK,
     cases::{Case, Flow},
-    load::Got,
 };
-use crate::node::Node;
+use crate::{cpu::Cpu, load::Got, node::Node};
 
 /// All that was measured in a case. Times are since one moment before the first object.
 #[derive(Debug)]
@@ -45,14 +44,6 @@ pub(super) struct Place {
     children: usize,
     /// Why it changed its parent, after it had the first one.
     moves: Vec<String>,
-}
-
-/// Processor time: of the whole machine, and of the nodes.
-#[derive(Debug, Default)]
-pub(super) struct Cpu {
-    all: f64,
-    busy: f64,
-    nodes: f64,
 }
 
 /// What a receiver comes to.
@@ -95,30 +86,6 @@ impl Place {
             children: here["children"].as_array().map_or(0, Vec::len),
             moves: events.iter().filter(|event| event["track"] == TRACK).skip(1).map(reason).collect(),
         }
-    }
-}
-
-impl Cpu {
-    pub(super) fn now(nodes: &[Node]) -> Self {
-        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-        let line = stat.lines().next().unwrap_or_default();
-        let ticks: Vec<f64> = line.split_whitespace().skip(1).take(8).filter_map(|part| part.parse().ok()).collect();
-        let all: f64 = ticks.iter().sum();
-        // The fourth and fifth are idle time.
-        let idle: f64 = ticks.iter().skip(3).take(2).sum();
-        let per_second = rustix::param::clock_ticks_per_second() as f64;
-        let nodes = nodes.iter().map(|node| node.cpu().as_secs_f64() * per_second).sum();
-        Self { all, busy: all - idle, nodes }
-    }
-
-    pub(super) fn until_now(&self, nodes: &[Node]) -> Self {
-        let now = Self::now(nodes);
-        Self { all: now.all - self.all, busy: now.busy - self.busy, nodes: now.nodes - self.nodes }
-    }
-
-    fn text(&self) -> String {
-        let percent = |part: f64| 100.0 * part / self.all.max(1.0);
-        format!("{:.0}, {:.0} %", percent(self.busy), percent(self.nodes))
     }
 }
 
@@ -363,8 +330,8 @@ impl Report {
             "object_bytes": self.size,
             "seconds": (self.ended - self.start()).as_secs_f64(),
             "publisher_children": self.places[0].children,
-            "cpu_machine": self.cpu.busy / self.cpu.all.max(1.0),
-            "cpu_nodes": self.cpu.nodes / self.cpu.all.max(1.0),
+            "cpu_machine": self.cpu.shares()[0],
+            "cpu_nodes": self.cpu.shares()[1],
             "broken": self.verdict(),
             "slow_relay": self.trouble.as_ref().map(|trouble| trouble.relay + 1),
             "fed_by_it": self.trouble.as_ref().map(|trouble| trouble.below.iter().map(|place| place + 1).collect::<Vec<_>>()),

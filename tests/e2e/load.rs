@@ -12,12 +12,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Flow;
+use banyan_node::relay::Mode;
+
 use crate::node::read_or_end;
+
+/// How a track is published.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    pub(crate) mode: Mode,
+    /// `None`: as fast as it goes.
+    pub(crate) mbit: Option<f64>,
+}
 
 /// Publishes through the socket of a node until it is stopped.
 #[derive(Debug)]
-pub(super) struct Publisher(Arc<Publication>);
+pub(crate) struct Publisher(Arc<Publication>);
 
 #[derive(Debug, Default)]
 struct Publication {
@@ -29,18 +38,18 @@ struct Publication {
 
 /// What a receiver got.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Got {
+pub(crate) struct Got {
     /// When each object came; its place is its id.
-    pub(super) at: Vec<Option<Duration>>,
-    pub(super) doubled: u64,
+    pub(crate) at: Vec<Option<Duration>>,
+    pub(crate) doubled: u64,
     /// Times that it began.
-    pub(super) lives: u64,
-    pub(super) errors: Vec<String>,
+    pub(crate) lives: u64,
+    pub(crate) errors: Vec<String>,
 }
 
 /// Follows a track through the socket of a node.
 #[derive(Debug)]
-pub(super) struct Receiver {
+pub(crate) struct Receiver {
     got: Arc<Mutex<Got>>,
     stop: Arc<AtomicBool>,
 }
@@ -51,17 +60,17 @@ const ERRORS_MAX: usize = 10;
 const OBJECTS_MAX: u64 = 10_000_000;
 
 impl Publisher {
-    pub(super) fn start(socket: &Path, track: &str, flow: Flow, size: usize, epoch: Instant) -> io::Result<Self> {
+    pub(crate) fn start(socket: &Path, track: &str, pace: Pace, size: usize, epoch: Instant) -> io::Result<Self> {
         let publication = Arc::new(Publication::default());
         let mut stream = UnixStream::connect(socket)?;
-        let mode = if matches!(flow, Flow::Live(_)) { "live" } else { "reliable" };
+        let mode = if pace.mode == Mode::Live { "live" } else { "reliable" };
         write!(
             stream,
             "POST /v1/tracks/{track}/publish?framing=length&mode={mode} HTTP/1.1\r\nhost: banyan\r\ntransfer-encoding: chunked\r\n\r\n",
         )?;
         let of_thread = Arc::clone(&publication);
         thread::spawn(move || {
-            if let Err(error) = publish(&mut stream, flow, size, epoch, &of_thread) {
+            if let Err(error) = publish(&mut stream, pace, size, epoch, &of_thread) {
                 eprintln!("the publisher broke off: {error}");
             }
             of_thread.ended.store(true, Ordering::Release);
@@ -69,23 +78,23 @@ impl Publisher {
         Ok(Self(publication))
     }
 
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.0.stop.store(true, Ordering::Relaxed);
     }
 
     /// When every object was sent, once the node has taken them all.
-    pub(super) fn ended(&self) -> Option<Vec<Duration>> {
+    pub(crate) fn ended(&self) -> Option<Vec<Duration>> {
         self.0.ended.load(Ordering::Acquire).then(|| self.sent())
     }
 
-    pub(super) fn sent(&self) -> Vec<Duration> {
+    pub(crate) fn sent(&self) -> Vec<Duration> {
         lock(&self.0.sent).clone()
     }
 }
 
 fn publish(
     stream: &mut UnixStream,
-    flow: Flow,
+    pace: Pace,
     size: usize,
     epoch: Instant,
     publication: &Publication,
@@ -97,7 +106,7 @@ fn publish(
     object.extend(b"\r\n");
     let start = Instant::now();
     for number in 0u32.. {
-        if let Flow::Live(rate) = flow {
+        if let Some(rate) = pace.mbit {
             let due = start + Duration::from_secs_f64(f64::from(number) * size as f64 * 8.0 / (rate * 1e6));
             wait_until(due);
         }
@@ -112,14 +121,21 @@ fn publish(
     stream.read_exact(&mut [0; 12])
 }
 
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
 impl Receiver {
-    pub(super) fn start(socket: &Path, track: &str, epoch: Instant) -> Self {
+    /// Begins `from` the "oldest" or the "latest" object.
+    pub(crate) fn start(socket: &Path, track: &str, from: &'static str, epoch: Instant) -> Self {
         let receiver = Self { got: Arc::default(), stop: Arc::default() };
         let (got, stop) = (Arc::clone(&receiver.got), Arc::clone(&receiver.stop));
         let (socket, track): (PathBuf, String) = (socket.to_owned(), track.to_owned());
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
-                if let Err(error) = follow(&socket, &track, epoch, &got) {
+                if let Err(error) = follow(&socket, &track, from, epoch, &got) {
                     let errors = &mut lock(&got).errors;
                     if errors.len() < ERRORS_MAX {
                         errors.push(error.to_string());
@@ -132,16 +148,16 @@ impl Receiver {
     }
 
     /// Lets it end with the track, instead of following the next one.
-    pub(super) fn stop_at_end(&self) {
+    pub(crate) fn stop_at_end(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
     /// The id that comes next.
-    pub(super) fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         lock(&self.got).at.len() as u64
     }
 
-    pub(super) fn take(&self) -> Got {
+    pub(crate) fn take(&self) -> Got {
         lock(&self.got).clone()
     }
 }
@@ -153,9 +169,9 @@ impl Drop for Receiver {
 }
 
 /// Follows the track until it ends or the node is gone.
-fn follow(socket: &Path, track: &str, epoch: Instant, got: &Mutex<Got>) -> io::Result<()> {
+fn follow(socket: &Path, track: &str, from: &str, epoch: Instant, got: &Mutex<Got>) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
-    let from = if lock(got).lives == 0 { "oldest" } else { "latest" };
+    let from = if lock(got).lives == 0 { from } else { "latest" };
     write!(stream, "GET /v1/tracks/{track}/subscribe?framing=length&from={from} HTTP/1.0\r\nhost: banyan\r\n\r\n")?;
     let mut stream = BufReader::with_capacity(64 * 1024, stream);
     let mut head = Vec::new();
@@ -190,7 +206,7 @@ fn follow(socket: &Path, track: &str, epoch: Instant, got: &Mutex<Got>) -> io::R
     Ok(())
 }
 
-pub(super) fn wait_until(due: Instant) {
+pub(crate) fn wait_until(due: Instant) {
     while let Some(rest) = due.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero()) {
         thread::park_timeout(rest);
     }

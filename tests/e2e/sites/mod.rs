@@ -1,0 +1,162 @@
+//! Sites behind narrow trunks, with real processes: the plans of [`banyan_sim::sites`], and packages.
+
+mod campus;
+mod fibre;
+mod packages;
+mod tracks;
+
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use banyan_sim::{
+    parse_seeds,
+    sites::{CASES, Figures, Must, Plan, Tally, draw},
+};
+
+use self::campus::Campus;
+use crate::network::Done;
+
+/// What is measured, and how it is reported.
+#[derive(Debug, clap::Args)]
+#[command(after_help = help())]
+pub(crate) struct Args {
+    /// Cases by name; all but `drawn` if there are none
+    cases: Vec<String>,
+    /// The networks of `drawn`, both ends included
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "1..30")]
+    seeds: RangeInclusive<u64>,
+    /// Multiply all rates and sizes by this, for a debug build or a small machine
+    #[arg(long, value_name = "FACTOR", value_parser = parse_scale, default_value_t = 1.0)]
+    scale: f64,
+    /// Another binary, for every second host; then only the loss of reliable objects and packages is judged
+    #[arg(long, value_name = "PATH")]
+    old: Option<PathBuf>,
+    /// Print the trunks, the slowest host and every node's site and parent, for each second
+    #[arg(long)]
+    timeline: bool,
+    /// Run the nodes in this folder, where their sockets can be used meanwhile, and leave logs and views there
+    #[arg(long, value_name = "FOLDER")]
+    keep: Option<PathBuf>,
+}
+
+const DRAWN: &str = "drawn";
+
+const HEAD: &str = "\
+| case | network, in Mbit/s | slowest: Mbit/s, of the best | lost | p99 ms | pause ms | copies in each trunk | fullest trunk | lowest estimate | cpu: machine, nodes | |
+|---|---|---|---|---|---|---|---|---|---|---|";
+
+fn help() -> String {
+    let tracks = CASES.iter().map(|case| (case.name, case.claim));
+    let packages = packages::CASES.iter().map(|case| (case.name, case.claim));
+    let cases = tracks.chain(packages).chain([(DRAWN, "the networks that --seeds draw, as in the simulator")]);
+    let lines: Vec<String> = cases.map(|(name, claim)| format!("  {name:19} {claim}")).collect();
+    format!(
+        "CASES:\n{}\n\nEXAMPLES:\n  e2e sites two-sites get-two-sites --timeline\n  e2e sites drawn --seeds 7..7 --keep /tmp/seven\n\n\
+         EXIT CODES:\n  0 everything held, 1 something did not, 77 it may not make namespaces here",
+        lines.join("\n")
+    )
+}
+
+fn parse_scale(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|factor| (0.05..=10.0).contains(factor)).ok_or("a number from 0.05 to 10")
+}
+
+/// One network to measure.
+enum Job {
+    Tracks(Plan),
+    Drawn(Plan),
+    Package(&'static packages::Case),
+}
+
+/// The cells of a row from the slowest host to the processors, and the bounds that were broken.
+struct Outcome {
+    cells: [String; 8],
+    broken: Vec<String>,
+}
+
+pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
+    let jobs = jobs(args)?;
+    let (mut kept, mut tally) = (true, None::<Tally>);
+    println!("{HEAD}");
+    for (name, job) in jobs {
+        let mut plan = match &job {
+            Job::Tracks(plan) | Job::Drawn(plan) => plan.clone(),
+            Job::Package(case) => (case.plan)(),
+        }
+        .scaled(args.scale);
+        if args.old.is_some() {
+            plan.must = Must::default();
+        }
+        let mut share = 0.0;
+        let outcome = Campus::new(banyan, &name, &plan, args).and_then(|mut campus| {
+            let outcome = match job {
+                Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none()),
+                _ => tracks::measure(&mut campus, args.timeline).map(|(figures, cpu)| {
+                    share = figures.share;
+                    Outcome::of_tracks(&figures, &plan.must, cpu)
+                }),
+            };
+            if args.keep.is_some() {
+                campus.save()?;
+            }
+            outcome
+        });
+        let Outcome { cells, broken } =
+            outcome.unwrap_or_else(|error| Outcome { cells: Default::default(), broken: vec![error.to_string()] });
+        let verdict = if broken.is_empty() { "kept".to_owned() } else { format!("BROKEN: {}", broken.join("; ")) };
+        println!("| {name} | {plan} | {} | {verdict} |", cells.join(" | "));
+        kept &= broken.is_empty();
+        if matches!(job, Job::Drawn(_)) && args.old.is_none() {
+            tally.get_or_insert_default().add(share);
+        }
+    }
+    if let Some(tally) = tally {
+        println!("\n{tally}");
+        kept &= tally.holds();
+    }
+    Ok(ExitCode::from(u8::from(!kept)))
+}
+
+/// The networks that were asked for, each with its name.
+fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
+    let all = || {
+        let tracks = CASES.iter().map(|case| (case.name.to_owned(), Job::Tracks((case.plan)())));
+        tracks.chain(packages::CASES.iter().map(|case| (case.name.to_owned(), Job::Package(case))))
+    };
+    let mut jobs = if args.cases.is_empty() { all().collect() } else { Vec::new() };
+    for name in &args.cases {
+        if name == DRAWN {
+            jobs.extend(args.seeds.clone().map(|seed| (format!("{DRAWN}-{seed}"), Job::Drawn(draw(seed)))));
+        } else {
+            jobs.push(all().find(|(known, _)| known == name).ok_or_else(|| format!("there is no case {name}"))?);
+        }
+    }
+    Ok(jobs)
+}
+
+impl Outcome {
+    fn of_tracks(figures: &Figures, must: &Must, cpu: String) -> Self {
+        let cells = [
+            format!("{:.1}, {}", figures.slowest_mbit, percent(figures.share)),
+            figures.lost.to_string(),
+            format!("{:.0}", figures.p99_ms),
+            format!("{:.0}", figures.pause_ms),
+            copies(&figures.copies),
+            figures.copies_max().map(|_| percent(figures.trunk_load)).unwrap_or_default(),
+            figures.estimate.map(percent).unwrap_or_default(),
+            cpu,
+        ];
+        Self { cells, broken: figures.broken(must) }
+    }
+}
+
+fn percent(part: f64) -> String {
+    format!("{:.0} %", part * 100.0)
+}
+
+fn copies(of_trunks: &[f64]) -> String {
+    of_trunks.iter().map(|copies| format!("{copies:.2}")).collect::<Vec<_>>().join(", ")
+}
