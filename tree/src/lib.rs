@@ -29,6 +29,9 @@
 //! In a large mesh the table lists few members of a track. A seeker also knows the places of its linked peers, asks those
 //! at once, and dials a listed peer only after a random delay that grows with the crowd.
 //!
+//! # Sites
+//! Where rows name several sites, a tree enters each site once. Inside a site the shallowest parent with room is chosen as ever.
+//!
 //! # Parents that withhold objects
 //! When nothing has come for longer than usual, somebody else is opened beside the parent. What that one brings and the
 //! parent does not ([`Input::Brought`]), the parent has withheld: it is given up and named.

@@ -64,10 +64,16 @@ pub(crate) struct Query<'a> {
     pub(crate) desperate: bool,
     /// Peers without a link are passed over.
     pub(crate) linked_only: bool,
+    /// Peers of other sites are passed over.
+    pub(crate) site: Option<&'a str>,
     pub(crate) eligibility: &'a dyn Fn(&Row) -> Eligibility,
 }
 
 impl Query<'_> {
+    fn is_in_site(&self, peer: &PeerId) -> bool {
+        self.site.is_none_or(|site| self.peers.site(peer) == Some(site))
+    }
+
     /// Whether the seeker's subtree fits below a parent at this depth.
     pub(crate) fn has_room_below(&self, depth: u8) -> bool {
         usize::from(depth) + 1 + usize::from(self.height) <= usize::from(self.config.max_depth)
@@ -116,7 +122,9 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
     let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    if origin_has_room_for_all(query) {
+    // Seekers of one site must meet at one far parent, which makes one of them the entry.
+    let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
+    if enters_site || origin_has_room_for_all(query) {
         keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
     }
     survey.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
@@ -141,7 +149,7 @@ pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
         let entry = row.tracks.get(query.track).filter(|entry| Source::of(row.peer, entry) == Some(query.source));
         let depth = entry.and_then(|entry| entry.depth).filter(|depth| *depth <= query.deepest);
         let fits = depth.is_some_and(|depth| query.has_room_below(depth)) && row.believed_free() > 0;
-        let new = row.peer != query.me && !drawn.contains(&row.peer);
+        let new = row.peer != query.me && !drawn.contains(&row.peer) && query.is_in_site(&row.peer);
         if fits && new && (query.eligibility)(row) == Eligibility::Open && chain(query, row.peer) == Chain::Clean {
             drawn.push(row.peer);
         }
@@ -219,7 +227,7 @@ fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
 
 /// How a candidate is fed and what it weighs; `None` and a note if it cannot be asked.
 fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain, f64)> {
-    if row.peer == query.me || query.linked_only && !query.links.linked(&row.peer) {
+    if row.peer == query.me || !query.is_in_site(&row.peer) || query.linked_only && !query.links.linked(&row.peer) {
         return None;
     }
     match (query.eligibility)(row) {

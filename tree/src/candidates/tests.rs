@@ -110,6 +110,7 @@ impl Mesh {
             avoid: None,
             desperate: true,
             linked_only: false,
+            site: None,
             eligibility: &eligibility,
         };
         change(&mut query);

@@ -33,6 +33,11 @@ impl Tree {
         // A new request ends the peer's former session here.
         self.end_child(cx, from, DetachReason::Superseded, false);
         let verdict = self.judge(now, cx, from, &join);
+        let may_refer = matches!(verdict, Ok(_) | Err(RefuseReason::Full));
+        if let Some(entry) = may_refer.then(|| self.refer(now, cx, from, &join)).flatten() {
+            let (request, reason) = (join.request, RefuseReason::Full);
+            return self.send(from, Message::Refuse { request, reason, try_instead: vec![entry] });
+        }
         let taken = verdict.and_then(|source| if cx.slots.take(from) { Ok(source) } else { Err(RefuseReason::Full) });
         let goes = || self.silent_child(now, cx, &join).or_else(|| self.leaf_to_replace(now, cx, &from, &join));
         let leaf = if taken == Err(RefuseReason::Full) { goes() } else { None };
@@ -77,7 +82,8 @@ impl Tree {
     }
 
     /// The leaf that must give its slot to `newcomer`. Relays go before leaves that cannot relay, or such leaves could
-    /// take every slot in reach. A displaced leaf displaces nobody, so the process ends.
+    /// take every slot in reach. A displaced leaf displaces nobody, so the process ends. Failing a leaf, a far child may
+    /// [yield](Self::yields_to_near).
     fn leaf_to_replace(&self, now: Instant, cx: &Context<'_>, newcomer: &PeerId, join: &Join) -> Option<PeerId> {
         let feeds = join.height > 0 && self.carries_one(now, cx, newcomer);
         if !feeds && self.may_feed(now, cx, newcomer) != Some(true) || cx.slots.is_shedding(newcomer) {
@@ -95,7 +101,11 @@ impl Tree {
             let leaf = child.is_open() && (child.height == 0 || left_soon) && child.shed.is_none();
             leaf && self.may_feed(now, cx, peer) == Some(false) && frees(peer)
         };
-        self.children.iter().find(useless).map(|(peer, _)| *peer)
+        let yields = |(peer, child): &(&PeerId, &Child)| {
+            child.is_open() && child.shed.is_none() && frees(peer) && self.yields_to_near(now, cx, peer, newcomer)
+        };
+        let far = || self.children.iter().filter(yields).min_by_key(|(_, child)| child.height);
+        self.children.iter().find(useless).or_else(far).map(|(peer, _)| *peer)
     }
 
     /// Takes a slot for `newcomer`, and sends `leaf` to it. If a slot is free (only the uplink is full), the leaf stays
@@ -256,12 +266,15 @@ impl Tree {
         for (peer, child) in self.children.iter().filter(|(peer, child)| **peer != from && child.shed.is_none()) {
             let entry = cx.peers.live(peer).and_then(|row| Some((row.free, row.tracks.get(&self.track)?)));
             let has_room = entry.is_none_or(|(free, entry)| free.min(entry.free) > 0);
-            let rank = u8::from(!has_room) * 2 + u8::from(!child.is_open());
+            let crossings = u8::from(cx.peers.is_far(&from, peer)) * (1 + u8::from(cx.peers.is_far(&self.me, peer)));
+            let rank = crossings * 4 + u8::from(!has_room) * 2 + u8::from(!child.is_open());
             ranked.push((rank, self.rng.u32(..), *peer));
         }
         ranked.sort_unstable();
         // Name the end of a chain, or the seeker would be sent from each node to the next.
         let last = self.last_below().filter(|last| self.admitted_max() == 1 && !self.is_narrow() && *last != from);
+        // A node of this site belongs before the next site.
+        let last = last.filter(|last| !cx.peers.is_near(&self.me, &from) || !cx.peers.is_far(&self.me, last));
         let mut named: Vec<PeerId> = last.into_iter().collect();
         named.extend(ranked.into_iter().map(|(.., peer)| peer).filter(|peer| Some(*peer) != last));
         named.truncate(TRY_INSTEAD_MAX);

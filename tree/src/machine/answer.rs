@@ -7,6 +7,7 @@ use banyan_gossip::PeerId;
 use super::{
     Tree,
     attempt::{Attempt, HINTS_MAX, Opening, Phase},
+    sites,
     upstream::{NotAsked, Parent},
     volunteer::Summons,
 };
@@ -36,7 +37,13 @@ impl Tree {
         try_instead: Vec<PeerId>,
     ) {
         let origin = self.source.map(|source| source.origin);
+        let is_near = |peer: &&PeerId| cx.peers.is_near(&self.me, peer) && self.parent() != Some(**peer);
+        let referral = try_instead.first().filter(|_| cx.peers.is_far(&self.me, &from)).filter(is_near).copied();
+        let is_entry = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.referral == Some(from));
         let period = match reason {
+            // The entry was accepted a moment before this node asked.
+            RefuseReason::Detached if is_entry => sites::RETRY,
+            RefuseReason::Full if referral.is_some() => SHORT_EXCLUSION,
             RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => SHORT_EXCLUSION,
             // The origin may gain a leaf meanwhile, whose place this node can take.
             RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => SHORT_EXCLUSION,
@@ -54,6 +61,7 @@ impl Tree {
             RefuseReason::Full => StuckReason::AllFull,
             reason => StuckReason::Refused(reason),
         });
+        attempt.referral = referral.or(attempt.referral);
         attempt.behind += u32::from(reason == RefuseReason::Behind);
         for peer in try_instead.into_iter().rev() {
             attempt.hints.push_front(peer);

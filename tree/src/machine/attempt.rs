@@ -40,6 +40,8 @@ pub(super) struct Attempt {
     pub(super) told_height: u8,
     /// The drawn time from which peers without a link may be asked.
     pub(super) dials_from: Option<Instant>,
+    /// The entry of this node's site, as a far peer has named it.
+    pub(super) referral: Option<PeerId>,
 }
 
 impl Attempt {
@@ -160,6 +162,7 @@ impl Tree {
                 last_failure: None,
                 told_height: 0,
                 dials_from: None,
+                referral: None,
             });
             return self.next_try(now, cx);
         };

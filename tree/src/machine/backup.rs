@@ -71,8 +71,10 @@ impl Tree {
         let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.lacked));
         let linked_only = in_crowd && (has_linked || !has_waited);
         let wanted = if in_crowd && !linked_only { wanted.min(1) } else { wanted };
+        // Backups are in the parent's site, so a repair adds no crossing. The grandparent is the way out of a site.
+        let site = cx.peers.site(&parent.peer).filter(|_| self.has_site(cx));
         let constraints =
-            Constraints { source, repair: true, deepest, avoid: Some(parent.peer), desperate: true, linked_only };
+            Constraints { deepest, avoid: Some(parent.peer), linked_only, site, ..Constraints::any(source) };
         let grandparent = parent.path.len().checked_sub(2).map(|index| parent.path[index]);
         let siblings = parent.siblings.clone();
         let mut clean: Vec<PeerId> = Vec::new();
@@ -80,7 +82,8 @@ impl Tree {
         let mut consider = |peers: Vec<PeerId>| {
             for peer in peers {
                 let known = clean.contains(&peer) || doubtful.contains(&peer);
-                match self.backup_chain(now, cx, constraints, peer).filter(|_| !known) {
+                let is_outside = site.is_some() && cx.peers.site(&peer) != site && Some(peer) != grandparent;
+                match self.backup_chain(now, cx, constraints, peer).filter(|_| !known && !is_outside) {
                     Some(Chain::Clean) => clean.push(peer),
                     Some(Chain::Doubtful) => doubtful.push(peer),
                     Some(Chain::Below) | None => {}
@@ -126,7 +129,13 @@ impl Tree {
     }
 
     /// The state of a backup's path to the origin; `None` if the peer cannot be a backup.
-    fn backup_chain(&self, now: Instant, cx: &Context<'_>, constraints: Constraints, peer: PeerId) -> Option<Chain> {
+    fn backup_chain(
+        &self,
+        now: Instant,
+        cx: &Context<'_>,
+        constraints: Constraints<'_>,
+        peer: PeerId,
+    ) -> Option<Chain> {
         let unusable = peer == self.me
             || self.parent() == Some(peer)
             || self.children.contains_key(&peer)

@@ -1,4 +1,4 @@
-//! Calls rebuild a flat tree as a [striped](crate::Stripes) one in one pass.
+//! Calls rebuild a tree in one pass: a flat one as a [striped](crate::Stripes) one, or a chain so that it visits each site once.
 //!
 //! Nearly every node needs another parent, and few places are free at a time. So the origin lists the followers and
 //! calls the first one. A node that has reached its place calls the next, and hands it the rest of the list; a fork
@@ -10,9 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role};
+use banyan_gossip::{PeerId, Role, Row};
 
-use super::{Tree, children::Shed};
+use super::{Tree, children::Shed, sites};
 use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
 
 /// Duration of the call phase: for each level of the tree, and in total.
@@ -20,6 +20,11 @@ const CALLING_OF_LEVEL: Duration = Duration::from_millis(300);
 const CALLING_FOR: Duration = Duration::from_secs(8);
 /// Timeout for a called peer, after which the next one is called instead.
 const COME_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// Time for which the rows must show surplus entries before a chain is rebuilt. It doubles while rebuilding does not help.
+const REGROUP_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(300));
+/// The lenders in the load of a chain during its calls, which travel with [`Stripes`]. No node has that many, so none forks.
+const NO_FORKS: u8 = u8::MAX;
 
 /// The calls that this node has made and received.
 #[derive(Debug, Default)]
@@ -35,6 +40,17 @@ pub(super) struct Calls {
     made: Vec<Call>,
     /// Peers that did not come and were moved to the end of the list, once each.
     put_back: BTreeSet<PeerId>,
+}
+
+/// The origin's watch on the order of the sites in a chain.
+#[derive(Debug, Default)]
+pub(super) struct Regrouping {
+    /// Time since which the rows show surplus entries.
+    since: Option<Instant>,
+    /// Rebuilds since the rows last showed none, and the number of sites at the last one.
+    tries: (u32, usize),
+    /// The stripes that carry the calls of a plain chain.
+    chain: Option<Stripes>,
 }
 
 /// A place that is kept for a peer.
@@ -85,8 +101,15 @@ impl Tree {
     /// Takes the load that the origin has measured. Starts the calls if the tree is far from the shape that the stripes
     /// need.
     pub(super) fn on_own_load(&mut self, now: Instant, cx: &mut Context<'_>, mut load: Load) {
-        let before = self.load.stripes.map(|stripes| stripes.lenders);
+        let before = self.lenders_of_forks();
         let Some(stripes) = &mut load.stripes else {
+            // The rows show when a chain is complete.
+            let is_busy = |row: &Row| row.tracks.get(&self.track).is_some_and(|entry| entry.children > 1);
+            let is_done = || !self.has_surplus_entries(cx.peers) && !cx.peers.iter_live().any(is_busy);
+            let goes_on =
+                self.regrouping.chain.is_some() && self.calls.until.is_some_and(|until| now < until) && !is_done();
+            self.regrouping.chain = self.regrouping.chain.filter(|_| goes_on);
+            load.stripes = self.regrouping.chain;
             return self.on_load(now, cx, load);
         };
         // A chain stays as it is, and forks where newcomers join it: the rows of a crowd may still be on their way.
@@ -97,11 +120,48 @@ impl Tree {
         stripes.calling = begins || self.calls.until.is_some_and(|until| now < until);
         self.on_load(now, cx, load);
         if begins {
-            let followers = self.followers(cx);
-            let levels = Stripes::depth(lenders, followers.len()) as u32;
-            self.call_below(now, cx, followers);
-            self.calls.until = Some(now + CALLING_FOR.min(CALLING_OF_LEVEL * levels));
+            self.call_all(now, cx, lenders);
         }
+    }
+
+    /// The lenders that each fork needs, if the track is striped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lenders_of_forks(&self) -> Option<u8> {
+        self.load.stripes.map(|stripes| stripes.lenders).filter(|lenders| *lenders != NO_FORKS)
+    }
+
+    /// Rebuilds the origin's chain or striped tree if it keeps entering a site more than once. All followers must be in the table.
+    #[doc(hidden)]
+    pub fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) {
+        if !self.is_origin() || !self.is_chain() || self.is_calling() {
+            return;
+        }
+        if !self.has_surplus_entries(cx.peers) {
+            self.regrouping = Regrouping::default();
+            return;
+        }
+        let ((tries, sites_before), sites) = (self.regrouping.tries, cx.peers.sites().count());
+        let tries = if sites == sites_before { tries } else { 0 };
+        let wait = REGROUP_AFTER.0.saturating_mul(1 << tries.min(10)).min(REGROUP_AFTER.1);
+        if now < *self.regrouping.since.get_or_insert(now) + wait {
+            return;
+        }
+        let chain = Stripes { lenders: NO_FORKS, live, calling: true, ..Stripes::default() };
+        let stripes = self.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
+        let chain = self.load.stripes.is_none().then_some(chain);
+        self.regrouping = Regrouping { since: None, tries: (tries + 1, sites), chain };
+        self.stepped = now;
+        self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
+        self.call_all(now, cx, stripes.lenders);
+        self.settle(now, cx);
+    }
+
+    fn call_all(&mut self, now: Instant, cx: &Context<'_>, lenders: u8) {
+        let followers = self.followers(cx);
+        let levels = Stripes::depth(lenders, followers.len()) as u32;
+        self.call_below(now, cx, followers);
+        self.calls.until = Some(now + CALLING_FOR.min(CALLING_OF_LEVEL * levels));
     }
 
     /// All followers of the track, the deepest first. Unattached ones come last: they hold no objects to feed others
@@ -109,7 +169,12 @@ impl Tree {
     fn followers(&self, cx: &Context<'_>) -> Vec<PeerId> {
         let entries = cx.peers.iter_live().filter_map(|row| Some((row.peer, row.tracks.get(&self.track)?)));
         let mut members: Vec<_> = entries.filter(|(_, entry)| entry.role == Role::Member).collect();
-        members.sort_by_key(|(_, entry)| (std::cmp::Reverse(entry.depth), entry.children));
+        if self.regrouping.chain.is_some() {
+            // A chain keeps its order within each site, so that few nodes move.
+            members.sort_by_key(|(_, entry)| entry.depth.unwrap_or(u8::MAX));
+        } else {
+            members.sort_by_key(|(_, entry)| (std::cmp::Reverse(entry.depth), entry.children));
+        }
         members.into_iter().map(|(peer, _)| peer).take(CALLED_MAX).collect()
     }
 
@@ -126,8 +191,9 @@ impl Tree {
         // At least one place, even on a narrow uplink: nobody else would call these peers.
         let places = usize::from(places.max(1).min(cx.slots.capacity())).min(peers.len());
         self.calls = Calls { last: Some(now), ..Calls::default() };
-        for place in 0..places {
-            self.call_first(now, cx, peers.iter().copied().skip(place).step_by(places).collect());
+        for mut branch in sites::deal(cx.peers, &self.me, peers, places) {
+            branch.sort_by_key(|peer| self.may_feed(now, cx, peer) != Some(true));
+            self.call_first(now, cx, branch);
         }
     }
 
@@ -178,6 +244,8 @@ impl Tree {
     /// Ends the call phase: children that are still here are no longer deferred.
     pub(super) fn end_calls(&mut self) {
         self.calls.made.clear();
+        // A member follows one call in each phase.
+        self.calls.last = self.calls.last.filter(|_| self.is_origin());
         self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link)).for_each(|child| child.shed = None);
     }
 

@@ -8,6 +8,7 @@ use super::{
     Tree,
     attempt::{Attempt, Phase},
     crowd::Restraint,
+    sites,
 };
 use crate::{
     Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason,
@@ -16,13 +17,21 @@ use crate::{
 
 /// The constraints of a search; see [`Query`].
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Constraints {
+pub(super) struct Constraints<'a> {
     pub(super) source: Source,
     pub(super) repair: bool,
     pub(super) deepest: u8,
     pub(super) avoid: Option<PeerId>,
     pub(super) desperate: bool,
     pub(super) linked_only: bool,
+    pub(super) site: Option<&'a str>,
+}
+
+impl Constraints<'_> {
+    /// Constraints that every attached peer with a slot meets.
+    pub(super) const fn any(source: Source) -> Self {
+        Self { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true, linked_only: false, site: None }
+    }
 }
 
 /// Candidates drawn from the table at a time.
@@ -62,10 +71,13 @@ impl Tree {
             let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
             let gives_in = attempt.behind >= BEHIND_MAX && !attempt.any_object && !takes_no_gap;
             let restraint = self.restraint(now, cx);
-            let reason = match (self.pick(now, cx, restraint), restraint) {
+            let confined = self.confined_until(now, cx);
+            let retry = confined.map(|until| until.min(now + sites::RETRY));
+            let wait = restraint.map(|restraint| restraint.until).into_iter().chain(retry).min();
+            let reason = match (self.pick(now, cx, restraint, confined.is_some()), wait) {
                 (Ok(peer), _) if !gives_in => return self.approach(now, cx, peer),
                 (Ok(_), _) => StuckReason::Refused(RefuseReason::Behind),
-                (Err(_), Some(restraint)) => return self.wait_to_dial(now, cx, restraint.until),
+                (Err(_), Some(until)) => return self.wait_for_scope(now, cx, until),
                 (Err(reason), None) => reason,
             };
             let Some(attempt) = self.upstream.attempt.as_mut() else {
@@ -80,8 +92,8 @@ impl Tree {
         }
     }
 
-    /// No linked peer has a place, and the restraint lasts `until`. An optional search draws anew later instead.
-    fn wait_to_dial(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
+    /// No peer that may be asked yet has a place: waits `until` more may be. An optional search draws anew later instead.
+    fn wait_for_scope(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.reason == MoveReason::Withheld => self.end_doubt(now, cx),
             Some(attempt) if attempt.reason == MoveReason::MovedUp => {
@@ -136,31 +148,40 @@ impl Tree {
         }
     }
 
-    fn pick(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>) -> Result<PeerId, StuckReason> {
+    /// The next peer to ask. A `confined` search asks only peers of its own site.
+    fn pick(
+        &mut self,
+        now: Instant,
+        cx: &Context<'_>,
+        restraint: Option<Restraint>,
+        confined: bool,
+    ) -> Result<PeerId, StuckReason> {
         let linked_only = restraint.is_some();
+        let reason = self.upstream.attempt.as_ref().map(|attempt| attempt.reason);
+        let site = match reason {
+            Some(MoveReason::MovedUp) => self.site_of_moves(cx),
+            _ => cx.peers.site(&self.me).filter(|_| confined),
+        };
         // Each refusal names peers further down. A shed node has time, and does not follow these names to the bottom.
         let astray = |attempt: &Attempt| attempt.reason == MoveReason::Shed && attempt.burst >= NAMED_TRIES;
         let astray = self.upstream.attempt.as_ref().is_some_and(astray);
-        while let Some(peer) = if astray { None } else { self.next_hint(cx, linked_only) } {
-            if self.may_ask(now, cx, peer) {
-                return Ok(peer);
-            }
+        if let Some(peer) = if astray { None } else { self.next_hint(now, cx, linked_only, site) } {
+            return Ok(peer);
         }
         while let Some(peer) = self.upstream.attempt.as_mut().and_then(|attempt| attempt.drawn.pop_front()) {
-            if self.may_ask(now, cx, peer) {
+            if is_in(cx, site, &peer) && self.may_ask(now, cx, peer) {
                 return Ok(peer);
             }
         }
-        let mut survey = self.survey(now, cx, restraint);
+        let mut survey = self.survey_by_site(now, cx, restraint, site);
         if survey.drawn.is_empty() {
-            while let Some(peer) = self.next_hint(cx, linked_only) {
-                if self.may_ask(now, cx, peer) {
-                    return Ok(peer);
-                }
-            }
             let own = self.own_slot(now, cx, &survey);
-            let knock = own.or_else(|| self.may_displace(now, cx, &survey).filter(|_| !linked_only));
-            return knock.ok_or_else(|| self.why_nobody(cx, &survey));
+            let knock = match site {
+                Some(_) => self.knock_in_site(now, cx).filter(|peer| !linked_only || cx.links.linked(peer)),
+                None => self.may_displace(now, cx, &survey).filter(|_| !linked_only),
+            };
+            let peer = self.next_hint(now, cx, linked_only, site).or(own).or(knock);
+            return peer.ok_or_else(|| self.why_nobody(cx, &survey));
         }
         let peer = survey.drawn.remove(0);
         if let Some(attempt) = self.upstream.attempt.as_mut() {
@@ -169,14 +190,29 @@ impl Tree {
         Ok(peer)
     }
 
-    /// Takes the next named peer. A repair prefers linked peers, since a dial takes longer than several requests. A
-    /// shed node keeps the given order, since its parent has planned one place for each child.
-    fn next_hint(&mut self, cx: &Context<'_>, linked_only: bool) -> Option<PeerId> {
+    /// Takes the next named peer that is worth a request. A repair prefers linked peers, since a dial takes longer than several
+    /// requests. A shed node keeps the given order, since its parent has planned one place for each child.
+    fn next_hint(&mut self, now: Instant, cx: &Context<'_>, linked_only: bool, site: Option<&str>) -> Option<PeerId> {
         let reason = self.upstream.attempt.as_ref()?.reason;
         let hurry = self.is_repair(reason) && reason != MoveReason::Shed;
-        let hints = &mut self.upstream.attempt.as_mut()?.hints;
-        let warm = hints.iter().position(|peer| (hurry || linked_only) && cx.links.linked(peer));
-        hints.remove(if linked_only { warm? } else { warm.unwrap_or(0) })
+        loop {
+            let hints = &mut self.upstream.attempt.as_mut()?.hints;
+            let first = |linked: bool| {
+                hints.iter().position(|peer| is_in(cx, site, peer) && (!linked || cx.links.linked(peer)))
+            };
+            let index = first(hurry || linked_only).or_else(|| first(linked_only))?;
+            let peer = hints.remove(index)?;
+            if self.may_ask(now, cx, peer) {
+                return Some(peer);
+            }
+        }
+    }
+
+    /// A near peer to ask although the table shows no free slot in the site.
+    fn knock_in_site(&self, now: Instant, cx: &Context<'_>) -> Option<PeerId> {
+        let attempt = self.upstream.attempt.as_ref().filter(|attempt| !attempt.is_optional() || self.is_merging())?;
+        let mut peers = attempt.referral.into_iter().chain(self.near_without_room(now, cx));
+        peers.find(|peer| self.may_ask(now, cx, *peer))
     }
 
     /// The parent that was given up as silent and has been heard again. Its row counts this node's slot as taken.
@@ -196,20 +232,43 @@ impl Tree {
         (feeds && open && !only_better && survey.origin_live && all_full).then_some(origin)
     }
 
-    fn survey(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>) -> Survey {
+    /// Draws candidates of `site`. Without one, a node that has a site tries its own, then the origin's, then all.
+    fn survey_by_site(
+        &mut self,
+        now: Instant,
+        cx: &Context<'_>,
+        restraint: Option<Restraint>,
+        site: Option<&str>,
+    ) -> Survey {
+        if site.is_some() || !self.has_site(cx) {
+            return self.survey(now, cx, restraint, site);
+        }
+        let near = self.survey(now, cx, restraint, cx.peers.site(&self.me));
+        if !near.drawn.is_empty() {
+            return near;
+        }
+        // In a crowd each offer of a far member would make another entry, so only the origin's is taken before this node's turn.
+        let restraint = restraint.map(|restraint| Restraint { deepest: 0, ..restraint });
+        let beside_origin = self.source.and_then(|source| cx.peers.site(&source.origin));
+        let first = self.survey(now, cx, restraint, beside_origin);
+        if first.drawn.is_empty() { self.survey(now, cx, restraint, None) } else { first }
+    }
+
+    fn survey(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>, site: Option<&str>) -> Survey {
         let (Some(source), Some(attempt)) = (self.source, self.upstream.attempt.as_ref()) else {
             return Survey::default();
         };
-        let only_better = attempt.reason == MoveReason::MovedUp;
-        // Where uplinks carry one child, most free places are below the parent that sheds this node.
-        let goes_down = attempt.reason == MoveReason::Shed && self.is_tight();
+        let (only_better, is_shed) = (attempt.reason == MoveReason::MovedUp, attempt.reason == MoveReason::Shed);
+        // Where uplinks carry one child, or within a site, most free places are below the parent that sheds this node.
+        let goes_down = is_shed && (self.is_tight() || site.is_some());
         let constraints = Constraints {
             source,
             repair: self.is_repair(attempt.reason),
             deepest: attempt.deepest.min(restraint.map_or(u8::MAX, |restraint| restraint.deepest)),
             avoid: if only_better || goes_down { None } else { self.parent().or(self.upstream.lost) },
-            desperate: !only_better,
+            desperate: !only_better && site.is_none(),
             linked_only: restraint.is_some(),
+            site,
         };
         let mut rng = self.rng.fork();
         let survey = self.with_query(now, cx, constraints, |query| candidates::survey(query, DRAWN, &mut rng));
@@ -221,7 +280,7 @@ impl Tree {
         &self,
         now: Instant,
         cx: &Context<'_>,
-        constraints: Constraints,
+        constraints: Constraints<'_>,
         ask: impl FnOnce(&Query<'_>) -> T,
     ) -> T {
         let eligibility = |row: &Row| self.eligibility(now, cx, row.peer);
@@ -238,6 +297,7 @@ impl Tree {
             avoid: constraints.avoid,
             desperate: constraints.desperate,
             linked_only: constraints.linked_only,
+            site: constraints.site,
             eligibility: &eligibility,
         })
     }
@@ -273,9 +333,7 @@ impl Tree {
         let feeds = cx.links.feeders().contains(&peer);
         let takes = |entry: &TrackEntry| entry.role == Role::Member || entry.free > 0 || row.free > 0 || feeds;
         let hosts = row.capacity > 0 && entry.is_none_or(takes);
-        let constraints =
-            Constraints { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true, linked_only: false };
-        let chain = self.with_query(now, cx, constraints, |query| candidates::chain(query, peer));
+        let chain = self.with_query(now, cx, Constraints::any(source), |query| candidates::chain(query, peer));
         fits && hosts && depth <= attempt.deepest && chain != Chain::Below
     }
 
@@ -297,4 +355,9 @@ impl Tree {
             StuckReason::AllFull
         }
     }
+}
+
+/// Whether `peer` is in `site`, if there is one.
+fn is_in(cx: &Context<'_>, site: Option<&str>, peer: &PeerId) -> bool {
+    site.is_none_or(|site| cx.peers.site(peer) == Some(site))
 }

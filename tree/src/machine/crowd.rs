@@ -138,7 +138,7 @@ impl Tree {
     pub(super) fn restraint(&mut self, now: Instant, cx: &Context<'_>) -> Option<Restraint> {
         let attempt = self.upstream.attempt.as_ref().filter(|_| self.source.is_some() && self.is_in_crowd(cx))?;
         let (optional, is_repair) = (attempt.is_optional(), self.is_repair(attempt.reason));
-        if attempt.reason == MoveReason::Shed || is_repair && self.is_fast() {
+        if attempt.reason == MoveReason::Shed || (is_repair || self.is_merging()) && self.is_fast() {
             return None;
         }
         let (waited, drawn) = (now.saturating_duration_since(attempt.started), attempt.dials_from);

@@ -236,7 +236,7 @@ impl Tree {
         };
         let repair = self.upstream.attempt.as_ref().is_some_and(|attempt| self.is_repair(attempt.reason));
         let avoid = self.upstream.lost;
-        let constraints = Constraints { source, repair, deepest: u8::MAX, avoid, desperate: true, linked_only: false };
+        let constraints = Constraints { repair, avoid, ..Constraints::any(source) };
         self.with_query(now, cx, constraints, |query| {
             let others = cx.peers.iter_live().filter(|row| row.peer != self.me);
             let rows = others.filter_map(|row| Some((row, row.tracks.get(&self.track)?)));

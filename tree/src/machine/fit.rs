@@ -25,6 +25,12 @@ impl Tree {
         is_heavy || self.load.takes_all() || self.load.stripes.is_some()
     }
 
+    /// Whether the track is tight, and its tree a chain or striped.
+    pub(super) fn is_chain(&self) -> bool {
+        let is_heavy = || self.uplink.max(self.load.uplink).is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
+        self.load.stripes.is_some() || self.own_children_max().map_or_else(is_heavy, |most| most == 1)
+    }
+
     /// Shortens a search's `wait` on a tight track. The tree may have only one free place, and until this node has it,
     /// the parent's uplink is overfull or the claim on a reliable track runs out.
     pub(super) fn unless_urgent(&self, wait: Duration) -> Duration {
@@ -108,11 +114,11 @@ impl Tree {
         self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
     }
 
-    /// The limit for admitting another child. A node that has not measured its own uplink assumes that of the nodes
-    /// above.
+    /// The limit for admitting another child. Until the node has shared its uplink out, the estimate of the nodes above sets it.
     pub(super) fn admitted_max(&self) -> u16 {
-        let believed = self.load.uplink.filter(|_| self.uplink.is_none() && !self.is_narrow());
-        self.children_max().min(believed.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
+        let inherited =
+            self.load.uplink.filter(|_| self.fitting == u16::MAX && self.uplink.is_none() && !self.is_narrow());
+        self.children_max().min(inherited.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
     }
 
     /// The node's uplink carries `children_max` children of this track.

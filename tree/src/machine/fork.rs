@@ -16,6 +16,8 @@ const DIAL_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Fork {
     has_slots_to_lend: bool,
+    /// Whether this node is the entry of a site that is large enough for lenders of its own.
+    is_entry: bool,
     /// Time since which the node feeds more children than it has lenders for.
     short_since: Option<Instant>,
     dialled: Option<Instant>,
@@ -51,8 +53,13 @@ impl Tree {
 
     /// Most children of a [narrow](Self::is_narrow) node.
     pub(super) fn narrow_children_max(&self) -> u16 {
-        let forks = |stripes: Stripes| stripes.spare >= stripes.lenders && self.carries_more();
+        let forks = |stripes: Stripes| self.spare_above(stripes) >= stripes.lenders && self.carries_more();
         self.fitting.min(1) * if self.load.stripes.is_some_and(forks) { 2 } else { 1 }
+    }
+
+    /// The number of nodes right above that could lend. Stripes from outside a site would be copies beside the entry's.
+    fn spare_above(&self, stripes: Stripes) -> u8 {
+        if self.fork.is_entry { 0 } else { stripes.spare }
     }
 
     /// Whether the uplink carries what a fork or a lender sends, as far as that is known.
@@ -64,7 +71,7 @@ impl Tree {
     /// The stripe settings for the children.
     pub(super) fn stripes_below(&self) -> Option<Stripes> {
         let stripes = self.load.stripes?;
-        let (spare, called) = (stripes.spare.min(LENDERS_MAX), self.awaited_calls());
+        let (spare, called) = (self.spare_above(stripes).min(LENDERS_MAX), self.awaited_calls());
         let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.carries_more();
         // A shed child is fed until it has gone, unless it only waits for its call.
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
@@ -77,6 +84,8 @@ impl Tree {
 
     pub(super) fn count_slots_to_lend(&mut self, cx: &Context<'_>) {
         let leaving = u16::try_from(self.children.len()).unwrap_or(u16::MAX) - self.staying();
+        let is_large = cx.peers.site_members(&self.me).is_some_and(|members| members.len() > LENDERS_MAX.into());
+        self.fork.is_entry = is_large && self.is_entry(cx.peers);
         let allowed = !self.is_origin() || self.config.root_slots > LENDER_SLOTS;
         self.fork.has_slots_to_lend = allowed && cx.slots.free().saturating_add(leaving) >= LENDER_SLOTS;
     }

@@ -36,6 +36,11 @@ impl Tree {
         let mut ranked: Vec<Ranked> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(rank).collect();
         ranked.sort_unstable_by(|a, b| b.cmp(a));
+        // The best near child leads: the other near ones can only move below it.
+        let is_near_relay = |child: &Ranked| child.feeds && child.open && cx.peers.is_near(&self.me, &child.peer);
+        if let Some(index) = ranked.iter().position(is_near_relay) {
+            ranked[..=index].rotate_right(1);
+        }
         ranked
     }
 
@@ -43,7 +48,8 @@ impl Tree {
     /// feeds as many children as fit here.
     pub(super) fn lay_out(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked(now, cx);
-        let going = ranked.split_off(ranked.len().saturating_sub(over));
+        let mut going = ranked.split_off(ranked.len().saturating_sub(over));
+        going.sort_by_key(|child| cx.peers.is_far(&self.me, &child.peer));
         let mut places = Places::default();
         ranked.iter().for_each(|staying| places.add(0, staying));
         for child in going {
@@ -52,7 +58,10 @@ impl Tree {
                 self.shed_child(now, cx, child.peer, Vec::new(), ShedFor::Link);
                 continue;
             }
-            let (level, named) = places.take();
+            // A place in the child's own site, else one in this node's, else any.
+            let has_place_near = |of: &&PeerId| places.free.values().any(|(peer, _)| cx.peers.is_near(of, peer));
+            let near = [&child.peer, &self.me].into_iter().find(has_place_near).copied();
+            let (level, named) = places.take(|peer| near.is_none_or(|near| cx.peers.is_near(&near, peer)));
             let named = if named.is_empty() { self.elsewhere(now, cx, child.peer) } else { named };
             self.shed_child(now, cx, child.peer, named, ShedFor::Link);
             places.add(level, &child);
@@ -117,10 +126,10 @@ impl Places {
         }
     }
 
-    /// Takes the nearest place. Returns its level, and the peer to ask, followed by fallbacks.
-    fn take(&mut self) -> (usize, Vec<PeerId>) {
+    /// Takes the nearest place at a peer that `suits`. Returns its level, and the peer to ask, followed by fallbacks.
+    fn take(&mut self, suits: impl Fn(&PeerId) -> bool) -> (usize, Vec<PeerId>) {
         let mut named: Vec<PeerId> = Vec::new();
-        for (peer, _) in self.free.values() {
+        for (peer, _) in self.free.values().filter(|(peer, _)| suits(peer)) {
             if !named.contains(peer) {
                 named.push(*peer);
             }
@@ -128,14 +137,13 @@ impl Places {
                 break;
             }
         }
-        let Some(mut nearest) = self.free.first_entry() else {
+        let Some((&key, (_, room))) = self.free.iter_mut().find(|(_, (peer, _))| suits(peer)) else {
             return (0, named);
         };
-        let level = nearest.key().0;
-        nearest.get_mut().1 -= 1;
-        if nearest.get().1 == 0 {
-            nearest.remove();
+        *room -= 1;
+        if *room == 0 {
+            self.free.remove(&key);
         }
-        (level + 1, named)
+        (key.0 + 1, named)
     }
 }

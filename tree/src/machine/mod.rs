@@ -16,6 +16,7 @@ mod leaving;
 mod moves;
 mod publication;
 mod pulses;
+mod sites;
 mod upstream;
 mod view;
 mod volunteer;
@@ -29,8 +30,18 @@ use std::{
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
-    admission::Join, backup::Backups, calls::Calls, children::Child, crowd::Crowd, explain::Recent, fork::Fork,
-    moves::Moves, upstream::Upstream, volunteer::Summons, withheld::Pauses,
+    admission::Join,
+    backup::Backups,
+    calls::{Calls, Regrouping},
+    children::Child,
+    crowd::Crowd,
+    explain::Recent,
+    fork::Fork,
+    moves::Moves,
+    sites::Sites,
+    upstream::Upstream,
+    volunteer::Summons,
+    withheld::Pauses,
 };
 use crate::{
     Config, Context, DetachReason, Event, Input, Load, Message, MoveReason, Output, Right, ShedFor, Source, State,
@@ -67,8 +78,10 @@ pub struct Tree {
     pauses: Pauses,
     summons: Summons,
     calls: Calls,
+    regrouping: Regrouping,
     fork: Fork,
     crowd: Crowd,
+    sites: Sites,
     /// The track's rate and the limits that follow from it.
     load: Load,
     /// The number of children that the uplink carries, and the uplink's measured rate.
@@ -134,8 +147,10 @@ impl Tree {
             pauses: Pauses::new(now),
             summons: Summons::default(),
             calls: Calls::default(),
+            regrouping: Regrouping::default(),
             fork: Fork::default(),
             crowd: Crowd::default(),
+            sites: Sites::default(),
             load: Load::default(),
             fitting: u16::MAX,
             uplink: None,
@@ -371,6 +386,7 @@ impl Tree {
         if self.part == Part::Member && self.leaving.is_none() {
             self.follow_source(now, cx);
             self.wake_attempt(now, cx);
+            self.merge_entries(now, cx);
         }
     }
 

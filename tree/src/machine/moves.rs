@@ -102,7 +102,7 @@ impl Tree {
         }
         self.refresh_backups(now, cx);
         self.doubt_parent(now, cx);
-        if self.upstream.attempt.is_none() && self.is_attached() && self.is_fresh(now) {
+        if self.upstream.attempt.is_none() && self.is_attached() && self.is_fresh(now) && !self.is_merging() {
             self.consider_moving_up(now, cx);
         }
     }
@@ -198,7 +198,9 @@ impl Tree {
     }
 
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8, linked_only: bool) -> bool {
-        let constraints = Constraints { source, repair: false, deepest, avoid: None, desperate: false, linked_only };
+        let site = self.site_of_moves(cx);
+        let constraints =
+            Constraints { source, repair: false, deepest, avoid: None, desperate: false, linked_only, site };
         let mut rng = self.rng.clone();
         let ask = |query: &candidates::Query<'_>| candidates::survey(query, 1, &mut rng);
         !self.with_query(now, cx, constraints, ask).drawn.is_empty()

@@ -4,7 +4,13 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Part, Tree, calls::Calls, upstream::Upstream, volunteer::Summons};
+use super::{
+    Part, Tree,
+    calls::{Calls, Regrouping},
+    sites::Sites,
+    upstream::Upstream,
+    volunteer::Summons,
+};
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
@@ -49,7 +55,8 @@ impl Tree {
         self.upstream = Upstream { attempt, ..Default::default() };
         self.backups.list.clear();
         self.summons = Summons::default();
-        self.calls = Calls::of_new_publication(self.load.stripes.take().is_some());
+        self.calls = Calls::of_new_publication(self.lenders_of_forks().is_some());
+        (self.load.stripes, self.sites, self.regrouping) = (None, Sites::default(), Regrouping::default());
         self.ring = None;
         (self.age, self.vouched) = (None, false);
     }

@@ -229,8 +229,9 @@ impl Tree {
             _ => self.upstream.exclude_while_row_stands(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
         }
         // Ask the grandparent, even if it was full a moment ago. Where uplinks carry one child, the parent's place may
-        // be the only one, and in a crowd the only one that this node knows of.
-        let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| self.is_tight() || self.is_in_crowd(cx));
+        // be the only one, and in a crowd the only one that this node knows of. The orphans of an entry meet there.
+        let asks_above = self.is_tight() || self.is_in_crowd(cx) || self.has_site(cx);
+        let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| asks_above);
         let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
         self.upstream.exclusions.retain(|peer, exclusion| Some(*peer) != grandparent || !was_full(exclusion));
         self.seek_among(now, cx, why, grandparent.into_iter().collect());

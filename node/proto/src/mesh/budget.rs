@@ -4,11 +4,12 @@
 //! each track. Beyond [`ENTRIES_MAX`] a row is *sparse*: it lists what the node publishes, and a member's entry only if
 //!
 //! - the table lacks free slots at this depth or above: the node *advertises* its own;
+//! - the node is the entry of its site, which the site's other members must find;
 //! - the node is an orphan of a reliable track, for which the origin is to wait;
 //! - the origin *calls the roll*, because the track fills uplinks and its tree is laid out by the rows;
 //! - a node of version 0.1.0 has a part in the track.
 //!
-//! In the first two cases a few entries are enough. Each candidate waits for a random time, and stays silent if others came first.
+//! Of advertisers and orphans a few are enough. Each candidate waits for a random time, and stays silent if others came first.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,6 +39,7 @@ const ROLL_CALL: Duration = Duration::from_millis(400);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reason {
     Advertised,
+    Entry,
     Orphan,
     /// By a roll call, or by a node of version 0.1.0.
     Demanded,
@@ -77,7 +79,7 @@ impl Budget {
             _ if !self.sparse || entry.role != Role::Member => Some(entry),
             Some(Reason::Advertised) => Some(entry).filter(has_room),
             Some(Reason::Orphan) => Some(TrackEntry { parent: entry.parent.or(tree.lost_parent()), ..entry }),
-            Some(Reason::Demanded) => Some(entry),
+            Some(Reason::Demanded | Reason::Entry) => Some(entry),
             None => None,
         }
     }
@@ -119,7 +121,11 @@ impl Mesh {
         for (track, key, tree) in members {
             let Some(reason) = self.reason_to_list(track, key, tree, &legacy) else { continue };
             let due = match self.budget.pending.get(track) {
-                _ if reason == Reason::Demanded || self.budget.listed.get(track) == Some(&reason) => now,
+                _ if matches!(reason, Reason::Demanded | Reason::Entry)
+                    || self.budget.listed.get(track) == Some(&reason) =>
+                {
+                    now
+                }
                 Some((before, due)) if *before == reason => *due,
                 _ => now + self.listing_delay(reason, tree, &mut rng),
             };
@@ -140,6 +146,9 @@ impl Mesh {
         let is_called = |source: Source| table.extension(&source.origin).is_some_and(|of| of.calls_roll(key));
         if legacy.has_part(track) || tree.source().is_some_and(is_called) {
             return Some(Reason::Demanded);
+        }
+        if tree.is_entry(table) {
+            return Some(Reason::Entry);
         }
         let (source, entry) = tree.source().zip(tree.entry())?;
         if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {

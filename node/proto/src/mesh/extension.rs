@@ -43,6 +43,9 @@ pub enum Extension {
     /// The answer to an echo: its round, and the sender's least round-trip time to any peer, in microseconds.
     #[serde(rename = "f")]
     Echoed(u32, Option<u32>),
+    /// To a parent, for the origin: the path between these two members carries only this many bytes a second of the track.
+    #[serde(rename = "n")]
+    Narrow(TrackName, [PeerId; 2], u64),
 }
 
 impl Extension {
@@ -83,6 +86,7 @@ impl Mesh {
             Extension::History(_) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
             Extension::Echoed(round, floor_us) => self.on_echoed(now, from, round, floor_us),
+            Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
         }
         self.settle(now);
     }

@@ -132,11 +132,7 @@ impl Mesh {
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
             // For the outside, which has a clock.
             Control::Probe(_) => {}
-            Control::Probed(probed) => {
-                self.sounding.on_answer(now, from, &probed);
-                self.headroom.on_answer(now, from, &probed);
-                self.sound(now);
-            }
+            Control::Probed(probed) => self.on_probed(now, from, &probed),
             Control::Release if !self.in_use().contains(&from) => {
                 self.close_link(from, ByeReason::Surplus, "not needed");
             }

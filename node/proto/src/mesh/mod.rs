@@ -74,7 +74,7 @@ use search::Searches;
 pub use session::{Session, supersedes};
 use sites::Sites;
 use trees::Trees;
-use uplink::{Headroom, Sounding, Uplink};
+use uplink::Uplink;
 use volunteer::Askers;
 pub use whereabouts::Whereabouts;
 
@@ -117,8 +117,6 @@ pub struct Mesh {
     slots: SlotPool,
     sites: Sites,
     uplink: Uplink,
-    sounding: Sounding,
-    headroom: Headroom,
     links: Links,
     connector: Connector,
     addresses: Vec<String>,
@@ -177,8 +175,6 @@ impl Mesh {
             slots: SlotPool::new(capacity),
             sites: Sites::default(),
             uplink: Uplink::new(now),
-            sounding: Sounding::default(),
-            headroom: Headroom::default(),
             links: Links::new(config.links),
             connector,
             addresses: Vec::new(),
@@ -269,7 +265,14 @@ impl Mesh {
         // A node that leaves dials nobody any more.
         let connector = self.connector.deadline().filter(|_| self.leaving.is_none());
         let trees = [self.trees.next_wake(), self.parts.at, self.row_due(), self.census.deadline()];
-        let own = [self.gossip.poll_timeout(), self.links.deadline(), connector, self.leaving, self.sites.deadline()];
+        let own = [
+            self.gossip.poll_timeout(),
+            self.links.deadline(),
+            connector,
+            self.leaving,
+            self.sites.deadline(),
+            self.uplink.deadline(),
+        ];
         trees.into_iter().chain(own).flatten().chain([self.next_idle_check]).min()
     }
 
@@ -305,6 +308,7 @@ impl Mesh {
             self.reconcile(now);
         }
         self.on_sites_timeout(now);
+        self.on_uplink_timeout(now);
         if self.next_idle_check <= now {
             self.release_idle_links(now);
         }

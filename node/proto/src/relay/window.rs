@@ -19,7 +19,7 @@ const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
 /// On busy links, objects and acknowledgements wait a little at each level.
 const DELAY_OF_LEVEL: Duration = Duration::from_millis(6);
-/// By how much the window grows at least, and shrinks, in a round, once the delay was too long for the first time.
+/// Least factors by which a steady window grows and shrinks in a round.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
 /// The minimum delay is taken over one to two times this share of the probe interval.
@@ -34,13 +34,28 @@ const PROBE_ROUNDS: u32 = 50;
 const STILL: Duration = Duration::from_millis(100);
 const STILL_DELAYS: u32 = 3;
 
+/// The window holds two of the largest objects of one to two such periods.
+const LARGEST_OF: Duration = Duration::from_secs(10);
+
+/// The phase of the window's control.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The delay was never too long on this path: the window doubles each round.
+    SlowStart,
+    /// The window follows the delay.
+    Steady,
+    /// A small window drains the queues, so that the least delay shows. After `rounds` more rounds the window is `bytes` again.
+    ProbeMinDelay { bytes: usize, rounds: u8 },
+}
+
 /// The window of one publication, at its origin.
 #[derive(Debug, Clone)]
 pub struct Window {
     bytes: usize,
     most: usize,
-    /// Twice the largest object: one is published while the one before is under way.
-    two_objects: usize,
+    /// The largest object of this period and of the former one, and the start of this period.
+    largest: (usize, usize),
+    largest_since: Option<Instant>,
     /// Whether the track crosses links between machines: without any there is no queue that anybody notices.
     links: bool,
     levels: u8,
@@ -50,18 +65,17 @@ pub struct Window {
     moved: Option<Instant>,
     /// The id below which all readers have consumed everything.
     stable: u64,
-    /// The publisher had to wait in this round, or nearly.
+    /// Whether the publisher had to wait, or nearly, in this round and in the former one.
     limited: bool,
-    /// The delay was never too long so far.
-    opening: bool,
+    was_limited: bool,
+    phase: Phase,
     /// The least delays of this and the former period, and when this one began.
     least: (Duration, Duration),
     since: Option<Instant>,
-    /// About the last of them that was known, whatever way the track took then.
+    /// The last least delay that was known, on this path or a former one.
     usual: Option<Duration>,
-    /// Time of the next probe. During a probe, `probing` has the window that follows and the rounds left.
+    /// Time of the next probe.
     probe_at: Option<Instant>,
-    probing: Option<(usize, u8)>,
 }
 
 impl Window {
@@ -71,26 +85,29 @@ impl Window {
         Self {
             bytes: FIRST_BYTES.min(most),
             most,
-            two_objects: 0,
+            largest: (0, 0),
+            largest_since: None,
             links: true,
             levels: 0,
             round: None,
             moved: None,
             stable: 0,
             limited: false,
-            opening: true,
+            was_limited: false,
+            phase: Phase::SlowStart,
             least: (Duration::MAX, Duration::MAX),
             since: None,
             usual: None,
             probe_at: None,
-            probing: None,
         }
     }
 
     /// Bytes that may be under way.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        if self.links { self.bytes.max(self.two_objects).min(self.most) } else { self.most }
+        // One object is published while the one before is in flight.
+        let two_objects = 2 * self.largest.0.max(self.largest.1);
+        if self.links { self.bytes.max(two_objects).min(self.most) } else { self.most }
     }
 
     /// The same at this time: more if nothing has been consumed for long.
@@ -111,13 +128,21 @@ impl Window {
         self.links = links;
         if std::mem::replace(&mut self.levels, levels) != levels {
             (self.least, self.since) = ((Duration::MAX, Duration::MAX), None);
-            (self.opening, self.probing) = (true, None);
+            // A queue that stands would pass for the new path's least delay, and the window would grow on top of it.
+            if self.was_limited {
+                self.probe_min_delay();
+            } else if self.phase == Phase::Steady {
+                self.phase = Phase::SlowStart;
+            }
         }
     }
 
     /// Notes that object `id` of `length` bytes was published; `under_way` bytes are now in flight.
     pub fn on_published(&mut self, now: Instant, id: u64, length: usize, under_way: usize) {
-        self.two_objects = self.two_objects.max(2 * length);
+        if now >= *self.largest_since.get_or_insert(now) + LARGEST_OF {
+            (self.largest, self.largest_since) = ((0, self.largest.0), Some(now));
+        }
+        self.largest.0 = self.largest.0.max(length);
         self.round.get_or_insert((id, now));
         if under_way <= length || self.moved.is_none() {
             self.moved = Some(now);
@@ -132,11 +157,12 @@ impl Window {
         }
         if let Some((_, begun)) = self.round.take_if(|(id, _)| *id < stable) {
             let limited = std::mem::take(&mut self.limited);
-            self.end_round(now, now.saturating_duration_since(begun), limited);
+            self.was_limited = limited && self.links;
+            self.end_round(now, now.saturating_duration_since(begun));
         }
     }
 
-    fn end_round(&mut self, now: Instant, delay: Duration, limited: bool) {
+    fn end_round(&mut self, now: Instant, delay: Duration) {
         let period = (self.usual.unwrap_or_default() * PROBE_ROUNDS).clamp(PROBE_EVERY, 3 * PROBE_EVERY);
         let since = *self.since.get_or_insert(now);
         if now.saturating_duration_since(since) >= period.mul_f64(LEAST_OF) {
@@ -146,32 +172,40 @@ impl Window {
         // A round in which somebody went says little of the way.
         let most = self.usual.map_or(Duration::MAX, |usual| 2 * usual + Duration::from_millis(1));
         self.usual = Some(self.least.0.min(self.least.1).min(most));
-        if let Some((bytes, left)) = self.probing.take() {
-            // In the first round what waited before is still on its way.
-            match left {
-                0 => self.bytes = bytes,
-                _ => self.probing = Some((bytes, left - 1)),
+        if let Phase::ProbeMinDelay { bytes, rounds } = self.phase {
+            match rounds.checked_sub(1) {
+                Some(rounds) => self.phase = Phase::ProbeMinDelay { bytes, rounds },
+                None => (self.bytes, self.phase) = (bytes, Phase::Steady),
             }
             return;
         }
         // A publisher that waits for nobody does not show what fits.
-        if !limited || !self.links {
+        if !self.was_limited {
             return;
         }
         let least = self.least.0.min(self.least.1);
         let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MORE + DELAY_OF_LEVEL * u32::from(self.levels);
         if delay > allowed {
-            self.opening = false;
-            self.resize(DECREASE);
+            self.phase = Phase::Steady;
+            self.resize(allowed.div_duration_f64(delay).sqrt().clamp(0.5, DECREASE));
         } else {
             // The delay grows no faster than the window; and on a long way a round takes most of a second.
             let room = allowed.div_duration_f64(delay).sqrt().clamp(GROWTH, 2.0);
-            self.resize(if self.opening { 2.0 } else { room });
+            self.resize(if self.phase == Phase::SlowStart { 2.0 } else { room });
         }
         let probe_at = *self.probe_at.get_or_insert(now + PROBE_EVERY);
         if now >= probe_at {
             self.probe_at = Some(now + period);
-            self.probing = Some((self.bytes, 1));
+            self.probe_min_delay();
+        }
+    }
+
+    /// Begins or prolongs a probe. Its first round still waits behind the former window.
+    fn probe_min_delay(&mut self) {
+        if let Phase::ProbeMinDelay { rounds, .. } = &mut self.phase {
+            *rounds = 1;
+        } else {
+            self.phase = Phase::ProbeMinDelay { bytes: self.bytes, rounds: 1 };
             self.resize(PROBE_PART);
         }
     }
@@ -254,6 +288,27 @@ mod tests {
         run(&mut window, start, 20, 12.5e6, way);
         let (used, delay) = run(&mut window, start + Duration::from_secs(20), 40, 1.25e6, way);
         assert!(used > 0.9 && delay < Duration::from_millis(250), "{used}, {delay:?}");
+    }
+
+    #[test]
+    fn one_large_object_does_not_keep_the_window_open() {
+        let (mut window, start, way) = (Window::new(MOST), Instant::now(), Duration::from_millis(20));
+        window.on_published(start, 0, MOST / 2, MOST / 2);
+        assert_eq!(window.bytes(), MOST);
+        let (used, delay) = run(&mut window, start, 80, 1.25e6, way);
+        assert!(used > 0.9 && delay < Duration::from_millis(250), "{used}, {delay:?}");
+    }
+
+    #[test]
+    fn a_tree_that_changes_its_height_again_and_again_builds_no_queue() {
+        let (mut window, start, way) = (Window::new(MOST), Instant::now(), Duration::from_millis(50));
+        let mut largest = 0;
+        for second in 0..30 {
+            window.set_way(true, 1 + second % 2);
+            run(&mut window, start + Duration::from_secs(second.into()), 1, 2.5e6, way);
+            largest = largest.max(window.bytes());
+        }
+        assert!(largest < MOST / 8, "{largest}");
     }
 
     #[test]

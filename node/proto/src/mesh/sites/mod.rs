@@ -227,7 +227,7 @@ impl Mesh {
             self.step_survey(now);
         }
         if let Some((_, until)) = self.sites.vote.take_if(|(at, _)| *at <= now) {
-            self.vote(now);
+            self.vote();
             // Jitter, so that neighbours do not swap their sites in step.
             let next = now + VOTE_INTERVAL.mul_f64(0.5 + self.rng.f64());
             self.sites.vote = (next < until).then_some((next, until));
@@ -272,7 +272,7 @@ impl Mesh {
         }
     }
 
-    fn vote(&mut self, now: Instant) {
+    fn vote(&mut self) {
         let (table, sites) = (self.gossip.table(), &self.sites);
         let Some((.., findings)) = &sites.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
@@ -285,7 +285,7 @@ impl Mesh {
         if let Some(site) = vote::choose(self.me, sites.own(), &ballots) {
             self.sites.notify(Notice::SiteLearned(site.clone()));
             (self.sites.learned, self.row_changed) = (Some(site), true);
-            self.on_site_learned(now);
+            self.uplink.on_site_learned();
         }
     }
 
@@ -304,6 +304,4 @@ impl Mesh {
             }
         }
     }
-
-    fn on_site_learned(&mut self, _now: Instant) {}
 }

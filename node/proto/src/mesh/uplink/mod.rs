@@ -1,43 +1,48 @@
-//! What this node's uplink carries, and how many children of each track fit.
+//! The model of bandwidth: what this node's uplink carries, and how many children of each track fit.
 //!
-//! Nobody sets a bandwidth. A node sees on its own connections how far behind each child is. If a few lag, probes tell whether
-//! their own links are to blame (`headroom.rs`). When most lag, the uplink is full, and what went out in that time is what it carries: then as many
-//! children stay as fit with room to catch up, and the others are sent to those that stay ([`banyan_tree::Input::Fit`]). As
-//! soon as the publisher's uplink seems full, all others find out what their own carry, by a few hundred KiB sent to a peer
-//! (`sounding.rs`). Until then a node believes what its parent says of its own uplink, which restrains whom it admits; it sends
-//! nobody away on a guess.
+//! ```text
+//! samples ─▶ lags ─▶ verdict ─▶ estimate ─▶ shares ─▶ the trees shed children
+//!                     │   ▲        │  ▲
+//!                     ▼   │        ▼  │
+//!                     └─── prober ────┘
+//! ```
 //!
-//! A track that is published as fast as it goes has no rate to fit. Its origin says instead how many children everyone
-//! feeds: one, so that each link carries it once each way. Where a chain would be too long, the track is striped (`shape.rs`).
+//! Nobody sets a bandwidth. Ten times a second the driver reports how far behind each child is. The gauge names the cause: a
+//! full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. Then as many children stay as fit,
+//! and the others are sent to those ([`banyan_tree::Input::Fit`]). `docs/decisions/0013-trees-fit-uplinks.md` has the reasons.
 
-mod course;
+mod estimate;
 mod gauge;
-mod headroom;
-mod hunger;
+mod lag;
+mod pace;
+mod prober;
+mod probing;
+mod recent;
 mod shape;
 mod share;
-mod sounding;
 #[cfg(test)]
 mod tests;
 mod train;
+mod warnings;
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
-
-pub(super) use gauge::Uplink;
-use gauge::{DOUBTFUL_FOR, DOUBTFUL_FOR_EACH, Expected};
-pub(super) use headroom::Headroom;
-use headroom::Step;
+use estimate::{Capacity, Source};
+use gauge::{Gauge, Prior, SlowPath, Verdict};
+use prober::Prober;
 use shape::Followers;
-use share::{CALM, Use};
-pub(super) use sounding::Sounding;
+use share::{Shares, Use};
+use warnings::Warnings;
 
 use super::{CAPACITY_CEILING, Event, Mesh, Output, trees::Trees};
 use crate::relay::Mode;
 
-/// What went out of one node since the last sample, to other machines.
+/// A node's traffic to other machines since the last sample.
 #[derive(Debug, Clone, Default)]
 pub struct Traffic {
     /// The tracks that this node has a part in.
@@ -46,35 +51,35 @@ pub struct Traffic {
     pub packages: u64,
 }
 
-/// What became of one track since the last sample.
+/// One track's traffic since the last sample.
 #[derive(Debug, Clone)]
 pub struct Carried {
     /// The track.
     pub track: TrackName,
     /// Bytes that were published or came from the parent.
     pub arrived: u64,
-    /// For how long this node's publisher had to wait for those who read.
+    /// Time for which this node's publisher had to wait for its readers.
     pub held: Duration,
-    /// What its children got.
+    /// The traffic to each child.
     pub flows: Vec<Flow>,
     /// Bytes that were lent to nodes further down.
     pub lent: u64,
 }
 
-/// What one child got since the last sample.
+/// One child's traffic since the last sample.
 #[derive(Debug, Clone, Copy)]
 pub struct Flow {
     /// The child.
     pub child: PeerId,
     /// Bytes given to its connection.
     pub bytes: u64,
-    /// How long the oldest object has been here that was not sent to it yet.
+    /// The age of the oldest object here that the child was not sent yet.
     pub behind: Duration,
-    /// How far it can be behind at most: what is older is let go. `None` if nothing is that it needs.
+    /// The age at which the ring drops objects; `None` if it drops none that the child needs.
     pub reach: Option<Duration>,
 }
 
-/// Time between two samples at least.
+/// Least interval between two samples.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
 /// Whether a paced track is so heavy that uplinks, and not slots, may limit the children of a node.
@@ -82,11 +87,46 @@ fn strains(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
 }
 
+/// The parts of the model.
+#[derive(Debug)]
+pub(super) struct Uplink {
+    gauge: Gauge,
+    capacity: Capacity,
+    prober: Prober,
+    shares: Shares,
+    warnings: Warnings,
+    /// The time of the probe that follows the last heavy track, and this node's wait before it.
+    closing_at: Option<Instant>,
+    closing_wait: Option<Duration>,
+    /// The number of children and the estimate that each tree was last told.
+    told: BTreeMap<TrackName, (u16, Option<u64>)>,
+}
+
+impl Uplink {
+    pub(super) fn new(now: Instant) -> Self {
+        let (capacity, prober, warnings, told) = Default::default();
+        let (gauge, shares) = (Gauge::new(now), Shares::new(now));
+        Self { gauge, capacity, prober, shares, warnings, closing_at: None, closing_wait: None, told }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.prober.deadline().into_iter().chain(self.closing_at).min()
+    }
+
+    /// This node has learned of a narrow link beyond its uplink, which the estimate may have measured.
+    pub(super) const fn on_site_learned(&mut self) {
+        self.capacity.outdate();
+    }
+}
+
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
     #[must_use]
     pub const fn uplink(&self) -> Option<u64> {
-        self.uplink.carries()
+        match self.uplink.capacity.estimate() {
+            Some(estimate) => Some(estimate.rate),
+            None => None,
+        }
     }
 
     /// The peers that this node is to borrow stripes of a track from now: its linked lenders, and its parent for what they fail
@@ -103,49 +143,113 @@ impl Mesh {
         self.links.link(peer).is_some() && self.slots.capacity() > 0 && self.allows(Right::Subscribe, track, peer)
     }
 
-    /// Takes a sample of what went out, and fits the trees to the uplink.
+    /// Takes a sample of the traffic, and fits the trees to the uplink.
     pub(super) fn on_traffic(&mut self, now: Instant, traffic: &Traffic) {
-        self.sound(now);
         // A track that the sample leaves out is silent: it takes nothing of the uplink.
         let sampled = traffic.tracks.iter().map(|carried| &carried.track);
         let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
-        let trees = &self.trees;
-        let need =
-            |track: &TrackName| trees.get(track).map(Tree::load).filter(|load| !load.takes_all()).map(|load| load.rate);
-        let expected = self.expected(now, &tracks);
-        let (mut slow, mut measured) = self.uplink.note(now, traffic, need, expected);
-        if let Some(carries) = self.sounding.found.take().filter(|_| self.uplink.carries.is_none()) {
-            self.uplink.on_sounded(carries, need);
-            (self.uplink.sounded, measured) = (Some(now), true);
-        }
-        self.row_changed |= self.compare_sounding(now);
-        let is_full = self.check_headroom(now);
-        measured |= is_full;
-        if is_full || self.headroom.is_checking() {
-            slow.clear();
-        }
-        // Those that wait for their calls lag by design.
-        slow.retain(|(track, _)| !self.trees.get(track).is_some_and(Tree::is_calling));
-        for (track, peer) in slow {
-            let known = self.trees.get(&track).is_some_and(|tree| tree.is_slow(now, &peer));
-            self.tree_input(now, &track, banyan_tree::Input::SlowChild { peer });
-            if !known {
-                self.outputs.push_back(Output::Event(Event::SlowChild(track, peer)));
+        let prior = self.prior(now, &tracks);
+        self.note_sample(now, traffic);
+        self.update_estimate(now, self.uplink.gauge.carried(now), Source::Carried);
+        match self.uplink.gauge.judge(now, &prior, self.uplink.prober.room(now)) {
+            Verdict::Clear => self.uplink.prober.on_calm(now),
+            Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
+            Verdict::Overbooked => {
+                self.uplink.gauge.on_cut(now, false);
+                self.uplink.shares.request_cut();
             }
+            Verdict::Ambiguous(laggards) if self.uplink.prober.is_idle() => {
+                // A light track is not worth a probe.
+                let is_heavy = self.trees.values().any(|tree| !tree.load().is_light());
+                if is_heavy {
+                    self.probe_headroom(now, laggards);
+                }
+            }
+            Verdict::Ambiguous(_) => {}
+            Verdict::SlowPaths(paths) => paths.into_iter().for_each(|path| self.on_slow_path(now, path)),
         }
+        self.probe_if_due(now);
+        self.compare_estimate(now);
         for track in &tracks {
-            if let Some(load) = self.load_of(now, track).filter(|load| self.is_ready_for(now, track, load)) {
-                self.tree_input(now, track, banyan_tree::Input::Load(load));
-            }
+            self.shape_tree(now, track);
         }
-        let staying = |trees: &Trees| trees.of(&tracks).map(|(_, tree)| usize::from(tree.staying())).sum();
+        self.fit_trees(now, &tracks);
+        self.warn_of_overload(now);
+    }
+
+    /// Gives the sample to the gauge, and looks for full links between sites if a link seems full.
+    fn note_sample(&mut self, now: Instant, traffic: &Traffic) {
+        // A node that is alone in its site cannot tell its uplink from the site's.
+        let children = traffic.tracks.iter().flat_map(|carried| &carried.flows).map(|flow| flow.child);
+        let mut far: Vec<PeerId> = children.filter(|child| self.is_far(child)).collect();
+        if !far.is_empty() && self.links.iter().all(|(peer, _)| self.is_far(peer)) {
+            far.clear();
+        }
+        let load = |track: &TrackName| self.trees.get(track).map(Tree::load);
+        let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
+        self.uplink.gauge.note(now, traffic, need, |child| far.contains(child));
+        let is_unpaced =
+            |carried: &Carried| !carried.held.is_zero() && load(&carried.track).is_some_and(|load| load.takes_all());
+        let is_heavy = |track: &TrackName| {
+            let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
+            load(track).is_some_and(|load| !load.is_light() || seen() >= LIGHT_BYTES_PER_S)
+        };
+        if traffic.tracks.iter().any(is_unpaced) || self.uplink.gauge.is_slipping(is_heavy) {
+            self.survey_sites(now);
+        }
+    }
+
+    /// Takes a measurement of the uplink.
+    fn update_estimate(&mut self, now: Instant, rate: u64, source: Source) {
+        let before = self.uplink();
+        if !self.uplink.capacity.update(now, rate, source) {
+            return;
+        }
+        self.row_changed = true;
+        if source == Source::Saturated {
+            self.uplink.gauge.on_cut(now, true);
+            self.uplink.shares.on_full();
+        } else if before.is_none() {
+            self.uplink.shares.request_cut();
+        } else {
+            self.uplink.shares.on_raised();
+        }
+    }
+
+    fn on_slow_path(&mut self, now: Instant, path: SlowPath) {
+        let SlowPath { track, child, .. } = &path;
+        // Children that wait for their calls lag by design.
+        let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling()) else { return };
+        if path.is_far && !self.sites.is_congested(child) {
+            let mut is_relieved = false;
+            self.with_tree(track, |tree, cx| is_relieved = tree.relieve_narrow_link(now, cx, *child));
+            if !is_relieved {
+                self.report_narrow_link(now, &path);
+            }
+            return;
+        }
+        if !tree.is_slow(now, child) {
+            self.outputs.push_back(Output::Event(Event::SlowChild(track.clone(), *child)));
+        }
+        self.tree_input(now, track, banyan_tree::Input::SlowChild { peer: *child });
+    }
+
+    /// Tells the tree of a track that this node publishes its load, and lets it put its sites in order.
+    fn shape_tree(&mut self, now: Instant, track: &TrackName) {
+        let Some(load) = self.load_of(now, track).filter(|load| self.is_ready_for(now, track, load)) else { return };
+        self.tree_input(now, track, banyan_tree::Input::Load(load));
+        if self.table().has_sites() && self.is_fitted(&load) && self.call_roll(now, track) {
+            let live = self.is_live(track);
+            self.with_tree(track, |tree, cx| tree.regroup(now, cx, live));
+        }
+    }
+
+    /// Shares the uplink out, and tells each tree whose share has changed.
+    fn fit_trees(&mut self, now: Instant, tracks: &[TrackName]) {
+        let staying = |trees: &Trees| trees.of(tracks).map(|(_, tree)| usize::from(tree.staying())).sum();
         let before: usize = staying(&self.trees);
-        let uses: Vec<Use> = self.trees.of(&tracks).map(|(track, tree)| self.use_of(now, track, tree)).collect();
-        self.uplink.grow(now, uses.iter().any(|of| of.wanted));
-        let share_out = self.uplink.is_to_be_shared_out(now, measured, uses.iter().map(|of| of.rate).sum());
-        let fitting = self.uplink.share(&uses, share_out);
-        let uplink = self.uplink.carries();
-        self.row_changed |= measured;
+        let (uses, uplink) = (self.uses(now, tracks), self.uplink());
+        let (fitting, is_cut) = self.uplink.shares.divide(now, &uses, uplink, self.uplink.gauge.lagged_at);
         for (track, children_max) in tracks.iter().zip(fitting) {
             let fit = (children_max, uplink);
             if self.uplink.told.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
@@ -154,60 +258,52 @@ impl Mesh {
         }
         self.uplink.told.retain(|track, _| self.trees.contains_key(track));
         let moved = before.saturating_sub(staying(&self.trees));
-        if let Some(carries) = uplink.filter(|_| share_out && moved > 0) {
+        if let Some(carries) = uplink.filter(|_| is_cut && moved > 0) {
             self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
         }
-        self.watch_hunger(now);
+    }
+
+    /// Whether uplinks decide the shape of the tree of a track that this node publishes.
+    fn is_fitted(&self, load: &Load) -> bool {
+        load.takes_all() || load.stripes.is_some() || strains(&Load { uplink: self.uplink(), ..*load })
+    }
+
+    fn is_live(&self, track: &TrackName) -> bool {
+        self.trees
+            .get(track)
+            .and_then(Tree::source)
+            .is_some_and(|source| self.terms_of(track, source).mode == Mode::Live)
     }
 
     /// Whether the origin of `track` may pass `load` on. A tree that fills uplinks is laid out by the rows of all its members, so
     /// their roll is called. A chain or stripes wait for the rows: their shape depends on the number of members.
     fn is_ready_for(&mut self, now: Instant, track: &TrackName, load: &Load) -> bool {
         let is_shaped = load.takes_all() || load.stripes.is_some();
-        let is_fitted = is_shaped || strains(&Load { uplink: self.uplink(), ..*load });
-        !is_fitted || self.call_roll(now, track) || !is_shaped
+        !self.is_fitted(load) || self.call_roll(now, track) || !is_shaped
     }
 
-    /// Returns whether the uplink has turned out to be full although few children lag.
-    fn check_headroom(&mut self, now: Instant) -> bool {
-        let is_heavy = || self.trees.values().any(|tree| !tree.load().is_light());
-        let doubt = self.uplink.doubt(now, self.headroom.is_checking()).filter(|_| is_heavy());
-        match self.headroom.step(now, doubt, &mut self.rng) {
-            Some(Step::Send(train)) => train.probes().for_each(|(to, probe)| self.send(to, probe)),
-            Some(Step::Full(carries)) => {
-                self.uplink.on_full(now, carries);
-                return true;
-            }
-            None => {}
-        }
-        false
-    }
-
-    /// What the children need, and what this node's uplink is believed to carry if it was never measured.
-    fn expected(&self, now: Instant, tracks: &[TrackName]) -> Expected {
-        let uses: Vec<Use> = self.trees.of(tracks).map(|(track, tree)| self.use_of(now, track, tree)).collect();
-        let believed = self.uplink.carries().or_else(|| uses.iter().filter_map(|of| of.believed).min());
-        let nodes = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
+    fn prior(&self, now: Instant, tracks: &[TrackName]) -> Prior {
+        let uses = self.uses(now, tracks);
         let children: Vec<PeerId> =
             self.trees.of(tracks).flat_map(|(_, tree)| tree.children().map(|(peer, _)| peer)).collect();
         let measured = || children.iter().filter_map(|peer| self.table().live(peer)).filter(|row| row.uplink.is_some());
-        Expected {
-            believed,
-            known: shape::usual_uplink(measured()).filter(|_| 4 * measured().count() >= 3 * children.len()),
-            needs: uses.iter().map(|of| of.takes()).fold(0, u64::saturating_add),
-            news: DOUBTFUL_FOR_EACH.saturating_mul(nodes).min(DOUBTFUL_FOR),
+        Prior {
+            own: self.uplink(),
+            inherited: uses.iter().filter_map(|of| of.inherited).min(),
+            of_children: shape::usual_uplink(measured()).filter(|_| 4 * measured().count() >= 3 * children.len()),
+            needs: uses.iter().map(Use::takes).fold(0, u64::saturating_add),
+            nodes: u32::try_from(self.table().live_len()).unwrap_or(u32::MAX),
         }
     }
 
-    /// What a track that this node publishes puts on links.
+    /// The load of a track that this node publishes.
     fn load_of(&self, now: Instant, track: &TrackName) -> Option<Load> {
         let tree = self.trees.get(track).filter(|tree| tree.state() == State::Origin)?;
-        let (pace, before) = (self.uplink.paces.get(track)?, tree.load());
+        let (pace, before) = (self.uplink.gauge.pace(track)?, tree.load());
         let followers = |load: &Load| Followers::of(self.table(), track, load, self.config.tree.max_depth);
-        let live = self.terms_of(track, tree.source()?).mode == Mode::Live;
-        let striped = |lenders| Stripes { lenders, live, ..Stripes::default() };
-        let lenders = before.stripes.map(|stripes| stripes.lenders);
-        if pace.flat_out.is_some() {
+        let striped = |lenders| Stripes { lenders, live: self.is_live(track), ..Stripes::default() };
+        let lenders = tree.lenders_of_forks();
+        if pace.is_unpaced {
             let (children, lenders) = followers(&Load::default()).flat_out(lenders);
             return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
         }
@@ -220,10 +316,10 @@ impl Mesh {
             rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9
         };
         let rate = if is_news { rate } else { before.rate };
-        let full = before.full || self.uplink.is_strained() && rate >= LIGHT_BYTES_PER_S;
+        let full = before.full || self.uplink.gauge.is_strained() && rate >= LIGHT_BYTES_PER_S;
         let load = Load { rate, full, ..Load::default() };
         // Most tracks are so light that nobody need count their followers.
-        let own = self.uplink.carries().filter(|own| rate > own / u64::from(CAPACITY_CEILING));
+        let own = self.uplink().filter(|own| rate > own / u64::from(CAPACITY_CEILING));
         let lenders = own.and_then(|own| {
             let followers = followers(&load);
             followers.lenders(rate, followers.uplink.unwrap_or(own), lenders)
@@ -231,19 +327,23 @@ impl Mesh {
         Some(Load { stripes: lenders.map(striped), ..load })
     }
 
+    fn uses(&self, now: Instant, tracks: &[TrackName]) -> Vec<Use> {
+        self.trees.of(tracks).map(|(track, tree)| self.use_of(now, track, tree)).collect()
+    }
+
     fn use_of(&self, now: Instant, track: &TrackName, tree: &Tree) -> Use {
         let load = tree.load();
         let terms = tree.source().map(|source| self.terms_of(track, source));
-        // A parent of an earlier build says nothing of it.
-        let seen = || self.uplink.paces.get(track).map_or(0, |pace| pace.rate(now));
+        // A parent of the first release does not tell the rate.
+        let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },
             // Lenders carry most of the second child of a fork.
             staying: tree.staying() - u16::from(tree.is_narrow() && tree.staying() > 1),
             least: u16::from(tree.state() == State::Origin),
             reliable: terms.is_some_and(|terms| terms.mode == Mode::Reliable),
-            believed: load.uplink,
-            wanted: now.checked_sub(2 * CALM).is_some_and(|then| tree.turned_away_since(then)),
+            inherited: load.uplink,
+            wanted: now.checked_sub(share::WANTED_FOR).is_some_and(|then| tree.turned_away_since(then)),
         }
     }
 }

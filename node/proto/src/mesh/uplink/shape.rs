@@ -1,4 +1,4 @@
-//! Which shape the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
+//! The shape that the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
 
 use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
 use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes};
@@ -6,18 +6,17 @@ use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes};
 /// Part of the depth limit that is left for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
 
-/// Bytes a second that the better uplinks carry, of those that were measured. A peer that was busy makes an uplink look
-/// narrower than it is.
+/// The upper quartile of the estimates in `rows`. Most errors make an uplink look narrower than it is.
 pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u64> {
     let mut uplinks: Vec<u64> = rows.filter_map(|row| row.uplink).collect();
     uplinks.sort_unstable();
     uplinks.get(uplinks.len() * 3 / 4).copied()
 }
 
-/// What an uplink is taken to carry for a track of this rate. Probes that share a link with a heavy track, or with other probes,
-/// find as little as half of what is there, and a buffer on the way lets them find more. A light track gets a child more or less by
-/// that; with a heavy one the node would feed nobody. So it goes by the usual uplink. That may be too low itself while few have
-/// measured: a node gives up a greater measure only if it would feed more than one child by it.
+/// The estimate to go by for a track of `rate`. A probe that shares a link with a heavy track finds as little as half of the
+/// link, and a buffer lets it find more. With a light track that means one child more or less; with a heavy one the node would feed
+/// nobody, so the `usual` estimate replaces the `probed` one. The usual estimate may be too low while few nodes have one, so it
+/// replaces a greater estimate only if that would admit a second child.
 pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
     let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
     let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
@@ -26,13 +25,13 @@ pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
     usual.filter(|usual| matters(*usual) && is_rough(*usual)).unwrap_or(probed)
 }
 
-/// Who follows a track, as far as its shape depends on that.
+/// The followers of a track, as far as its tree's shape depends on them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Followers {
-    /// Those that can feed another, and those that cannot.
+    /// The number of followers that can feed a child, and of the others.
     feeders: usize,
     leaves: usize,
-    /// Whether one runs an earlier build, which knows no stripes.
+    /// Whether a follower runs the first release, which knows no stripes.
     has_old: bool,
     /// Feeders that offer too few slots to lend beside a child.
     small: usize,
@@ -80,8 +79,7 @@ impl Followers {
         (1..=LENDERS_MAX).rev().find(fit)
     }
 
-    /// Of a track that takes all there is: how many children everybody feeds, and how many lenders a fork needs. `before` are
-    /// the lenders so far.
+    /// The children of each node and the lenders of each fork, for an unpaced track. `before` is the number of lenders so far.
     pub(super) fn flat_out(&self, before: Option<u8>) -> (u16, Option<u8>) {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);
@@ -92,7 +90,7 @@ impl Followers {
         }
     }
 
-    /// How many lenders a fork needs on a track of this rate; `None` if stripes are not needed, or do not help.
+    /// The lenders that a fork needs on a track of `rate`; `None` if stripes are not needed, or do not help.
     pub(super) fn lenders(&self, rate: u64, uplink: u64, before: Option<u8>) -> Option<u8> {
         let takes = |lenders: u8| Stripes::sent(lenders, rate) as f64 / uplink as f64;
         // Stripes stay until three children fit: a rate near the limit would rebuild the tree again and again.

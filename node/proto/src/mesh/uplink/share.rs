@@ -1,19 +1,20 @@
 //! How many children of each track share an uplink.
 //!
 //! A track may take what the others leave, and its equal part in any case. Live tracks divide the uplink as if there were no
-//! reliable ones. If that adds up to more than the uplink carries, whoever has more than its part sends children away.
+//! reliable ones. If that adds up to more than the uplink carries, the track with more than its part sheds children.
 
 use std::time::{Duration, Instant};
 
 use banyan_tree::{Load, SHARE, SHARE_ALONE};
 
-use super::gauge::Uplink;
+use crate::mesh::backoff::Backoff;
 
-/// Nobody lags for so long: one more child may fit, if somebody needs a place. Twice as long each time that it did not.
-pub(super) const CALM: Duration = Duration::from_secs(1);
-const CALM_MEASURED: Duration = Duration::from_secs(10);
-/// Room that was tried in vain is tried again after this time at most.
-const CALM_MAX: Duration = Duration::from_secs(960);
+/// A refusal for lack of a place counts for this long.
+pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
+/// First and longest time without a lag before one more child than fits is tried. Without an own estimate it is a tenth.
+const CALM: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
+/// Time that the rate of a new track takes to become known.
+const BEGUN: Duration = Duration::from_secs(2);
 
 /// A track of which a child takes less than this part of an uplink does not count when that is divided.
 const HEAVY: f64 = 0.01;
@@ -23,14 +24,15 @@ const SPARE: f64 = 0.02;
 /// One track of those that share an uplink.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Use {
-    /// Bytes a second that a child takes; 0 if that is unknown, or whatever there is.
+    /// Bytes a second that a child takes; 0 if that is unknown, or the track is unpaced.
     pub(super) rate: u64,
     pub(super) staying: u16,
     /// Children that stay in any case.
     pub(super) least: u16,
     pub(super) reliable: bool,
-    /// What those above say of their uplinks.
-    pub(super) believed: Option<u64>,
+    /// The estimate of the uplinks above.
+    pub(super) inherited: Option<u64>,
+    /// Whether a peer has found no place here lately.
     pub(super) wanted: bool,
 }
 
@@ -41,7 +43,7 @@ impl Use {
     }
 }
 
-/// What some tracks take together, and how many of them are [`HEAVY`].
+/// The bytes a second of some tracks together, and the number of [`HEAVY`] ones.
 #[derive(Debug, Clone, Copy)]
 struct Rivals {
     take: f64,
@@ -55,30 +57,79 @@ impl Rivals {
     }
 }
 
-impl Uplink {
-    /// Whether one more child may be tried although no more seem to fit.
-    pub(super) fn grow(&mut self, now: Instant, wanted: bool) {
-        let calm = if self.carries.is_some() { CALM_MEASURED } else { CALM };
-        let calm = calm.saturating_mul(1 << self.vain.min(10)).min(CALM_MAX);
-        let since = self.calm_since.max(self.bonus_at);
-        if wanted && now.saturating_duration_since(since) >= calm {
-            self.bonus_at = now;
-            self.bonus =
-                if self.carries.is_some() { self.bonus.saturating_add(1) } else { self.bonus.saturating_mul(2).max(1) };
-        }
+/// The state of the sharing.
+#[derive(Debug)]
+pub(super) struct Shares {
+    /// Whether the next division sheds the children that do not fit.
+    must_cut: bool,
+    /// The time of the last cut, and the sum of the tracks' rates that it went by.
+    cut: Option<(Instant, u64)>,
+    /// Children that are tried beyond the estimate because a peer has no place, and when the last was added.
+    bonus: u16,
+    bonus_at: Instant,
+    calm: Backoff,
+}
+
+impl Shares {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { must_cut: false, cut: None, bonus: 0, bonus_at: now, calm: Backoff::new(CALM) }
     }
 
-    /// How many children of each track fit. That may be fewer than there are if the uplink was measured just now, or if another
-    /// track has taken its part.
-    pub(super) fn share(&self, uses: &[Use], measured: bool) -> Vec<u16> {
-        let believed = uses.iter().filter_map(|of| of.believed).min();
-        let Some(carries) = self.carries.or(believed).map(|carries| carries as f64) else {
+    pub(super) const fn request_cut(&mut self) {
+        self.must_cut = true;
+    }
+
+    /// The uplink is full, so a bonus was in vain.
+    pub(super) const fn on_full(&mut self) {
+        if std::mem::replace(&mut self.bonus, 0) > 0 {
+            self.calm.fail();
+        }
+        self.must_cut = true;
+    }
+
+    /// The uplink carries more than was estimated: the new estimate includes the bonus, and former failures say nothing.
+    pub(super) const fn on_raised(&mut self) {
+        self.bonus = 0;
+        self.calm.reset();
+    }
+
+    /// The number of children of each track that fit into an uplink with the `estimate`, and whether this is a cut. `lagged_at`
+    /// is the last time at which a child lagged.
+    pub(super) fn divide(
+        &mut self,
+        now: Instant,
+        uses: &[Use],
+        estimate: Option<u64>,
+        lagged_at: Instant,
+    ) -> (Vec<u16>, bool) {
+        let calm = self.calm.wait() / if estimate.is_some() { 1 } else { 10 };
+        if uses.iter().any(|of| of.wanted) && now >= lagged_at.max(self.bonus_at) + calm {
+            if self.bonus > 0 {
+                self.calm.reset();
+            }
+            self.bonus =
+                if estimate.is_some() { self.bonus.saturating_add(1) } else { self.bonus.saturating_mul(2).max(1) };
+            self.bonus_at = now;
+        }
+        // A cut that went by the first, too low rate of a new track is repeated.
+        let rate: u64 = uses.iter().map(|of| of.rate).fold(0, u64::saturating_add);
+        let repeated = self.cut.filter(|(at, before)| now < *at + BEGUN && rate / 51 > before / 50).map(|(at, _)| at);
+        let cut_at = std::mem::take(&mut self.must_cut).then_some(now).or(repeated);
+        self.cut = cut_at.map(|at| (at, rate)).or(self.cut);
+        (self.fitting(uses, estimate, cut_at.is_some()), cut_at.is_some())
+    }
+
+    /// The number of children of each track that fit. It is below their present number only in a cut, or if another track has
+    /// taken its part.
+    pub(super) fn fitting(&self, uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
+        let inherited = uses.iter().filter_map(|of| of.inherited).min();
+        let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
             return vec![u16::MAX; uses.len()];
         };
         let mut uses = uses.to_vec();
         let fed = Rivals::of(uses.iter().filter(|of| of.staying > 0), carries);
         let is_overbooked = fed.heavy > 1 && fed.take > SHARE_ALONE * carries;
-        if measured || is_overbooked && self.carries.is_some() && self.bonus == 0 {
+        if is_cut || is_overbooked && estimate.is_some() && self.bonus == 0 {
             cut(&mut uses, carries);
         }
         let all = Rivals::of(uses.iter(), carries);
@@ -98,7 +149,7 @@ impl Uplink {
     }
 }
 
-/// Leaves as many children as fit. What is live stays longest, and the track that takes the most loses one first.
+/// Leaves as many children as fit. Those of live tracks stay longest, and the track that takes the most loses one first.
 fn cut(uses: &mut [Use], carries: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > SPARE * carries);

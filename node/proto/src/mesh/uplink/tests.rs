@@ -1,4 +1,4 @@
-use super::{course::Pace, *};
+use super::{gauge::Room, pace::Pace, *};
 
 const MBIT: u64 = 125_000;
 
@@ -10,272 +10,284 @@ pub(super) fn peer(id: u8) -> PeerId {
     PeerId::from_key_bytes([id; 32])
 }
 
-/// Children of one track that share an uplink of some rate, each with a link of its own.
+/// Children of one track that share an uplink, each with a path of its own.
 struct Star {
-    uplink: Uplink,
+    gauge: Gauge,
     now: Instant,
-    /// The number of the first child.
-    first: u8,
-    /// What each child has been sent and should have.
+    /// Bytes that each child is behind.
     behind: Vec<f64>,
-    sent: f64,
+    /// The number of children, from the first on, that are in another site.
+    far: u8,
+    room: Room,
+    prior: Prior,
 }
 
 impl Star {
     fn new(children: usize) -> Self {
-        let now = Instant::now();
-        Self { uplink: Uplink::new(now), now, first: 0, behind: vec![0.0; children], sent: 0.0 }
+        let (now, prior) = (Instant::now(), Prior::default());
+        Self { gauge: Gauge::new(now), now, behind: vec![0.0; children], far: 0, room: Room::Unknown, prior }
     }
 
-    /// Lets a live track flow for a while. Returns the first slow child, and when the uplink was measured.
-    fn run(&mut self, time: Duration, need: u64, carries: u64, links: &[u64]) -> (Option<u8>, Option<Duration>) {
-        let (begun, step) = (self.now, SAMPLE_EVERY);
-        while self.now < begun + time {
-            self.now += step;
-            let each = carries as f64 / self.behind.len() as f64 * step.as_secs_f64();
+    /// Lets a live track of `need` Mbit/s flow over an uplink and `paths` of these rates. Returns the first verdict that names
+    /// a cause within `seconds`, with its time.
+    fn run(&mut self, seconds: u64, need: u64, uplink: u64, paths: &[u64]) -> Option<(Verdict, Duration)> {
+        let per_step = |mbit: u64| (mbit * MBIT) as f64 * SAMPLE_EVERY.as_secs_f64();
+        let begun = self.now;
+        while self.now < begun + Duration::from_secs(seconds) {
+            self.now += SAMPLE_EVERY;
+            // The bandwidth that one child does not need goes to the next.
+            let (each, mut spare) = (per_step(uplink) / self.behind.len() as f64, 0.0);
             let mut flows = Vec::new();
-            // What one child does not need the others get.
-            let mut spare = 0.0;
             for (child, behind) in self.behind.iter_mut().enumerate() {
-                *behind += need as f64 * step.as_secs_f64();
-                let link = links.get(child).map_or(f64::MAX, |link| *link as f64 * step.as_secs_f64());
-                let bytes = behind.min(each + spare).min(link);
-                spare = each + spare - bytes;
+                *behind += per_step(need);
+                let bytes = behind.min(each + spare).min(paths.get(child).map_or(f64::MAX, |path| per_step(*path)));
+                spare += each - bytes;
                 *behind -= bytes;
-                self.sent += bytes;
-                let behind = Duration::from_secs_f64(*behind / need as f64);
-                flows.push(Flow { child: peer(self.first + child as u8), bytes: bytes as u64, behind, reach: None });
+                let behind = Duration::from_secs_f64(*behind / (need * MBIT) as f64);
+                flows.push(Flow { child: peer(child as u8), bytes: bytes as u64, behind, reach: None });
             }
-            let arrived = (need as f64 * step.as_secs_f64()) as u64;
-            let carried = Carried { track: track("cam"), arrived, held: Duration::ZERO, flows, lent: 0 };
-            let (slow, measured) = self.uplink.note(
-                self.now,
-                &Traffic { tracks: vec![carried], packages: 0 },
-                |_| Some(need),
-                Expected::default(),
-            );
-            if measured || !slow.is_empty() {
-                let slow = slow.first().map(|(_, peer)| peer.key_bytes()[0]);
-                return (slow, measured.then(|| self.now - begun));
+            let carried =
+                Carried { track: track("cam"), arrived: per_step(need) as u64, held: Duration::ZERO, flows, lent: 0 };
+            let traffic = Traffic { tracks: vec![carried], packages: 0 };
+            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), |child| *child < peer(self.far));
+            match self.gauge.judge(self.now, &self.prior, self.room) {
+                Verdict::Clear => {}
+                verdict => return Some((verdict, self.now - begun)),
             }
         }
-        (None, None)
+        None
+    }
+
+    /// The children that are found slow, each with whether it is far.
+    fn slow(&mut self, need: u64, uplink: u64, paths: &[u64]) -> Vec<(PeerId, bool)> {
+        match self.run(5, need, uplink, paths) {
+            Some((Verdict::SlowPaths(paths), _)) => paths.iter().map(|path| (path.child, path.is_far)).collect(),
+            None => Vec::new(),
+            other => panic!("{other:?}"),
+        }
     }
 }
 
-fn uses(rate: u64, staying: u16) -> Use {
-    Use { rate, staying, least: 0, reliable: false, believed: None, wanted: false }
+const fn uses(mbit: u64, staying: u16) -> Use {
+    Use { rate: mbit * MBIT, staying, least: 0, reliable: false, inherited: None, wanted: false }
 }
 
+fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
+    Shares::new(Instant::now()).fitting(uses, estimate.map(|mbit| mbit * MBIT), is_cut)
+}
+
+// --- Verdicts --------------------------------------------------------------------------------
+
 #[test]
-fn an_uplink_that_is_full_is_measured_soon_and_as_many_stay_as_fit() {
-    // What is little too much shows late, and does little harm until then.
+fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
+    // A small excess shows late, and does little harm until then.
     for (need, fit, millis) in [(10, 6, 3_000), (20, 3, 1_600), (42, 1, 1_600), (90, 1, 1_600), (120, 0, 1_600)] {
-        let mut star = Star::new(11);
-        let (slow, measured) = star.run(Duration::from_secs(5), need * MBIT, 100 * MBIT, &[]);
-        assert!(measured.is_some_and(|after| after <= Duration::from_millis(millis)), "{need}: {measured:?}");
-        assert_eq!(slow, None);
-        let carries = star.uplink.carries().expect("measured");
-        assert!(carries.abs_diff(100 * MBIT) < 5 * MBIT, "{carries}");
-        assert_eq!(star.uplink.share(&[uses(need * MBIT, 11)], true), [fit], "{need}");
+        let found = Star::new(11).run(5, need, 100, &[]);
+        let Some((Verdict::Full(rate), after)) = found else { panic!("{need}: {found:?}") };
+        assert!(after <= Duration::from_millis(millis) && rate.abs_diff(100 * MBIT) < 5 * MBIT, "{need}: {found:?}");
+        assert_eq!(Shares::new(Instant::now()).fitting(&[uses(need, 11)], Some(rate), true), [fit], "{need}");
     }
 }
 
 #[test]
-fn an_uplink_with_room_is_never_full_and_nobody_is_sent_away() {
-    let mut star = Star::new(11);
-    assert_eq!(star.run(Duration::from_secs(60), 8 * MBIT, 100 * MBIT, &[]), (None, None));
-    assert_eq!(star.uplink.share(&[uses(8 * MBIT, 11)], false), [u16::MAX]);
+fn an_uplink_with_room_has_no_verdict_and_no_limit() {
+    assert_eq!(Star::new(11).run(60, 8, 100, &[]), None);
+    assert_eq!(fitting(&[uses(8, 11)], None, false), [u16::MAX]);
 }
 
 #[test]
-fn a_child_with_a_slow_link_is_found_and_the_others_stay() {
-    let mut star = Star::new(4);
-    let links = [100, 100, 5, 100].map(|mbit| mbit * MBIT);
-    assert_eq!(star.run(Duration::from_secs(5), 20 * MBIT, 100 * MBIT, &links), (Some(2), None));
-}
-
-#[test]
-fn before_one_of_many_children_is_blamed_the_uplink_is_doubted() {
-    let mut star = Star::new(24);
-    assert_eq!(star.run(Duration::from_secs(2), 4 * MBIT, 200 * MBIT, &[]), (None, None));
-    assert!(star.uplink.doubt(star.now, false).is_none());
-    assert_eq!(star.run(Duration::from_secs(1), 4 * MBIT, 200 * MBIT, &[MBIT]), (None, None));
-    let doubt = star.uplink.doubt(star.now, false).expect("one lags");
-    assert_eq!((doubt.out / MBIT, doubt.keeping_up), (93, (1..24).map(peer).collect()));
-    star.run(Duration::from_millis(600), 4 * MBIT, 200 * MBIT, &[5 * MBIT]);
-    let doubts = [false, true].map(|is_checked| star.uplink.doubt(star.now, is_checked).is_some());
-    assert_eq!(doubts, [false, true], "it catches up, and is still late");
-}
-
-#[test]
-fn room_that_is_wanted_for_a_long_time_does_not_overflow() {
-    let Star { mut uplink, now, .. } = Star::new(0);
-    (1..100).for_each(|step| uplink.grow(now + CALM * step, true));
-    assert_eq!(uplink.bonus, u16::MAX);
-}
-
-#[test]
-fn an_only_child_is_blamed_if_the_uplink_has_carried_as_much_before_and_only_then() {
-    let mut star = Star::new(1);
-    assert_eq!(star.run(Duration::from_secs(10), 20 * MBIT, 100 * MBIT, &[]), (None, None));
-    assert_eq!(star.run(Duration::from_secs(10), 20 * MBIT, 100 * MBIT, &[5 * MBIT]), (Some(0), None));
-}
-
-#[test]
-fn where_one_only_child_after_the_other_seems_slow_the_uplink_is() {
-    let (mut star, need) = (Star::new(1), 20 * MBIT);
-    assert_eq!(star.run(Duration::from_secs(10), need, 100 * MBIT, &[]), (None, None));
-    assert_eq!(star.run(Duration::from_secs(10), need, 5 * MBIT, &[]), (Some(0), None));
-    // Another one in its place.
-    (star.first, star.behind) = (1, vec![0.0]);
-    let (slow, measured) = star.run(Duration::from_secs(10), need, 5 * MBIT, &[]);
-    assert_eq!((slow, measured.is_some()), (None, true));
-    assert!(star.uplink.carries() < Some(7 * MBIT), "{:?}", star.uplink.carries());
-}
-
-#[test]
-fn an_only_child_that_lags_is_sent_elsewhere_less_often_each_time() {
-    // A little less than it needs, and much less: nobody can tell whose link that is.
-    for carries in [19, 5] {
-        let mut star = Star::new(1);
-        let mut waits = [(); 3].map(|()| {
-            let (slow, measured) = star.run(Duration::from_secs(30), 20 * MBIT, carries * MBIT, &[]);
-            assert_eq!((slow, star.uplink.share(&[uses(20 * MBIT, 1)], true)), (None, vec![0]), "{carries}");
-            measured.expect("it lags")
-        });
-        // At first it has yet to fall behind.
-        waits[0] = Duration::ZERO;
-        assert!(waits.is_sorted() && waits[2] > waits[1], "{waits:?}");
+fn a_child_is_called_slow_only_after_a_probe_has_had_its_turn() {
+    for children in [1, 4, 24] {
+        let mut star = Star::new(children);
+        let found = star.run(3, 4, 200, &[1]);
+        let Some((Verdict::Ambiguous(laggards), _)) = found else { panic!("{children}: {found:?}") };
+        assert_eq!((laggards.late, laggards.in_time.len()), ([peer(0)].into(), children - 1));
+        star.room = Room::Found(true);
+        assert_eq!(star.slow(4, 200, &[1]), [(peer(0), false)]);
     }
 }
 
 #[test]
-fn what_goes_out_while_nobody_lags_the_uplink_carries() {
-    let mut star = Star::new(1);
-    star.uplink.carries = Some(5 * MBIT);
-    assert_eq!(star.run(Duration::from_secs(3), 20 * MBIT, 100 * MBIT, &[]), (None, None));
-    assert!(star.uplink.carries() >= Some(15 * MBIT), "within a quarter");
+fn an_only_child_is_not_blamed_for_an_uplink_without_room() {
+    let mut star = Star { room: Room::Found(false), ..Star::new(1) };
+    assert_eq!(star.slow(20, 5, &[]), []);
 }
 
 #[test]
-fn who_has_not_measured_believes_its_parent_and_sends_nobody_away() {
-    let uplink = Uplink::new(Instant::now());
-    let believes = |staying| Use { believed: Some(100 * MBIT), ..uses(20 * MBIT, staying) };
-    assert_eq!(uplink.share(&[believes(0)], false), [3]);
-    assert_eq!(uplink.share(&[believes(6)], false), [6]);
+fn far_children_that_lag_together_show_a_narrow_link_and_no_full_uplink() {
+    let trunk = [8; 6];
+    assert!(matches!(Star::new(11).run(5, 15, 1_000, &trunk), Some((Verdict::Full(_), _))), "without sites");
+    let mut star = Star { far: 6, room: Room::Found(true), ..Star::new(11) };
+    assert_eq!(star.slow(15, 1_000, &trunk), (0..6).map(|child| (peer(child), true)).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_low_measurement_waits_while_gossip_may_fill_the_uplink() {
+    let after = |nodes| {
+        let prior = Prior { inherited: Some(50 * MBIT), needs: 30 * MBIT, nodes, ..Prior::default() };
+        Star { prior, ..Star::new(3) }.run(9, 10, 22, &[]).expect("it is full").1
+    };
+    assert!(after(200) > after(10) + Duration::from_secs(1));
+}
+
+#[test]
+fn an_uplink_that_has_carried_nothing_yet_is_not_measured() {
+    assert_eq!(Star::new(5).run(5, 10, 0, &[]), None);
+}
+
+// --- Estimates -------------------------------------------------------------------------------
+
+/// The seconds, of the `span` from `start`, at which probes are due that each find `mbit`.
+fn probes(capacity: &mut Capacity, start: Instant, span: u64, inherited: Option<u64>, mbit: u64) -> Vec<u64> {
+    let inherited = inherited.map(|mbit| mbit * MBIT);
+    let is_probed = |second: &u64| {
+        let now = start + Duration::from_secs(*second);
+        let is_due = capacity.is_due(now, inherited);
+        if is_due {
+            capacity.begin_probe(inherited);
+            capacity.update(now, mbit * MBIT, Source::Probed);
+        }
+        is_due
+    };
+    (0..span).filter(is_probed).collect()
+}
+
+fn saturated(now: Instant, carried: u64, mbit: u64) -> Capacity {
+    let mut capacity = Capacity::default();
+    assert!(!capacity.update(now, carried * MBIT, Source::Carried), "a lower bound is no estimate");
+    assert!(capacity.update(now, mbit * MBIT, Source::Saturated));
+    capacity
+}
+
+#[test]
+fn an_estimate_without_a_reason_for_doubt_is_never_probed() {
+    let now = Instant::now();
+    assert_eq!(probes(&mut saturated(now, 60, 95), now, 3_600, Some(100), 100), []);
+}
+
+#[test]
+fn a_fallen_estimate_is_probed_until_it_recovers_or_proves_right() {
+    let now = Instant::now();
+    let mut capacity = saturated(now, 18, 3);
+    assert_eq!(probes(&mut capacity, now, 60, None, 3), [4, 12, 28, 48]);
+    assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, None, 100), [8]);
+    assert_eq!(capacity.rate(), Some(100 * MBIT));
+    let mut capacity = saturated(now, 18, 3);
+    assert!(probes(&mut capacity, now, 3_600, None, 3).len() < 10 && capacity.is_confirmed());
+}
+
+#[test]
+fn a_slow_host_probes_once_for_each_rise_of_the_uplinks_above() {
+    let now = Instant::now();
+    let mut capacity = saturated(now, 0, 3);
+    assert_eq!(probes(&mut capacity, now, 60, Some(3), 3), []);
+    assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, Some(100), 3), [0]);
+}
+
+#[test]
+fn only_a_full_uplink_lowers_the_estimate() {
+    let now = Instant::now();
+    let mut capacity = saturated(now, 0, 100);
+    for (mbit, source, estimate) in [
+        (50, Source::Probed, 100),
+        (140, Source::Probed, 100),
+        (130, Source::Carried, 130),
+        (200, Source::Probed, 200),
+        (90, Source::Saturated, 90),
+    ] {
+        capacity.update(now, mbit * MBIT, source);
+        assert_eq!(capacity.rate(), Some(estimate * MBIT), "{mbit} {source:?}");
+    }
+}
+
+// --- Shares ----------------------------------------------------------------------------------
+
+#[test]
+fn an_inherited_estimate_limits_admission_and_sheds_nobody() {
+    let inherits = |staying| Use { inherited: Some(100 * MBIT), ..uses(20, staying) };
+    assert_eq!([0, 6].map(|staying| fitting(&[inherits(staying)], None, false)), [[3], [6]]);
+    assert_eq!(fitting(&[inherits(0), Use { least: 1, ..uses(20, 23) }], None, true)[1], 3, "also for own tracks");
 }
 
 #[test]
 fn tracks_share_an_uplink_and_reliable_ones_give_way_first() {
-    let mut uplink = Uplink::new(Instant::now());
-    uplink.carries = Some(100 * MBIT);
-    let reliable = Use { reliable: true, ..uses(10 * MBIT, 6) };
-    assert_eq!(uplink.share(&[uses(20 * MBIT, 3), reliable], true), [3, 1]);
-    // The track that takes all there is has no rate to fit.
-    assert_eq!(uplink.share(&[uses(20 * MBIT, 2), uses(0, 1)], true), [3, u16::MAX]);
+    assert_eq!(fitting(&[uses(20, 3), Use { reliable: true, ..uses(10, 6) }], Some(100), true), [3, 1]);
+    // An unpaced track has no rate to fit.
+    assert_eq!(fitting(&[uses(20, 2), uses(0, 1)], Some(100), true), [3, u16::MAX]);
 }
 
 #[test]
 fn a_track_that_comes_second_gets_its_part() {
-    let mut uplink = Uplink::new(Instant::now());
-    uplink.carries = Some(100 * MBIT);
-    let share = |first: Use, second: Use| uplink.share(&[first, second], false);
-    let (live, reliable) = (uses(9 * MBIT, 7), Use { reliable: true, ..uses(9 * MBIT, 7) });
-    assert_eq!(share(live, uses(11 * MBIT, 0)), [7, 3]);
-    assert_eq!(share(live, uses(11 * MBIT, 3)), [4, 3], "together they took too much");
-    assert_eq!(share(reliable, uses(11 * MBIT, 0)), [7, 6], "what is live comes first");
-    assert_eq!(share(reliable, uses(11 * MBIT, 6)), [1, 6]);
-    assert_eq!(share(uses(90 * MBIT, 1), uses(MBIT / 10, 0)), [1, 20], "a light track passes beside a heavy one");
+    let share = |first: Use, second: Use| fitting(&[first, second], Some(100), false);
+    let (live, reliable) = (uses(9, 7), Use { reliable: true, ..uses(9, 7) });
+    assert_eq!(share(live, uses(11, 0)), [7, 3]);
+    assert_eq!(share(live, uses(11, 3)), [4, 3], "together they took too much");
+    assert_eq!(share(reliable, uses(11, 0)), [7, 6], "a live track comes first");
+    assert_eq!(share(reliable, uses(11, 6)), [1, 6]);
+    assert_eq!(
+        share(uses(90, 1), Use { rate: MBIT / 10, ..uses(0, 0) }),
+        [1, 20],
+        "a light track passes beside a heavy one"
+    );
 }
 
 #[test]
-fn what_is_believed_of_an_uplink_holds_for_the_tracks_that_are_published_here() {
-    let (followed, own) =
-        (Use { believed: Some(100 * MBIT), ..uses(20 * MBIT, 0) }, Use { least: 1, ..uses(20 * MBIT, 23) });
-    assert_eq!(Uplink::new(Instant::now()).share(&[followed, own], true)[1], 3);
+fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failures() {
+    let start = Instant::now();
+    let mut shares = Shares::new(start);
+    let fit = |shares: &mut Shares, second, wanted| {
+        let now = start + Duration::from_secs(second);
+        shares.divide(now, &[Use { wanted, ..uses(20, 3) }], Some(100 * MBIT), start).0[0]
+    };
+    assert_eq!([fit(&mut shares, 100, false), fit(&mut shares, 100, true)], [3, 4]);
+    shares.on_full();
+    assert_eq!([115, 125].map(|second| fit(&mut shares, second, true)), [3, 4]);
+    // A bonus that has held ends the backoff.
+    assert_eq!([145, 155].map(|second| fit(&mut shares, second, true)), [5, 6]);
 }
+
+#[test]
+fn the_bonus_of_a_node_without_an_estimate_does_not_overflow() {
+    let (start, wanted) = (Instant::now(), Use { wanted: true, inherited: Some(100 * MBIT), ..uses(20, 0) });
+    let mut shares = Shares::new(start);
+    let fits = (1..100).map(|second| shares.divide(start + Duration::from_secs(second), &[wanted], None, start).0);
+    assert_eq!(fits.last(), Some(vec![u16::MAX]));
+}
+
+// --- Paces -----------------------------------------------------------------------------------
 
 #[test]
 fn a_chain_stays_while_the_star_would_not_carry_the_rate() {
     let (mut now, mut pace) = (Instant::now(), Pace::default());
-    let mut is_flat_out = |arrived: u64, children: usize, held: Duration| {
+    let mut is_unpaced = |arrived: u64, children: usize, held: Duration| {
         let flows = vec![Flow { child: peer(1), bytes: arrived, behind: Duration::ZERO, reach: None }; children];
         let carried = Carried { track: track("feed"), arrived, held, flows, lent: 0 };
         for _ in 0..300 {
             now += SAMPLE_EVERY;
             pace.note(now, now - SAMPLE_EVERY, &carried);
         }
-        pace.flat_out.is_some()
+        pace.is_unpaced
     };
-    assert!(is_flat_out(100, 10, SAMPLE_EVERY));
-    assert!(is_flat_out(200, 1, Duration::ZERO));
-    assert!(!is_flat_out(90, 1, Duration::ZERO));
+    assert!(is_unpaced(100, 10, SAMPLE_EVERY));
+    assert!(is_unpaced(200, 1, Duration::ZERO));
+    assert!(!is_unpaced(90, 1, Duration::ZERO));
 }
 
 #[test]
-fn room_is_tried_only_when_somebody_needs_it_and_less_often_each_time() {
-    let start = Instant::now();
-    let mut uplink = Uplink::new(start);
-    uplink.carries = Some(100 * MBIT);
-    uplink.grow(start + Duration::from_secs(100), false);
-    assert_eq!(uplink.bonus, 0);
-    uplink.grow(start + Duration::from_secs(100), true);
-    assert_eq!((uplink.bonus, uplink.share(&[uses(20 * MBIT, 3)], false)), (1, vec![4]));
-    // It did not fit.
-    uplink.out.push_back((start + Duration::from_secs(100), 100 * MBIT));
-    assert!(uplink.measure(start + Duration::from_secs(101), Expected::default()));
-    uplink.grow(start + Duration::from_secs(115), true);
-    assert_eq!((uplink.bonus, uplink.vain), (0, 1));
-    uplink.grow(start + Duration::from_secs(125), true);
-    assert_eq!(uplink.bonus, 1);
-}
-
-#[test]
-fn a_publisher_that_waits_most_of_the_time_publishes_as_fast_as_it_goes() {
+fn a_track_whose_publisher_waits_most_of_the_time_is_unpaced() {
     let (start, mut pace) = (Instant::now(), Pace::default());
     let flow = Flow { child: peer(1), bytes: 10, behind: Duration::ZERO, reach: None };
     let mut note = |at: u64, held: u64, flows: &[Flow]| {
-        let (now, step) = (start + Duration::from_millis(at), SAMPLE_EVERY);
-        let carried = Carried {
-            track: track("file"),
-            arrived: 1,
-            held: Duration::from_millis(held),
-            flows: flows.to_vec(),
-            lent: 0,
-        };
-        pace.note(now, now - step, &carried);
-        pace.flat_out.is_some()
+        let (now, held) = (start + Duration::from_millis(at), Duration::from_millis(held));
+        pace.note(
+            now,
+            now - SAMPLE_EVERY,
+            &Carried { track: track("file"), arrived: 1, held, flows: flows.to_vec(), lent: 0 },
+        );
+        pace.is_unpaced
     };
     assert!(!(1..20).any(|step| note(step * 100, 100, &[])), "all children are on this machine");
     assert!((20..30).any(|step| note(step * 100, 60, &[flow])));
     assert!(note(4_000, 0, &[flow]), "a pause ends nothing");
     assert!(!note(20_000, 0, &[flow]));
-}
-
-#[test]
-fn a_measure_is_doubted_only_while_news_of_moves_may_fill_the_uplink() {
-    // Children that should fit, and a measure of just under half of what is expected.
-    let full = |news: u64| {
-        let start = Instant::now();
-        let now = start + Duration::from_secs(1);
-        let mut uplink = Uplink::new(start);
-        uplink.full_since = Some(start);
-        uplink.out.push_back((start, 20 * MBIT));
-        let expected =
-            Expected { believed: Some(50 * MBIT), needs: 30 * MBIT, known: None, news: Duration::from_millis(news) };
-        uplink.measure(now, expected)
-    };
-    assert!(full(200), "a few nodes tell little");
-    assert!(!full(3_000));
-}
-
-#[test]
-fn an_uplink_over_which_nothing_went_yet_is_not_measured() {
-    let start = Instant::now();
-    let mut uplink = Uplink::new(start);
-    uplink.full_since = Some(start);
-    uplink.out.push_back((start, 0));
-    assert!(!uplink.measure(start + Duration::from_secs(1), Expected::default()));
-    assert_eq!(uplink.carries(), None);
 }

@@ -11,18 +11,18 @@ use crate::mesh::{
 
 /// Bytes of one probe.
 const PIECE: usize = 32 * 1024;
-/// The first of them fill buffers.
+/// Probes at the start of a train that are not timed, because they fill buffers.
 const UNTIMED: u32 = 2;
-/// What is timed would take an uplink that carries what is expected so long.
+/// The duration of the timed probes at the expected rate.
 const TIMED: Duration = Duration::from_millis(30);
-/// At least and at most so many are timed.
+/// Least and most timed probes.
 const TIMED_MIN: u32 = 6;
 const TIMED_MAX: u32 = 24;
-/// By then what was answered has to do, if it was anything.
+/// Timeout for a train of which a timed probe was answered.
 const ENOUGH_TIME: Duration = Duration::from_millis(250);
-/// What is not answered by then counts as not sent.
+/// Timeout for any other train.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Numbers of these probes have this bit; those that people send do not.
+/// The bit that tells the nonces of trains from those of a user's pings.
 const MARK: u64 = 1 << 63;
 
 /// Probes that are on their way to one peer.
@@ -33,12 +33,12 @@ pub(super) struct Train {
     sent: Instant,
     pieces: u32,
     answered: u32,
-    /// When the last of those that are not timed was answered, and the last of all so far.
+    /// The answer to the last untimed probe, and the last answer so far.
     begun: Option<Heard>,
     last: Heard,
 }
 
-/// When a probe was answered, by this node's clock and, in milliseconds, by that of the peer.
+/// The time of an answer, by this node's clock and, in milliseconds, by that of the peer.
 #[derive(Debug, Clone, Copy)]
 struct Heard {
     here: Instant,
@@ -46,7 +46,7 @@ struct Heard {
 }
 
 impl Heard {
-    /// The time from then to this. Answers that had to wait come together; so did probes that had to wait for the peer.
+    /// The time from `then` to this answer, by the clock that shows more: queues bunch answers on one way, and probes on the other.
     fn since(&self, then: &Self) -> Duration {
         let there = Duration::from_millis(self.there.saturating_sub(then.there));
         self.here.saturating_duration_since(then.here).max(there.min(PATIENCE))
@@ -54,7 +54,7 @@ impl Heard {
 }
 
 impl Train {
-    /// A train long enough to time a way that carries `expected` bytes a second.
+    /// A train long enough to time a path that carries `expected` bytes a second.
     pub(super) fn new(now: Instant, to: PeerId, expected: u64, rng: &mut fastrand::Rng) -> Self {
         let timed = (expected as f64 * TIMED.as_secs_f64() / PIECE as f64) as u32;
         let pieces = UNTIMED + timed.clamp(TIMED_MIN, TIMED_MAX);
@@ -79,18 +79,22 @@ impl Train {
         }
     }
 
-    pub(super) fn is_over(&self, now: Instant) -> bool {
-        let patience = if self.answered > UNTIMED { ENOUGH_TIME } else { PATIENCE };
-        self.answered == self.pieces || now.saturating_duration_since(self.sent) >= patience
+    /// The time at which the train is over although answers are missing.
+    pub(super) fn deadline(&self) -> Instant {
+        self.sent + if self.answered > UNTIMED { ENOUGH_TIME } else { PATIENCE }
     }
 
-    /// How much longer the first probes took than their bytes explain: the time in queues on the way.
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        self.answered == self.pieces || now >= self.deadline()
+    }
+
+    /// The time that the first probes spent in queues: their delay beyond what their bytes explain.
     pub(super) fn queued(&self) -> Duration {
         let sending = Duration::from_secs_f64(f64::from(UNTIMED) * PIECE as f64 / self.rate().max(1) as f64);
         self.begun.map_or(PATIENCE, |begun| begun.here.saturating_duration_since(self.sent).saturating_sub(sending))
     }
 
-    /// Bytes a second that got there. However the answers came together, all of it took so long.
+    /// Bytes a second that reached the peer. The duration of the whole train bounds the rate if the answers were bunched.
     pub(super) fn rate(&self) -> u64 {
         let per_second = |pieces: u32, took: Duration| {
             f64::from(pieces) * PIECE as f64 / took.max(Duration::from_millis(1)).as_secs_f64()
@@ -104,8 +108,7 @@ impl Train {
 mod tests {
     use super::{super::tests::peer, *};
 
-    /// What comes of probes over an uplink that carries so many bytes a second, if the answers come at times that `heard` makes of
-    /// when the probes arrive.
+    /// A train over an uplink of `carries` bytes a second. `heard` maps the arrival of a probe to that of its answer.
     fn train(carries: f64, heard: impl Fn(Duration) -> Duration) -> Train {
         let (sent, to) = (Instant::now(), peer(1));
         let last = Heard { here: sent, there: 0 };
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_uplink_carries_is_found_out_also_if_the_answers_come_together() {
+    fn the_rate_of_an_uplink_is_found_even_if_the_answers_are_bunched() {
         for mbit in [5.0, 20.0, 100.0] {
             let carries = mbit * 125_000.0;
             let together = |came: Duration| came.max(Duration::from_secs_f64(12.0 * PIECE as f64 / carries));

@@ -1,0 +1,134 @@
+//! The estimate of the uplink: a rate with its source and its age, and the time at which it is probed again.
+//!
+//! A bad moment makes an uplink look narrower than it is, never wider. So only a full uplink lowers the estimate, and a
+//! doubtful estimate is probed again: while a track needs it, and once when the last such track has ended.
+
+use std::time::{Duration, Instant};
+
+use crate::mesh::backoff::Backoff;
+
+/// Traffic raises the estimate if it exceeds the estimate by this factor, and a probe if by that. Probes are rougher.
+const CARRIED_MORE: f64 = 1.25;
+const PROBED_MORE: f64 = 1.5;
+/// An estimate is doubtful if this uplink has carried this many times as much before, or the uplinks above carry that many
+/// times as much. Hosts of one network differ more than one host does from itself.
+const BELOW_PEAK: f64 = 1.5;
+const BELOW_INHERITED: u64 = 3;
+/// First and longest age at which a doubtful estimate is probed again.
+const RETRY: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
+/// After this many probes that agree with a fallen estimate, the uplink counts as narrower for good.
+const AGREEING_MAX: u32 = 8;
+
+/// The evidence for an estimate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The rate of a probe, plus the traffic beside it.
+    Probed,
+    /// The traffic of a full uplink.
+    Saturated,
+    /// Traffic that has exceeded the former estimate: a lower bound.
+    Carried,
+}
+
+/// Bytes a second that the uplink carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Estimate {
+    pub(super) rate: u64,
+    pub(super) source: Source,
+    /// The time of the last measurement that made or confirmed the estimate.
+    pub(super) at: Instant,
+}
+
+/// The estimate, and the reasons to doubt it.
+#[derive(Debug)]
+pub(super) struct Capacity {
+    estimate: Option<Estimate>,
+    /// The greatest rate that the uplink has carried.
+    peak: u64,
+    /// Probes in a row that have agreed with the estimate.
+    agreeing: u32,
+    retry: Backoff,
+    /// The inherited estimate at the last probe. Only a much greater one is a new reason for doubt.
+    inherited: u64,
+    /// Whether the estimate may be that of a link between sites, which were not known when it was made.
+    is_outdated: bool,
+}
+
+impl Default for Capacity {
+    fn default() -> Self {
+        Self { estimate: None, peak: 0, agreeing: 0, retry: Backoff::new(RETRY), inherited: 0, is_outdated: false }
+    }
+}
+
+impl Capacity {
+    pub(super) const fn estimate(&self) -> Option<Estimate> {
+        self.estimate
+    }
+
+    pub(super) fn rate(&self) -> Option<u64> {
+        self.estimate.map(|estimate| estimate.rate)
+    }
+
+    /// Takes a measurement. Returns whether it has become the estimate.
+    pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
+        let exceeds = |factor: f64| self.estimate.map(|known| rate as f64 > factor * known.rate as f64);
+        let is_taken = match source {
+            Source::Saturated => true,
+            Source::Carried => exceeds(CARRIED_MORE) == Some(true),
+            Source::Probed => rate > 0 && exceeds(PROBED_MORE) != Some(false),
+        };
+        if source == Source::Probed {
+            self.is_outdated = false;
+        } else {
+            self.peak = self.peak.max(rate);
+        }
+        if is_taken {
+            (self.estimate, self.agreeing) = (Some(Estimate { rate, source, at: now }), 0);
+            if !self.has_fallen() {
+                self.retry.reset();
+            }
+        } else if let Some(estimate) = self.estimate.as_mut().filter(|_| source == Source::Probed) {
+            estimate.at = now;
+            self.agreeing += 1;
+            self.retry.fail();
+            if self.agreeing >= AGREEING_MAX {
+                self.peak = estimate.rate;
+            }
+        }
+        is_taken
+    }
+
+    /// Replaces the rate of a rough estimate, without new evidence about this uplink.
+    pub(super) fn adjust(&mut self, rate: u64) {
+        self.estimate = self.estimate.map(|estimate| Estimate { rate, ..estimate });
+    }
+
+    /// Makes the estimate due for a probe: this node has learned of a narrow link beyond its own.
+    pub(super) const fn outdate(&mut self) {
+        self.is_outdated = self.estimate.is_some();
+    }
+
+    fn has_fallen(&self) -> bool {
+        self.rate().is_some_and(|rate| self.peak as f64 > BELOW_PEAK * rate as f64)
+    }
+
+    /// Whether a probe has agreed with the estimate, and the uplink has never carried much more.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.agreeing > 0 && !self.has_fallen()
+    }
+
+    /// Whether a probe is due while a track needs the estimate. `inherited` is the estimate of the uplinks above.
+    pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
+        let Some(estimate) = self.estimate else { return true };
+        let is_below =
+            inherited.is_some_and(|above| above / BELOW_INHERITED > estimate.rate && above / 2 > self.inherited);
+        let age = now.saturating_duration_since(estimate.at);
+        self.is_outdated || is_below && age >= RETRY.0 || self.has_fallen() && age >= self.retry.wait()
+    }
+
+    /// Notes that a probe begins. Returns the rate that would end the doubt, if there is an estimate.
+    pub(super) fn begin_probe(&mut self, inherited: Option<u64>) -> Option<u64> {
+        self.inherited = inherited.unwrap_or(self.inherited);
+        Some(self.rate()?.saturating_mul(2).max(self.peak).max(self.inherited))
+    }
+}

@@ -1,0 +1,64 @@
+//! The lag of one child: whether it is behind, and does not catch up.
+
+use std::time::{Duration, Instant};
+
+use super::{Flow, recent::Recent};
+
+/// A child that is this far behind is late: more than a key frame or a retransmission causes.
+pub(super) const LATE: Duration = Duration::from_millis(200);
+/// A late child catches up if it has gained this much within its history: 3 % of the time.
+const GAIN: Duration = Duration::from_millis(15);
+/// A child that is behind by this share of what the ring holds is at the ring's end.
+const RING_END: f64 = 0.9;
+/// Bytes that a new connection takes into its buffers. They say nothing about the uplink.
+const BUFFER_BYTES: u64 = 128 * 1024;
+
+/// The recent history of one child on one track.
+#[derive(Debug, Default)]
+pub(super) struct Lag {
+    behind: Recent<Duration, 500>,
+    sent: Recent<u64, 1_000>,
+    /// Time since which the child lags.
+    pub(super) since: Option<Instant>,
+    /// Whether the child is in another site, so that its lag may be that of a link in between.
+    pub(super) is_far: bool,
+    buffered: u64,
+}
+
+impl Lag {
+    /// Takes a sample of a track of `need` bytes a second, 0 if unknown. Returns the bytes that have left the machine.
+    pub(super) fn note(&mut self, now: Instant, flow: &Flow, need: u64) -> u64 {
+        let buffered = flow.bytes.min(BUFFER_BYTES - self.buffered);
+        self.buffered += buffered;
+        let bytes = flow.bytes - buffered;
+        self.sent.push(now, now, bytes);
+        self.behind.push(now, now, flow.behind);
+        let before = self.behind.iter().next().map_or(Duration::ZERO, |(_, behind)| behind);
+        // At the end of a live ring a child seems to keep its distance, while it loses objects.
+        let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
+        let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
+        let lags = flow.behind >= LATE && (is_stuck || flow.behind + GAIN > before);
+        self.since = lags.then(|| self.since.unwrap_or(now));
+        bytes
+    }
+
+    /// The child's distance at the last sample.
+    pub(super) fn behind(&self) -> Duration {
+        self.behind.iter().next_back().map_or(Duration::ZERO, |(_, behind)| behind)
+    }
+
+    /// Whether the child is late, even if it catches up.
+    pub(super) fn is_late(&self) -> bool {
+        self.behind() >= LATE
+    }
+
+    /// Whether the child has lagged for `time`.
+    pub(super) fn has_lasted(&self, now: Instant, time: Duration) -> bool {
+        self.since.is_some_and(|since| now >= since + time)
+    }
+
+    /// Bytes that the child was sent in the last second.
+    pub(super) fn rate(&self) -> u64 {
+        self.sent.sum()
+    }
+}

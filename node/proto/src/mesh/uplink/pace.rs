@@ -1,0 +1,89 @@
+//! The rate of a track, and whether its publisher has a pace of its own.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use super::{Carried, recent::Recent};
+
+/// A track is unpaced if its publisher waits for this long in half a second.
+const HELD: Duration = Duration::from_millis(250);
+/// An unpaced track is paced again once its publisher has waited less than this in each half second for [`UNHELD_FOR`].
+const HELD_LITTLE: Duration = Duration::from_millis(50);
+const UNHELD_FOR: Duration = Duration::from_secs(10);
+/// A track's rate is that of the busiest of this many seconds: most encoders send a key frame within them.
+const SECONDS: usize = 10;
+/// The current second counts once it has lasted this long.
+const SECOND_BEGUN: Duration = Duration::from_millis(500);
+
+/// The bytes of the last moments. They count during a track's first second, since a source may start slowly.
+type Newest = Recent<u64, 300>;
+
+/// The recent history of one track at this node.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// The start and the bytes of each of the last seconds.
+    seconds: VecDeque<(Instant, u64)>,
+    newest: Newest,
+    /// The publisher's waits of the last half second.
+    held: Recent<Duration, 499>,
+    /// Whether the track is published as fast as it goes, and when the publisher last had to wait.
+    pub(super) is_unpaced: bool,
+    held_at: Option<Instant>,
+    /// Most children that the track had here.
+    children_max: u64,
+    /// Bytes sent to all children in the current second, and in the busiest one.
+    sent: u64,
+    sent_max: u64,
+}
+
+impl Pace {
+    /// Takes the sample of the time from `since` to `now`.
+    pub(super) fn note(&mut self, now: Instant, since: Instant, carried: &Carried) {
+        self.newest.push(now, since, carried.arrived);
+        match self.seconds.back_mut() {
+            Some((begun, bytes)) if now.saturating_duration_since(*begun) <= Duration::from_secs(1) => {
+                *bytes += carried.arrived;
+            }
+            // The first second begins with the first object.
+            None if carried.arrived == 0 => {}
+            _ => {
+                if self.seconds.len() == SECONDS {
+                    self.seconds.pop_front();
+                }
+                self.seconds.push_back((since, carried.arrived));
+                self.sent = 0;
+            }
+        }
+        self.sent += carried.flows.iter().map(|flow| flow.bytes).sum::<u64>();
+        self.sent_max = self.sent_max.max(self.sent);
+        self.children_max = self.children_max.max(carried.flows.len() as u64);
+        self.held.push(now, now, carried.held);
+        let held = self.held.sum();
+        self.is_unpaced |= held >= HELD && !carried.flows.is_empty();
+        if held >= HELD_LITTLE {
+            self.held_at = Some(now);
+        }
+        // A rate that only the chain carries must keep the chain: a flat tree would hold the publisher up again.
+        let is_unheld = self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= UNHELD_FOR);
+        if self.is_unpaced && is_unheld && self.rate(now) * self.children_max <= self.sent_max {
+            self.is_unpaced = false;
+        }
+    }
+
+    /// Bytes in the busiest second. The current second is extrapolated.
+    pub(super) fn rate(&self, now: Instant) -> u64 {
+        let rate = |(begun, bytes): &(Instant, u64)| {
+            let took = now.saturating_duration_since(*begun).min(Duration::from_secs(1));
+            if took < SECOND_BEGUN { 0 } else { (*bytes as f64 / took.as_secs_f64()) as u64 }
+        };
+        let known = self.seconds.iter().map(rate).max().unwrap_or(0);
+        if known == 0 || self.seconds.len() > 1 {
+            return known;
+        }
+        let since = self.newest.iter().next().map_or(now, |(since, _)| since);
+        let took = now.saturating_duration_since(since).max(Newest::SPAN);
+        known.max((self.newest.sum() as f64 / took.as_secs_f64()) as u64)
+    }
+}

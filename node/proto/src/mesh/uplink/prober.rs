@@ -1,0 +1,284 @@
+//! The prober: sends one [`Train`] at a time, for one of two purposes.
+//!
+//! *Capacity.* Before children are sent to a node, the node measures its uplink. Otherwise a node that can feed nobody would be
+//! found out only after it had children, which would fall behind meanwhile.
+//!
+//! *Headroom.* Some children lag. Their own links may be slow, or a link between sites; but TCP also lets a few connections
+//! starve on an uplink that is just full. A train to another peer tells these causes apart.
+//!
+//! The peer's own link may be slow too, so a poor result is tried again with a second peer.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::{
+    gauge::{Laggards, Room},
+    train::Train,
+};
+use crate::mesh::{Control, backoff::Backoff, message::Probed};
+
+/// Most peers of one probe.
+pub(super) const PEERS_MAX: usize = 2;
+/// A capacity probe ends at the first peer that gets this share of the expected rate.
+const GOOD: f64 = 0.8;
+/// An uplink has room if a train gets more than this share of its traffic, or than this many children get, whichever is less:
+/// a child's link may be far narrower than the uplink. Both are from the case `class` of `e2e links`.
+const ROOM: f64 = 0.2;
+const ROOM_CHILDREN: f64 = 3.0;
+/// If several children are late and the train meets a queue of this length, the train must get this many times as much. It can
+/// push other connections aside, and take a third of a full link.
+const QUEUE: Duration = Duration::from_millis(8);
+const CROWDED: u64 = 3;
+/// The train must also get this many times as much as a late child. On a full uplink it would get about the same.
+const BEYOND_LATE: f64 = 1.5;
+/// First and longest pause between probes while their reason lasts.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
+
+/// The question that a probe answers.
+#[derive(Debug, Clone)]
+pub(super) enum Purpose {
+    /// What does the uplink carry? The caller expects this many bytes a second.
+    Capacity(u64),
+    /// Has the uplink room beside these children?
+    Headroom(Laggards),
+}
+
+/// The answer of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The best peer got this many bytes a second.
+    Rate(u64),
+    /// The uplink has room.
+    Room,
+    /// The uplink is full with this many bytes a second.
+    Full(u64),
+}
+
+impl Purpose {
+    fn expected(&self) -> u64 {
+        match self {
+            Self::Capacity(expected) => *expected,
+            Self::Headroom(laggards) => laggards.out,
+        }
+    }
+
+    /// Whether a train was so fast that no other peer need be tried.
+    fn is_met_by(&self, train: &Train) -> bool {
+        let laggards = match self {
+            Self::Capacity(expected) => return train.rate() as f64 >= GOOD * *expected as f64,
+            Self::Headroom(laggards) => laggards,
+        };
+        let room = laggards.out as f64 * ROOM.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
+        let is_crowded = laggards.late.len() > 1 && train.queued() >= QUEUE;
+        let room = room as u64 * if is_crowded { CROWDED } else { 1 };
+        train.rate() > room.max((BEYOND_LATE * laggards.each as f64) as u64)
+    }
+}
+
+/// A probe in progress.
+#[derive(Debug)]
+struct Probe {
+    purpose: Purpose,
+    train: Train,
+    untried: Vec<PeerId>,
+    /// The best rate of the trains so far.
+    best: u64,
+}
+
+/// The probe in progress, and the pause before the next.
+#[derive(Debug)]
+pub(super) struct Prober {
+    probe: Option<Probe>,
+    /// The end of the pause after a headroom probe, and whether that probe found room.
+    room: Option<(Instant, bool)>,
+    pause: Backoff,
+    /// The end of the pause after a capacity probe.
+    measures_from: Option<Instant>,
+    messages: Vec<(PeerId, Control)>,
+}
+
+impl Default for Prober {
+    fn default() -> Self {
+        Self { probe: None, room: None, pause: Backoff::new(PAUSE), measures_from: None, messages: Vec::new() }
+    }
+}
+
+impl Prober {
+    pub(super) fn room(&self, now: Instant) -> Room {
+        match (&self.probe, self.room) {
+            (Some(Probe { purpose: Purpose::Headroom(_), .. }), _) => Room::Probing,
+            (_, Some((until, has_room))) if now < until => Room::Found(has_room),
+            _ => Room::Unknown,
+        }
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.probe.is_none()
+    }
+
+    /// Whether a capacity probe may begin.
+    pub(super) fn may_measure(&self, now: Instant) -> bool {
+        self.is_idle() && self.measures_from.is_none_or(|at| now >= at)
+    }
+
+    /// The time at which the current train is over at the latest.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.probe.as_ref().map(|probe| probe.train.deadline())
+    }
+
+    /// Begins a probe that tries `peers` in their order. Without a peer, a lag cannot be blamed on the uplink.
+    pub(super) fn begin(&mut self, now: Instant, purpose: Purpose, mut peers: Vec<PeerId>, rng: &mut fastrand::Rng) {
+        peers.truncate(PEERS_MAX);
+        peers.reverse();
+        match peers.pop() {
+            Some(peer) => {
+                let train = self.send(now, peer, &purpose, rng);
+                self.probe = Some(Probe { purpose, train, untried: peers, best: 0 });
+            }
+            None if matches!(purpose, Purpose::Headroom(_)) => self.note(now, Outcome::Room),
+            None => self.note(now, Outcome::Rate(0)),
+        }
+    }
+
+    fn send(&mut self, now: Instant, peer: PeerId, purpose: &Purpose, rng: &mut fastrand::Rng) -> Train {
+        let train = Train::new(now, peer, purpose.expected(), rng);
+        self.messages.extend(train.probes());
+        train
+    }
+
+    /// The messages to send.
+    pub(super) fn take_messages(&mut self) -> Vec<(PeerId, Control)> {
+        std::mem::take(&mut self.messages)
+    }
+
+    /// Notes that no child is late: a headroom probe has lost its question.
+    pub(super) fn on_calm(&mut self, now: Instant) {
+        self.probe.take_if(|probe| matches!(probe.purpose, Purpose::Headroom(_)));
+        if self.room.take_if(|(until, _)| now >= *until + PAUSE.0).is_some() {
+            self.pause.reset();
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
+        if let Some(probe) = &mut self.probe {
+            probe.train.on_answer(now, from, answer);
+        }
+    }
+
+    /// Goes on with the probe if its train is over. Returns the outcome once there is one.
+    pub(super) fn step(&mut self, now: Instant, rng: &mut fastrand::Rng) -> Option<Outcome> {
+        let mut probe = self.probe.take_if(|probe| probe.train.is_over(now))?;
+        probe.best = probe.best.max(probe.train.rate());
+        let is_met = probe.purpose.is_met_by(&probe.train);
+        if let Some(peer) = probe.untried.pop().filter(|_| !is_met) {
+            probe.train = self.send(now, peer, &probe.purpose, rng);
+            self.probe = Some(probe);
+            return None;
+        }
+        let outcome = match probe.purpose {
+            Purpose::Capacity(_) => Outcome::Rate(probe.best),
+            Purpose::Headroom(_) if is_met => Outcome::Room,
+            Purpose::Headroom(laggards) => Outcome::Full(laggards.out),
+        };
+        self.note(now, outcome);
+        Some(outcome)
+    }
+
+    fn note(&mut self, now: Instant, outcome: Outcome) {
+        match outcome {
+            Outcome::Rate(0) => self.measures_from = Some(now + PAUSE.1),
+            Outcome::Rate(_) => {}
+            Outcome::Room | Outcome::Full(_) => {
+                self.room = Some((now + self.pause.wait(), outcome == Outcome::Room));
+                self.pause.fail();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{SAMPLE_EVERY, tests::peer},
+        *,
+    };
+
+    const OUT: u64 = 12_000_000;
+
+    fn laggards(late: u8, in_time: u8) -> Laggards {
+        let each = OUT / u64::from(late + in_time) / if in_time == 0 { 1 } else { 2 };
+        Laggards {
+            out: OUT,
+            each,
+            late: (100..100 + late).map(peer).collect(),
+            in_time: (0..in_time).map(peer).collect(),
+        }
+    }
+
+    /// Two minutes of lag, in which trains get these `parts` of [`OUT`] in turn. Returns the number of trains, and the rate if
+    /// the uplink is found full.
+    fn check(laggards: &Laggards, queue: Duration, parts: &[f64]) -> (usize, Option<u64>) {
+        let (mut prober, mut rng, start) = (Prober::default(), fastrand::Rng::with_seed(1), Instant::now());
+        let (mut trains, mut answers) = (0, Vec::<(Instant, PeerId, Probed)>::new());
+        for now in (0..1_200).map(|sample| start + SAMPLE_EVERY * sample) {
+            for (at, from, answer) in answers.extract_if(.., |(at, ..)| *at <= now) {
+                prober.on_answer(at, from, &answer);
+            }
+            if let Some(Outcome::Full(carries)) = prober.step(now, &mut rng) {
+                return (trains, Some(carries));
+            }
+            if prober.room(now) == Room::Unknown {
+                prober.begin(now, Purpose::Headroom(laggards.clone()), (0..20).map(peer).collect(), &mut rng);
+            }
+            let (rate, mut at) = (parts[trains % parts.len()] * OUT as f64, now + queue);
+            let messages = prober.take_messages();
+            trains += usize::from(!messages.is_empty());
+            for (to, message) in messages {
+                let Control::Probe(probe) = message else { panic!("{message:?}") };
+                at += Duration::from_secs_f64(probe.padding.len() as f64 / rate);
+                answers.push((
+                    at,
+                    to,
+                    Probed { nonce: probe.nonce, unix_ms: 0, version: String::new(), reached: Vec::new() },
+                ));
+            }
+        }
+        (trains, None)
+    }
+
+    #[test]
+    fn a_headroom_probe_ends_without_an_outcome_when_no_child_is_late_any_more() {
+        let (mut prober, mut rng, now) = (Prober::default(), fastrand::Rng::with_seed(1), Instant::now());
+        prober.begin(now, Purpose::Headroom(laggards(1, 20)), vec![peer(1), peer(2)], &mut rng);
+        assert_eq!(prober.room(now), Room::Probing);
+        prober.on_calm(now);
+        assert_eq!((prober.step(now + PAUSE.0, &mut rng), prober.room(now)), (None, Room::Unknown));
+    }
+
+    #[test]
+    fn an_uplink_is_full_if_two_peers_can_get_little_more() {
+        for part in [0.001, 0.04, 0.13] {
+            assert_eq!(check(&laggards(1, 20), 2 * QUEUE, &[part]), (2, Some(OUT)), "{part}");
+        }
+    }
+
+    #[test]
+    fn while_several_are_late_a_train_that_meets_a_queue_and_gets_a_third_shows_no_room() {
+        assert_eq!(check(&laggards(3, 20), 2 * QUEUE, &[0.33]), (2, Some(OUT)));
+        assert_eq!(check(&laggards(3, 20), 2 * QUEUE, &[0.6]), (8, None));
+        assert_eq!(check(&laggards(3, 20), Duration::ZERO, &[0.33]), (8, None));
+    }
+
+    #[test]
+    fn an_uplink_with_room_is_probed_less_and_less_often() {
+        assert_eq!(check(&laggards(1, 20), 2 * QUEUE, &[0.17]), (8, None));
+        assert_eq!(check(&laggards(1, 20), 2 * QUEUE, &[0.04, 3.0]), (16, None), "one peer has little room itself");
+    }
+
+    #[test]
+    fn an_only_child_has_a_slow_path_if_a_train_gets_much_more_than_the_child() {
+        assert_eq!(check(&laggards(1, 0), Duration::ZERO, &[0.5]), (2, Some(OUT)));
+        assert_eq!(check(&laggards(1, 0), Duration::ZERO, &[4.0]), (8, None));
+    }
+}

@@ -1,0 +1,113 @@
+//! The reasons and the peers for probes, and the use of their outcomes.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+use banyan_tree::{Load, State, Tree};
+
+use super::{
+    estimate::Source,
+    gauge::Laggards,
+    prober::{Outcome, Purpose},
+    shape, strains,
+};
+use crate::mesh::{Mesh, message::Probed};
+
+/// Children that an uplink is expected to carry while no node above has an estimate.
+const EXPECTED_CHILDREN: u64 = 8;
+/// The share of a probed rate that is relied on.
+const SURE: f64 = 0.95;
+/// Time for which a probed estimate is compared with those that other nodes make at the same time.
+const COMPARED_FOR: Duration = Duration::from_secs(10);
+/// Least time from the end of the last heavy track to the closing probe. Each node draws up to as much again.
+const CLOSING_AFTER: Duration = Duration::from_millis(1_500);
+
+impl Mesh {
+    /// Probes the capacity if a track needs the estimate, and there is none or a doubtful one.
+    pub(super) fn probe_if_due(&mut self, now: Instant) {
+        let own = self.uplink();
+        // The origin's children show what its uplink carries, so it probes only to try an estimate again.
+        let trees = self.trees.values().filter(|tree| tree.state() != State::Origin || own.is_some());
+        let loads = trees.map(Tree::load).filter(|load| load.rate > 0 && !load.takes_all() && !load.is_light());
+        let needy = loads.filter(|load| strains(load) || strains(&Load { uplink: own, ..*load }));
+        let Some((rate, inherited)) = needy.map(|load| (load.rate, load.uplink)).max() else { return };
+        let Self { uplink, rng, slots, .. } = self;
+        let wait = *uplink.closing_wait.get_or_insert_with(|| CLOSING_AFTER.mul_f64(1.0 + rng.f64()));
+        uplink.closing_at = (own.is_some() && !uplink.capacity.is_confirmed()).then_some(now + wait);
+        if slots.capacity() > 0 && uplink.prober.may_measure(now) && uplink.capacity.is_due(now, inherited) {
+            let expected = uplink.capacity.begin_probe(inherited).or(inherited);
+            self.probe_capacity(now, expected.unwrap_or(EXPECTED_CHILDREN.saturating_mul(rate)));
+        }
+    }
+
+    /// Probes peers outside this node's trees, whose links are idle. Each node begins with the peer after itself in the order of
+    /// ids, so that no peer gets many trains at once.
+    fn probe_capacity(&mut self, now: Instant, expected: u64) {
+        let family: Vec<PeerId> = self.trees.values().flat_map(Tree::link_peers).collect();
+        let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
+        peers.sort_by_cached_key(|peer| (self.seems_far(peer), family.contains(peer), *peer < self.me));
+        self.begin_probe(now, Purpose::Capacity(expected), peers);
+    }
+
+    /// Probes children that are in time, or else other peers.
+    pub(super) fn probe_headroom(&mut self, now: Instant, laggards: Laggards) {
+        let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
+        peers.retain(|peer| !laggards.late.contains(peer));
+        self.rng.shuffle(&mut peers);
+        peers.sort_by_cached_key(|peer| (self.seems_far(peer), !laggards.in_time.contains(peer)));
+        self.begin_probe(now, Purpose::Headroom(laggards), peers);
+    }
+
+    /// Begins a probe of `peers`, the near ones first. A train to a far peer measures the link between the sites, and fills it.
+    fn begin_probe(&mut self, now: Instant, purpose: Purpose, mut peers: Vec<PeerId>) {
+        if peers.first().is_some_and(|peer| !self.seems_far(peer)) {
+            peers.retain(|peer| !self.seems_far(peer));
+        }
+        self.uplink.prober.begin(now, purpose, peers, &mut self.rng);
+        self.step_prober(now);
+    }
+
+    pub(in crate::mesh) fn on_probed(&mut self, now: Instant, from: PeerId, answer: &Probed) {
+        self.uplink.prober.on_answer(now, from, answer);
+        self.step_prober(now);
+    }
+
+    pub(in crate::mesh) fn on_uplink_timeout(&mut self, now: Instant) {
+        self.step_prober(now);
+        // The links are idle now, so this probe is exact and disturbs nobody. The next publication begins with its result.
+        if self.uplink.closing_at.take_if(|at| *at <= now).is_some()
+            && self.uplink.prober.may_measure(now)
+            && let Some(expected) = self.uplink.capacity.begin_probe(None)
+        {
+            self.probe_capacity(now, expected);
+        }
+    }
+
+    fn step_prober(&mut self, now: Instant) {
+        match self.uplink.prober.step(now, &mut self.rng) {
+            Some(Outcome::Rate(rate)) => {
+                let total = ((rate + self.uplink.gauge.beside_probe(rate)) as f64 * SURE) as u64;
+                self.update_estimate(now, total, Source::Probed);
+            }
+            Some(Outcome::Full(rate)) => self.update_estimate(now, rate, Source::Saturated),
+            Some(Outcome::Room) | None => {}
+        }
+        for (to, probe) in self.uplink.prober.take_messages() {
+            self.send(to, probe);
+        }
+    }
+
+    /// Corrects a probed estimate that is too rough for a heavy track by the estimates of the other nodes.
+    pub(super) fn compare_estimate(&mut self, now: Instant) {
+        let estimate = self.uplink.capacity.estimate();
+        let Some(own) = estimate.filter(|own| own.source == Source::Probed && now < own.at + COMPARED_FOR) else {
+            return;
+        };
+        let rate = self.trees.values().map(|tree| tree.load().rate).max().unwrap_or(0);
+        if own.rate / 4 < rate {
+            let corrected = shape::corrected(own.rate, shape::usual_uplink(self.table().iter_live()), rate);
+            self.uplink.capacity.adjust(corrected);
+            self.row_changed |= corrected != own.rate;
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Samples of the last moments.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+/// The samples of the last `MILLIS` milliseconds, the newest last.
+#[derive(Debug)]
+pub(super) struct Recent<T, const MILLIS: u64>(VecDeque<(Instant, T)>);
+
+impl<T, const MILLIS: u64> Default for Recent<T, MILLIS> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<T: Copy, const MILLIS: u64> Recent<T, MILLIS> {
+    pub(super) const SPAN: Duration = Duration::from_millis(MILLIS);
+
+    /// Drops the samples that are too old at `now`, and adds one with the time `at`.
+    pub(super) fn push(&mut self, now: Instant, at: Instant, value: T) {
+        while self.0.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) > Self::SPAN) {
+            self.0.pop_front();
+        }
+        self.0.push_back((at, value));
+    }
+
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (Instant, T)> {
+        self.0.iter().copied()
+    }
+
+    pub(super) fn sum(&self) -> T
+    where
+        T: std::iter::Sum,
+    {
+        self.iter().map(|(_, value)| value).sum()
+    }
+}

@@ -1,0 +1,136 @@
+//! Warnings to a publisher whose track does not reach everybody: the uplinks are too few, or a link between sites is too narrow.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName};
+use banyan_tree::{SHARE, State, Tree};
+
+use super::gauge::SlowPath;
+use crate::mesh::{Event, Mesh, Output, extension::Extension, sites::Notice};
+
+/// Interval between two scans of the table for an overload.
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// Time that a tree has to fit its uplinks, and to avoid a narrow link, before the publisher is warned.
+const OVERLOADED_FOR: Duration = Duration::from_secs(8);
+const NARROW_FOR: Duration = Duration::from_secs(4);
+/// Interval between repetitions of a warning.
+const REPEAT: Duration = Duration::from_secs(30);
+/// Most narrow links that are reported in that interval.
+const NARROW_MAX: usize = 64;
+
+/// The times at which warnings are due.
+#[derive(Debug, Default)]
+pub(super) struct Warnings {
+    next_scan: Option<Instant>,
+    /// The tracks of this node that are overloaded, with the time of the next warning.
+    overloaded: BTreeMap<TrackName, Instant>,
+    /// The time of the last report of a narrow link, by track and receiving site.
+    narrow: BTreeMap<(TrackName, String), Instant>,
+}
+
+impl Mesh {
+    /// Reports a far child that has lagged for long to the track's origin.
+    pub(super) fn report_narrow_link(&mut self, now: Instant, path: &SlowPath) {
+        if path.lasted >= NARROW_FOR {
+            self.pass_narrow_link(now, path.track.clone(), [self.me, path.child], path.rate);
+        }
+    }
+
+    /// Takes a child's report of a narrow link between two `ends` further down.
+    pub(in crate::mesh) fn on_narrow_link(
+        &mut self,
+        now: Instant,
+        from: PeerId,
+        track: TrackName,
+        ends: [PeerId; 2],
+        carries: u64,
+    ) {
+        if self.trees.get(&track).is_some_and(|tree| tree.children().any(|(child, _)| child == from)) {
+            self.pass_narrow_link(now, track, ends, carries);
+        }
+    }
+
+    fn pass_narrow_link(&mut self, now: Instant, track: TrackName, ends: [PeerId; 2], carries: u64) {
+        let [Some(from), Some(to)] = ends.map(|end| self.table().site(&end).map(str::to_owned)) else { return };
+        let Some(tree) = self.trees.get(&track) else { return };
+        let (reported, key) = (&mut self.uplink.warnings.narrow, (track.clone(), to.clone()));
+        reported.retain(|_, at| now < *at + REPEAT);
+        if reported.len() == NARROW_MAX || reported.contains_key(&key) {
+            return;
+        }
+        reported.insert(key, now);
+        if let Some(parent) = tree.parent() {
+            self.send_extension(parent, Extension::Narrow(track, ends, carries));
+        } else if tree.state() == State::Origin {
+            self.sites.notify(Notice::NarrowLink { track, from, to, carries, needs: tree.load().rate });
+        }
+    }
+
+    /// Warns of the tracks of this node for which the mesh's uplinks have too few places.
+    pub(super) fn warn_of_overload(&mut self, now: Instant) {
+        if self.uplink.warnings.next_scan.is_some_and(|at| now < at) {
+            return;
+        }
+        let mut overloaded = BTreeMap::new();
+        for (track, tree) in self.trees.iter().filter(|(_, tree)| tree.state() == State::Origin) {
+            let Some(fits) = self.what_would_fit(track, tree) else { continue };
+            let due = self.uplink.warnings.overloaded.get(track).map_or(now + OVERLOADED_FOR, |due| *due);
+            overloaded.insert(track.clone(), if due <= now { now + REPEAT } else { due });
+            if due <= now {
+                self.outputs.push_back(Output::Event(Event::TooMuch(track.clone(), tree.load().rate, fits)));
+            }
+        }
+        (self.uplink.warnings.next_scan, self.uplink.warnings.overloaded) = (Some(now + SCAN_INTERVAL), overloaded);
+    }
+
+    /// Bytes a second that would reach everybody, if a follower has no place, or a parent that cannot feed it.
+    fn what_would_fit(&self, track: &TrackName, tree: &Tree) -> Option<u64> {
+        let (own, load) = (self.uplink()?, tree.load());
+        let others = self.table().iter_live().filter(|row| row.peer != self.me);
+        let followers: Vec<(&Row, &TrackEntry)> =
+            others.filter_map(|row| Some((row, row.tracks.get(track)?))).collect();
+        // Lenders carry most of the second child of a fork.
+        let whole = |children: u64| if load.stripes.is_some() && children == 2 { 1 } else { children };
+        let is_overbooked = |children: u64, carries: u64| whole(children).saturating_mul(load.rate) > carries;
+        let is_short = |(row, entry): &(&Row, &TrackEntry)| {
+            let waits = entry.role == Role::Member && entry.depth.is_none();
+            waits || row.uplink.is_some_and(|carries| is_overbooked(entry.children.into(), carries))
+        };
+        if !is_overbooked(tree.children().count() as u64, own) && !followers.iter().any(is_short) {
+            return None;
+        }
+        // A node without an estimate is taken to have this node's.
+        let relays = followers.iter().filter(|(row, _)| row.capacity > 0);
+        let uplinks: Vec<u64> = relays.map(|(row, _)| row.uplink.unwrap_or(own)).collect();
+        let fits = (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64;
+        (fits < load.rate).then_some(fits)
+    }
+}
+
+/// The greatest rate at which the origin and relays with these uplinks have a place for each follower.
+fn greatest_rate(origin: u64, relays: &[u64], followers: usize) -> u64 {
+    let places = |rate: u64| relays.iter().map(|carries| carries / rate).fold(origin / rate, u64::saturating_add);
+    let (mut fits, mut most) = (0, origin);
+    while fits < most {
+        let rate = most - (most - fits) / 2;
+        if places(rate) >= followers as u64 { fits = rate } else { most = rate - 1 }
+    }
+    fits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_fits_gives_each_follower_a_whole_place() {
+        assert_eq!(greatest_rate(10, &[100], 1), 10, "no more than the origin can send once");
+        assert_eq!(greatest_rate(100, &[], 5), 20, "nobody relays");
+        assert_eq!(greatest_rate(100, &[12; 5], 5), 20, "an uplink that carries half a child is of no use");
+        assert_eq!(greatest_rate(100, &[30; 5], 5), 30);
+        assert_eq!(greatest_rate(100, &[u64::MAX; 5], 5), 100);
+    }
+}

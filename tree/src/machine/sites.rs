@@ -1,0 +1,257 @@
+//! One copy for each site: a member whose parent is in another site is its site's *entry*, and a site needs only one.
+//!
+//! - A seeker asks the members of its own site while any of them can feed it. It goes outside only after a timeout, so a full
+//!   site or a wrong name leaves nobody unfed.
+//! - A parent that feeds the asker's site already refers the asker to that child. Seekers that come together thus get one entry.
+//! - Of several entries the shallowest stays, and the others move below it.
+//! - A full parent without a child in its own site takes one in place of a far child, or far children could take every place.
+//!
+//! None of this applies in a mesh of one site, or to a node that is alone in its site.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, table::PeerTable};
+
+use super::{Tree, admission::Join, attempt::Attempt, choose::Constraints, upstream::NotAsked};
+use crate::{
+    Context, MoveReason, ShedFor, Source,
+    candidates::{self, Chain},
+};
+
+/// Time for which a search stays in its site: that of an orphan, and any other. An orphan's claim lasts 1.5 s.
+const PATIENCE_IN_REPAIR: Duration = Duration::from_millis(600);
+const PATIENCE: Duration = Duration::from_millis(1_500);
+/// Interval between requests to a near peer that is not attached yet.
+pub(super) const RETRY: Duration = Duration::from_millis(25);
+/// Time for which a referral is remembered. An asker that comes back within it has found no place in its site.
+const REFERRED_FOR: Duration = Duration::from_secs(10);
+/// Most referrals that are remembered.
+const REFERRALS_MAX: usize = 256;
+/// First and longest pause between a surplus entry's tries to move into its site.
+const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
+/// Time that a surplus entry leaves the origin to put a chain in order, which takes one pass instead of a move for each entry.
+const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(4);
+
+/// A node's state about sites, for one publication.
+#[derive(Debug, Default)]
+pub(super) struct Sites {
+    /// Askers that were referred to a child in their site: to which one, and when.
+    referrals: BTreeMap<PeerId, (PeerId, Instant)>,
+    /// While this node is a surplus entry: the time of its next try to move, and the number of tries.
+    merge: Option<(Instant, u32)>,
+}
+
+/// Whether a node's site has other nodes, and the mesh other sites.
+fn has_site(peers: &PeerTable, peer: &PeerId) -> bool {
+    peers.site_members(peer).is_some_and(|members| members.len() > 1)
+}
+
+impl Tree {
+    /// Whether the rules for sites apply to this node.
+    pub(super) fn has_site(&self, cx: &Context<'_>) -> bool {
+        has_site(cx.peers, &self.me)
+    }
+
+    /// Whether this node is fed from another site, and has site mates that it might feed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_entry(&self, peers: &PeerTable) -> bool {
+        has_site(peers, &self.me) && self.parent().is_some_and(|parent| peers.is_far(&self.me, &parent))
+    }
+
+    /// The nodes in the site of `peer` that are attached to this publication, by the table.
+    fn attached_near<'a>(
+        &'a self,
+        peers: &'a PeerTable,
+        peer: &PeerId,
+    ) -> impl Iterator<Item = (&'a Row, &'a TrackEntry)> + use<'a> {
+        let rows = peers.site_members(peer).into_iter().flatten().filter_map(|member| peers.live(member));
+        let entries = rows.filter_map(|row| Some((row, row.tracks.get(&self.track)?)));
+        entries.filter(|(row, entry)| entry.depth.is_some() && Source::of(row.peer, entry) == self.source)
+    }
+
+    /// Whether a row says that its owner can feed others, now or once a child has gone.
+    fn can_feed(&self, row: &Row, entry: &TrackEntry) -> bool {
+        let carries = entry.role != Role::Member || row.uplink.is_none_or(|uplink| self.load.fits_alone(uplink));
+        carries && entry.free.saturating_add(entry.children) > 0
+    }
+
+    /// The entries of the site of `peer` that can feed others, the one that stays first. The origin counts as one.
+    fn entries_near(&self, peers: &PeerTable, peer: &PeerId) -> Vec<PeerId> {
+        let enters =
+            |entry: &TrackEntry| entry.role != Role::Member || entry.parent.is_some_and(|of| peers.is_far(peer, &of));
+        let entries = self.attached_near(peers, peer).filter(|(row, entry)| enters(entry) && self.can_feed(row, entry));
+        // The shallowest is below no other entry.
+        let mut ranked: Vec<_> = entries.map(|(row, entry)| (entry.depth, row.peer)).collect();
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(_, peer)| peer).collect()
+    }
+
+    /// Whether the table shows a site with more than one entry that can feed others.
+    pub(super) fn has_surplus_entries(&self, peers: &PeerTable) -> bool {
+        let mut members = peers.sites().filter_map(|(_, members)| members.first());
+        members.any(|member| self.entries_near(peers, member).len() > 1)
+    }
+
+    // --- The seeker --------------------------------------------------------------------------
+
+    /// The time until which the search asks near peers only; `None` if it may leave the site now.
+    pub(super) fn confined_until(&self, now: Instant, cx: &Context<'_>) -> Option<Instant> {
+        let attempt = self.upstream.attempt.as_ref().filter(|attempt| !attempt.is_optional() && self.has_site(cx))?;
+        let is_orphan = self.is_repair(attempt.reason) && attempt.reason != MoveReason::Shed;
+        let until = attempt.started + if is_orphan { PATIENCE_IN_REPAIR } else { PATIENCE };
+        let is_referred = attempt.referral.is_some_and(|peer| !self.is_unreachable(now, cx, &peer));
+        (now < until && (is_referred || !self.near_feeders(now, cx, attempt).is_empty())).then_some(until)
+    }
+
+    fn is_unreachable(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
+        let why = self.upstream.not_asked(now, cx.peers, peer);
+        cx.links.silent(peer) || why.is_some_and(|(why, _)| !matches!(why, NotAsked::Refused(_)))
+    }
+
+    /// The near peers whose paths to the origin are whole and which can feed others, with a free slot or without.
+    fn near_feeders(&self, now: Instant, cx: &Context<'_>, attempt: &Attempt) -> Vec<PeerId> {
+        let Some(source) = self.source else { return Vec::new() };
+        let former = self.parent().or(self.upstream.lost);
+        let is_whole = attempt.is_optional() || attempt.reason == MoveReason::Shed;
+        let constraints = Constraints { avoid: former.filter(|_| !is_whole), ..Constraints::any(source) };
+        self.with_query(now, cx, constraints, |query| {
+            let feeders = self.attached_near(cx.peers, &self.me).filter(|(row, entry)| self.can_feed(row, entry));
+            let others = feeders.map(|(row, _)| row.peer).filter(|peer| Some(*peer) != former);
+            others
+                .filter(|peer| !self.is_unreachable(now, cx, peer) && candidates::chain(query, *peer) == Chain::Clean)
+                .collect()
+        })
+    }
+
+    /// Near peers to ask although their rows show no free slot. First come those without a near child, which make room; the
+    /// others name their children.
+    pub(super) fn near_without_room(&self, now: Instant, cx: &Context<'_>) -> Vec<PeerId> {
+        let Some(attempt) = self.upstream.attempt.as_ref() else { return Vec::new() };
+        let parents: Vec<PeerId> = self.attached_near(cx.peers, &self.me).filter_map(|(_, of)| of.parent).collect();
+        let mut feeders = self.near_feeders(now, cx, attempt);
+        feeders.sort_by_key(|peer| parents.contains(peer));
+        feeders
+    }
+
+    /// Moves this node into its site's subtree if the site has a better entry. Called when the table has changed.
+    pub(super) fn merge_entries(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let is_entry = self.is_entry(cx.peers) && self.is_attached() && !self.is_calling();
+        let best = is_entry.then(|| self.entries_near(cx.peers, &self.me).first().copied()).flatten();
+        // This node's own row may not be in the table yet, or be older than the other's.
+        let depth = |peer: &PeerId| cx.peers.live(peer)?.tracks.get(&self.track)?.depth;
+        let feeds = self.entry().is_some_and(|own| own.free.saturating_add(own.children) > 0);
+        let outranks = |best: &PeerId| *best != self.me && (!feeds || (depth(best), *best) < (self.depth(), self.me));
+        if !best.as_ref().is_some_and(outranks) {
+            self.sites.merge = None;
+            return;
+        }
+        let delay = if self.is_chain() { MERGE_DELAY_IN_CHAIN } else { Duration::ZERO };
+        let (mut due, tries) = *self.sites.merge.get_or_insert((now + delay, 0));
+        if due <= now && self.upstream.attempt.is_none() {
+            due = now + MERGE_PAUSE.0.saturating_mul(1 << tries.min(10)).min(MERGE_PAUSE.1);
+            self.sites.merge = Some((due, tries + 1));
+            self.seek(now, cx, MoveReason::MovedUp);
+        }
+        let again = due.max(now + MERGE_PAUSE.0);
+        self.scan_at = Some(self.scan_at.map_or(again, |at| at.min(again)));
+    }
+
+    /// Whether this node is a surplus entry, whose optional search is one for any place in its site.
+    pub(super) const fn is_merging(&self) -> bool {
+        self.sites.merge.is_some()
+    }
+
+    /// The site in which an optional move must end, if any. A move never adds a crossing, nor moves one to another link.
+    pub(super) fn site_of_moves<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
+        let beside = self.parent().filter(|_| !self.is_merging()).unwrap_or(self.me);
+        cx.peers.site(&beside).filter(|_| self.has_site(cx))
+    }
+
+    // --- The parent --------------------------------------------------------------------------
+
+    /// The child to which a far `asker` is referred, because that child is the entry of its site.
+    pub(super) fn refer(&mut self, now: Instant, cx: &Context<'_>, asker: PeerId, join: &Join) -> Option<PeerId> {
+        if !cx.peers.is_far(&self.me, &asker) || self.calls.awaits(&asker) {
+            return None;
+        }
+        let former = cx.peers.live(&asker).and_then(|row| row.tracks.get(&self.track)?.parent).filter(|_| join.repair);
+        let is_entry = |child: &PeerId| {
+            let is_failing = join.lost == Some(*child) || former == Some(*child);
+            cx.peers.is_near(child, &asker) && !is_failing && self.is_relay(now, cx, child)
+        };
+        let entry = self.children.keys().copied().find(is_entry)?;
+        let referrals = &mut self.sites.referrals;
+        referrals.retain(|_, (_, at)| now < *at + REFERRED_FOR);
+        if referrals.get(&asker).is_some_and(|(to, _)| *to == entry) {
+            return None;
+        }
+        if referrals.len() == REFERRALS_MAX {
+            referrals.pop_first();
+        }
+        referrals.insert(asker, (entry, now));
+        Some(entry)
+    }
+
+    /// Whether a child stays, and can feed others as far as is known.
+    fn is_relay(&self, now: Instant, cx: &Context<'_>, child: &PeerId) -> bool {
+        self.stays(child) && self.may_feed(now, cx, child) != Some(false)
+    }
+
+    /// Whether `child` must give its place to `newcomer`, and move below it.
+    pub(super) fn yields_to_near(&self, now: Instant, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
+        let is_near_relay = |child: &PeerId| cx.peers.is_near(&self.me, child) && self.is_relay(now, cx, child);
+        cx.peers.is_far(&self.me, child)
+            && cx.peers.is_near(&self.me, newcomer)
+            && !self.children.keys().any(is_near_relay)
+    }
+
+    /// The path to a far child does not carry the track. If the narrow link is this site's own, which all far children share,
+    /// another site can feed the child. So the child is sent to the site before its own in the order of names: the sites end in
+    /// a chain, in which each link carries one copy each way. Returns whether the child was sent away.
+    #[doc(hidden)]
+    pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
+        let (peers, Some(source)) = (cx.peers, self.source) else { return false };
+        // A surplus entry is about to move anyway.
+        let is_sole = self.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
+        let Some(site) = peers.site(&child).filter(|_| is_sole) else { return false };
+        let is_beside = |entry: &PeerId| {
+            let constraints = Constraints { avoid: Some(child), ..Constraints::any(source) };
+            let is_above = self.root_path().iter().chain([&self.me]).any(|above| peers.is_near(above, entry));
+            !is_above
+                && self.with_query(now, cx, constraints, |query| candidates::chain(query, *entry) != Chain::Doubtful)
+        };
+        let before = peers.sites().take_while(|(other, _)| *other < site).filter_map(|(_, members)| members.first());
+        let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
+        let Some(entry) = entries.filter(is_beside).last() else { return false };
+        self.stepped = now;
+        self.shed_child(now, cx, child, vec![entry], ShedFor::Link);
+        self.settle(now, cx);
+        true
+    }
+}
+
+/// Deals `peers` out to `places` branches. A site other than that of `me` goes into one branch as a whole, behind the members of
+/// the own site. Without sites the peers are dealt in turn.
+pub(super) fn deal(table: &PeerTable, me: &PeerId, peers: Vec<PeerId>, places: usize) -> Vec<Vec<PeerId>> {
+    let (far, near): (Vec<_>, Vec<_>) =
+        peers.into_iter().partition(|peer| has_site(table, peer) && table.is_far(me, peer));
+    let mut sites: BTreeMap<Option<&str>, Vec<PeerId>> = BTreeMap::new();
+    far.into_iter().for_each(|peer| sites.entry(table.site(&peer)).or_default().push(peer));
+    let mut sites: Vec<Vec<PeerId>> = sites.into_values().collect();
+    // A node without slots can only be the last of a chain, so its site comes last.
+    let has_leaf = |site: &[PeerId]| site.iter().any(|peer| table.live(peer).is_some_and(|row| row.capacity == 0));
+    sites.sort_by_key(|site| (has_leaf(site), std::cmp::Reverse(site.len())));
+    let mut branches = vec![(Vec::new(), Vec::new()); places];
+    let size = |(near, far): &&mut (Vec<PeerId>, Vec<PeerId>)| near.len() + far.len();
+    for site in sites {
+        branches.iter_mut().min_by_key(size).into_iter().for_each(|(_, far)| far.extend(&site));
+    }
+    for peer in near {
+        branches.iter_mut().min_by_key(size).into_iter().for_each(|(near, _)| near.push(peer));
+    }
+    branches.into_iter().map(|(near, far)| [near, far].concat()).collect()
+}
