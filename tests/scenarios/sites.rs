@@ -34,6 +34,8 @@ pub(super) const fn case(index: usize) -> Scenario {
 
 /// Publishers are served at this interval.
 const STEP: Nanos = 2 * MS;
+/// A publisher hands its node at most so many objects in a step, also if nobody holds it back.
+const STEP_OBJECTS: usize = 16;
 /// Longest wait for the objects that are under way at the end.
 const DRAIN: Nanos = 20 * SECOND;
 
@@ -86,6 +88,7 @@ fn bytes_per_s(mbit: f64) -> u64 {
 impl Run<'_> {
     /// Makes the network, and the mesh of the hosts that are not late.
     fn build(&mut self) {
+        self.world.awaits_followers = true;
         for trunk in &self.plan.trunks {
             self.world.add_site(trunk.mbit.map(bytes_per_s), trunk.delay_ms * MS);
         }
@@ -196,7 +199,9 @@ impl Run<'_> {
         for (index, track) in self.plan.tracks.iter().enumerate().filter(|(index, _)| self.flowing[*index]) {
             let due = track.mbit.map_or(f64::INFINITY, |mbit| (now - track.start) * mbit * 125_000.0 / bytes as f64);
             let sent = &mut self.record.tracks[index].sent;
-            while sent.len() as f64 <= due
+            let most = sent.len() + STEP_OBJECTS;
+            while sent.len() < most
+                && sent.len() as f64 <= due
                 && self.world.publish_object(track.origin as u32, &self.names[index], bytes).is_some()
             {
                 sent.push(now);

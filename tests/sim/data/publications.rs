@@ -23,7 +23,7 @@ impl World {
             local.published = true;
             local.epochs.begin(now, Line::new(epoch, Track::new_origin(TrackConfig::default(), mode)));
         }
-        if self.costs {
+        if self.costs || self.awaits_followers {
             self.await_followers(host, track, epoch);
         }
     }

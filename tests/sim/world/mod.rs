@@ -78,6 +78,8 @@ pub struct World {
     machines: Vec<Cores>,
     /// Whether computing costs time.
     pub(crate) costs: bool,
+    /// Whether a new publication waits for its followers, as in the program, also where computing is free.
+    pub awaits_followers: bool,
     /// The network.
     pub net: Network,
     /// For whoever writes a scenario.
@@ -113,6 +115,7 @@ impl World {
             trunks: Vec::new(),
             machines: Vec::new(),
             costs: false,
+            awaits_followers: false,
             net,
             seeds: rng.fork(),
             rng,
