@@ -8,7 +8,7 @@ use super::{Params, Scenario, setup};
 use crate::{
     measure::Report,
     queue::{MS, Nanos, SECOND},
-    sites::{self, Action, Belief, CASES, FOLLOW_AHEAD, Figures, Plan, Record},
+    sites::{self, Action, Belief, CASES, DRAIN_S, FOLLOW_AHEAD, Figures, Plan, Record},
     world::World,
 };
 
@@ -36,8 +36,6 @@ pub(super) const fn case(index: usize) -> Scenario {
 const STEP: Nanos = 2 * MS;
 /// A publisher hands its node at most so many objects in a step, also if nobody holds it back.
 const STEP_OBJECTS: usize = 16;
-/// Longest wait for the objects that are under way at the end.
-const DRAIN: Nanos = 20 * SECOND;
 
 /// A plan that is being carried out.
 struct Run<'a> {
@@ -130,7 +128,7 @@ impl Run<'_> {
             self.publish(now);
             self.world.run(STEP);
         }
-        let end = self.world.now() + DRAIN;
+        let end = self.world.now() + DRAIN_S * SECOND;
         while !self.record.is_drained(self.plan) && self.world.now() < end {
             self.world.run(100 * MS);
             self.collect();

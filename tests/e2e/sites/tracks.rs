@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_sim::sites::{Action, Belief, FOLLOW_AHEAD, Figures, Record};
+use banyan_sim::sites::{Action, Belief, DRAIN_S, FOLLOW_AHEAD, Figures, Record};
 use rustix::process::Signal;
 
 use super::Campus;
@@ -15,9 +15,6 @@ use crate::{
     network::Done,
     node::{Node, eventually},
 };
-
-/// Longest wait for the objects that are under way at the end.
-const DRAIN: Duration = Duration::from_secs(20);
 
 /// A plan that is being carried out.
 struct Run<'a, 'b> {
@@ -60,7 +57,7 @@ pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Figures, Str
     }
     let cpu = cpu.until_now(&run.campus.nodes).text();
     (0..plan.tracks.len()).for_each(|track| run.end(track));
-    let _ = eventually(DRAIN, || {
+    let _ = eventually(Duration::from_secs(DRAIN_S), || {
         let has_ended = run.publishers.values().all(|publisher| publisher.ended().is_some());
         run.collect();
         (has_ended && run.record.is_drained(plan)).then_some(())

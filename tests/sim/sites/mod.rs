@@ -107,6 +107,9 @@ pub struct Plan {
 
 /// Hosts subscribe so long before a track begins.
 pub const FOLLOW_AHEAD: f64 = 1.5;
+/// An object that has not arrived so long after the end counts as lost. The slowest network takes half of that for a full
+/// window of a reliable track.
+pub const DRAIN_S: u64 = 60;
 
 impl Plan {
     /// Bridged sites of so many hosts, without tracks. A host's number says nothing about its site.
