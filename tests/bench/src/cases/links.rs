@@ -22,7 +22,7 @@ use super::{
 use crate::{
     fleet::{MEASURED, REST},
     inbox::Receipt,
-    network::{FOLDER, Network, namespace},
+    network::{FOLDER, Network, lay_cable, namespace},
     outcome::{SIZE_MAX, at_most},
     probe,
     system::{ARITY, Failure, System},
@@ -41,9 +41,28 @@ pub(crate) struct Course {
     /// Bytes of an object.
     #[arg(long, default_value_t = 64 * 1024, value_parser = at_most::<usize>(SIZE_MAX))]
     pub(crate) size: usize,
-    /// How long to send; a file is as large as the link carries in that time.
+    /// How long to send; a file is as large as the narrowest link carries in that time.
     #[arg(long, default_value_t = 20, value_parser = at_most::<u64>(3_600))]
     pub(crate) seconds: u64,
+    /// Two buildings: every second host is beyond a trunk of so many Mbit/s each way [default: one switch]
+    #[arg(long, value_name = "MBIT/S", value_parser = at_most::<u32>(100_000))]
+    pub(crate) trunk: Option<u32>,
+}
+
+impl Course {
+    /// The rate of the narrowest link, in Mbit/s.
+    pub(crate) fn narrowest(self) -> u32 {
+        self.trunk.map_or(self.link, |trunk| trunk.min(self.link))
+    }
+
+    fn network(self) -> Result<Network, Failure> {
+        let link = f64::from(self.link);
+        let Some(trunk) = self.trunk else {
+            return Network::new(&vec![link; self.hosts]);
+        };
+        let hosts: Vec<(usize, f64)> = (0..self.hosts).map(|index| (index % 2, link)).collect();
+        Network::with_sites(&hosts, &[[f64::from(trunk); 2]], false, |_, ends| lay_cable(ends))
+    }
 }
 
 /// What takes part.
@@ -109,7 +128,7 @@ impl Contender {
 /// # Errors
 /// Whatever kept it from being measured.
 pub(crate) async fn run(contender: Contender, course: Course, banyan: &Path) -> Result<Finish, Failure> {
-    let network = Network::new(&vec![f64::from(course.link); course.hosts])?;
+    let network = course.network()?;
     // In memory: a file for every host is more than most disks take at this rate.
     let folder = Path::new(FOLDER).join("run");
     fs::create_dir(&folder)?;

@@ -31,7 +31,7 @@ pub(crate) enum Tool {
     Udpcast,
 }
 
-/// Share of the link that they are told to use: packets beyond it are lost.
+/// Share of the narrowest link that they are told to use: packets beyond it are lost.
 const SHARE: f64 = 0.96;
 /// Time for receivers to listen.
 const READY: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ impl Tool {
     }
 
     fn sender(self, file: &Path, course: Course) -> Command {
-        let kbit = f64::from(course.link) * 1000.0 * SHARE;
+        let kbit = f64::from(course.narrowest()) * 1000.0 * SHARE;
         match self {
             Self::Uftp => {
                 let mut command = Command::new("uftp");
@@ -109,7 +109,7 @@ pub(super) async fn run(tool: Tool, course: Course, folder: &Path) -> Result<Fin
 
 async fn send(tool: Tool, course: Course, folder: &Path) -> Result<Finish, Failure> {
     let file = folder.join("file");
-    let bytes = u64::from(course.link) * 1_000_000 / 8 * course.seconds;
+    let bytes = u64::from(course.narrowest()) * 1_000_000 / 8 * course.seconds;
     let content = Press::new(usize::try_from(bytes)?).object(0, 0);
     fs::write(&file, &content)?;
     let mut receivers = Vec::new();

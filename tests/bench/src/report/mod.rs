@@ -65,8 +65,9 @@ pub(crate) fn write(results: &Results, out: &Path) -> Result<(), Failure> {
     let summary = Summary::new(results);
     let plots = plots::draw(&summary, &folder)?;
     let mut text = String::new();
-    let race = fs::read(folder.join(RACE)).ok().map(|race| serde_json::from_slice::<Race>(&race)).transpose()?;
-    page(&mut text, results, race.as_ref(), &summary, &plots)?;
+    let kept = RACES.iter().filter_map(|file| fs::read(folder.join(file)).ok());
+    let races = kept.map(|race| serde_json::from_slice::<Race>(&race)).collect::<Result<Vec<_>, _>>()?;
+    page(&mut text, results, &races, &summary, &plots)?;
     fs::write(out.join("BENCHMARKS.md"), text)?;
     Ok(())
 }
@@ -78,7 +79,7 @@ pub(crate) fn write(results: &Results, out: &Path) -> Result<(), Failure> {
 pub(crate) fn write_race(race: &Race, out: &Path) -> Result<(), Failure> {
     let folder = out.join("benchmarks");
     fs::create_dir_all(&folder)?;
-    fs::write(folder.join(RACE), serde_json::to_string_pretty(race)?)?;
+    fs::write(folder.join(RACES[usize::from(race.has_trunk())]), serde_json::to_string_pretty(race)?)?;
     match fs::read(folder.join(RESULTS)) {
         Ok(results) => write(&serde_json::from_slice(&results)?, out),
         Err(_) => Ok(()),
@@ -87,7 +88,8 @@ pub(crate) fn write_race(race: &Race, out: &Path) -> Result<(), Failure> {
 
 /// Where results are kept, in `benchmarks/`.
 const RESULTS: &str = "results.json";
-const RACE: &str = "links.json";
+/// On one switch, and in two buildings.
+const RACES: [&str; 2] = ["links.json", "buildings.json"];
 
 const INTRODUCTION: &str = "\
 # Benchmarks
@@ -101,6 +103,7 @@ cargo build --release                                           # the program th
 bench=tests/bench/target/release/bench
 
 sudo $bench links --out docs            # machines whose links have a rate; needs Linux, iproute2, uftp and udpcast
+sudo $bench links --trunk 50 --out docs                 # the same machines in two buildings
 $bench run --out docs                   # one machine: everything, in hours
 $bench run --quick                      # a look
 $bench run --seconds 2 --budget 38 --out docs           # in less than 40 minutes
@@ -113,7 +116,7 @@ const LINKS: &str = "\
 The rate of a receiver is its payload until its last object came. All systems run as they do by default, each node a process; objects
 that iroh-gossip and gossipsub may have under way are limited beside the network, to what serves them best, since they do not hold back a
 publisher. Zenoh's routers are given their parents by hand, who must know the network and mend the chain or tree when one is gone.
-uftp and udpcast send a file of the same amount by multicast, at 96 % of the link: what a network can do at most, where it passes multicast,
+uftp and udpcast send a file of the same amount by multicast, at 96 % of the narrowest link: what a network can do at most, where it passes multicast,
 everybody is there from the beginning, and somebody has set the rate.
 ";
 
@@ -165,10 +168,11 @@ anew (19 %, half of it copying the plaintext to where it is encrypted: the first
 comes in to a block** of the ring (5 %). All copies, and what was done about them: [decision 9](decisions/0009-data-plane.md).
 ";
 
-fn page(out: &mut String, results: &Results, race: Option<&Race>, summary: &Summary, plots: &[String]) -> fmt::Result {
+fn page(out: &mut String, results: &Results, races: &[Race], summary: &Summary, plots: &[String]) -> fmt::Result {
     out.push_str(INTRODUCTION);
-    if let Some(race) = race {
-        write!(out, "\n<a id=\"links\"></a>\n{}\n{LINKS}", race.table())?;
+    if !races.is_empty() {
+        let tables: Vec<String> = races.iter().map(Race::table).collect();
+        write!(out, "\n<a id=\"links\"></a>\n{}\n{LINKS}", tables.join("\n"))?;
     }
     writeln!(out, "\n{ONE_MACHINE}\nMeasured on {}. Runs of each case: {}.\n", results.machine, results.runs)?;
     tables::write(out, summary)?;

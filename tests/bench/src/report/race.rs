@@ -44,6 +44,11 @@ impl Race {
         Self { course: links.course, runs: links.runs, machine: Machine::here(), entries }
     }
 
+    /// Whether the hosts were in two buildings.
+    pub(super) const fn has_trunk(&self) -> bool {
+        self.course.trunk.is_some()
+    }
+
     /// What the slowest receiver of the subject got, in Mbit/s.
     fn headline(&self) -> Option<f64> {
         self.of(SUBJECT, |found| Some(found.slowest_mbit_s))
@@ -59,15 +64,22 @@ impl Race {
 
     /// The section of the page.
     pub(crate) fn table(&self) -> String {
-        let Course { hosts, link, size: bytes, seconds } = self.course;
-        let mut text = format!("## {hosts} machines on {link} Mbit/s");
+        let Course { hosts, link, size: bytes, seconds, trunk } = self.course;
+        let mut text = match trunk {
+            None => format!("## {hosts} machines on {link} Mbit/s"),
+            Some(trunk) => format!("## Two buildings, {trunk} Mbit/s between them"),
+        };
+        let buildings = trunk.map(|_| {
+            format!(" Every second one of the {hosts} is in the other building, and no system is told which.")
+        });
+        let buildings = buildings.unwrap_or_default();
         if let Some(rate) = self.headline() {
             let _ = write!(text, ": each gets {rate:.0} Mbit/s");
         }
         let _ = writeln!(
             text,
             "\n\nOne publishes objects of {} for {seconds} s as fast as the system takes them, all others receive. \
-             The machines are network namespaces whose links are held to {link} Mbit/s both ways.\n\n\
+             The machines are network namespaces whose links are held to {link} Mbit/s both ways.{buildings}\n\n\
              | system | Mbit/s at the slowest receiver | median | lost | latency p50, p99 | processors busy |\n\
              |---|---|---|---|---|---|",
             size(bytes)
