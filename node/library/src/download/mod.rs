@@ -11,6 +11,8 @@
 //! two of them, or what it was not asked for, is left out; until a piece of it was right no more than two are asked
 //! of it. One that stalls is noticed by its own rate, and what it owes is asked of others.
 //!
+//! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
+//!
 //! # Driving it
 //! After each call of [`handle_input`](Download::handle_input) and [`handle_timeout`](Download::handle_timeout)
 //! carry out everything that [`poll_output`](Download::poll_output) gives, then wait until
@@ -19,10 +21,13 @@
 
 mod goodput;
 mod io;
+mod pace;
 mod pieces;
 mod plan;
 mod progress;
+mod site;
 mod source;
+pub(crate) mod surroundings;
 
 #[cfg(test)]
 mod tests;
@@ -38,6 +43,7 @@ use banyan_gossip::PeerId;
 use self::{
     goodput::Goodput,
     pieces::Pieces,
+    site::Site,
     source::{Backoff, Record, Slot, Source},
 };
 use super::{
@@ -67,6 +73,8 @@ pub struct Download {
     duplicate_bytes: u64,
     /// All that comes.
     goodput: Goodput,
+    /// Set while this node shares its site with others, and there are other sites.
+    site: Option<Site>,
     next_request: u64,
     paused: bool,
     complete: bool,
@@ -99,6 +107,7 @@ impl Download {
             asked_bytes: 0,
             duplicate_bytes: 0,
             goodput: Goodput::default(),
+            site: None,
             next_request: 0,
             paused: false,
             complete: false,
@@ -135,9 +144,12 @@ impl Download {
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         // What happens most often seldom changes the plan.
         self.stale |= !matches!(input, Input::Received { .. } | Input::SourceHas { .. });
+        if let (Input::SourceUp { .. } | Input::SourceDown { .. }, Some(site)) = (&input, &mut self.site) {
+            site.changed = true;
+        }
         match input {
             Input::SourceUp { source, have } => self.on_source_up(now, source, have),
-            Input::SourceHas { source, pieces } => self.on_source_has(source, pieces),
+            Input::SourceHas { source, pieces } => self.on_source_has(now, source, pieces),
             Input::SourceDown { source } => self.on_source_down(now, source),
             Input::Received { source, request, piece, bytes } => self.on_received(now, source, request, piece.0, bytes),
             Input::Ended { source, request, end } => self.on_ended(now, source, request, end),
@@ -188,7 +200,7 @@ impl Download {
             return None;
         }
         let tick = (self.asked_bytes > 0).then_some(self.ticked + self.config.tick);
-        self.sources.values().filter_map(|source| source.backoff).chain(tick).min()
+        self.sources.values().filter_map(|source| source.backoff).chain(tick).chain(self.review_at()).min()
     }
 
     /// What to do next. `now` is that of the input before.
@@ -217,9 +229,10 @@ impl Download {
         self.sources.insert(peer, Source::new(have, record, RequestId(self.next_request), now));
     }
 
-    fn on_source_has(&mut self, peer: PeerId, pieces: Range<u32>) {
-        let Some(source) = self.sources.get_mut(&peer).filter(|source| source.fault.is_none()) else { return };
+    fn on_source_has(&mut self, now: Instant, peer: PeerId, pieces: Range<u32>) {
         for piece in (pieces.start..pieces.end.min(self.pieces.stored().len())).map(Piece) {
+            self.credit(now, &peer, piece.0);
+            let Some(source) = self.sources.get_mut(&peer).filter(|source| source.fault.is_none()) else { return };
             if source.have.insert(piece) {
                 self.pieces.on_holder(piece, true);
                 self.stale |= self.pieces.pool().contains(piece);
@@ -268,6 +281,9 @@ impl Download {
         slot.got = got;
         source.on_heard(now, bytes);
         self.goodput.add(bytes);
+        if let Some(site) = &mut self.site {
+            site.on_received(&peer, bytes);
+        }
         if given_up {
             self.duplicate_bytes += u64::from(bytes);
         } else {

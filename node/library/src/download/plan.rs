@@ -38,6 +38,7 @@ impl Download {
         if self.paused || self.complete {
             return;
         }
+        self.review_site(now);
         for (peer, target) in self.room() {
             // A source is asked when a span is due, not for each piece.
             while self.sources[&peer].outstanding < target && self.sources[&peer].is_ready() {
@@ -61,7 +62,7 @@ impl Download {
             })
             .filter(|(_, outstanding, target)| *outstanding * u64::from(self.config.pipeline) <= *target)
             .collect();
-        room.sort_by_key(|(_, outstanding, target)| outstanding * 1024 / target);
+        room.sort_by_key(|(peer, outstanding, target)| (self.is_outside(peer), outstanding * 1024 / target));
         room.into_iter().map(|(peer, _, target)| (peer, target)).collect()
     }
 
@@ -70,21 +71,28 @@ impl Download {
         let source = &self.sources[&peer];
         let room = self.config.window_bytes - self.in_flight_bytes();
         let due = (target - source.outstanding).min(target.div_ceil(self.config.pipeline.into()));
+        let picked =
+            if self.is_outside(&peer) { self.pick_outside(now, peer, due, room) } else { self.pick(peer, due, room) };
+        let Some(pieces) = picked.filter(|pieces| self.is_worth(peer, pieces.start)) else {
+            return false;
+        };
+        let most = pieces.start.saturating_add(self.sources[&peer].room() as u32);
+        self.request(now, peer, pieces.start..pieces.end.min(most));
+        true
+    }
+
+    /// The rarest pieces of a source: a run of at most `due` bytes, or one piece if it fits into `room`.
+    fn pick(&mut self, peer: PeerId, due: u64, room: u64) -> Option<std::ops::Range<u32>> {
+        let source = &self.sources[&peer];
         let others_fetch = self.sources.values().any(|other| other.fault.is_none() && !other.have.is_full());
         let order = if others_fetch { Order::Scattered } else { Order::After(Piece(source.next)) };
         let pick = |bytes, rng: &mut _| self.pieces.pick(&source.have, bytes, order, rng);
         let mut rng = self.rng.fork();
-        let picked = pick(due.min(room), &mut rng).or_else(|| {
+        pick(due.min(room), &mut rng).or_else(|| {
             // The share may be less than a piece, of which a source always gets one.
             let picked = pick(room, &mut rng)?;
             Some(picked.start..picked.start + 1)
-        });
-        let Some(pieces) = picked.filter(|pieces| self.is_worth(peer, pieces.start)) else {
-            return false;
-        };
-        let most = pieces.start.saturating_add(source.room() as u32);
-        self.request(now, peer, pieces.start..pieces.end.min(most));
-        true
+        })
     }
 
     /// Whether a source would bring a piece soon, or before the job is over, or before anybody else would.
@@ -94,8 +102,11 @@ impl Download {
         let ready = || self.sources.values().filter(|source| source.is_ready());
         let rate: f64 = ready().filter_map(|source| source.goodput.rate()).sum();
         let rest = (self.pieces.bytes() - self.pieces.stored_bytes() - self.pieces.arrived_bytes()) as f64;
-        let mut faster = ready().filter(|source| source.time(bytes).is_some_and(|other| other < time));
-        time.as_secs_f64() <= rest / rate || !faster.any(|source| source.have.contains(Piece(piece)))
+        // A faster source on the other side of the site's border may not be asked for this piece.
+        let mut alike = self.sources.iter().filter(|(other, _)| self.is_outside(other) == self.is_outside(&peer));
+        let is_faster = |source: &Source| source.is_ready() && source.time(bytes).is_some_and(|other| other < time);
+        time.as_secs_f64() <= rest / rate
+            || !alike.any(|(_, source)| is_faster(source) && source.have.contains(Piece(piece)))
     }
 
     /// Takes over a piece that another source has not begun and would bring much later.
@@ -149,8 +160,9 @@ impl Download {
         let slow = self.sources.iter().filter(|(peer, source)| {
             **peer != faster && source.outstanding > 0 && source.time(0).is_some_and(|time| time > least)
         });
-        let overdue =
-            slow.filter_map(|(peer, source)| overdue(*peer, source, &quick.have)).max_by_key(|overdue| overdue.time)?;
+        let overdue = slow.filter_map(|(peer, source)| overdue(*peer, source, &quick.have));
+        let allowed = overdue.filter(|overdue| self.may_take_over(&faster, overdue.piece));
+        let overdue = allowed.max_by_key(|overdue| overdue.time)?;
         (overdue.time > much(self.pieces.size(overdue.piece).into())?).then_some(overdue)
     }
 

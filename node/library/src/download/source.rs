@@ -101,6 +101,11 @@ impl Source {
         self.fault.is_none() && self.backoff.is_none() && self.room() > 0
     }
 
+    /// Whether the source has done nothing wrong, and has delivered since its last stall or refusal.
+    pub(super) const fn is_sound(&self) -> bool {
+        self.fault.is_none() && self.failures == 0
+    }
+
     /// Pieces that it may be asked for. Until one of its pieces was right it gets no further than to be left out.
     pub(super) fn room(&self) -> usize {
         if self.record.stored_bytes > 0 {

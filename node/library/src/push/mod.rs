@@ -4,6 +4,9 @@
 //! The source offers each peer a few pieces that no other peer was offered, and more once the peer has fetched those. A
 //! piece is offered a second time only if it is overdue: its peer is much slower than the others, or a peer gets
 //! nothing from other peers. So every piece leaves the source once before any piece leaves it twice.
+//!
+//! Targets in other sites are *exempt*: they see all pieces, and divide them within their site as in any download. If
+//! they got pieces that no other target has, those would cross the link between the sites again on their way back.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,6 +57,8 @@ pub struct Offers {
     peers: BTreeMap<PeerId, Peer>,
     /// The targets of the push, which may see only the pieces that they are offered.
     meant: BTreeSet<PeerId>,
+    /// Targets that see all pieces and are offered none. Their pieces count neither in `copies` nor in `had`.
+    exempt: BTreeSet<PeerId>,
     none: PieceSet,
 }
 
@@ -110,6 +115,21 @@ impl Offers {
             time: FIRST_TIME,
             peers: BTreeMap::new(),
             meant: meant.into_iter().collect(),
+            exempt: BTreeSet::new(),
+        }
+    }
+
+    /// Exempts a target for the rest of the push. The pieces that it was offered go to others.
+    #[doc(hidden)]
+    pub fn exempt(&mut self, now: Instant, peer: PeerId) {
+        if self.exempt.contains(&peer) {
+            return;
+        }
+        let have = self.peers.get(&peer).map(|peer| peer.have.clone());
+        self.handle_down(&peer);
+        self.exempt.insert(peer);
+        if let Some(have) = have {
+            self.handle_up(now, peer, have);
         }
     }
 
@@ -119,7 +139,7 @@ impl Offers {
         if self.peers.len() >= PEERS_MAX || have.len() as usize != self.sizes.len() {
             return false;
         }
-        for piece in have.iter() {
+        for piece in have.iter().filter(|_| !self.exempt.contains(&peer)) {
             self.copies[piece.0 as usize] += 1;
             self.had[piece.0 as usize] += 1;
         }
@@ -130,7 +150,7 @@ impl Offers {
 
     /// Records that `peer` has announced more pieces.
     pub fn handle_has(&mut self, now: Instant, peer: &PeerId, pieces: Range<u32>) {
-        let late = self.late();
+        let (late, is_exempt) = (self.late(), self.exempt.contains(peer));
         let Some(peer) = self.peers.get_mut(peer) else { return };
         for piece in (pieces.start..pieces.end.min(peer.have.len())).map(Piece) {
             if !peer.have.insert(piece) {
@@ -138,6 +158,9 @@ impl Offers {
             }
             let bytes = u64::from(self.sizes[piece.0 as usize]);
             peer.have_bytes += bytes;
+            if is_exempt {
+                continue;
+            }
             self.had[piece.0 as usize] += 1;
             if peer.known.insert(piece) {
                 self.copies[piece.0 as usize] += 1;
@@ -159,17 +182,17 @@ impl Offers {
 
     /// A peer is gone, and may come back.
     pub fn handle_down(&mut self, peer: &PeerId) {
-        if let Some(peer) = self.peers.remove(peer) {
+        if let Some(peer) = self.peers.remove(peer).filter(|_| !self.exempt.contains(peer)) {
             peer.known.iter().for_each(|piece| self.copies[piece.0 as usize] -= 1);
             peer.have.iter().for_each(|piece| self.had[piece.0 as usize] -= 1);
         }
     }
 
-    /// The pieces that `peer` may see: those that it has or was offered. `None` if the peer is no target.
+    /// The pieces that `peer` may see: those that it has or was offered. `None` if the peer is no target, or exempt.
     #[must_use]
     pub fn known(&self, peer: &PeerId) -> Option<&PieceSet> {
         let meant = || self.meant.contains(peer).then_some(&self.none);
-        self.peers.get(peer).map(|peer| &peer.known).or_else(meant)
+        self.peers.get(peer).map(|peer| &peer.known).or_else(meant).filter(|_| !self.exempt.contains(peer))
     }
 
     /// Whether a peer takes part.
@@ -196,7 +219,7 @@ impl Offers {
         let fresh = self.copies.iter().position(|copies| *copies == 0);
         let (id, first, most) = match fresh {
             Some(first) => {
-                let open = self.peers.iter().filter(|(_, peer)| peer.open_bytes < self.ahead_bytes);
+                let open = self.offered().filter(|(_, peer)| peer.open_bytes < self.ahead_bytes);
                 let (id, _) = open.min_by_key(|(_, peer)| peer.open_bytes)?;
                 // Half of what it is ahead: the next offer comes before it is through with this one.
                 (*id, first as u32, self.ahead_bytes.div_ceil(2))
@@ -232,7 +255,7 @@ impl Offers {
             *stuck.entry(piece).or_default() += 1;
         }
         stuck.retain(|piece, late| *late == copies(*piece));
-        let mut idle = self.peers.iter().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full());
+        let mut idle = self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full());
         idle.find_map(|(id, peer)| {
             // A peer that others bring nothing is not offered what nobody has: they could not.
             let unfed = is_late(peer.fed).then(|| peer.known.missing().filter(|piece| had(*piece) > 0));
@@ -240,6 +263,11 @@ impl Offers {
             let piece = stuck.chain(unfed.into_iter().flatten()).min_by_key(|piece| (had(*piece), copies(*piece)))?;
             Some((*id, piece))
         })
+    }
+
+    /// The peers that get offers.
+    fn offered(&self) -> impl Iterator<Item = (&PeerId, &Peer)> {
+        self.peers.iter().filter(|(id, _)| !self.exempt.contains(id))
     }
 
     fn late(&self) -> Duration {

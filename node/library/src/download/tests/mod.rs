@@ -1,4 +1,5 @@
 mod faults;
 mod random;
 mod sim;
+mod sites;
 mod speed;

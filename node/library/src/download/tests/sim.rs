@@ -12,7 +12,7 @@ use banyan_gossip::PeerId;
 
 use crate::{
     bitfield::PieceSet,
-    download::{Config, Download, End, Fault, Input, Output, RequestId},
+    download::{Config, Download, End, Fault, Input, Output, RequestId, surroundings::Surroundings},
     manifest::{FileEntry, MODE_FILE, Manifest},
     path::PackagePath,
     piece::{FileHashes, Piece, merge},
@@ -69,6 +69,7 @@ pub(super) struct Node {
     pub(super) up: f64,
     pub(super) down: f64,
     pub(super) disk: f64,
+    pub(super) site: usize,
     pub(super) manners: Manners,
     pub(super) alive: bool,
     pub(super) have: PieceSet,
@@ -109,7 +110,20 @@ enum Message {
     Has(Range<u32>),
 }
 
+/// The link between a site and the backbone.
+pub(super) struct Trunk {
+    rate: f64,
+    /// Bytes that have passed, in both directions.
+    pub(super) bytes: u64,
+    /// The times at which the outbound and the inbound direction are free.
+    free: [Instant; 2],
+}
+
 pub(super) struct Sim {
+    /// By site. A site without one lies on the backbone.
+    pub(super) trunks: BTreeMap<usize, Trunk>,
+    /// The time at which the last block or end between two nodes arrives.
+    arrivals: BTreeMap<(usize, usize), Instant>,
     pub(super) now: Instant,
     pub(super) start: Instant,
     pub(super) nodes: Vec<Node>,
@@ -130,7 +144,17 @@ fn index(peer: PeerId) -> usize {
 impl Sim {
     pub(super) fn new(manifest: Arc<Manifest>, seed: u64) -> Self {
         let (now, rng) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        Self { now, start: now, nodes: Vec::new(), manifest, rng, events: BTreeMap::new(), count: 0 }
+        Self {
+            trunks: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
+            now,
+            start: now,
+            nodes: Vec::new(),
+            manifest,
+            rng,
+            events: BTreeMap::new(),
+            count: 0,
+        }
     }
 
     /// A node with these pieces and this link, in bytes a second up and down.
@@ -139,6 +163,7 @@ impl Sim {
             up,
             down,
             disk: 10.0 * GBIT,
+            site: 0,
             manners: Manners::Honest,
             alive: true,
             have,
@@ -160,6 +185,37 @@ impl Sim {
         self.nodes.len() - 1
     }
 
+    pub(super) fn add_trunk(&mut self, site: usize, rate: f64) {
+        self.trunks.insert(site, Trunk { rate, bytes: 0, free: [self.now; 2] });
+    }
+
+    /// The sites whose trunks lie between two nodes, each with its direction.
+    fn way(&self, from: usize, to: usize) -> impl Iterator<Item = (usize, usize)> + use<> {
+        let (from, to) = (self.nodes[from].site, self.nodes[to].site);
+        [(from, 0), (to, 1)].into_iter().filter(move |_| from != to)
+    }
+
+    /// Whether a trunk between two nodes has a queue.
+    pub(super) fn queues(&self, from: usize, to: usize) -> bool {
+        let is_full =
+            |(site, way): (usize, usize)| self.trunks.get(&site).is_some_and(|it| it.free[way] > self.now + QUEUE);
+        self.way(from, to).any(is_full)
+    }
+
+    pub(super) fn surround(&mut self, node: usize, around: Surroundings) {
+        if let Some(download) = &mut self.nodes[node].download {
+            download.set_surroundings(self.now, Some(around));
+            self.drive(node);
+        }
+    }
+
+    /// A node that pushes shows all pieces to a target.
+    pub(super) fn exempt(&mut self, pusher: usize, target: PeerId) {
+        self.nodes[pusher].offers.as_mut().expect("it pushes").exempt(self.now, target);
+        self.send(index(target), pusher, Message::Has(0..self.manifest.piece_count()));
+        self.offer(pusher);
+    }
+
     pub(super) fn add_full(&mut self, up: f64, down: f64) -> usize {
         self.add(PieceSet::full(self.manifest.piece_count()), up, down)
     }
@@ -178,8 +234,8 @@ impl Sim {
 
     /// A node can ask another from now on.
     pub(super) fn connect(&mut self, node: usize, source: usize) {
-        let pushes = self.nodes[source].offers.is_some();
-        let have = if pushes { PieceSet::empty(self.manifest.piece_count()) } else { self.nodes[source].have.clone() };
+        let offered = self.nodes[source].offers.as_ref().and_then(|offers| offers.known(&peer(node)));
+        let have = offered.unwrap_or(&self.nodes[source].have).clone();
         self.input(node, Input::SourceUp { source: peer(source), have });
     }
 
@@ -246,7 +302,7 @@ impl Sim {
         done.filter(|_| !self.downloading()).unwrap_or(self.now) - self.start
     }
 
-    fn downloading(&self) -> bool {
+    pub(super) fn downloading(&self) -> bool {
         self.nodes
             .iter()
             .any(|node| node.alive && node.download.as_ref().is_some_and(|download| !download.is_complete()))
@@ -262,12 +318,21 @@ impl Sim {
             Message::Block(_, _, bytes) => f64::from(bytes),
             _ => 0.0,
         };
-        let node = &mut self.nodes[to];
         let behind = matches!(message, Message::Block(..) | Message::End(..));
         let mut at = self.now + DELAY;
         if behind {
-            at = at.max(node.down_free) + Duration::from_secs_f64(bytes / node.down);
-            node.down_free = at;
+            let mut passed = at;
+            for (site, way) in self.way(from, to) {
+                let Some(trunk) = self.trunks.get_mut(&site) else { continue };
+                trunk.bytes += bytes as u64;
+                trunk.free[way] = trunk.free[way].max(at) + Duration::from_secs_f64(bytes / trunk.rate);
+                passed = passed.max(trunk.free[way]);
+            }
+            let node = &mut self.nodes[to];
+            node.down_free = at.max(node.down_free) + Duration::from_secs_f64(bytes / node.down);
+            let arrival = self.arrivals.entry((from, to)).or_insert(at);
+            at = passed.max(node.down_free).max(*arrival);
+            *arrival = at;
         }
         self.at(at, Event::Deliver { to, from, message });
     }
@@ -341,7 +406,9 @@ impl Sim {
         }
         let mut waiting = false;
         for to in 0..self.nodes.len() {
-            let ready = self.nodes[to].down_free <= now + DELAY + QUEUE;
+            // Flows through a trunk share it equally: each has a block or two under way.
+            let has_window = self.arrivals.get(&(from, to)).is_none_or(|last| *last <= now + DELAY + QUEUE);
+            let ready = has_window && self.nodes[to].down_free <= now + DELAY + QUEUE;
             let serve = &mut self.nodes[from].serve;
             waiting |= !ready && serve.queued_bytes(&peer(to)).0 > 0;
             serve.handle_ready(peer(to), ready);

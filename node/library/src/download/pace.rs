@@ -1,0 +1,45 @@
+//! The rate at which a node brings pieces into its site, averaged over seconds: other nodes see only whole pieces.
+
+use std::time::Duration;
+
+use crate::piece::PIECE_BYTES;
+
+/// The older half of the record is forgotten once it spans this time and this many bytes.
+const MEMORY: (Duration, u64) = (Duration::from_secs(2), 16 * PIECE_BYTES as u64);
+/// The least time that gives a rate.
+const SAMPLE: Duration = Duration::from_millis(10);
+
+/// Bytes brought, and the time in which there was something to bring.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Pace {
+    bytes: u64,
+    time: Duration,
+}
+
+impl Pace {
+    pub(super) fn add(&mut self, bytes: u32) {
+        self.bytes += u64::from(bytes);
+    }
+
+    /// Time has passed in which the node had something to fetch.
+    pub(super) fn work(&mut self, time: Duration) {
+        self.time += time;
+        if self.time >= MEMORY.0 && self.bytes >= MEMORY.1 {
+            (self.time, self.bytes) = (self.time / 2, self.bytes / 2);
+        }
+    }
+
+    pub(super) const fn worked(&self) -> Duration {
+        self.time
+    }
+
+    /// Bytes a second; `None` before the first bytes.
+    pub(super) fn rate(&self) -> Option<f64> {
+        (self.bytes > 0).then(|| self.bytes as f64 / self.time.max(SAMPLE).as_secs_f64())
+    }
+
+    /// The rate if two more pieces have nearly arrived, one on each connection.
+    pub(super) fn rate_at_most(&self) -> f64 {
+        (self.bytes + 2 * u64::from(PIECE_BYTES)) as f64 / self.time.max(SAMPLE).as_secs_f64()
+    }
+}

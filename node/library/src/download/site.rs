@@ -1,0 +1,327 @@
+//! Fetching each piece into a site once.
+//!
+//! A piece that a near source has is not asked of a source outside. Each other piece has an *owner* among the near nodes
+//! that fetch the package, chosen by rendezvous hashing (Thaler and Ravishankar, "Using name-based mappings to increase
+//! hit rates", 1998), and only the owner asks outside. The nodes exchange no message about this: all compute the same
+//! owners, and see each other's progress in the announced pieces.
+//!
+//! An owner that is much slower than this node, or brings nothing, *lags*. Its pieces pass to the next node in each
+//! piece's ranking, which fetches them in the reverse of the owner's order. If all others lag, this node owns everything,
+//! so nearness never keeps a piece from a node.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::{
+    Download,
+    goodput::Goodput,
+    pace::Pace,
+    source::Source,
+    surroundings::{OWNERS_MAX, Surroundings},
+};
+use crate::piece::{PIECE_BYTES, Piece};
+
+/// The interval between reviews of the owners: at least the first duration, and the second for each piece.
+const REVIEW: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(10));
+/// An owner lags if this node fetches from outside this many times as fast.
+const LAG_RATIO: f64 = 2.5;
+/// An owner is not judged before it has had pieces to fetch for this long.
+const GRACE: Duration = Duration::from_secs(1);
+/// A node that has no rate of its own to compare waits this long for a site that gets no piece.
+const STARVED: Duration = Duration::from_secs(3);
+/// Near sources that together need longer than this for a piece do not keep this node from faster ones outside.
+const NEAR_SLOW: Duration = Duration::from_secs(1);
+/// Connections over which all owners together fetch, and the least number for each owner. More connections through one
+/// narrow link only lose packets, and finish all their pieces late.
+const FLOWS: (usize, usize) = (12, 2);
+/// The interval at which a source outside whose rate is unknown is tried.
+const EXPLORE_EVERY: Duration = Duration::from_secs(1);
+/// Near nodes that are presumed to start the same download, at most.
+const PRESUMED_MAX: usize = 32;
+
+/// The state of a download in a mesh with several sites. Takes up to 4 bytes a piece.
+#[derive(Debug)]
+pub(super) struct Site {
+    around: Surroundings,
+    /// The rates at which the near nodes that fetch the package bring new pieces into the site.
+    paces: BTreeMap<PeerId, Pace>,
+    own_pace: Pace,
+    near_goodput: Goodput,
+    /// The time at which the site last got a new piece, or lacked none.
+    fed: Instant,
+    /// The pieces that this node fetches from outside, in order.
+    share: Vec<u32>,
+    owner_count: usize,
+    /// Near sources whose pieces are not asked outside.
+    covering: Vec<PeerId>,
+    /// Sources in third sites, which are asked only for what the sites with a whole copy cannot send.
+    detours: BTreeSet<PeerId>,
+    /// The time at which a source of unknown rate was last asked.
+    explored: Option<Instant>,
+    reviewed: Instant,
+    /// The sources or the surroundings have changed since the last review.
+    pub(super) changed: bool,
+}
+
+impl Site {
+    pub(super) fn on_received(&mut self, peer: &PeerId, bytes: u32) {
+        if self.around.is_near(peer) { self.near_goodput.add(bytes) } else { self.own_pace.add(bytes) }
+    }
+}
+
+impl Download {
+    /// Tells where the peers are. With `None` all sources are treated alike.
+    #[doc(hidden)]
+    pub fn set_surroundings(&mut self, now: Instant, around: Option<Surroundings>) {
+        // A node that is alone in its site has nobody to share with.
+        let around = around.filter(Surroundings::has_near);
+        if self.site.as_ref().map(|site| &site.around) == around.as_ref() {
+            return;
+        }
+        self.stale = true;
+        self.site = match (self.site.take(), around) {
+            (_, None) => None,
+            (Some(site), Some(around)) => Some(Site { around, changed: true, ..site }),
+            (None, Some(around)) => Some(Site {
+                around,
+                paces: BTreeMap::new(),
+                own_pace: Pace::default(),
+                near_goodput: Goodput::default(),
+                fed: now,
+                share: Vec::new(),
+                owner_count: 1,
+                covering: Vec::new(),
+                detours: BTreeSet::new(),
+                explored: None,
+                reviewed: now,
+                changed: true,
+            }),
+        };
+    }
+
+    /// Whether requests to `peer` leave this node's site.
+    pub(super) fn is_outside(&self, peer: &PeerId) -> bool {
+        self.site.as_ref().is_some_and(|site| !site.around.is_near(peer))
+    }
+
+    /// The time of the next review.
+    pub(super) fn review_at(&self) -> Option<Instant> {
+        let site = self.site.as_ref().filter(|_| !self.paused && !self.sources.is_empty())?;
+        Some(site.reviewed + REVIEW.0.max(REVIEW.1 * self.pieces.stored().len()))
+    }
+
+    /// Credits a near source that announces a piece which is new to the site. Call it before the piece is recorded.
+    pub(super) fn credit(&mut self, now: Instant, peer: &PeerId, piece: u32) {
+        let Some(site) = self.site.as_ref().filter(|site| site.paces.contains_key(peer)) else { return };
+        let has_it = |peer| self.sources.get(peer).is_some_and(|source: &Source| source.have.contains(Piece(piece)));
+        let is_new = !self.pieces.is_here(piece) && !site.paces.keys().any(has_it);
+        if let Some(site) = self.site.as_mut().filter(|_| is_new) {
+            site.fed = now;
+            site.paces.entry(*peer).or_default().add(self.pieces.size(piece));
+        }
+    }
+
+    /// Whether `peer` may be asked for a piece that a slower source owes.
+    pub(super) fn may_take_over(&self, peer: &PeerId, piece: u32) -> bool {
+        self.site.as_ref().is_none_or(|site| {
+            site.around.is_near(peer)
+                || (!site.detours.contains(peer) && !self.covers(site, piece) && site.share.contains(&piece))
+        })
+    }
+
+    /// Whether a near source can be relied on for the piece.
+    fn covers(&self, site: &Site, piece: u32) -> bool {
+        // A pusher has every piece, and shows each to one target only.
+        let has_it = |peer: &PeerId| {
+            site.around.pusher == Some(*peer)
+                || self.sources.get(peer).is_some_and(|source| source.have.contains(Piece(piece)))
+        };
+        site.covering.iter().any(has_it)
+    }
+
+    /// Judges the near nodes, computes this node's share, and withdraws the requests that no longer belong outside.
+    pub(super) fn review_site(&mut self, now: Instant) {
+        let is_due = self.review_at().is_some_and(|at| at <= now);
+        let Some(mut site) = self.site.take_if(|site| is_due || site.changed) else { return };
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut site.reviewed, now));
+        site.changed = false;
+        let is_asked = |near| {
+            self.sources.iter().any(|(peer, source)| source.outstanding > 0 && site.around.is_near(peer) == near)
+        };
+        let (asks_near, asks_outside) = (is_asked(true), is_asked(false));
+        site.near_goodput.settle(now, asks_near);
+        if asks_outside {
+            site.own_pace.work(elapsed);
+        }
+        site.covering = self.covering(&site);
+        let is_whole = |(peer, source): &(&PeerId, &Source)| {
+            source.is_sound() && (source.have.is_full() || site.around.pusher == Some(**peer))
+        };
+        let whole: Vec<PeerId> = self.sources.iter().filter(is_whole).map(|(peer, _)| *peer).collect();
+        site.detours = site.around.detours(&whole, self.sources.keys());
+        let fetches = |(peer, source): &(&PeerId, &Source)| {
+            site.around.is_near(peer) && source.fault.is_none() && !source.have.is_full() && !whole.contains(peer)
+        };
+        let fetchers: Vec<PeerId> = self.sources.iter().filter(fetches).map(|(peer, _)| *peer).collect();
+        site.paces = fetchers.into_iter().map(|peer| (peer, site.paces.remove(&peer).unwrap_or_default())).collect();
+        let working = self.divide(now, &mut site);
+        if working.is_empty() {
+            site.fed = now;
+        }
+        site.paces.iter_mut().filter(|(peer, _)| working.contains(peer)).for_each(|(_, pace)| pace.work(elapsed));
+        self.site = Some(site);
+        self.withdraw_misplaced(now);
+    }
+
+    fn covering(&self, site: &Site) -> Vec<PeerId> {
+        let outside = site.own_pace.rate();
+        let is_slow = |goodput: &Goodput| {
+            goodput.rate().is_some_and(|rate| {
+                rate * NEAR_SLOW.as_secs_f64() < PIECE_BYTES.into() && outside.is_none_or(|far| far > rate * LAG_RATIO)
+            })
+        };
+        let all_slow = is_slow(&site.near_goodput);
+        let near = self.sources.iter().filter(|(peer, source)| site.around.is_near(peer) && source.is_sound());
+        near.filter(|(_, source)| !(all_slow && is_slow(&source.goodput))).map(|(peer, _)| *peer).collect()
+    }
+
+    /// Computes this node's share of the pieces that the site lacks. Returns the nodes that have some to fetch.
+    fn divide(&self, now: Instant, site: &mut Site) -> BTreeSet<PeerId> {
+        let me = site.around.me;
+        let best = || site.paces.values().filter_map(Pace::rate).fold(0.0, f64::max);
+        let standard = match site.own_pace.rate() {
+            Some(rate) => rate,
+            None if now.saturating_duration_since(site.fed) >= STARVED => f64::INFINITY,
+            None => best(),
+        };
+        let lags = |pace: &Pace| pace.worked() >= GRACE && pace.rate_at_most() * LAG_RATIO < standard;
+        let first = |peers: &mut dyn Iterator<Item = PeerId>, count| -> Vec<PeerId> {
+            peers.chain([me]).collect::<BTreeSet<_>>().into_iter().take(count).collect()
+        };
+        let owners = first(&mut site.paces.keys().copied(), OWNERS_MAX);
+        let heirs = first(&mut site.paces.iter().filter(|(_, pace)| !lags(pace)).map(|(peer, _)| *peer), OWNERS_MAX);
+        // Nodes that start together learn of each other a second later. Until then each begins where the others will not.
+        let presumed = first(&mut site.around.near().take(PRESUMED_MAX), usize::MAX);
+        let outside: Vec<&Source> =
+            self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)).map(|(_, source)| source).collect();
+        let offering = site.around.pusher.and_then(|peer| self.sources.get(&peer)).filter(|it| !it.have.is_full());
+
+        let (mut share, mut working, mut offset) = (Vec::new(), BTreeSet::new(), 0);
+        for piece in 0..self.pieces.stored().len() {
+            // Small pieces that follow each other have one owner, so that one request brings many.
+            let lot = offset / u64::from(PIECE_BYTES);
+            offset += u64::from(self.pieces.size(piece));
+            let has_it = |source: &Source| source.have.contains(Piece(piece));
+            if self.pieces.is_here(piece) || self.covers(site, piece) || !outside.iter().any(|source| has_it(source)) {
+                continue;
+            }
+            let ((top, owner), (_, heir)) = (winner(&owners, lot), winner(&heirs, lot));
+            working.extend([owner, heir]);
+            if offering.is_some_and(has_it) {
+                // No other node is shown this piece.
+                share.push((0, 0, piece));
+            } else if owner == me {
+                share.push((if winner(&presumed, lot).1 == me { 1 } else { 2 }, !top, piece));
+            } else if heir == me {
+                share.push((3, top, piece));
+            }
+        }
+        share.sort_unstable();
+        site.share = share.into_iter().map(|(_, _, piece)| piece).collect();
+        site.owner_count = heirs.len();
+        working
+    }
+
+    /// Gives up requests outside for pieces that a near source has, and for those of other owners that have hardly begun.
+    fn withdraw_misplaced(&mut self, now: Instant) {
+        let Some(site) = &self.site else { return };
+        let mut misplaced = Vec::new();
+        let mut share = None;
+        for (peer, source) in self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)) {
+            for (request, piece, got) in source.waited_for() {
+                let share: &BTreeSet<u32> = share.get_or_insert_with(|| site.share.iter().copied().collect());
+                if self.covers(site, piece) || (got == 0 && !share.contains(&piece)) {
+                    misplaced.push((*peer, request, piece));
+                }
+            }
+        }
+        misplaced.into_iter().for_each(|(peer, request, piece)| self.give_up(now, peer, request, piece));
+    }
+
+    /// The next pieces of this node's share to ask of a source outside: a run of about `bytes`, and at most `bytes_max`.
+    pub(super) fn pick_outside(
+        &mut self,
+        now: Instant,
+        peer: PeerId,
+        bytes: u64,
+        bytes_max: u64,
+    ) -> Option<Range<u32>> {
+        let site = self.site.as_ref()?;
+        let mut wanted = self.wanted_of(site, peer);
+        let first = wanted.next().filter(|first| u64::from(self.pieces.size(*first)) <= bytes_max)?;
+        let explores = self.sources[&peer].goodput.rate().is_none()
+            && site.explored.is_none_or(|at| now.saturating_duration_since(at) >= EXPLORE_EVERY);
+        if !explores && !self.is_among_fastest(site, peer) {
+            return None;
+        }
+        let (mut end, mut total) = (first + 1, u64::from(self.pieces.size(first)));
+        for piece in wanted {
+            total += u64::from(self.pieces.size(piece));
+            if piece != end || total > bytes.min(bytes_max) {
+                break;
+            }
+            end += 1;
+        }
+        if let Some(site) = self.site.as_mut().filter(|_| explores) {
+            site.explored = Some(now);
+        }
+        Some(first..end)
+    }
+
+    /// The pieces of this node's share that may be asked of `peer` now, in order.
+    fn wanted_of<'a>(&'a self, site: &'a Site, peer: PeerId) -> impl Iterator<Item = u32> + 'a {
+        let (source, is_detour) = (&self.sources[&peer], site.detours.contains(&peer));
+        let has_direct_way = move |piece| {
+            let mut direct = self.sources.iter().filter(|(peer, _)| !site.detours.contains(peer));
+            direct.any(|(peer, other)| !site.around.is_near(peer) && other.is_sound() && other.have.contains(piece))
+        };
+        site.share.iter().copied().filter(move |piece| {
+            let is_open = self.pieces.pool().contains(Piece(*piece)) && source.have.contains(Piece(*piece));
+            is_open && !self.covers(site, *piece) && !(is_detour && has_direct_way(Piece(*piece)))
+        })
+    }
+
+    /// Whether `peer` is one of the fastest sources outside that have something to send.
+    fn is_among_fastest(&self, site: &Site, peer: PeerId) -> bool {
+        let rank = |peer: &PeerId, source: &Source| {
+            (Reverse(source.goodput.rate().map(|rate| rate as u64)), source.outstanding == 0, score(peer, 0))
+        };
+        let own = rank(&peer, &self.sources[&peer]);
+        let ahead = self.sources.iter().filter(|(other, source)| {
+            let is_useful =
+                || source.outstanding > 0 || (source.is_ready() && self.wanted_of(site, **other).any(|_| true));
+            !site.around.is_near(other) && source.is_sound() && rank(other, source) < own && is_useful()
+        });
+        ahead.count() < (FLOWS.0 / site.owner_count).max(FLOWS.1)
+    }
+}
+
+/// The node with the highest score for a lot, and that score.
+fn winner(nodes: &[PeerId], lot: u64) -> (u64, PeerId) {
+    nodes.iter().map(|node| (score(node, lot), *node)).max().expect("the list has this node or others")
+}
+
+/// The rendezvous score. All versions must agree on it: the finalizer of `SplitMix64` over the key's first eight bytes.
+fn score(node: &PeerId, lot: u64) -> u64 {
+    let key = u64::from_be_bytes(*node.key_bytes().first_chunk().expect("a key has 32 bytes"));
+    let mixed = key.wrapping_add(lot.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
