@@ -57,6 +57,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # Tracks and packages then enter each zone once. Kubernetes 1.35 and later copy this label from the machine to the
+            # pod. Where it is missing, the value is empty and the pod's subnet stands for the site; to name zones there, run
+            # one DaemonSet for each, with a nodeSelector on this label and the zone as a plain value.
+            - name: BANYAN_SITE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
           ports:
             - containerPort: 4001
               protocol: TCP

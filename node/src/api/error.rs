@@ -157,6 +157,7 @@ impl From<NodeError> for ApiError {
             NodeError::AmbiguousPeer { .. } => {
                 (StatusCode::BAD_REQUEST, "ambiguous", "write more of the id, or peer:NAME or track:NAME")
             }
+            NodeError::InvalidSite(_) => (StatusCode::BAD_REQUEST, "invalid_argument", "write a name such as north"),
             NodeError::InvalidTag(_) => {
                 (StatusCode::BAD_REQUEST, "invalid_argument", "write KEY=VALUE, as in site=berlin")
             }

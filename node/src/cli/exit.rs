@@ -178,6 +178,7 @@ impl From<BuildError> for Failure {
             BuildError::Address { .. } => {
                 Self::usage(message, "write /ip4/10.0.0.7/tcp/4001 or, to bootstrap, host:port")
             }
+            BuildError::Site(_) => Self::usage(message, "write a name such as --site north"),
             BuildError::Tags(_) => Self::usage(message, "write --tag KEY=VALUE"),
             BuildError::Library { ref reason, .. } if reason.contains("has it open") => {
                 Self::new(Exit::Conflict, message, "stop the node that shares it, or choose another folder")

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use super::{
     admission::Admission,
     control::{Hello, PROTOCOL_VERSION},
-    core::{self, BookKeeper, Heartbeat, Parts, check_tags},
+    core::{self, BookKeeper, Heartbeat, Parts, check_site, check_tags},
     data_dir::{DataDir, Identity},
     event_log::EventLog,
     host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
@@ -56,6 +56,7 @@ pub struct Builder {
     pub(crate) mesh: MeshName,
     pub(crate) label: Option<Label>,
     pub(crate) tags: BTreeMap<String, String>,
+    pub(crate) site: Option<String>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) listen: Vec<String>,
@@ -95,6 +96,14 @@ impl Builder {
     #[must_use]
     pub fn tags(mut self, tags: BTreeMap<String, String>) -> Self {
         self.tags = tags;
+        self
+    }
+
+    /// The name of the node's site: a building, rack or zone, in at most 48 bytes without `/` and `~`. Tracks and packages
+    /// enter each site once. Default: the node's subnet.
+    #[must_use]
+    pub fn site(mut self, name: impl Into<String>) -> Self {
+        self.site = Some(name.into());
         self
     }
 
@@ -323,6 +332,7 @@ impl Builder {
             bootstraps,
             bootstraps_named: self.bootstrap.len(),
             advertise,
+            site: self.site,
             hello,
             track_config: TrackConfig { behind_max: self.max_delay, ..TrackConfig::default() },
             // Not those of the mesh: seals are many, and each node verifies them for itself.
@@ -338,7 +348,7 @@ impl Builder {
         Ok(node)
     }
 
-    /// Validates the configuration without starting a node: tags, addresses, the key file and the library's folders.
+    /// Validates the configuration without starting a node: tags, site, addresses, the key file and the library's folders.
     ///
     /// # Errors
     /// [`BuildError`], as [`Builder::start`] would answer.
@@ -358,6 +368,7 @@ impl Builder {
 
     fn addresses(&self) -> Result<Addresses, BuildError> {
         check_tags(&self.tags).map_err(|error| BuildError::Tags(error.to_string()))?;
+        self.site.as_deref().map_or(Ok(()), check_site).map_err(|error| BuildError::Site(error.to_string()))?;
         let default = default_listen();
         let listen = if self.listen.is_empty() { &default[..] } else { &self.listen };
         let advertise = addresses(&self.advertise, host::parse_address)?;
@@ -421,6 +432,7 @@ impl Default for Builder {
         Self {
             label: None,
             tags: BTreeMap::new(),
+            site: None,
             heartbeat: None,
             data_dir: None,
             listen: Vec::new(),

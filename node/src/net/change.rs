@@ -7,7 +7,7 @@ use banyan_tree::Rules;
 use tokio::time::timeout;
 
 use super::{
-    core::{ControlRequest, Request},
+    core::{ControlRequest, Request, check_site},
     host,
     node::Node,
     types::NodeError,
@@ -46,6 +46,15 @@ impl Node {
     /// As [`Node::change_tags`].
     pub async fn set_tags(&self, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
         self.ask(|reply| Request::Control(ControlRequest::AllTags(tags, reply))).await?
+    }
+
+    /// Names this node's [site](crate::Builder::site). With `None` the subnet stands for it again.
+    ///
+    /// # Errors
+    /// [`NodeError::InvalidSite`]: nothing has changed. [`NodeError::Shutdown`].
+    pub async fn set_site(&self, name: Option<String>) -> Result<(), NodeError> {
+        name.as_deref().map_or(Ok(()), check_site)?;
+        self.ask(|reply| Request::Control(ControlRequest::Site(name, reply))).await
     }
 
     /// Replaces the access rules. Children that may not follow a track are dropped, and origins that may not publish

@@ -143,6 +143,9 @@ pub enum BuildError {
         /// The operating system's error.
         reason: String,
     },
+    /// The name of the site is not valid.
+    #[error("{0}")]
+    Site(String),
 }
 
 /// Why keys, invitations or addresses cannot be read or kept.
@@ -273,4 +276,7 @@ pub enum NodeError {
     /// The node has left before some receivers had all that it had accepted. The text names the tracks and the receivers.
     #[error("the node has left, and could not hand over {0}")]
     NotHandedOver(String),
+    /// The name of a site is not valid.
+    #[error("{0}")]
+    InvalidSite(&'static str),
 }

@@ -73,3 +73,12 @@ pub(crate) enum Signal {
     /// The terminal was closed. Without a terminal: a request to reload the settings.
     Hangup,
 }
+
+/// How an interface carries packets, the best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Medium {
+    Wired,
+    Wireless,
+    /// A VPN or the like, over some other interface.
+    Tunnel,
+}

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The settings that a reload can change while the node runs.
-const LIVE: [&str; 5] = ["bootstrap", "capacity", "log", "rule", "tag"];
+const LIVE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "tag"];
 /// Arguments that have an environment variable but no key in files: the file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
 /// Settings that may stand in a file, and are not shown.

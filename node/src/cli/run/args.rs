@@ -33,6 +33,9 @@ pub(crate) struct Run {
     /// A tag that describes this node to the others; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = control::parse_tag)]
     pub(crate) tag: Vec<(String, String)>,
+    /// The building, rack or zone of this node; tracks and packages enter each once [default: its subnet]
+    #[arg(long, value_name = "NAME", value_parser = parse_site)]
+    pub(crate) site: Option<String>,
     /// Who may publish and who may follow a track, or all whose names begin so: "cam/*: publish=WHO subscribe=WHO", where
     /// WHO is all, none, or peer ids, tag:KEY and tag:KEY=VALUE with commas; may be repeated, the first that matches
     /// decides [default: everybody may]
@@ -145,6 +148,10 @@ pub(crate) fn parse_http(text: &str) -> Result<SocketAddr, &'static str> {
     let port = text.strip_prefix("localhost:").unwrap_or(text);
     let local = port.parse().map(|port: u16| SocketAddr::from(([127, 0, 0, 1], port)));
     local.or_else(|_| text.parse()).map_err(|_| "write 127.0.0.1:7070, or 0.0.0.0:7070 for everybody in reach")
+}
+
+fn parse_site(text: &str) -> Result<String, String> {
+    crate::net::core::check_site(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// A label; a host name with dots is refused with a label like it.

@@ -105,6 +105,7 @@ impl Reload {
     async fn apply(&self, key: &str, run: &Run) -> Result<(), String> {
         let applied = match key {
             "capacity" => self.node.set_capacity(run.capacity.unwrap_or(CAPACITY_CEILING)).await,
+            "site" => self.node.set_site(run.site.clone()).await,
             "tag" => self.node.set_tags(run.tag.iter().cloned().collect::<BTreeMap<_, _>>()).await,
             "rule" => match rules(run) {
                 Ok(rules) => self.node.set_rules(rules).await,

@@ -40,6 +40,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     if let Some(label) = &args.label {
         builder = builder.label(label.clone());
     }
+    builder = args.site.iter().fold(builder, |builder, name| builder.site(name));
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));
     builder = args.advertise.iter().fold(builder, |builder, address| builder.advertise(address));
     builder = args.library.iter().fold(builder, |builder, path| builder.library(path));

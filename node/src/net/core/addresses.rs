@@ -137,8 +137,8 @@ impl OwnAddresses {
         self.listening.iter().find_map(tcp_port)
     }
 
-    /// The addresses to advertise, best first: observed ones, those of the default route (the first two of
-    /// `likeliest`), those that peers have dialled, those of network cards (the rest of `likeliest`), then any.
+    /// The addresses to advertise, best first: observed ones, those of the best interface (the first two of
+    /// `likeliest`), those that peers have dialled, those of other network cards (the rest of `likeliest`), then any.
     /// Loopback and link-local addresses are used only if there are no others.
     pub(super) fn advertised(&self, likeliest: &[IpAddr]) -> Vec<String> {
         if !self.named.is_empty() {
@@ -151,10 +151,11 @@ impl OwnAddresses {
         let rank = |address: &&Multiaddr| {
             let place = ip(address).and_then(|ip| likeliest.iter().position(|other| *other == ip));
             match (place, ip(address).is_some_and(|ip| self.used.contains(&ip))) {
-                (Some(0..=1), _) => 0,
-                (_, true) => 1,
-                (Some(_), false) => 2,
-                (None, false) => 3,
+                (Some(0..=1), _) => (0, place),
+                (Some(_), true) => (1, place),
+                (None, true) => (2, place),
+                (Some(_), false) => (3, place),
+                (None, false) => (4, place),
             }
         };
         wide.sort_by_key(rank);

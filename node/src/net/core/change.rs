@@ -27,6 +27,8 @@ pub(crate) enum ControlRequest {
     },
     /// Replace all tags.
     AllTags(BTreeMap<String, String>, oneshot::Sender<Result<(), NodeError>>),
+    /// Name the site, or leave it to the subnet.
+    Site(Option<String>, oneshot::Sender<()>),
     /// Replace the access rules.
     Rules(Rules, oneshot::Sender<()>),
     /// Broadcast a user event. The answer is the event's id.
@@ -55,6 +57,11 @@ impl Core {
             }
             ControlRequest::AllTags(tags, reply) => {
                 let _ = reply.send(self.set_tags(now, tags));
+            }
+            ControlRequest::Site(name, reply) => {
+                self.site.name = name;
+                self.declare_site(now);
+                let _ = reply.send(());
             }
             ControlRequest::Rules(rules, reply) => {
                 self.mesh.set_rules(now, Arc::new(rules));

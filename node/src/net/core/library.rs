@@ -1,8 +1,11 @@
 //! The library's interface to the mesh: rows, links, and incoming streams.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Instant,
 };
 
@@ -19,19 +22,30 @@ use crate::net::{
 #[derive(Debug)]
 pub(super) struct LibraryLinks {
     inbox: Option<Inbox>,
-    held: BTreeSet<PeerId>,
+    /// Each with its [`LinkInfo::moved`].
+    held: BTreeMap<PeerId, Arc<AtomicBool>>,
     /// Until the link is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,
 }
 
 impl LibraryLinks {
     pub(super) const fn new(inbox: Option<Inbox>) -> Self {
-        Self { inbox, held: BTreeSet::new(), waiting: BTreeMap::new() }
+        Self { inbox, held: BTreeMap::new(), waiting: BTreeMap::new() }
     }
 
     /// The rate limit that live tracks impose on the library.
     pub(super) fn pace(&self) -> SharedPace {
         self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), Inbox::pace)
+    }
+
+    /// The peers that the library asks.
+    pub(super) fn held(&self) -> impl Iterator<Item = PeerId> {
+        self.held.keys().copied()
+    }
+
+    /// A new stream to `peer` would take a better way.
+    pub(super) fn on_moved(&self, peer: &PeerId) {
+        self.held.get(peer).into_iter().for_each(|moved| moved.store(true, Ordering::Relaxed));
     }
 
     pub(super) async fn stop(&mut self) {
@@ -47,6 +61,10 @@ impl Core {
         let now = Instant::now();
         match request {
             LibraryRequest::Rows { since, reply } => drop(reply.send(self.library_rows(since))),
+            LibraryRequest::Positions(reply) => {
+                self.mesh.survey_sites(now);
+                let _ = reply.send(self.positions());
+            }
             LibraryRequest::Offer(library) => self.mesh.set_library(now, library),
             LibraryRequest::Tell(event) => self.emit(event),
             LibraryRequest::Link(peer, reply) => {
@@ -54,7 +72,7 @@ impl Core {
                     self.let_go(&peer);
                     return;
                 }
-                self.library.held.insert(peer);
+                self.library.held.insert(peer, Arc::default());
                 self.library.waiting.entry(peer).or_default().push(reply);
                 if self.links.contains_key(&peer) {
                     self.on_library_link_up(peer);
@@ -93,7 +111,8 @@ impl Core {
         let row = self.mesh.table().row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
         let addresses: Vec<_> = row.iter().filter_map(|address| address.parse().ok()).collect();
         for reply in self.library.waiting.remove(&peer).unwrap_or_default() {
-            let _ = reply.send(LinkInfo { addresses: addresses.clone(), activity: Arc::clone(&link.activity) });
+            let moved = self.library.held.get(&peer).cloned().unwrap_or_default();
+            let _ = reply.send(LinkInfo { addresses: addresses.clone(), activity: Arc::clone(&link.activity), moved });
         }
     }
 
@@ -107,7 +126,7 @@ impl Core {
 
     /// Lets a link go unless something else needs it.
     pub(super) fn let_go(&mut self, peer: &PeerId) {
-        if !self.library.held.contains(peer) && !self.streams_need_link(peer) {
+        if !self.library.held.contains_key(peer) && !self.streams_need_link(peer) {
             self.mesh.let_go(peer);
         }
     }

@@ -104,6 +104,8 @@ impl Core {
                 self.unreached.heard(&peer, heard);
                 self.warn_of_unreached(now, &peer);
             }
+            HostEvent::InterfacesChanged => self.tell_addresses(now),
+            HostEvent::Moved { peer, library } => self.on_moved(peer, library),
             HostEvent::Found { peer, addresses, .. } => self.on_discovered(peer, &addresses),
         }
     }
@@ -137,7 +139,10 @@ impl Core {
     }
 
     pub(super) fn tell_addresses(&mut self, now: Instant) {
-        let addresses = self.own_addresses.advertised(&host::likeliest());
+        let ways = host::Ways::read();
+        let addresses = self.own_addresses.advertised(&ways.likeliest());
+        self.site.subnet = addresses.first().and_then(|first| ways.subnet_of(&first.parse().ok()?));
+        self.declare_site(now);
         self.mesh.handle_input(now, mesh::Input::Addresses(addresses));
     }
 

@@ -18,11 +18,13 @@ mod links;
 mod mismatches;
 mod probes;
 mod repairs;
+mod sites;
 mod spares;
 mod streams;
 mod tracks;
 mod unreached;
 mod user_events;
+mod ways;
 
 use std::{
     collections::BTreeMap,
@@ -71,6 +73,8 @@ use links::{LinkHandle, Setup};
 use mismatches::Mismatches;
 pub(crate) use probes::Answer;
 use probes::{Probes, Reply};
+use sites::OwnSite;
+pub(crate) use sites::check_site;
 use spares::Spares;
 use streams::{SessionReply, Sessions};
 pub(super) use tracks::THROUGH_MAX;
@@ -162,6 +166,8 @@ pub(crate) struct Parts {
     pub(crate) bootstraps_named: usize,
     /// The addresses that the user has told this node to advertise.
     pub(crate) advertise: Vec<Multiaddr>,
+    /// The name of the site, if the user has given one.
+    pub(crate) site: Option<String>,
     pub(crate) hello: Hello,
     pub(crate) track_config: TrackConfig,
     pub(crate) keys: Arc<dyn Keys>,
@@ -213,6 +219,8 @@ pub(crate) struct Core {
     /// The users waiting for a join, by dial number.
     joining: BTreeMap<u64, oneshot::Sender<Result<PeerId, NodeError>>>,
     own_addresses: OwnAddresses,
+    site: OwnSite,
+    ways_reviewed: Instant,
     tracks: BTreeMap<TrackName, LocalTrack>,
     /// The memory that each track's ring may use.
     shares: Shares,
@@ -261,6 +269,7 @@ pub(crate) async fn run(parts: Parts) {
         bootstraps,
         bootstraps_named,
         advertise,
+        site,
         hello,
         track_config,
         keys,
@@ -292,6 +301,8 @@ pub(crate) async fn run(parts: Parts) {
         next_dial: 0,
         joining: BTreeMap::new(),
         own_addresses: OwnAddresses::new(advertise),
+        site: OwnSite::new(site),
+        ways_reviewed: started,
         tracks: BTreeMap::new(),
         shares: Shares::default(),
         next_tick: None,
@@ -320,6 +331,7 @@ pub(crate) async fn run(parts: Parts) {
         undelivered,
         left: false,
     };
+    core.declare_site(Instant::now());
     let mut requests_open = true;
     loop {
         core.carry_out();
@@ -411,6 +423,7 @@ impl Core {
         if is_due(self.next_tick) {
             self.tend_tracks(now);
         }
+        self.review_ways(now);
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }

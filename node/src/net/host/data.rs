@@ -91,6 +91,14 @@ impl DataConnections {
         Decision::Dial
     }
 
+    /// The connection that new streams to `peer` take, if one stands.
+    pub(super) fn open(&self, peer: &PeerId) -> Option<ConnectionId> {
+        match self.peers.get(peer)? {
+            State::Open { connection, .. } => Some(*connection),
+            State::Dialing { .. } | State::Failed { .. } => None,
+        }
+    }
+
     /// Records a new data connection. Returns the streams to open on it.
     pub(super) fn connected(&mut self, now: Instant, peer: PeerId, connection: ConnectionId) -> Vec<Reply> {
         match self.peers.insert(peer, State::Open { connection, since: now }) {

@@ -29,6 +29,9 @@ const OWN_TTL: Duration = Duration::from_secs(60);
 /// Most such addresses remembered.
 const OWN_MAX: usize = 64;
 
+/// The lead of the best way to a peer over the others, as in Happy Eyeballs (RFC 8305).
+const HEAD_START: Duration = Duration::from_millis(150);
+
 /// Names a dial while it is under way.
 pub(super) type DialId = u64;
 
@@ -39,6 +42,8 @@ pub(super) enum Purpose {
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
     /// A connection for bulk streams, by [`Bulk::carrier`](super::handler::Bulk::carrier).
     Data { peer: PeerId, carrier: usize },
+    /// A connection that replaces the data connection `from` by a better way.
+    Move { peer: PeerId, carrier: usize, from: ConnectionId },
     /// A connection that only finds out who answers.
     Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
 }
@@ -50,6 +55,8 @@ pub(super) struct Dial {
     pub(super) attempts: VecDeque<Attempt>,
     /// The most telling failure so far.
     pub(super) failure: Option<DialFailure>,
+    /// The time at which the next attempt begins although the first is still under way.
+    pub(super) head_start: Option<Instant>,
 }
 
 /// Addresses to be dialled at once; the first that answers wins.
@@ -61,15 +68,23 @@ pub(super) struct Attempt {
 
 impl Dial {
     pub(super) fn new(purpose: Purpose) -> Self {
-        Self { purpose, attempts: VecDeque::new(), failure: None }
+        Self { purpose, attempts: VecDeque::new(), failure: None, head_start: None }
     }
 
     pub(super) fn peer(&self) -> Option<PeerId> {
         match &self.purpose {
             Purpose::Link { peer, .. } => *peer,
-            Purpose::Data { peer, .. } => Some(*peer),
+            Purpose::Data { peer, .. } | Purpose::Move { peer, .. } => Some(*peer),
             Purpose::Identify(_) => None,
         }
+    }
+
+    /// Gives the first address of the first attempt a head start, as an attempt of its own.
+    pub(super) fn favour_first(&mut self, now: Instant) {
+        let Some(all) = self.attempts.front_mut().filter(|attempt| attempt.addresses.len() > 1) else { return };
+        let first = Attempt { peer: all.peer, addresses: vec![all.addresses.remove(0)] };
+        self.attempts.push_front(first);
+        self.head_start = Some(now + HEAD_START);
     }
 
     /// Keeps the more telling of the failures.
@@ -119,7 +134,25 @@ impl Dials {
     }
 
     pub(super) fn finish(&mut self, id: DialId) -> Option<Dial> {
+        self.connections.retain(|_, dial| *dial != id);
         self.dials.remove(&id)
+    }
+
+    /// Whether a connection of the dial is under way.
+    pub(super) fn is_connecting(&self, id: DialId) -> bool {
+        self.connections.values().any(|dial| *dial == id)
+    }
+
+    /// The earliest end of a head start.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.dials.values().filter_map(|dial| dial.head_start).min()
+    }
+
+    /// The dials whose head start has ended.
+    pub(super) fn overdue(&mut self, now: Instant) -> Vec<DialId> {
+        let ended =
+            self.dials.iter_mut().filter_map(|(id, dial)| dial.head_start.take_if(|at| *at <= now).map(|_| *id));
+        ended.collect()
     }
 }
 

@@ -58,8 +58,8 @@ impl Driver {
         }
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
         // Its row may not name the address that it has on a network that only this host shares with it.
-        let heard =
-            peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer)).filter(|at| !resolved.contains(at));
+        let heard = peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer));
+        let heard = heard.filter(|at| !resolved.contains(at) && !matches!(dial.purpose, Purpose::Move { .. }));
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();
         match self.own.plan(Instant::now(), peer, &all) {
             Ok(attempts) => dial.attempts = attempts,
@@ -71,14 +71,33 @@ impl Driver {
                 }
             }
         }
-        self.next_attempt(id);
+        if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move { .. }) {
+            let choice = dial.attempts.iter_mut().filter(|attempt| attempt.addresses.len() > 1);
+            choice.for_each(|attempt| self.ways.sort(&mut attempt.addresses));
+            dial.favour_first(Instant::now());
+        }
+        self.dial_next(id);
+    }
+
+    /// An attempt has failed: begins the next, unless another is still under way.
+    pub(super) fn next_attempt(&mut self, id: DialId) {
+        if !self.dials.is_connecting(id) {
+            self.dials.get_mut(id).into_iter().for_each(|dial| dial.head_start = None);
+            self.dial_next(id);
+        }
     }
 
     /// Dials the next addresses, or ends the dial.
-    pub(super) fn next_attempt(&mut self, id: DialId) {
+    fn dial_next(&mut self, id: DialId) {
         loop {
+            let is_connecting = self.dials.is_connecting(id);
             let Some(dial) = self.dials.get_mut(id) else { return };
-            let Some(attempt) = dial.attempts.pop_front() else { return self.end_dial(id) };
+            let Some(attempt) = dial.attempts.pop_front() else {
+                if !is_connecting {
+                    self.end_dial(id);
+                }
+                return;
+            };
             let knows_peer = attempt.peer.is_some();
             let options = match (attempt.peer, attempt.addresses) {
                 (Some(peer), addresses) => {
@@ -121,6 +140,7 @@ impl Driver {
                 }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
+            Purpose::Move { peer, .. } => tracing::debug!(%peer, "a better way does not work: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {
                 let link = self.link_of(&peer);
@@ -137,7 +157,12 @@ impl Driver {
         let link = self.link_of(&peer);
         let carrier = reply.bulk.carrier();
         match self.data[carrier].request(Instant::now(), peer, !addresses.is_empty(), link, reply) {
-            Decision::Open(connection, reply) => self.open_on(peer, connection, reply),
+            Decision::Open(connection, reply) => {
+                self.open_on(peer, connection, reply);
+                if addresses.len() > 1 {
+                    self.seek_better_way(Instant::now(), peer, &addresses);
+                }
+            }
             Decision::Done => {}
             Decision::Dial => match self.dials.start(Purpose::Data { peer, carrier }) {
                 Some(id) => self.resolve(id, addresses),
@@ -158,8 +183,9 @@ impl Driver {
     }
 
     pub(super) fn on_data_overdue(&mut self) {
-        let links = &self.links;
         let now = Instant::now();
+        self.dials.overdue(now).into_iter().for_each(|id| self.dial_next(id));
+        let links = &self.links;
         let overdue = self.data.iter_mut().flat_map(|data| data.overdue(now, |peer| newest_link(links, peer)));
         for (peer, link, replies) in overdue.collect::<Vec<_>>() {
             for reply in replies {

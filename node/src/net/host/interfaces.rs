@@ -1,7 +1,7 @@
-//! The network interfaces of this machine, and which of their addresses others are likely to reach.
+//! The network interfaces of this machine, and its routes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
@@ -11,7 +11,7 @@ use super::{
     Multiaddr,
     resolve::{Name, Shape},
 };
-use crate::platform::network::{is_card, is_port_of_another};
+use crate::platform::network::is_port_of_another;
 
 /// Most interfaces that are looked at; a machine with many containers has hundreds.
 pub(super) const INTERFACES_MAX: usize = 64;
@@ -95,24 +95,18 @@ pub(super) fn link_zones() -> Vec<String> {
     interfaces.map(|interface| interface.name).collect()
 }
 
-/// The addresses of this machine that others are likeliest to reach: of the default route first, then those of network
-/// cards. Bridges to containers and the like are not among them.
-pub(crate) fn likeliest() -> Vec<IpAddr> {
-    let routes: [(IpAddr, IpAddr); 2] = [
-        (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into()),
-        (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()),
-    ];
-    // To connect a UDP socket sends nothing: the system only chooses a route, and with it the own address.
-    let source = |(from, to): (IpAddr, IpAddr)| {
-        let socket = UdpSocket::bind(SocketAddr::new(from, 0)).ok()?;
-        socket.connect(SocketAddr::new(to, 9)).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    };
-    let mut likeliest: Vec<IpAddr> = routes.into_iter().filter_map(source).collect();
-    let cards = interfaces().into_iter().filter(|interface| is_card(&interface.name));
-    let mut seen: BTreeSet<IpAddr> = likeliest.iter().copied().collect();
-    likeliest.extend(cards.flat_map(|card| card.subnets).map(|subnet| subnet.ip).filter(|ip| seen.insert(*ip)));
-    likeliest
+/// The local address that the system would use to reach `to`. Connecting a UDP socket sends nothing.
+pub(super) fn source_for(to: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
+    socket.connect(SocketAddr::new(to, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// The local addresses of the default routes of IPv4 and IPv6.
+pub(super) fn default_sources() -> Vec<IpAddr> {
+    let anywhere = [Ipv4Addr::new(192, 0, 2, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
+    anywhere.into_iter().filter_map(source_for).collect()
 }
 
 /// Whether an address leads to this machine.

@@ -17,6 +17,7 @@ mod intake;
 mod interfaces;
 mod listen;
 mod mdns;
+mod moving;
 mod neighbours;
 mod redeem;
 mod resolve;
@@ -25,6 +26,7 @@ mod swarm;
 mod tcp;
 mod tls;
 mod transport;
+mod ways;
 mod yamux;
 
 #[cfg(test)]
@@ -45,12 +47,13 @@ use tokio::{
 use libp2p::metrics::Registry;
 
 pub use door::{Door, Refusals};
-pub(crate) use interfaces::{is_this_machine, likeliest};
+pub(crate) use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
 pub(crate) use redeem::{RedeemError, redeem};
 pub(crate) use resolve::resolve_all;
 pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_address};
 pub use stream::Stream;
+pub(crate) use ways::Ways;
 
 use handler::{Bulk, Reply};
 
@@ -268,6 +271,17 @@ pub enum HostEvent {
         /// Where, without `/p2p/…`.
         addresses: Vec<Multiaddr>,
     },
+    /// The interfaces of this machine, or their ranking, have changed.
+    #[doc(hidden)]
+    InterfacesChanged,
+    /// New streams to a peer take a better way than those that are open.
+    #[doc(hidden)]
+    Moved {
+        /// The peer.
+        peer: PeerId,
+        /// Whether the streams are those of the library, and not those of tracks.
+        library: bool,
+    },
 }
 
 /// A command to the swarm task.
@@ -276,6 +290,7 @@ enum Command {
     Dial { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
     Identify { address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>> },
     OpenData { peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply },
+    SeekBetterWay { peer: PeerId, addresses: Vec<Multiaddr> },
     CloseLink { connection: ConnectionId },
     Disconnect { peer: PeerId },
     Provide { key: [u8; 32] },
@@ -404,6 +419,12 @@ impl Host {
         self.commands.send(Command::OpenData { peer, addresses, reply }).await.map_err(|_| OpenError::Stopped)?;
         // Without an answer the connection closed, or the host stopped: then the next send fails.
         answer.await.unwrap_or(Err(OpenError::Closed))
+    }
+
+    /// Moves the data connections to a peer if one of its `addresses` is a better way; see [`HostEvent::Moved`]. Does
+    /// nothing while the command queue is full.
+    pub(crate) fn seek_better_way(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
+        let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
     }
 
     /// Closes one connection of a peer, within 1 s. `false`: the command queue is full.

@@ -38,7 +38,9 @@ use super::{
     ids::{self, Libp2pId},
     listen,
     mdns::Mdns,
+    moving::Attempts,
     resolve, transport,
+    ways::Ways,
 };
 
 /// Events that wait to be read, beside those in the channel.
@@ -74,7 +76,11 @@ pub(super) struct Driver {
     /// Connections of [`Purpose::Identify`] that have done their job.
     identified: BTreeSet<ConnectionId>,
     /// The remote address of each connection. For an outgoing one, the address dialled.
-    remotes: BTreeMap<ConnectionId, Multiaddr>,
+    pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
+    pub(super) ways: Ways,
+    pub(super) ways_read: Instant,
+    /// The data connections for which a better way was dialled.
+    pub(super) moves: BTreeMap<ConnectionId, Attempts>,
     /// The local address of each incoming connection.
     reached: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) discovery: Discovery,
@@ -123,6 +129,9 @@ impl Driver {
             carriers: BTreeMap::new(),
             identified: BTreeSet::new(),
             remotes: BTreeMap::new(),
+            ways: Ways::read(),
+            ways_read: now,
+            moves: BTreeMap::new(),
             reached: BTreeMap::new(),
             discovery,
             failed_incoming: 0,
@@ -144,7 +153,7 @@ impl Driver {
         let events = self.events.clone();
         let done = loop {
             let room = self.outbox.len() < OUTBOX_MAX;
-            let deadline = self.data.iter().filter_map(DataConnections::deadline).min();
+            let deadline = self.data.iter().filter_map(DataConnections::deadline).chain(self.dials.deadline()).min();
             tokio::select! {
                 permit = events.reserve(), if !self.outbox.is_empty() => match permit {
                     Ok(permit) => permit.send(self.outbox.pop_front().expect("not empty: checked above")),
@@ -174,6 +183,7 @@ impl Driver {
                 }, if room => self.on_data_overdue(),
                 _ = tick.tick(), if room => {
                     self.warn_of_strangers();
+                    self.tend_ways(Instant::now());
                     let events = self.discovery.on_tick(Instant::now(), &mut self.swarm);
                     self.outbox.extend(events);
                 }
@@ -226,6 +236,7 @@ impl Driver {
             Command::Dial { dial, peer, addresses } => self.dial_link(dial, peer, addresses),
             Command::Identify { address, reply } => self.identify(address, reply),
             Command::OpenData { peer, addresses, reply } => self.open_data(peer, addresses, reply),
+            Command::SeekBetterWay { peer, addresses } => self.seek_better_way(now, peer, &addresses),
             Command::CloseLink { connection, .. } => {
                 self.swarm.close_connection(connection);
             }
@@ -270,6 +281,7 @@ impl Driver {
                 self.outbox.extend(events);
             }
             SwarmEvent::NewListenAddr { address, .. } => {
+                self.read_ways(Instant::now());
                 self.own.listen(address.clone());
                 self.discovery.on_listen(address.clone());
                 if resolve::dialable(&address).is_ok() {
@@ -310,6 +322,7 @@ impl Driver {
     }
 
     fn on_listen_closed(&mut self, address: Multiaddr) {
+        self.read_ways(Instant::now());
         self.discovery.on_listen_closed(&address);
         if self.own.unlisten(&address) && resolve::dialable(&address).is_ok() {
             self.outbox.push_back(HostEvent::ListenClosed { address });
@@ -331,6 +344,11 @@ impl Driver {
                 let _ = reply.send(Ok(peer));
             }
             return;
+        }
+        if let Purpose::Move { peer, carrier, from } = dial.purpose {
+            self.dials.finish(id);
+            self.carriers.insert(connection, peer);
+            return self.on_better_way(peer, carrier, from, connection);
         }
         // A link's dial waits on for its control stream.
         if let Purpose::Data { peer: wanted, carrier } = dial.purpose {
@@ -354,7 +372,7 @@ impl Driver {
                 let finished = self.dials.detach(connection).and_then(|id| self.dials.finish(id));
                 let dial = finished.and_then(|finished| match finished.purpose {
                     Purpose::Link { dial, .. } => Some(dial),
-                    Purpose::Data { .. } | Purpose::Identify(_) => None,
+                    Purpose::Data { .. } | Purpose::Move { .. } | Purpose::Identify(_) => None,
                 });
                 self.links.insert(connection, peer);
                 self.discovery.on_links(self.links.len());
@@ -386,6 +404,7 @@ impl Driver {
 
     fn on_closed(&mut self, peer: &Libp2pId, connection: ConnectionId, cause: Option<String>) {
         self.remotes.remove(&connection);
+        self.moves.remove(&connection);
         self.identified.remove(&connection);
         self.reached.remove(&connection);
         let Some(peer) = ids::from_libp2p(peer) else { return };

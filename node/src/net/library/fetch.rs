@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Surroundings;
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep, sleep_until},
@@ -416,8 +417,11 @@ impl Fetch {
                     }
                 }
                 _ = look.tick() => {
+                    let (me, pusher) = (self.shared.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
+                    let around = self.shared.port.positions().await.map(|peers| Surroundings { me, peers, pusher });
                     now = Instant::now();
-                    self.look_for_sources(now);
+                    self.look_for_sources(now, around.as_ref());
+                    self.planner.set_surroundings(now, around);
                     self.tell_progress();
                     if self.planner.explain() == Why::NoSource {
                         self.shared.check_unchanged(&self.job)?;
@@ -520,19 +524,32 @@ impl Fetch {
         }
     }
 
-    fn look_for_sources(&mut self, now: Instant) {
+    /// The peers to ask. Those that are asked already stay, unless a site needs their places.
+    fn choose_sources(&self, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
+        let mut holders: Vec<PeerId> = self.shared.holders(&self.job).difference(&self.left_out).copied().collect();
+        fastrand::shuffle(&mut holders);
+        holders.sort_by_key(|peer| !self.sources.contains_key(peer));
+        let room = SOURCES_ASKED_MAX.min(SOURCES_MAX - self.left_out.len().min(SOURCES_MAX));
+        let Some(around) = around else { return holders.into_iter().take(room).collect() };
+        let whole: BTreeSet<PeerId> = {
+            let state = lock(&self.shared.state);
+            let holders = state.merged.holders(self.job.package);
+            holders.filter(|(_, holding)| *holding > Holding::Partial).map(|(peer, _)| peer).collect()
+        };
+        around.choose(&holders, |peer| whole.contains(peer), room)
+    }
+
+    fn look_for_sources(&mut self, now: Instant, around: Option<&Surroundings>) {
         self.leave_out_misstated(now);
-        let holders = self.shared.holders(&self.job);
+        // The planner tells whom it leaves out.
+        self.carry_out(now);
+        let holders = self.choose_sources(around);
         let gone: Vec<PeerId> = self.sources.keys().filter(|peer| !holders.contains(peer)).copied().collect();
         for peer in gone {
             self.detach(&peer, Command::Detach(self.job.id));
             self.planner.handle_input(now, Input::SourceDown { source: peer });
         }
-        let mut new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
-        new.retain(|peer| !self.left_out.contains(peer));
-        fastrand::shuffle(&mut new);
-        let room = SOURCES_ASKED_MAX.min(SOURCES_MAX - self.left_out.len().min(SOURCES_MAX));
-        new.truncate(room.saturating_sub(self.sources.len()));
+        let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
         for peer in new {
             let commands = self.shared.source(peer);
             let attach = Command::Attach(self.job.id, Attached::new(Arc::clone(&self.manifest), self.events.clone()));

@@ -1,8 +1,13 @@
 //! The channel between the library and the core: rows, links, events, and the streams that peers open.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use banyan_gossip::{LibraryDigest, PeerId};
+use banyan_library::unstable::Position;
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -31,6 +36,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct LinkInfo {
     pub(crate) addresses: Vec<Multiaddr>,
     pub(crate) activity: Arc<Activity>,
+    /// Set once a new stream to the peer would take a better way.
+    pub(crate) moved: Arc<AtomicBool>,
 }
 
 /// Answers when the link is up; dropped if it cannot be had.
@@ -57,6 +64,8 @@ pub(crate) struct PeerRow {
 pub(crate) enum LibraryRequest {
     /// The rows, if they have changed since this revision of the table.
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
+    /// A package is under way: look for full links, and tell where the peers are if there are several sites.
+    Positions(oneshot::Sender<Option<BTreeMap<PeerId, Position>>>),
     /// What the own row says.
     Offer(Option<LibraryDigest>),
     /// An event for the node's user.
@@ -145,6 +154,13 @@ impl Port {
     pub(super) async fn rows(&self, since: Option<u64>) -> Option<Rows> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Rows { since, reply }).await;
+        answer.await.ok().flatten()
+    }
+
+    /// See [`LibraryRequest::Positions`].
+    pub(super) async fn positions(&self) -> Option<BTreeMap<PeerId, Position>> {
+        let (reply, answer) = oneshot::channel();
+        self.send(LibraryRequest::Positions(reply)).await;
         answer.await.ok().flatten()
     }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Surroundings;
 use futures::future::join_all;
 use tokio::{
     sync::mpsc,
@@ -257,6 +258,7 @@ impl Push {
     async fn follow(&mut self, inbox: &mut mpsc::Receiver<(PeerId, FromSource)>) -> Result<(), LibraryError> {
         let mut look = interval(LOOK_EVERY);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.exempt_far().await;
         loop {
             tokio::select! {
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
@@ -271,6 +273,7 @@ impl Push {
                 }
                 _ = look.tick() => {
                     self.give_up_lost();
+                    self.exempt_far().await;
                     self.offer();
                     self.tell_progress();
                 }
@@ -278,6 +281,17 @@ impl Push {
             if let Some(result) = self.decide() {
                 return result;
             }
+        }
+    }
+
+    /// Lets the targets in other sites see all pieces.
+    async fn exempt_far(&self) {
+        let Some(peers) = self.shared.port.positions().await else { return };
+        let targets: Vec<PeerId> =
+            self.targets.iter().filter(|(_, it)| it.is_with_us()).map(|(peer, _)| *peer).collect();
+        let far = Surroundings { me: self.shared.me, peers, pusher: None }.exempt(&targets);
+        if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.job.package) {
+            far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer));
         }
     }
 

@@ -8,6 +8,8 @@ use std::{
 
 use socket2::Socket;
 
+use crate::platform::Medium;
+
 /// The name of this machine.
 pub(crate) fn host_name() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).ok()
@@ -75,6 +77,27 @@ pub(crate) fn is_port_of_another(interface: &str) -> bool {
 /// Whether an interface is a network card.
 pub(crate) fn is_card(interface: &str) -> bool {
     has(interface, "device")
+}
+
+/// The medium of an interface, by sysfs or else by the usual names.
+pub(crate) fn medium(interface: &str) -> Medium {
+    /// The types of sysfs for Ethernet and `InfiniBand`.
+    const WIRED: [u64; 2] = [1, 32];
+    let is_named = |prefixes: &[&str]| prefixes.iter().any(|prefix| interface.starts_with(prefix));
+    let kind = read_number(&Path::new("/sys/class/net").join(interface).join("type"));
+    if has(interface, "wireless") || has(interface, "phy80211") || is_named(&["wl", "ww"]) {
+        Medium::Wireless
+    } else if has(interface, "tun_flags") || kind.is_some_and(|kind| !WIRED.contains(&kind)) || is_named(&["utun"]) {
+        Medium::Tunnel
+    } else {
+        Medium::Wired
+    }
+}
+
+/// The speed of a network card or a bond in Mbit/s, if it reports one.
+pub(crate) fn speed_mbit(interface: &str) -> Option<u64> {
+    let is_real = is_card(interface) || has(interface, "bonding");
+    is_real.then(|| read_number(&Path::new("/sys/class/net").join(interface).join("speed")))?
 }
 
 /// Whether the interface's folder in sysfs has the entry `what`.

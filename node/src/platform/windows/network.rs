@@ -8,6 +8,8 @@ use std::{
 
 use socket2::Socket;
 
+use crate::platform::Medium;
+
 /// The name of this machine.
 pub(crate) fn host_name() -> Option<String> {
     env::var("COMPUTERNAME").ok()
@@ -66,6 +68,24 @@ pub(crate) const fn is_port_of_another(_interface: &str) -> bool {
 /// Whether an interface is a network card, and not a switch of Hyper-V or of the Linux subsystem.
 pub(crate) fn is_card(interface: &str) -> bool {
     !interface.starts_with("vEthernet")
+}
+
+/// The medium of an interface, by the names that Windows and the usual VPNs give.
+pub(crate) fn medium(interface: &str) -> Medium {
+    let name = interface.to_lowercase();
+    let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    if has(&["wi-fi", "wifi", "wlan", "wireless", "bluetooth", "cellular"]) {
+        Medium::Wireless
+    } else if has(&["vpn", "wireguard", "tailscale", "zerotier", "tunnel"]) {
+        Medium::Tunnel
+    } else {
+        Medium::Wired
+    }
+}
+
+/// The speed of a network card in Mbit/s: not known here.
+pub(crate) const fn speed_mbit(_interface: &str) -> Option<u64> {
+    None
 }
 
 /// The interfaces that are up, and the size of their packets: not known here.

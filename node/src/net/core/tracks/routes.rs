@@ -79,9 +79,12 @@ pub(super) struct Pulling {
     /// Where the stream began, once it is open.
     pub(super) begin: Option<Begin>,
     pub(super) loans: Loans,
-    /// The publication being pulled, if the stream uses the link's connection.
-    on_link: Option<Publication>,
-    /// The stream on the link's connection whose place this one takes. It ends once this one is open.
+    publication: Publication,
+    /// Whether the stream uses the link's connection.
+    on_link: bool,
+    /// Whether a new stream would take a better way.
+    outdated: bool,
+    /// The stream on another connection whose place this one takes. It ends once this one is open.
     pub(super) replaced: Option<Box<Self>>,
 }
 
@@ -116,9 +119,32 @@ impl Core {
     /// The track has turned out to be heavy: its streams move from links to data connections, where they delay no heartbeat.
     pub(super) fn leave_links(&mut self, track: &TrackName) {
         let pulls = self.tracks.get(track).into_iter().flat_map(|local| &local.pulls);
-        let open = pulls.filter_map(|(key, pulling)| Some((*key, pulling.begin.and(pulling.on_link)?)));
-        for (key, publication) in open.collect::<Vec<_>>() {
+        let open = pulls.filter(|(_, pulling)| pulling.on_link && pulling.begin.is_some());
+        for (key, publication) in open.map(|(key, pulling)| (*key, pulling.publication)).collect::<Vec<_>>() {
             self.spawn_pull(track, key, publication, false);
+        }
+    }
+
+    /// The peers that this node pulls tracks from over data connections.
+    pub(in crate::net::core) fn parents(&self) -> impl Iterator<Item = PeerId> {
+        let pulls = self.tracks.values().flat_map(|local| &local.pulls);
+        pulls.filter(|(_, pulling)| !pulling.on_link).map(|((parent, _), _)| *parent)
+    }
+
+    /// Marks the streams from `parent` for [`Self::move_pulls`].
+    pub(in crate::net::core) fn outdate_pulls(&mut self, parent: &PeerId) {
+        let pulls = self.tracks.values_mut().flat_map(|local| &mut local.pulls);
+        pulls.filter(|((peer, _), _)| peer == parent).for_each(|(_, pulling)| pulling.outdated = !pulling.on_link);
+    }
+
+    /// Replaces the outdated streams that are open.
+    pub(in crate::net::core) fn move_pulls(&mut self) {
+        let pulls = self.tracks.iter().flat_map(|(track, local)| local.pulls.iter().map(move |pull| (track, pull)));
+        let due =
+            pulls.filter(|(_, (_, pulling))| pulling.outdated && pulling.begin.is_some() && pulling.replaced.is_none());
+        let due: Vec<_> = due.map(|(track, (key, pulling))| (track.clone(), *key, pulling.publication)).collect();
+        for (track, key, publication) in due {
+            self.spawn_pull(&track, key, publication, false);
         }
     }
 
@@ -161,9 +187,10 @@ impl Core {
                 tasks.send(FromTask::PullEnded { track: name, peer: parent, ticket, task: task::id(), reason }).await;
         });
         let replaced = local.pulls.remove(&(parent, ticket)).map(Box::new);
-        let (task, on_link) = (task.abort_handle(), on_link.then_some(publication));
+        let task = task.abort_handle();
         let begin = replaced.as_ref().and_then(|replaced| replaced.begin);
-        local.pulls.insert((parent, ticket), Pulling { task, leave, begin, loans, on_link, replaced });
+        let pulling = Pulling { task, leave, begin, loans, publication, on_link, outdated: false, replaced };
+        local.pulls.insert((parent, ticket), pulling);
     }
 
     pub(in crate::net::core) fn addresses_of(&self, peer: &PeerId) -> Vec<Multiaddr> {

@@ -6,7 +6,10 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     ops::Range,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -119,6 +122,8 @@ enum StreamError {
     Idle,
     #[error("the peer was left out")]
     LeftOut,
+    #[error("there is a better way to the peer")]
+    Moved,
 }
 
 impl Shared {
@@ -250,7 +255,7 @@ impl PeerClient {
             let (peer, shared) = (self.peer, Arc::clone(&self.shared));
             tokio::select! {
                 Err(error) = read(peer, from_peer, &table, &link.activity, &shared.buffers) => error,
-                Err(error) = self.ask(to_peer, &table) => error,
+                Err(error) = self.ask(to_peer, &table, &link.moved) => error,
                 else => StreamError::Idle,
             }
         };
@@ -269,7 +274,12 @@ impl PeerClient {
         Ok(error.to_string())
     }
 
-    async fn ask(&mut self, mut stream: impl AsyncWrite + Unpin, table: &Mutex<Table>) -> Result<(), StreamError> {
+    async fn ask(
+        &mut self,
+        mut stream: impl AsyncWrite + Unpin,
+        table: &Mutex<Table>,
+        moved: &AtomicBool,
+    ) -> Result<(), StreamError> {
         let mut out = Vec::new();
         for (job, attached) in &self.jobs {
             lock(table).attach(*job, attached.clone(), &mut out);
@@ -285,6 +295,10 @@ impl PeerClient {
                 };
                 timeout(WRITE_TIMEOUT, write).await.map_err(|_| StreamError::Stuck)??;
                 out.clear();
+            }
+            // Jobs ask for their pieces again; the answer to a question would be lost.
+            if moved.load(Ordering::Relaxed) && !lock(table).has_questions() {
+                return Err(StreamError::Moved);
             }
             let command = match timeout(IDLE, self.queue.recv()).await {
                 Ok(Some(command)) => command,

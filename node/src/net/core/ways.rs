@@ -1,0 +1,44 @@
+//! Moving tracks and downloads when the host finds a better way to a peer.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::Core;
+
+/// The interval at which the ways to parents and to sources of packages are reviewed.
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
+
+impl Core {
+    /// Asks the host for better ways to the peers that this node gets data from, if that is due.
+    pub(super) fn review_ways(&mut self, now: Instant) {
+        if now.saturating_duration_since(self.ways_reviewed) < REVIEW_EVERY {
+            return;
+        }
+        self.ways_reviewed = now;
+        self.move_pulls();
+        let peers: BTreeSet<PeerId> = self.parents().chain(self.library.held()).collect();
+        for peer in peers {
+            let row = self.mesh.table().live(&peer);
+            if row.is_some_and(|row| row.addresses.iter().filter(|address| address.contains("/tcp/")).count() > 1) {
+                self.host.seek_better_way(peer, self.addresses_of(&peer));
+            }
+        }
+    }
+
+    /// New streams to `peer` take a better way: those of the library, or those of tracks.
+    pub(super) fn on_moved(&mut self, peer: PeerId, library: bool) {
+        if library {
+            return self.library.on_moved(&peer);
+        }
+        drop(self.spares.take(&peer));
+        // A parent of version 0.1.0 cannot move a stream.
+        if self.mesh.table().extension(&peer).is_some() {
+            self.outdate_pulls(&peer);
+            self.move_pulls();
+        }
+    }
+}

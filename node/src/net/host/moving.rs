@@ -1,0 +1,72 @@
+//! Moving data connections to a better [way](super::ways) when one appears.
+//!
+//! The better address is dialled beside the connection in use. Once it stands, new streams take it, and the users of the
+//! old connection are told to open theirs again. The old connection closes after its last stream.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+use libp2p::{Multiaddr, swarm::ConnectionId};
+
+use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
+
+/// The pause before the same better addresses are dialled again; it doubles from the first duration to the second.
+const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+/// The interval at which a machine with several interfaces reads them: routes and carriers change without a new address.
+const READ_EVERY: Duration = Duration::from_secs(3);
+
+/// The attempts to leave one connection.
+#[derive(Debug)]
+pub(super) struct Attempts {
+    better: Vec<Multiaddr>,
+    next: Instant,
+    pause: Duration,
+}
+
+impl Driver {
+    /// Reads the interfaces again if that is due.
+    pub(super) fn tend_ways(&mut self, now: Instant) {
+        if self.ways.has_choice() && now.saturating_duration_since(self.ways_read) >= READ_EVERY {
+            self.read_ways(now);
+        }
+    }
+
+    pub(super) fn read_ways(&mut self, now: Instant) {
+        let ways = Ways::read();
+        self.ways_read = now;
+        if ways != self.ways {
+            self.ways = ways;
+            self.outbox.push_back(HostEvent::InterfacesChanged);
+        }
+    }
+
+    /// Dials those `addresses` of a peer that are better than the ones of its data connections.
+    pub(super) fn seek_better_way(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr]) {
+        for carrier in 0..Bulk::CARRIERS {
+            let Some(connection) = self.data[carrier].open(&peer) else { continue };
+            let Some(used) = self.remotes.get(&connection) else { continue };
+            let better = self.ways.better(addresses, used);
+            let pause = match self.moves.get(&connection).filter(|attempts| attempts.better == better) {
+                _ if better.is_empty() => continue,
+                Some(attempts) if now < attempts.next => continue,
+                Some(attempts) => (2 * attempts.pause).min(RETRY.1),
+                None => RETRY.0,
+            };
+            self.moves.insert(connection, Attempts { better: better.clone(), next: now + pause, pause });
+            if let Some(id) = self.dials.start(Purpose::Move { peer, carrier, from: connection }) {
+                self.on_resolved(id, &better, None);
+            }
+        }
+    }
+
+    /// The connection `to` stands, which was dialled to replace `from`.
+    pub(super) fn on_better_way(&mut self, peer: PeerId, carrier: usize, from: ConnectionId, to: ConnectionId) {
+        if self.data[carrier].open(&peer) != Some(from) {
+            return;
+        }
+        let address = |connection| self.remotes.get(&connection).map(ToString::to_string);
+        tracing::info!(%peer, from = address(from), to = address(to), "data moves to a better way");
+        self.data[carrier].connected(Instant::now(), peer, to);
+        self.outbox.push_back(HostEvent::Moved { peer, library: carrier == Bulk::Library.carrier() });
+    }
+}

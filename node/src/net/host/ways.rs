@@ -1,0 +1,237 @@
+//! Ranking the ways to a peer that has several addresses, and the subnet that gives a node its site.
+//!
+//! A way is judged by the local interface that it leaves through: wired before wireless before a tunnel, then the faster,
+//! then that of the default route. Each node advertises its addresses in this order, so among equal ways the peer's own
+//! order decides.
+
+use std::{
+    cmp::Reverse,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use super::{
+    Multiaddr,
+    interfaces::{Interface, default_sources, interfaces, source_for},
+    resolve::{Name, Shape},
+};
+use crate::platform::{
+    Medium,
+    network::{is_card, medium, speed_mbit},
+};
+
+/// The quality of an interface. The smaller is the better.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Quality {
+    medium: Medium,
+    /// Only a card's speed counts: virtual interfaces claim any.
+    speed_mbit: Reverse<Option<u64>>,
+    lacks_default_route: bool,
+}
+
+/// The interfaces of this machine at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ways {
+    /// Best first.
+    interfaces: Vec<(Quality, Interface)>,
+    /// The interfaces that other machines are likely to reach: those of the default route, and the cards.
+    likely: Vec<u32>,
+}
+
+impl Ways {
+    /// Reads the interfaces from the system.
+    pub(crate) fn read() -> Self {
+        let defaults = default_sources();
+        let judge = |interface: Interface| {
+            let quality = Quality {
+                medium: medium(&interface.name),
+                speed_mbit: Reverse(speed_mbit(&interface.name)),
+                lacks_default_route: !interface.ips().any(|ip| defaults.contains(&ip)),
+            };
+            (quality, interface)
+        };
+        Self::of(interfaces().into_iter().map(judge).collect(), is_card)
+    }
+
+    fn of(mut interfaces: Vec<(Quality, Interface)>, is_card: impl Fn(&str) -> bool) -> Self {
+        // An unknown speed, as of a bridge or a virtual machine's card, must not lose against any known one.
+        let is_unknown = |(quality, interface): &(Quality, Interface)| {
+            quality.medium == Medium::Wired
+                && quality.speed_mbit.0.is_none()
+                && (!quality.lacks_default_route || is_card(&interface.name))
+        };
+        if interfaces.iter().any(is_unknown) {
+            interfaces.iter_mut().for_each(|(quality, _)| quality.speed_mbit = Reverse(None));
+        }
+        interfaces.sort_by_key(|(quality, _)| *quality);
+        let likely = interfaces.iter().filter(|(quality, it)| !quality.lacks_default_route || is_card(&it.name));
+        Self { likely: likely.map(|(_, interface)| interface.index).collect(), interfaces }
+    }
+
+    /// Whether the machine has more than one interface.
+    pub(super) const fn has_choice(&self) -> bool {
+        self.interfaces.len() > 1
+    }
+
+    /// The addresses of this machine that others are likeliest to reach, best first. Bridges to containers and the like
+    /// are not among them.
+    pub(crate) fn likeliest(&self) -> Vec<IpAddr> {
+        let defaults = default_sources();
+        let likely = self.interfaces.iter().filter(|(_, interface)| self.likely.contains(&interface.index));
+        let of = |(_, interface): &(Quality, Interface)| {
+            let mut ips: Vec<IpAddr> = interface.ips().collect();
+            ips.sort_by_key(|ip| (!defaults.contains(ip), ip.is_ipv6()));
+            ips
+        };
+        likely.flat_map(of).collect()
+    }
+
+    /// The subnet that stands for the site of a node which advertises `address` first, as in `10.1.2.0/24`.
+    ///
+    /// Only a wired interface gives one: a wireless station should not relay for its neighbours over the air. Its IPv4
+    /// subnet is preferred, so that machines with and without IPv6 agree.
+    pub(crate) fn subnet_of(&self, address: &Multiaddr) -> Option<String> {
+        let ip = ip_of(address)?;
+        let (_, interface) = self.holding(ip).filter(|(quality, _)| quality.medium == Medium::Wired)?;
+        let routable = interface.subnets.iter().filter(|subnet| match subnet.ip {
+            IpAddr::V4(ip) => !ip.is_link_local() && (1..32).contains(&subnet.prefix_bits),
+            IpAddr::V6(ip) => !ip.is_unicast_link_local() && (1..128).contains(&subnet.prefix_bits),
+        });
+        let subnet = routable.min_by_key(|subnet| (subnet.ip.is_ipv6(), subnet.ip != ip))?;
+        let bits = u32::from(subnet.prefix_bits);
+        let network: IpAddr = match subnet.ip {
+            IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & (u32::MAX << (32 - bits))).into(),
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << (128 - bits))).into(),
+        };
+        Some(format!("{network}/{bits}"))
+    }
+
+    fn holding(&self, ip: IpAddr) -> Option<&(Quality, Interface)> {
+        self.interfaces.iter().find(|(_, interface)| interface.ips().any(|own| own == ip))
+    }
+
+    /// Sorts a peer's addresses, best first. Those without a route come last.
+    pub(super) fn sort(&self, addresses: &mut [Multiaddr]) {
+        addresses.sort_by_cached_key(|address| Reverse(self.rank(address, source_for).map(Reverse)));
+    }
+
+    /// The TCP addresses of a peer that are better than the `used` one, best first.
+    pub(super) fn better(&self, addresses: &[Multiaddr], used: &Multiaddr) -> Vec<Multiaddr> {
+        self.better_by(addresses, used, source_for)
+    }
+
+    fn better_by(
+        &self,
+        addresses: &[Multiaddr],
+        used: &Multiaddr,
+        route: impl Fn(IpAddr) -> Option<IpAddr>,
+    ) -> Vec<Multiaddr> {
+        let (Some(used_ip), Some(used_rank)) = (ip_of(used), self.rank(used, &route)) else { return Vec::new() };
+        if self.holding(used_ip).is_some() {
+            // The peer runs on this machine.
+            return Vec::new();
+        }
+        let tcp = addresses.iter().filter(|address| Shape::of(address).is_ok_and(|shape| !shape.quic));
+        let tcp: Vec<(IpAddr, &Multiaddr)> = tcp.filter_map(|address| Some((ip_of(address)?, address))).collect();
+        let used_place = tcp.iter().position(|(ip, _)| *ip == used_ip);
+        let ranked = tcp.iter().enumerate().filter_map(|(place, (ip, address))| {
+            let rank = self.rank(address, &route).filter(|_| self.holding(*ip).is_none())?;
+            // The peer's order tells its interfaces apart only within one address family.
+            let is_preferred = ip.is_ipv4() == used_ip.is_ipv4() && used_place.is_some_and(|used| place < used);
+            (rank < used_rank || (rank == used_rank && is_preferred)).then_some((rank, place, *address))
+        });
+        let mut better: Vec<_> = ranked.collect();
+        better.sort();
+        better.into_iter().map(|(_, _, address)| address.clone()).collect()
+    }
+
+    /// The quality of the interface towards `address`, and whether the way passes a router. `route` gives the local
+    /// address for a remote one.
+    fn rank(&self, address: &Multiaddr, route: impl Fn(IpAddr) -> Option<IpAddr>) -> Option<(Quality, bool)> {
+        let ip = ip_of(address)?;
+        let (quality, interface) = self.holding(route(ip)?)?;
+        Some((*quality, !interface.is_on_link(ip)))
+    }
+}
+
+fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+    match Shape::of(address).ok()?.host {
+        Name::Ip(ip) => Some(ip.to_canonical()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::interfaces::Subnet, *};
+
+    /// A machine whose interfaces have a medium, a speed and subnets. The first has the default route.
+    fn machine(interfaces: &[(Medium, Option<u64>, &[&str])]) -> Ways {
+        let subnet = |text: &&str| {
+            let (ip, bits) = text.split_once('/').expect("a subnet");
+            Subnet { ip: ip.parse().expect("an address"), prefix_bits: bits.parse().expect("a number") }
+        };
+        let interfaces = (0..).zip(interfaces).map(|(index, (medium, speed, subnets))| {
+            let quality = Quality { medium: *medium, speed_mbit: Reverse(*speed), lacks_default_route: index > 0 };
+            (quality, Interface { name: index.to_string(), index, subnets: subnets.iter().map(subnet).collect() })
+        });
+        Ways::of(interfaces.collect(), |_| true)
+    }
+
+    fn tcp(ip: &str) -> Multiaddr {
+        format!("/{}/{ip}/tcp/1", if ip.contains(':') { "ip6" } else { "ip4" }).parse().expect("an address")
+    }
+
+    fn better(ways: &Ways, row: &[&str], used: &str) -> Vec<Multiaddr> {
+        let all = || ways.interfaces.iter().map(|(_, interface)| interface);
+        let route = |to| all().find(|it| it.is_on_link(to)).or_else(|| all().find(|it| it.index == 0))?.ips().next();
+        ways.better_by(&row.iter().map(|ip| tcp(ip)).collect::<Vec<_>>(), &tcp(used), route)
+    }
+
+    #[test]
+    fn a_cable_beats_the_air_a_faster_cable_a_slower_and_both_a_tunnel() {
+        let ways = machine(&[
+            (Medium::Tunnel, None, &["10.0.0.1/24"]),
+            (Medium::Wireless, None, &["10.0.1.1/24"]),
+            (Medium::Wired, Some(100), &["10.0.2.1/24"]),
+            (Medium::Wired, Some(1000), &["10.0.3.1/24"]),
+        ]);
+        let row = ["10.0.0.2", "10.0.1.2", "10.0.2.2", "10.0.3.2"];
+        assert_eq!(better(&ways, &row, "10.0.0.2"), [row[3], row[2], row[1]].map(tcp));
+        assert_eq!(better(&ways, &row, "10.0.3.2"), []);
+        assert_eq!(ways.likeliest()[0].to_string(), "10.0.3.1");
+    }
+
+    #[test]
+    fn the_default_route_decides_where_speeds_are_equal_or_unknown() {
+        for speed in [Some(100), None] {
+            let ways =
+                machine(&[(Medium::Wired, speed, &["10.0.0.1/24"]), (Medium::Wired, Some(100), &["10.0.1.1/24"])]);
+            assert_eq!(better(&ways, &["10.0.1.2", "10.0.0.2"], "10.0.1.2"), [tcp("10.0.0.2")]);
+        }
+    }
+
+    #[test]
+    fn with_one_interface_the_order_of_the_peer_decides_within_an_address_family() {
+        let ways = machine(&[(Medium::Wired, None, &["10.0.0.1/24", "fd00::1/64"])]);
+        let row = ["10.9.0.2", "fd00::2", "10.0.0.2", "10.0.0.3"];
+        assert_eq!(better(&ways, &row, "10.0.0.3"), [tcp("10.0.0.2")]);
+        assert_eq!(better(&ways, &row, "10.0.0.2"), []);
+    }
+
+    #[test]
+    fn only_a_wired_subnet_with_room_for_others_is_a_site() {
+        let ways = machine(&[
+            (Medium::Wired, None, &["fd00::7/64", "10.1.6.7/22"]),
+            (Medium::Wired, None, &["fe80::1/64", "fd01:0:0:5::7/64"]),
+            (Medium::Wired, None, &["10.2.0.7/32"]),
+            (Medium::Wireless, None, &["10.3.0.7/24"]),
+            (Medium::Tunnel, None, &["10.4.0.7/24"]),
+        ]);
+        let site = |ip| ways.subnet_of(&tcp(ip));
+        assert_eq!([site("10.1.6.7"), site("fd00::7")], [(); 2].map(|()| Some("10.1.4.0/22".to_owned())));
+        assert_eq!(site("fd01:0:0:5::7").as_deref(), Some("fd01:0:0:5::/64"));
+        for ip in ["10.2.0.7", "10.3.0.7", "10.4.0.7", "127.0.0.1", "192.0.2.1"] {
+            assert_eq!(site(ip), None, "{ip}");
+        }
+    }
+}
