@@ -199,7 +199,7 @@ fn check<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Reques
 fn is_open(path: &str) -> bool {
     let Some(path) = path.strip_prefix("/v1/") else { return true };
     match path.split_once('/') {
-        None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "library"),
+        None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "sites" | "library"),
         // One peer, but no round trips to it.
         Some(("peers", peer)) => !peer.contains('/'),
         Some((first, _)) => matches!(first, "tracks" | "why" | "library"),

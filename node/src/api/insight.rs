@@ -1,4 +1,4 @@
-//! Routes that explain the node's state: `/v1/repairs`, `/v1/why/…`, `/v1/peers/…`.
+//! Routes that explain the node's state: `/v1/repairs`, `/v1/sites`, `/v1/why/…`, `/v1/peers/…`.
 
 use axum::{Router, extract::State, http::Uri, response::Response, routing::get};
 
@@ -13,6 +13,7 @@ use crate::{logs, views::log::LogLines};
 pub(super) fn routes() -> Router<Shared> {
     Router::new()
         .route("/v1/repairs", get(repairs))
+        .route("/v1/sites", get(sites))
         .route("/v1/why/{*what}", get(why))
         .route("/v1/peers/{peer}", get(peer))
         .route("/v1/peers/{peer}/ping", get(ping))
@@ -24,6 +25,11 @@ pub(super) fn routes() -> Router<Shared> {
 async fn repairs(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::none(&uri)?;
     Ok(shown(shared.node.repairs().await?))
+}
+
+async fn sites(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    query::none(&uri)?;
+    Ok(shown(shared.node.sites(None).await?))
 }
 
 async fn why(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {

@@ -7,6 +7,7 @@
 //! | `GET /livez`, `/readyz?min_peers=` | [health](crate::views::Health), or an error with status 503 |
 //! | `GET /v1/status`, `/v1/peers`, `/v1/tracks` | [views](crate::views) |
 //! | `GET /v1/tracks/{track}/tree` | the tree of a track |
+//! | `GET /v1/sites`, `/v1/tracks/{track}/sites` | the sites and the links between them |
 //! | `GET /v1/events?since=&follow=` | server-sent events, from an event's number or from so long ago |
 //! | `GET /v1/why/{peer or track}` | why a peer, or this node's place in a track, is as it is |
 //! | `GET /v1/peers/{peer}` | what is known of one peer: by id, part of an id, or label |
@@ -169,13 +170,17 @@ async fn track(
             query::none(&uri)?;
             Ok(shown(shared.node.offload(&track).await?))
         }
+        (Action::Sites, Method::GET | Method::HEAD) => {
+            query::none(&uri)?;
+            Ok(shown(shared.node.sites(Some(&track)).await?))
+        }
         (Action::Subscribe, Method::GET) => {
             subscribe::subscribe(&shared.node, track, &uri, cut::is_needed(version, &headers), body).await
         }
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }
-        (Action::Tree | Action::Offload | Action::Subscribe, _) => Ok(not_allowed("GET")),
+        (Action::Tree | Action::Offload | Action::Sites | Action::Subscribe, _) => Ok(not_allowed("GET")),
         (Action::Publish, _) => Ok(not_allowed("PUT, POST")),
     }
 }

@@ -18,6 +18,8 @@ pub(super) enum Action {
     Tree,
     /// Show how much each node forwards.
     Offload,
+    /// Show the sites of the tree.
+    Sites,
     /// Publish the track.
     Publish,
     /// Subscribe to the track.
@@ -32,6 +34,7 @@ pub(super) fn parse(path: &str) -> Result<(TrackName, Action), ApiError> {
     let action = match action {
         "tree" => Action::Tree,
         "offload" => Action::Offload,
+        "sites" => Action::Sites,
         "publish" => Action::Publish,
         "subscribe" => Action::Subscribe,
         _ => return Err(unknown()),

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{
     args::{At, Format, Show},
     client::Client,
-    exit::{Failure, Outcome},
+    exit::{Exit, Failure, Outcome},
     render::{self, Labels, graph, style::Style},
     sse, uplink,
     watch::{Read, read, read_with},
@@ -18,7 +18,7 @@ use crate::{
     Since,
     api::query,
     text::printable_json,
-    views::{Envelope, OffloadView, Peers, Status, Tracks, TreeView, View},
+    views::{Envelope, OffloadView, Peers, Status, Tracks, TreeView, View, sites::Sites},
 };
 
 #[derive(Debug, Args)]
@@ -93,9 +93,19 @@ const EVENTS_EXAMPLES: &str = "EXAMPLES:
 
 pub(crate) async fn status(args: Read) -> Outcome {
     let lines = |status: &Status| items(Status::SCHEMA, std::slice::from_ref(status));
-    let loads = async |client: &Client| uplink::loads(client, None).await;
+    let loads = async |client: &Client| {
+        Ok(uplink::loads(client, None).await? + &render::sites::sites(Style::of_stdout(), &sites(client, None).await?))
+    };
     let table = |style, status: &Status, loads: &String| render::views::status(style, status) + loads;
     read_with(&args, "/v1/status", loads, table, lines).await
+}
+
+/// The sites of the mesh, or of one track. A node of version 0.1.0 knows none.
+pub(super) async fn sites(client: &Client, track: Option<&str>) -> Outcome<Sites> {
+    match client.view(&track.map_or("/v1/sites".to_owned(), |track| format!("/v1/tracks/{track}/sites"))).await {
+        Err(failure) if failure.view.code == "unknown_route" || failure.exit == Exit::NotFound => Ok(Sites::default()),
+        answer => answer,
+    }
 }
 
 /// The labels of a node and of its peers.
@@ -132,8 +142,12 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
         return read(&args, &path, render::offload::offload, lines).await;
     }
     let lines = |tree: &TreeView| items("banyan.tree_node/v1", &tree.nodes);
-    let load = async |client: &Client| uplink::loads(client, Some(&track)).await;
-    let table = |style, tree: &TreeView, load: &String| render::tree::tree(style, tree) + load;
+    let load = async |client: &Client| {
+        Ok((uplink::loads(client, Some(&track)).await?, sites(client, Some(track.as_str())).await?))
+    };
+    let table = |style, tree: &TreeView, (load, sites): &(String, Sites)| {
+        render::tree::tree(style, tree, sites) + load + &render::sites::sites(style, sites)
+    };
     read_with(&args, &path, load, table, lines).await
 }
 

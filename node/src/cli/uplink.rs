@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use super::{
     client::Client,
     exit::{Outcome, one_line},
-    render::{events::sentence, mbit, style::Style, table::table},
-    show::labels,
+    render::{events::sentence, mbit, sites::narrow, style::Style, table::table},
+    show::{labels, sites},
     sse::Events,
 };
 use crate::{
@@ -81,18 +81,26 @@ fn names(mut all: Vec<&str>) -> String {
     })
 }
 
-/// Warns on standard error whenever the track exceeds the mesh's capacity. A lost node is reported by the publication
+/// Warns on standard error whenever the track exceeds the mesh's capacity, and names the links between sites that are
+/// too narrow. A lost node is reported by the publication
 /// instead.
 pub(super) async fn warn_of_too_much(client: &Client, published: &TrackName) -> Infallible {
     let mut since = Since::Ago(ASK_EVERY);
     loop {
         sleep(ASK_EVERY).await;
         let Ok(mut events) = Events::open_since(client, since, false).await else { continue };
+        let mut newest = None;
         while let Ok(Some(view)) = events.next().await {
             since = Since::After(view.seq);
             if matches!(&view.event, Event::TooMuch { track, .. } if track == published.as_str()) {
-                eprintln!("warning: {}", sentence(&view.event));
+                newest = Some(view.event);
             }
+        }
+        let Some(event) = newest else { continue };
+        eprintln!("warning: {}", sentence(&event));
+        let links = sites(client, None).await.unwrap_or_default().narrow;
+        for link in links.iter().filter(|link| link.track == published.as_str()) {
+            eprintln!("warning: {}", narrow(link));
         }
     }
 }

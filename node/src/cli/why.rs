@@ -1,10 +1,11 @@
 //! `banyan why`: why a peer, or this node's place in a track, is as it is.
 
 use super::{
+    client::Client,
     exit::Outcome,
     library::percent_encode,
     render,
-    show::{items, labels},
+    show::{items, labels, sites},
     watch::{Read, read_with},
 };
 use crate::views::{View, why::Why};
@@ -30,5 +31,7 @@ VERDICTS:
 
 pub(crate) async fn why(args: Args) -> Outcome {
     let lines = |why: &Why| items(Why::SCHEMA, std::slice::from_ref(why));
-    read_with(&args.read, &format!("/v1/why/{}", percent_encode(&args.what)), labels, render::why::why, lines).await
+    let more = async |client: &Client| Ok((labels(client).await?, sites(client, None).await?));
+    let table = |style, why: &Why, (labels, sites): &(_, _)| render::why::why(style, why, labels, sites);
+    read_with(&args.read, &format!("/v1/why/{}", percent_encode(&args.what)), more, table, lines).await
 }

@@ -41,6 +41,9 @@ pub(crate) struct Meters {
     messages: Family<Message, Counter>,
     bytes: Family<Message, Counter>,
     queue: Gauge,
+    /// Bytes of tracks, and of packages, that were sent to other sites.
+    pub(crate) tracks_away: Counter,
+    pub(crate) packages_away: Counter,
 }
 
 impl Meters {
@@ -67,8 +70,26 @@ impl Meters {
         registry.register_with_unit("control", help, Unit::Bytes, bytes.clone());
         let help = "Bytes of control messages that wait to be written";
         registry.register_with_unit("control_queue", help, Unit::Bytes, queue.clone());
+        let away = Family::<Label, Counter>::default();
+        let [tracks_away, packages_away] =
+            ["tracks", "packages"].map(|kind| away.get_or_create(&[("kind", kind)]).clone());
+        registry.register_with_unit("site_egress", "Bytes sent to nodes in other sites, by kind", Unit::Bytes, away);
         let started = SystemTime::now();
-        Self { started, registry, host, turns, gaps, attaches, repairs, events, messages, bytes, queue }
+        Self {
+            started,
+            registry,
+            host,
+            turns,
+            gaps,
+            attaches,
+            repairs,
+            events,
+            messages,
+            bytes,
+            queue,
+            tracks_away,
+            packages_away,
+        }
     }
 
     /// The main loop has turned once.

@@ -146,6 +146,15 @@ impl Node {
         self.ask(|reply| Request::Offload(track.clone(), reply)).await?
     }
 
+    /// The sites and the links between them: of the whole mesh, or of one track.
+    #[cfg(feature = "net")]
+    pub(crate) async fn sites(&self, track: Option<&TrackName>) -> Result<crate::views::sites::Sites, NodeError> {
+        if let Some(track) = track {
+            self.census(Subject::Question(Question::Track(track.clone()))).await?;
+        }
+        self.ask(|reply| Request::Sites(track.cloned(), reply)).await
+    }
+
     /// The current values of the gauges in the metrics.
     pub(crate) async fn figures(&self) -> Result<Figures, NodeError> {
         self.ask(Request::Figures).await

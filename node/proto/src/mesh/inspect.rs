@@ -16,6 +16,7 @@ use super::{
 use crate::views::{
     OffloadChild, OffloadPeer, OffloadView, Peer, Peers, Status, Track, TrackHere, Tracks, TreeNode, TreeView,
     peers::PeerName,
+    sites::{Site, SiteLink, Sites},
 };
 
 /// The status, without what only the outside knows (`version`, `uptime_s`).
@@ -213,6 +214,46 @@ fn node(row: &Row, entry: &TrackEntry) -> TreeNode {
         capacity: row.capacity,
         attached: entry.depth.is_some(),
         uplink_bytes_per_s: row.uplink,
+    }
+}
+
+/// The sites and the links between them: of the whole mesh, or of the nodes in the tree of `only`.
+#[doc(hidden)]
+#[must_use]
+pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
+    let counted = only.map(|track| mesh.counted_table(&Question::Track(track.clone())));
+    let (table, places) = (mesh.table(), counted.as_deref().unwrap_or(mesh.table()));
+    let takes_part =
+        |peer: &&PeerId| only.is_none_or(|track| places.live(peer).is_some_and(|row| row.tracks.contains_key(track)));
+    let sites = table.sites().map(|(site, members)| Site {
+        name: site.to_owned(),
+        source: match site {
+            _ if site.contains('~') => "learned",
+            _ if site.contains('/') => "subnet",
+            _ => "name",
+        }
+        .to_owned(),
+        members: members.iter().filter(takes_part).map(|peer| name(mesh, peer)).collect(),
+    });
+    let mut copies: BTreeMap<(&TrackName, &str, &str), u32> = BTreeMap::new();
+    for row in places.iter_live() {
+        for (track, entry) in row.tracks.iter().filter(|(track, _)| only.is_none_or(|only| only == *track)) {
+            let ends = entry.parent.and_then(|parent| table.site(&parent)).zip(table.site(&row.peer));
+            if let Some((from, to)) = ends.filter(|(from, to)| from != to) {
+                *copies.entry((track, from, to)).or_default() += 1;
+            }
+        }
+    }
+    let links = copies.into_iter().map(|((track, from, to), copies)| {
+        let rate = mesh.tree(track).map(|tree| tree.load().rate).filter(|rate| *rate > 0);
+        let bytes_per_s = rate.map(|rate| rate.saturating_mul(copies.into()));
+        SiteLink { track: track.to_string(), from: from.to_owned(), to: to.to_owned(), copies, bytes_per_s }
+    });
+    Sites {
+        here: mesh.site().map(str::to_owned),
+        sites: sites.filter(|site| !site.members.is_empty()).collect(),
+        links: links.collect(),
+        narrow: Vec::new(),
     }
 }
 

@@ -15,6 +15,8 @@ pub mod peers;
 pub mod repairs;
 pub mod reports;
 pub mod schemas;
+#[doc(hidden)]
+pub mod sites;
 pub mod why;
 
 use std::collections::BTreeMap;

@@ -15,6 +15,7 @@ use super::{
     open::Opened,
     repairs::{Repair, Repairs},
     reports::{BenchReport, DemoReport},
+    sites::Sites,
     why::{PeerDetail, Why},
 };
 
@@ -59,6 +60,7 @@ pub const ALL: &[Named] = &[
     view::<InviteView>(),
     view::<Opened>(),
     view::<Repairs>(),
+    view::<Sites>(),
     view::<Why>(),
     view::<PeerDetail>(),
     view::<DemoReport>(),

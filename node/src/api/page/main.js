@@ -55,11 +55,12 @@ function sum(found, offload) {
 async function readTree(self) {
   const track = chosen;
   let found = null;
+  let sites = null;
   let told = '';
   if (track) {
     try {
-      const [shown, offload] = await Promise.all([view(trackPath(track, 'tree')), view(trackPath(track, 'offload'))]);
-      [found, told] = [shown, sum(shown, offload)];
+      const [shown, offload, placed] = await Promise.all(['tree', 'offload', 'sites'].map((what) => view(trackPath(track, what))));
+      [found, sites, told] = [shown, placed, sum(shown, offload)];
     } catch (error) {
       if (error.code !== 'unknown_track') throw error;
       told = 'nobody publishes or follows it any more';
@@ -74,7 +75,7 @@ async function readTree(self) {
     tree.clear();
     return;
   }
-  const moves = tree.show(found, self);
+  const moves = tree.show(found, self, sites);
   for (const { node, from, to } of moves.slice(0, MOVES_TOLD)) {
     if (node.peer_id === self) continue; // told by an event of its own
     panes.note(`${nameOf(node)} moved to ${to ? nameOf(to) : 'another parent'}${from ? `, was below ${nameOf(from)}` : ''}`, '');
@@ -94,7 +95,8 @@ async function readLibrary() {
 }
 
 async function read() {
-  const [status, { peers }, { tracks }] = await Promise.all([view('/v1/status'), view('/v1/peers'), view('/v1/tracks')]);
+  const [status, { peers }, { tracks }, sites] = await Promise.all(['status', 'peers', 'tracks', 'sites'].map((what) => view(`/v1/${what}`)));
+  panes.sites(sites);
   panes.status(status);
   panes.peers(peers);
   panes.tracks(tracks, rates.take(tracks, performance.now()));

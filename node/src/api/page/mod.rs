@@ -15,7 +15,7 @@ use super::Shared;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' blob:; media-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: [(&str, &str, &str); 11] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("style.css")),
     ("/page/icon.svg", "image/svg+xml", include_str!("icon.svg")),
@@ -25,6 +25,7 @@ const FILES: [(&str, &str, &str); 10] = [
     ("/page/charts.js", SCRIPT, include_str!("charts.js")),
     ("/page/direct.js", SCRIPT, include_str!("direct.js")),
     ("/page/panes.js", SCRIPT, include_str!("panes.js")),
+    ("/page/sites.js", SCRIPT, include_str!("sites.js")),
     ("/page/watch.js", SCRIPT, include_str!("watch.js")),
 ];
 /// The type of scripts.

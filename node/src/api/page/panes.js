@@ -1,6 +1,7 @@
 // Tables and the feed of events.
 
 import { bytes, duration, element, mbit, rate, shortId } from './node.js';
+import { siteMap, trunks } from './sites.js';
 
 const EVENTS_MAX = 300;
 const TITLES_MAX = 500;
@@ -61,8 +62,15 @@ export class Panes {
         [peer.label ?? shortId(peer.peer_id), peer.label ? '' : 'mono'], [peer.state, STATES[peer.state] ?? ''],
         [`${peer.capacity - peer.slots_free} of ${peer.capacity}`, 'n'],
         [peer.rtt_ms === null ? '' : `${peer.rtt_ms.toFixed(1)} ms`, 'n'],
-        [peer.addresses[0] ?? '', 'mono dim'],
+        [peer.addresses[0] ?? '', 'mono dim'], [this.siteOf.get(peer.peer_id) ?? '', 'of-sites'],
       ]);
+    this.sitesTable = new Table(at('sites'), (site) => site.name,
+      (site) => [[site.name, site.name === this.here ? 'good' : ''], [site.source, 'dim'], [`${site.members.length}`, 'n']]);
+    this.trunksTable = new Table(at('trunks'), (trunk) => trunk.key,
+      ({ from, to, copies, load, narrow }) => [
+        [`${from} → ${to}`], [`${copies}`, 'n'], narrow ? ['too narrow', 'n bad'] : [load ? mbit(load) : '', 'n'],
+      ]);
+    this.siteOf = new Map();
     this.titlesTable = new Table(at('titles'), (title) => `${title.name} ${title.version}`,
       (title) => [[title.name], [title.version], [bytes(title.bytes), 'n'], [`${title.peers}`, 'n'], [title.here ?? '', 'good']]);
     this.filter = at('peers-filter');
@@ -83,9 +91,21 @@ export class Panes {
     const facts = { mesh: status.mesh, peers: status.peers, links: status.links,
       slots: `${status.capacity - status.slots_free} of ${status.capacity} used`, up: duration(status.uptime_s),
       version: status.version };
+    if (this.here) facts.site = this.here;
     if (status.uplink_bytes_per_s) facts.uplink = mbit(status.uplink_bytes_per_s);
     this.at('facts').replaceChildren(...Object.entries(facts).map(([name, value]) =>
       element('div', {}, element('dt', {}, name), element('dd', {}, `${value}`))));
+  }
+
+  sites(sites) {
+    this.siteOf = siteMap(sites);
+    this.here = this.siteOf.size ? sites.here : null;
+    document.body.classList.toggle('several-sites', this.siteOf.size > 0);
+    this.at('sites-sum').textContent = `${sites.sites.length}`;
+    this.sitesTable.show(sites.sites);
+    const links = trunks(sites);
+    this.trunksTable.show(links);
+    this.at('trunks').parentElement.hidden = links.length === 0;
   }
 
   tracks(tracks, rates) {
@@ -100,11 +120,12 @@ export class Panes {
     for (const { state } of peers) states.set(state, (states.get(state) ?? 0) + 1);
     this.at('peers-sum').textContent = [...states].map(([state, number]) => `${number} ${state}`).join(' · ') || 'alone so far';
     const wanted = this.filter.value.trim().toLowerCase();
-    const text = (peer) => [peer.label, peer.peer_id, peer.state, ...peer.addresses].join(' ').toLowerCase();
+    const site = (peer) => this.siteOf.get(peer.peer_id) ?? '';
+    const text = (peer) => [peer.label, peer.peer_id, peer.state, site(peer), ...peer.addresses].join(' ').toLowerCase();
     const rank = { suspect: 0, alive: 1, dead: 2, left: 3 };
     const compare = new Intl.Collator('en', { numeric: true }).compare;
     const shown = peers.filter((peer) => text(peer).includes(wanted)).sort((a, b) =>
-      (rank[a.state] ?? 4) - (rank[b.state] ?? 4) || compare(this.nameOf(a.peer_id), this.nameOf(b.peer_id)));
+      (rank[a.state] ?? 4) - (rank[b.state] ?? 4) || compare(site(a), site(b)) || compare(this.nameOf(a.peer_id), this.nameOf(b.peer_id)));
     this.peersTable.show(shown);
   }
 

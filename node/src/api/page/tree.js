@@ -1,21 +1,25 @@
 // Draws a tree by level; nodes glide to their new places when it changes.
 
 import { element, mbit, shortId } from './node.js';
+import { entering, siteMap } from './sites.js';
 
 const GLIDE_MS = 160; // time constant
 const MOVED_MS = 5000;
 const GONE_MS = 600;
 const ROWS_MAX = 6;
 const PAD = { top: 26, bottom: 26, left: 44, right: 22 };
+// With several sites: the room for their headings, between their boxes, and inside them.
+const SITE = { head: 48, gap: 12, inset: 14 };
 
 export const nameOf = (node) => node.label ?? shortId(node.peer_id);
 
 /**
  * Where everyone goes: by depth from top to bottom, children below their parent. Leaves of one parent stand
  * in as many rows as it takes for all to fit. The view may be behind: whoever is not reached from the origin,
- * and whoever seems to be in a loop, stands in a level of its own.
+ * and whoever seems to be in a loop, stands in a level of its own. `siteOf` maps peers to sites; each site gets
+ * a box, that of the origin in the middle.
  */
-export function layout(nodes, origin, width, height) {
+export function layout(nodes, origin, width, height, siteOf = new Map()) {
   const byId = new Map(nodes.map((node) => [node.peer_id, node]));
   const kids = new Map(nodes.map((node) => [node.peer_id, []]));
   for (const node of nodes) if (node.attached && node.parent && byId.has(node.parent)) kids.get(node.parent).push(node);
@@ -35,32 +39,47 @@ export function layout(nodes, origin, width, height) {
       }
     }
   }
-  const below = (id) => kids.get(id).filter((kid) => level.get(kid.peer_id) === level.get(id) + 1);
+  const site = (id) => siteOf.get(id) ?? '';
+  const fed = (id) => kids.get(id).filter((kid) => level.get(kid.peer_id) === level.get(id) + 1);
+  const below = (id) => fed(id).filter((kid) => site(kid.peer_id) === site(id));
+  // Where the tree enters each site.
+  const entries = new Map();
+  for (const id of order) {
+    if (id === origin || site(byId.get(id).parent) !== site(id)) entries.set(site(id), [...entries.get(site(id)) ?? [], id]);
+  }
+  const sites = [...entries.keys()].slice(1).sort(collator.compare);
+  if (order.length) sites.splice(Math.floor(sites.length / 2), 0, site(origin));
+  const boxed = sites.length > 1;
+  const [top, inset] = boxed ? [PAD.top + SITE.head, SITE.inset] : [PAD.top, 0];
   const loose = nodes.filter((node) => !level.has(node.peer_id));
   const inner = width - PAD.left - PAD.right;
+  const room = boxed ? Math.max(inner - sites.length * (2 * inset + SITE.gap) + SITE.gap, inner / 4) : inner;
 
   let [rows, unit, widths] = [1, 0, new Map()];
+  const used = (name) => entries.get(name).reduce((sum, id) => sum + widths.get(id), 0);
+  // A small site needs room for its heading.
+  const span = (name) => Math.max(used(name), boxed ? Math.max(...sites.map(used)) / 2 : 1);
   for (rows = 1; rows <= ROWS_MAX; rows += 1) {
     widths = new Map();
     for (const id of order.toReversed()) {
       const all = below(id);
-      const leaves = all.filter((kid) => below(kid.peer_id).length === 0).length;
-      const relays = all.filter((kid) => below(kid.peer_id).length > 0);
+      const leaves = all.filter((kid) => fed(kid.peer_id).length === 0).length;
+      const relays = all.filter((kid) => fed(kid.peer_id).length > 0);
       widths.set(id, Math.max(1, Math.ceil(leaves / rows) + relays.reduce((sum, kid) => sum + widths.get(kid.peer_id), 0)));
     }
-    unit = inner / Math.max(widths.get(origin) ?? 1, 1);
+    unit = room / Math.max(sites.reduce((sum, name) => sum + span(name), 0), 1);
     if (unit >= 13 || rows === ROWS_MAX) break;
   }
   const depth = order.reduce((most, id) => Math.max(most, level.get(id)), 0);
   const levels = depth + (loose.length ? 1 : 0);
-  const gap = (height - PAD.top - PAD.bottom) / Math.max(levels, 1);
+  const gap = (height - top - PAD.bottom - inset / 2) / Math.max(levels, 1);
   const rowGap = Math.min(13, (gap * 0.55) / rows);
   const places = new Map();
   const place = (id, left) => {
-    const y = PAD.top + level.get(id) * gap;
+    const y = top + level.get(id) * gap;
     const all = below(id);
-    const relays = all.filter((kid) => below(kid.peer_id).length > 0);
-    const leaves = all.filter((kid) => below(kid.peer_id).length === 0);
+    const relays = all.filter((kid) => fed(kid.peer_id).length > 0);
+    const leaves = all.filter((kid) => fed(kid.peer_id).length === 0);
     let at = left;
     const half = Math.ceil(relays.length / 2);
     const xs = [];
@@ -81,21 +100,32 @@ export function layout(nodes, origin, width, height) {
     at += columns * unit;
     relays.slice(half).forEach(next);
     const x = xs.length ? (Math.min(...xs) + Math.max(...xs)) / 2 : left + unit / 2;
-    places.set(id, { x, y, leaf: all.length === 0 });
+    places.set(id, { x, y, leaf: fed(id).length === 0 });
     return x;
   };
-  if (order.length) place(origin, PAD.left);
+  const boxes = [];
+  let left = PAD.left;
+  for (const name of sites) {
+    let at = left + inset + ((span(name) - used(name)) * unit) / 2;
+    for (const id of entries.get(name)) {
+      place(id, at);
+      at += widths.get(id) * unit;
+    }
+    const wide = span(name) * unit + 2 * inset;
+    if (boxed) boxes.push({ name, x: left, width: wide });
+    left += wide + SITE.gap;
+  }
   const perRow = Math.max(1, Math.floor(inner / 26));
   loose.forEach((node, index) => {
     const inRow = Math.min(loose.length, perRow);
     const x = PAD.left + ((index % perRow) + 0.5) * (inner / inRow);
-    places.set(node.peer_id, { x, y: PAD.top + (order.length ? depth + 1 : 0) * gap + Math.floor(index / perRow) * rowGap, leaf: true, loose: true });
+    places.set(node.peer_id, { x, y: top + (order.length ? depth + 1 : 0) * gap + Math.floor(index / perRow) * rowGap, leaf: true, loose: true });
   });
   const radius = unit >= 26 ? 7 : unit >= 18 ? 5.5 : unit >= 12 ? 4.5 : Math.max(2.4, unit * 0.38);
   const names = [];
-  for (let at = 0; at <= depth && order.length; at += 1) names.push({ y: PAD.top + at * gap, text: at === 0 ? 'origin' : `${at}` });
-  if (loose.length) names.push({ y: PAD.top + (order.length ? depth + 1 : 0) * gap, text: 'none', loose: true });
-  return { places, radius, names, labelled: labelled(places, byId, rows > 1), depth, loose: loose.length };
+  for (let at = 0; at <= depth && order.length; at += 1) names.push({ y: top + at * gap, text: at === 0 ? 'origin' : `${at}` });
+  if (loose.length) names.push({ y: top + (order.length ? depth + 1 : 0) * gap, text: 'none', loose: true });
+  return { places, radius, names, boxes, labelled: labelled(places, byId, rows > 1), depth, loose: loose.length };
 }
 
 /** Whose names fit: of each line of peers all or, where leaves are too many or stand in rows, its relays, or none. */
@@ -140,10 +170,12 @@ export class Tree {
     this.details = picked;
     this.items = new Map();
     this.onPath = new Set();
+    this.boxes = svg('g');
+    this.siteOf = new Map();
     this.levels = svg('g');
     this.edges = svg('g');
     this.nodes = svg('g');
-    canvas.append(this.levels, this.edges, this.nodes);
+    canvas.append(this.boxes, this.levels, this.edges, this.nodes);
     this.still = matchMedia('(prefers-reduced-motion: reduce)');
     this.moving = false;
     this.view = null;
@@ -153,11 +185,13 @@ export class Tree {
   }
 
   /** Shows a view; answers who has moved: `[{ node, from, to }]`. */
-  show(view, self) {
+  show(view, self, sites) {
     const fresh = this.view?.track !== view.track;
     if (fresh) this.clear();
     this.view = view;
     this.self = self;
+    this.sites = sites;
+    this.siteOf = siteMap(sites);
     const moves = [];
     const names = new Map(view.nodes.map((node) => [node.peer_id, node]));
     for (const node of view.nodes) {
@@ -183,6 +217,7 @@ export class Tree {
     this.chosen = null;
     this.view = null;
     this.levels.replaceChildren();
+    this.boxes.replaceChildren();
     this.describe();
   }
 
@@ -220,7 +255,8 @@ export class Tree {
     const { clientWidth: width, clientHeight: height } = this.canvas;
     if (!width) return;
     this.canvas.setAttribute('viewBox', `0 0 ${width} ${height}`);
-    this.plan = layout(this.view.nodes, this.view.origin, width, height);
+    this.plan = layout(this.view.nodes, this.view.origin, width, height, this.siteOf);
+    this.boxes.replaceChildren(...this.plan.boxes.map((box) => this.box(box, height)));
     this.levels.replaceChildren(...this.plan.names.flatMap(({ y, text, loose }) => {
       const name = svg('text', { class: loose ? 'level-name loose' : 'level-name', x: 8, y: y + 3 });
       name.textContent = text;
@@ -246,6 +282,23 @@ export class Tree {
     }
   }
 
+  /** The box of a site, headed by its name and by what enters it. */
+  box({ name, x, width }, height) {
+    const { text, narrow } = entering(this.sites, name);
+    const group = svg('g', { class: narrow ? 'site narrow' : 'site', 'data-site': name });
+    const line = (words, kind, y, letter) => {
+      const made = svg('text', { class: kind, x: x + 10, y });
+      const fit = Math.max(Math.floor((width - 16) / letter), 2);
+      made.textContent = words.length > fit ? `${words.slice(0, fit - 1)}…` : words;
+      return made;
+    };
+    const title = svg('title');
+    title.textContent = `${name} ${text}`;
+    group.append(svg('rect', { x, y: 8, width, height: height - 12, rx: 8 }), title,
+      line(name || 'no site', 'site-name', 26, 7.2), line(text, 'site-link', 41, 6));
+    return group;
+  }
+
   dress(item) {
     const { node, group } = item;
     const big = node.role === 'origin' ? 3 : item.leaf ? 0 : 1.2;
@@ -264,7 +317,8 @@ export class Tree {
     set(item.text, 'y', above || node.role === 'origin' ? -(this.plan.radius + big + 5) : this.plan.radius + big + 13);
     write(group.lastChild, `${name} · ${node.role}${node.depth === null ? '' : ` · depth ${node.depth}`} · ${node.children}/${node.capacity}`);
     const path = this.onPath.has(node.peer_id) ? ' path' : '';
-    set(item.edge, 'class', `edge${node.attached ? '' : ' loose'}${item.moved ? ' moved' : ''}${path}`);
+    const far = this.siteOf.get(node.peer_id) !== this.siteOf.get(node.parent) ? ' far' : '';
+    set(item.edge, 'class', `edge${far}${node.attached ? '' : ' loose'}${item.moved ? ' moved' : ''}${path}`);
   }
 
   frame(now) {
@@ -318,7 +372,8 @@ export class Tree {
     const path = [...this.path].reverse().map((id) => nameOf(this.items.get(id).node));
     const depth = node.attached ? `depth ${node.depth}` : 'not attached';
     const uplink = node.uplink_bytes_per_s ? ` · uplink ${mbit(node.uplink_bytes_per_s)}` : '';
-    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth} · feeds ${node.children}, offers ${node.capacity} slots${uplink} · `;
+    const site = this.siteOf.has(node.peer_id) ? ` · in ${this.siteOf.get(node.peer_id)}` : '';
+    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth}${site} · feeds ${node.children}, offers ${node.capacity} slots${uplink} · `;
     this.details.replaceChildren(element('b', {}, nameOf(node)), told, element('span', {}, path.join(' → ')), ' · ',
       element('code', {}, node.peer_id));
   }

@@ -5,6 +5,7 @@ pub(crate) mod graph;
 pub(crate) mod library;
 pub(crate) mod offload;
 pub(crate) mod repairs;
+pub(crate) mod sites;
 pub(crate) mod style;
 pub(crate) mod table;
 pub(crate) mod tree;

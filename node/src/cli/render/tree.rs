@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     mbit, names,
+    sites::entered,
     style::{Line, Paint, Style},
 };
 use crate::{
     text::is_unprintable,
-    views::{TreeNode, TreeView},
+    views::{TreeNode, TreeView, sites::Sites},
 };
 
 /// Terminals below this width get narrower branches, in columns.
@@ -19,8 +20,8 @@ const NARROW: usize = 60;
 ///
 /// The view is one node's table, which may be behind: a parent may be missing, and parents may
 /// even seem to form a loop. Every peer is drawn exactly once all the same.
-pub(crate) fn tree(style: Style, view: &TreeView) -> String {
-    let mut drawing = Drawing::new(style, view);
+pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites) -> String {
+    let mut drawing = Drawing::new(style, view, sites);
     let attached = view.nodes.iter().filter(|node| node.attached).count();
     let depth = view.nodes.iter().filter_map(|node| node.depth).max().unwrap_or_default();
     let heading = format!(" · {attached} of {} attached · depth {depth} · children/capacity", view.nodes.len());
@@ -37,15 +38,16 @@ pub(crate) fn tree(style: Style, view: &TreeView) -> String {
 struct Drawing<'a> {
     style: Style,
     nodes: &'a [TreeNode],
+    sites: &'a Sites,
     names: BTreeMap<&'a str, &'a str>,
-    /// By parent, in the order of names.
+    /// By parent: those of the parent's site first, then by site, then by name.
     children: BTreeMap<&'a str, Vec<&'a TreeNode>>,
     drawn: BTreeSet<&'a str>,
     text: String,
 }
 
 impl<'a> Drawing<'a> {
-    fn new(style: Style, view: &'a TreeView) -> Self {
+    fn new(style: Style, view: &'a TreeView, sites: &'a Sites) -> Self {
         let names = names(view);
         let mut children: BTreeMap<&str, Vec<&TreeNode>> = BTreeMap::new();
         for node in &view.nodes {
@@ -54,9 +56,15 @@ impl<'a> Drawing<'a> {
             }
         }
         for siblings in children.values_mut() {
-            siblings.sort_by_key(|node| (names.get(&*node.peer_id).copied(), &node.peer_id));
+            siblings.sort_by_cached_key(|node| {
+                (
+                    entered(sites, &node.peer_id, node.parent.as_deref()),
+                    names.get(&*node.peer_id).copied(),
+                    &node.peer_id,
+                )
+            });
         }
-        Self { style, nodes: &view.nodes, names, children, drawn: BTreeSet::new(), text: String::new() }
+        Self { style, nodes: &view.nodes, sites, names, children, drawn: BTreeSet::new(), text: String::new() }
     }
 
     fn line(&mut self, pieces: &[(Paint, String)]) {
@@ -109,7 +117,9 @@ impl<'a> Drawing<'a> {
         let depth = node.depth.map(|depth| format!(" · depth {depth}")).unwrap_or_default();
         let uplink = node.uplink_bytes_per_s.map(|bytes| format!(" · uplink {}", mbit(bytes))).unwrap_or_default();
         let rest = format!("{role}{depth} · {}/{}{uplink}", node.children, node.capacity);
-        vec![(paint, name.replace(is_unprintable, "?")), (Paint::Dim, rest)]
+        let site = entered(self.sites, &node.peer_id, node.parent.as_deref());
+        let site = site.map(|site| (Paint::Bold, format!(" [{}]", site.replace(is_unprintable, "?"))));
+        [(paint, name.replace(is_unprintable, "?")), (Paint::Dim, rest)].into_iter().chain(site).collect()
     }
 
     /// Draws who was not reached from the origin, from the tops down.
@@ -133,6 +143,10 @@ impl<'a> Drawing<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn tree(style: Style, view: &TreeView) -> String {
+        super::tree(style, view, &Sites::default())
+    }
 
     fn node(name: &str, parent: Option<&str>, depth: Option<u8>, children: u16) -> TreeNode {
         let role = match (depth, children) {
@@ -167,6 +181,22 @@ mod tests {
             node("c", Some("a"), Some(2), 1),
             node("d", Some("c"), Some(3), 0),
         ])
+    }
+
+    #[test]
+    fn children_in_other_sites_come_last_and_name_their_site() {
+        let id = |name| format!("12D3KooW{name:-<8}");
+        let (near, far) = (["o", "b"].map(id), ["a", "c", "d", "x"].map(id));
+        let sites =
+            super::super::sites::tests::sample(&near.each_ref().map(|id| &**id), &far.each_ref().map(|id| &**id));
+        let text = super::tree(Style::PLAIN, &sample(), &sites);
+        let expected = [
+            "o origin · depth 0 · 2/2 [north]",
+            "├─ b · depth 1 · 0/2",
+            "└─ a · depth 1 · 2/2 [10.0.2.0/24]",
+            "   ├─ c · depth 2 · 1/2",
+        ];
+        assert_eq!(text.lines().skip(1).take(4).collect::<Vec<_>>(), expected);
     }
 
     #[test]

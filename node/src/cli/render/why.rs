@@ -6,6 +6,7 @@ use super::{
     mbit, milliseconds,
     repairs::called,
     seconds,
+    sites::nearness,
     style::{Paint, Style},
     table::{pairs, table},
 };
@@ -14,23 +15,25 @@ use crate::views::{
     Event,
     checkup::Ping,
     peers::PeerName,
+    sites::Sites,
     why::{Candidate, LinkDetail, NoLink, PeerDetail, PeerTrack, Search, Why, WhyTrack},
 };
 
-pub(crate) fn why(style: Style, why: &Why, labels: &Labels) -> String {
+pub(crate) fn why(style: Style, why: &Why, labels: &Labels, sites: &Sites) -> String {
     match why {
-        Why::Track(why) => track(style, why, labels),
-        Why::Peer(why) => peer(style, why),
+        Why::Track(why) => track(style, why, labels, sites),
+        Why::Peer(why) => peer_in(style, why, sites),
     }
 }
 
-fn track(style: Style, why: &WhyTrack, labels: &Labels) -> String {
+fn track(style: Style, why: &WhyTrack, labels: &Labels, sites: &Sites) -> String {
     let mut lines = vec![("track", why.track.clone()), ("here", here(why))];
     if let Some(origin) = &why.origin {
         lines.push(("origin", called(origin)));
     }
     if let Some(parent) = &why.parent {
-        lines.push(("parent", format!("{}{}", called(parent), chosen(why))));
+        let near = nearness(sites, &parent.peer_id).map(|near| format!("; {near}")).unwrap_or_default();
+        lines.push(("parent", format!("{}{}{near}", called(parent), chosen(why))));
     }
     if !why.root_path.is_empty() {
         lines.push(("path", list(&why.root_path, " → ") + " → here"));
@@ -50,7 +53,7 @@ fn track(style: Style, why: &WhyTrack, labels: &Labels) -> String {
     }
     let mut text = pairs(style, &lines);
     if !why.candidates.is_empty() {
-        let rows: Vec<_> = why.candidates.iter().map(candidate).collect();
+        let rows: Vec<_> = why.candidates.iter().map(|it| candidate(it, sites)).collect();
         text.push('\n');
         text.push_str(&table(style, &["CANDIDATE", "VERDICT", "DEPTH", "FREE", "RTT", "WEIGHT", "WHY"], &rows));
         let rest = why.candidates_total - why.candidates.len().min(why.candidates_total);
@@ -116,7 +119,8 @@ fn search(search: &Search) -> String {
     format!("{} for {since}, {} asked: {waits} within {left}{last}{volunteer}", search.reason, search.tries)
 }
 
-fn candidate(candidate: &Candidate) -> Vec<String> {
+fn candidate(candidate: &Candidate, sites: &Sites) -> Vec<String> {
+    let near = nearness(sites, &candidate.peer.peer_id).map(|near| format!("{near}; ")).unwrap_or_default();
     let left = candidate.left_ms.map(|left| format!(", for {} yet", milliseconds(left))).unwrap_or_default();
     let backup = if candidate.backup { "; a backup" } else { "" };
     vec![
@@ -126,12 +130,16 @@ fn candidate(candidate: &Candidate) -> Vec<String> {
         candidate.free.to_string(),
         candidate.rtt_ms.map_or_else(|| if candidate.linked { "?" } else { "-" }.to_owned(), milliseconds),
         format!("{:.3}", candidate.weight),
-        format!("{}{left}{backup}", candidate.reason),
+        format!("{near}{}{left}{backup}", candidate.reason),
     ]
 }
 
 /// All that is known of a peer.
 pub(crate) fn peer(style: Style, peer: &PeerDetail) -> String {
+    peer_in(style, peer, &Sites::default())
+}
+
+fn peer_in(style: Style, peer: &PeerDetail, sites: &Sites) -> String {
     let mut lines = vec![
         ("peer", peer.peer_id.clone()),
         ("label", peer.label.clone().unwrap_or_else(|| "-".to_owned())),
@@ -140,6 +148,7 @@ pub(crate) fn peer(style: Style, peer: &PeerDetail) -> String {
         ("slots", format!("{} of {} free, relays {}", peer.slots_free, peer.capacity, peer.relay)),
         ("incarnation", format!("{}, row {}", peer.incarnation, peer.version)),
     ];
+    lines.extend(nearness(sites, &peer.peer_id).map(|near| ("site", near)));
     if let Some(carries) = peer.uplink_bytes_per_s {
         lines.push(("uplink", format!("carries {}", mbit(carries))));
     }

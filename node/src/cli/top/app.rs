@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     cli::render::{events::sentence_with, short},
-    views::{EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView},
+    views::{EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, sites::Sites},
 };
 
 /// Lines of events that are kept.
@@ -52,6 +52,8 @@ pub(super) struct Snapshot {
     pub(super) tracks: Tracks,
     pub(super) tree: Option<TreeView>,
     pub(super) offload: Option<OffloadView>,
+    /// Those of the tree, or else those of the mesh.
+    pub(super) sites: Sites,
 }
 
 /// The pane that has the keyboard focus.
@@ -203,7 +205,10 @@ impl App {
     fn lay_out(&mut self) {
         let marked = self.row().map(|row| row.peer.clone());
         let tree = self.snapshot.as_ref().and_then(|snapshot| snapshot.tree.as_ref());
-        self.rows = tree.map(|tree| rows(tree, &self.folded)).unwrap_or_default();
+        self.rows = tree
+            .zip(self.snapshot.as_ref())
+            .map(|(tree, all)| rows(tree, &all.sites, &self.folded))
+            .unwrap_or_default();
         if let Some(at) = marked.and_then(|peer| self.rows.iter().position(|row| row.peer == peer)) {
             self.marked[Pane::Tree as usize] = at;
         }

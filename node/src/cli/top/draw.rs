@@ -14,7 +14,10 @@ use super::{
     app::{App, Kind, Over, Pane},
     tree,
 };
-use crate::cli::render::{self, mbit, milliseconds};
+use crate::{
+    cli::render::{self, mbit, milliseconds},
+    views::sites::{Site, Sites},
+};
 
 /// From this width on, addresses and states have room.
 const WIDE: u16 = 120;
@@ -34,13 +37,16 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let [left, _, right] =
         Layout::horizontal([Constraint::Min(30), Constraint::Length(1), Constraint::Length(side)]).areas(body);
     let tracks = u16::try_from(app.tracks().len()).unwrap_or(u16::MAX).min(right.height / 4).max(1) + 1;
-    let [rates, tracks, peers] =
-        Layout::vertical([Constraint::Length(5), Constraint::Length(tracks.max(3)), Constraint::Min(3)]).areas(right);
+    let site_lines = app.snapshot.as_ref().map_or(Vec::new(), |snapshot| site_lines(&snapshot.sites));
+    let sites = if site_lines.is_empty() { 0 } else { u16::try_from(site_lines.len() + 1).unwrap_or(u16::MAX) };
+    let heights = [5, tracks.max(3), sites.min(right.height / 3)].map(Constraint::Length);
+    let [rates, tracks, sites, peers] = Layout::vertical(heights.into_iter().chain([Constraint::Min(3)])).areas(right);
     let mut canvas = Canvas { app, now, frame };
     canvas.head(head);
     canvas.tree(left);
     canvas.rates(rates);
     canvas.tracks(tracks);
+    canvas.sites(sites, site_lines);
     canvas.peers(peers, wide);
     canvas.events(feed);
     canvas.foot(foot);
@@ -50,6 +56,17 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
         Some(Over::Peer(peer)) => canvas.peer(area, &peer),
         None => {}
     }
+}
+
+/// A line for each site, with the size and what enters it. None with a single site.
+fn site_lines(sites: &Sites) -> Vec<(String, String)> {
+    let line = |site: &Site| {
+        let entering = sites.links.iter().filter(|link| link.to == site.name);
+        let links: String = entering.map(|link| format!(" ← {}: {}", link.from, render::sites::load(link))).collect();
+        let narrow = if sites.narrow.iter().any(|link| link.to == site.name) { " too narrow" } else { "" };
+        (format!(" {}", site.name), format!(" {}{narrow}{links}", site.members.len()))
+    };
+    sites.sites.iter().filter(|_| sites.are_several()).map(line).collect()
 }
 
 struct Canvas<'a, 'b> {
@@ -199,6 +216,10 @@ impl Canvas<'_, '_> {
             Span::styled(format!("{mark} {}", tree::name(node)), style),
             Span::styled(rest, self.dim()),
         ];
+        let sites = self.app.snapshot.as_ref().map(|snapshot| &snapshot.sites);
+        if let Some(site) = sites.and_then(|sites| render::sites::entered(sites, &row.peer, row.parent.as_deref())) {
+            line.push(Span::styled(format!(" [{site}]"), Style::new().add_modifier(Modifier::BOLD)));
+        }
         if self.app.has_moved(self.now, &row.peer) {
             line.push(Span::styled(" ← moved", self.colour(Color::Magenta)));
         }
@@ -240,6 +261,16 @@ impl Canvas<'_, '_> {
             }
             Line::from(line)
         });
+    }
+
+    fn sites(&mut self, area: Rect, lines: Vec<(String, String)>) {
+        if lines.is_empty() {
+            return;
+        }
+        let inner = self.pane(area, None, "Sites", &lines.len().to_string());
+        let lines =
+            lines.into_iter().map(|(name, rest)| Line::from(vec![Span::raw(name), Span::styled(rest, self.dim())]));
+        self.frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), inner);
     }
 
     fn peers(&mut self, area: Rect, wide: bool) {

@@ -26,6 +26,7 @@ use super::{
     client::Client,
     exit::{Exit, Failure, Outcome},
     render::style::Style,
+    show::sites,
     signals::Signals,
     sse::Events,
 };
@@ -110,7 +111,8 @@ pub(super) async fn top(args: Args) -> Outcome {
 async fn read(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
     let (status, peers, tracks) =
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;
-    let mut snapshot = Snapshot { status, peers, tracks, tree: None, offload: None };
+    let sites = sites(client, track).await?;
+    let mut snapshot = Snapshot { status, peers, tracks, tree: None, offload: None, sites };
     if let Some(track) = track {
         let (tree, offload) = (format!("/v1/tracks/{track}/tree"), format!("/v1/tracks/{track}/offload"));
         // A track that is gone has no tree; that is no failure.

@@ -105,6 +105,7 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
         peers: Vec::new(),
     };
     Input::Snapshot(Box::new(Snapshot {
+        sites: Default::default(),
         status,
         peers: Peers {
             peers: vec![peer("porch", "dead"), peer("cellar", "alive"), peer("attic", "alive")],

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    cli::render::short,
-    views::{TreeNode, TreeView},
+    cli::render::{short, sites::entered},
+    views::{TreeNode, TreeView, sites::Sites},
 };
 
 /// One peer on one line.
@@ -27,7 +27,7 @@ pub(super) fn name(node: &TreeNode) -> &str {
 }
 
 /// Rows from the origin down, each peer once; what hangs in no tree, or seems to hang in a loop, follows.
-pub(super) fn rows(view: &TreeView, folded: &BTreeSet<String>) -> Vec<Row> {
+pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) -> Vec<Row> {
     let nodes: BTreeMap<&str, &TreeNode> = view.nodes.iter().map(|node| (&*node.peer_id, node)).collect();
     let mut kids: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in &view.nodes {
@@ -36,9 +36,11 @@ pub(super) fn rows(view: &TreeView, folded: &BTreeSet<String>) -> Vec<Row> {
         }
     }
     let feeding: BTreeSet<&str> = kids.keys().copied().collect();
-    for list in kids.values_mut() {
-        // Relays first: what is below them is what people look for.
-        list.sort_by_key(|peer| (!feeding.contains(peer), name(nodes[peer]), *peer));
+    for (parent, list) in &mut kids {
+        // Site by site, and relays first: what is below them is what people look for.
+        list.sort_by_cached_key(|peer| {
+            (entered(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
+        });
     }
     let mut walk = Walk { kids: &kids, folded, seen: BTreeSet::new(), rows: Vec::new() };
     let origin = view.origin.as_deref().filter(|origin| nodes.contains_key(origin));

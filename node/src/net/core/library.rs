@@ -65,6 +65,10 @@ impl Core {
                 self.mesh.survey_sites(now);
                 let _ = reply.send(self.positions());
             }
+            LibraryRequest::Served(served) => {
+                let away = served.iter().filter(|(peer, _)| self.is_far(peer));
+                self.meters.packages_away.inc_by(away.map(|(_, bytes)| bytes).sum());
+            }
             LibraryRequest::Offer(library) => self.mesh.set_library(now, library),
             LibraryRequest::Tell(event) => self.emit(event),
             LibraryRequest::Link(peer, reply) => {

@@ -58,6 +58,7 @@ use crate::{
     views::{
         Event, OffloadView, Peers, Status, Tracks, TreeView,
         repairs::Repairs,
+        sites::Sites,
         why::{PeerDetail, Why},
     },
 };
@@ -101,6 +102,8 @@ pub(crate) enum Request {
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
     Offload(TrackName, oneshot::Sender<Result<OffloadView, NodeError>>),
     Repairs(oneshot::Sender<Repairs>),
+    /// The sites of the mesh, or of one track.
+    Sites(Option<TrackName>, oneshot::Sender<Sites>),
     /// Pings a peer and, if the flag is set, has it dial back.
     Ping(String, bool, Reply),
     Facts(oneshot::Sender<Facts>),
@@ -468,6 +471,7 @@ impl Core {
             Request::Why(what, reply) => drop(reply.send(self.why(&what))),
             Request::PeerDetail(peer, reply) => drop(reply.send(self.peer_detail(&peer))),
             Request::Repairs(reply) => drop(reply.send(self.repair_views())),
+            Request::Sites(track, reply) => drop(reply.send(self.site_views(track.as_ref()))),
             Request::Figures(reply) => drop(reply.send(self.figures())),
             Request::Control(request) => self.on_control_request(request),
             Request::Session(peer, reply) => self.on_session_request(peer, reply),
@@ -548,6 +552,9 @@ impl Core {
         }
         while let Some((to, message)) = self.mesh.poll_extension() {
             self.send(to, &LinkMessage::Extension(message));
+        }
+        while let Some(notice) = self.mesh.poll_notice() {
+            self.on_notice(notice);
         }
         self.answer_counted();
         self.silences.clear();

@@ -1,28 +1,51 @@
-//! This node's site, and where its peers are.
+//! This node's site, where its peers are, and what crosses the site's border.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, TrackName};
 use banyan_library::unstable::Position;
 
 use super::Core;
-use crate::net::types::NodeError;
+use crate::{
+    mesh::{inspect, unstable::Notice},
+    net::types::NodeError,
+    views::{
+        Event,
+        sites::{NarrowLink, Sites},
+    },
+};
 
 /// Longest name of a site, in bytes. A row's site also has room for the tag of a learned site.
 const NAME_BYTES_MAX: usize = 48;
+/// A link is listed as narrow for this long, and this many at a time.
+const NARROW_FOR: Duration = Duration::from_secs(60);
+const NARROW_MAX: usize = 64;
 
-/// The sources of this node's site, other than delays.
+/// The name and subnet of this node, and the news about its links to other sites.
 #[derive(Debug, Default)]
 pub(super) struct OwnSite {
     pub(super) name: Option<String>,
     pub(super) subnet: Option<String>,
     /// The site that the mesh was last told.
     declared: Option<String>,
+    /// The narrow links and when each was reported, the oldest first.
+    narrow: VecDeque<(Instant, NarrowLink)>,
 }
 
 impl OwnSite {
     pub(super) fn new(name: Option<String>) -> Self {
         Self { name, ..Self::default() }
+    }
+
+    fn note(&mut self, now: Instant, link: NarrowLink) {
+        self.narrow.retain(|(_, known)| (&known.track, &known.to) != (&link.track, &link.to));
+        if self.narrow.len() >= NARROW_MAX {
+            self.narrow.pop_front();
+        }
+        self.narrow.push_back((now, link));
     }
 }
 
@@ -34,6 +57,38 @@ impl Core {
             self.site.declared.clone_from(&site);
             self.mesh.set_site(now, site);
         }
+    }
+
+    pub(super) fn on_notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::SiteLearned(site) => tracing::info!(site, "learned this node's site from round-trip times"),
+            Notice::NarrowLink { track, from, to, carries, needs } => {
+                let track = track.to_string();
+                tracing::warn!(
+                    track,
+                    from,
+                    to,
+                    carries,
+                    needs,
+                    "the link between two sites is too narrow for the track"
+                );
+                self.site.note(Instant::now(), NarrowLink::new(track.clone(), (from, to), carries, needs));
+                self.emit(Event::TooMuch { track, bytes_per_s: needs, fits_bytes_per_s: carries });
+            }
+        }
+    }
+
+    pub(super) fn site_views(&self, only: Option<&TrackName>) -> Sites {
+        let is_wanted = |link: &NarrowLink| only.is_none_or(|track| track.as_str() == link.track);
+        let narrow = self.site.narrow.iter().filter(|(at, link)| at.elapsed() < NARROW_FOR && is_wanted(link));
+        let mut sites = inspect::sites(&self.mesh, only);
+        sites.narrow = narrow.map(|(_, link)| link.clone()).collect();
+        sites
+    }
+
+    /// Whether `peer` is known to be in another site.
+    pub(super) fn is_far(&self, peer: &PeerId) -> bool {
+        self.mesh.table().is_far(&self.mesh.me(), peer)
     }
 
     /// The positions of the peers that share folders. `None` unless this node has a site and there are others.
@@ -66,6 +121,15 @@ pub(crate) fn check_site(name: &str) -> Result<(), NodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn narrow_links_are_bounded_and_listed_once() {
+        let mut own = OwnSite::default();
+        let link = |to: usize| NarrowLink::new("t".to_owned(), ("a".to_owned(), to.to_string()), 1, 2);
+        (0..2 * NARROW_MAX).chain([NARROW_MAX + 1]).for_each(|to| own.note(Instant::now(), link(to)));
+        assert_eq!(own.narrow.len(), NARROW_MAX);
+        assert_eq!([&own.narrow[0].1, &own.narrow[1].1], [&link(NARROW_MAX), &link(NARROW_MAX + 2)]);
+    }
 
     #[test]
     fn names_of_sites_are_bounded() {

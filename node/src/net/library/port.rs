@@ -66,6 +66,8 @@ pub(crate) enum LibraryRequest {
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
     /// A package is under way: look for full links, and tell where the peers are if there are several sites.
     Positions(oneshot::Sender<Option<BTreeMap<PeerId, Position>>>),
+    /// The bytes of packages that each peer was sent since the last report.
+    Served(BTreeMap<PeerId, u64>),
     /// What the own row says.
     Offer(Option<LibraryDigest>),
     /// An event for the node's user.
@@ -162,6 +164,13 @@ impl Port {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Positions(reply)).await;
         answer.await.ok().flatten()
+    }
+
+    /// See [`LibraryRequest::Served`].
+    pub(super) async fn served(&self, served: BTreeMap<PeerId, u64>) {
+        if !served.is_empty() {
+            self.send(LibraryRequest::Served(served)).await;
+        }
     }
 
     /// All peers that the node knows, also those that are gone.

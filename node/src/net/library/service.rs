@@ -171,6 +171,8 @@ impl Shared {
                     }
                 }
             }
+            let served = std::mem::take(&mut *lock(&self.serving.served));
+            self.port.served(served).await;
             if let Some(rows) = self.port.rows(revision).await {
                 revision = Some(rows.revision);
                 let now: BTreeSet<PeerId> = rows.rows.iter().map(|row| row.peer).collect();

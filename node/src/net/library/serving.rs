@@ -63,6 +63,8 @@ pub(super) struct Serving {
     sessions: Mutex<BTreeMap<PeerId, Arc<PeerSession>>>,
     next: AtomicU64,
     reads: Semaphore,
+    /// The bytes of pieces that each peer was sent since the core was last told.
+    pub(super) served: Mutex<BTreeMap<PeerId, u64>>,
 }
 
 impl Default for Serving {
@@ -72,6 +74,7 @@ impl Default for Serving {
             sessions: Mutex::default(),
             next: AtomicU64::new(0),
             reads: Semaphore::new(READS_MAX),
+            served: Mutex::default(),
         }
     }
 }
@@ -450,6 +453,7 @@ impl Shared {
             }
             timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| SessionError::Stuck)??;
             if let Some(bytes) = bytes {
+                *lock(&self.serving.served).entry(session.peer).or_default() += out.filled as u64;
                 self.buffers.give(out.bytes);
                 let mut decided = lock(&session.decided);
                 decided.on_written(bytes, begun.elapsed());

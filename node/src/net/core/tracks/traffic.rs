@@ -29,9 +29,19 @@ impl Core {
         let mesh = &self.mesh;
         let busy =
             self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + SAMPLED_FOR);
-        let tracks = busy.map(|(track, local)| local.sample(now, period, track, mesh.tree(track))).collect();
+        let tracks: Vec<Carried> =
+            busy.map(|(track, local)| local.sample(now, period, track, mesh.tree(track))).collect();
+        self.meters.tracks_away.inc_by(tracks.iter().map(|carried| self.bytes_away(carried)).sum());
         let packages = self.library.pace().take_sent();
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));
+    }
+
+    /// The bytes of a sample that went to other sites. All borrowers are assumed to get equal shares.
+    fn bytes_away(&self, carried: &Carried) -> u64 {
+        let fed: u64 = carried.flows.iter().filter(|flow| self.is_far(&flow.child)).map(|flow| flow.bytes).sum();
+        let borrowers = self.tracks.get(&carried.track).map_or(&[][..], |local| &local.borrowers);
+        let far = borrowers.iter().filter(|(peer, _)| self.is_far(peer)).count();
+        fed + carried.lent * far as u64 / borrowers.len().max(1) as u64
     }
 }
 

@@ -1,0 +1,91 @@
+//! Sites, and the links between them.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{View, peers::PeerName};
+
+/// `GET /v1/sites`, and `GET /v1/tracks/{track}/sites` for the nodes and links of one track.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Sites {
+    /// This node's site, if it has one.
+    pub here: Option<String>,
+    /// The sites of the live nodes, by name. Nodes without a site are not listed.
+    pub sites: Vec<Site>,
+    /// What each track sends from one site to another.
+    pub links: Vec<SiteLink>,
+    /// The links that were too narrow within the last minute for a track that this node publishes.
+    pub narrow: Vec<NarrowLink>,
+}
+
+impl View for Sites {
+    const SCHEMA: &'static str = "banyan.sites/v1";
+}
+
+impl Sites {
+    /// Whether there is more than one site.
+    #[must_use]
+    pub const fn are_several(&self) -> bool {
+        self.sites.len() > 1
+    }
+
+    /// The site of a peer, if there are several.
+    #[must_use]
+    pub fn of(&self, peer_id: &str) -> Option<&str> {
+        let site = self.sites.iter().find(|site| site.members.iter().any(|member| member.peer_id == peer_id))?;
+        self.are_several().then_some(&site.name)
+    }
+}
+
+/// A group of nodes with no narrow link between them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Site {
+    /// The name or subnet, followed by `~` and a tag if the site was learned.
+    pub name: String,
+    /// `name`, `subnet`, or `learned` (from round-trip times while a link was full).
+    pub source: String,
+    /// The live nodes of the site.
+    pub members: Vec<PeerName>,
+}
+
+/// One track on its way from one site to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SiteLink {
+    /// The track.
+    pub track: String,
+    /// The site that sends.
+    pub from: String,
+    /// The site that receives.
+    pub to: String,
+    /// The nodes of `to` whose parent is in `from`.
+    pub copies: u32,
+    /// The load of all copies in bytes per second. Missing if the track is unpaced, or this node has no part in it.
+    pub bytes_per_s: Option<u64>,
+}
+
+/// A link that does not carry a track.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct NarrowLink {
+    /// The track.
+    pub track: String,
+    /// The site that sends.
+    pub from: String,
+    /// The site that receives.
+    pub to: String,
+    /// The rate that arrives, in bytes per second.
+    pub carries_bytes_per_s: u64,
+    /// The rate of the track, in bytes per second.
+    pub needs_bytes_per_s: u64,
+}
+
+impl NarrowLink {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(track: String, (from, to): (String, String), carries: u64, needs: u64) -> Self {
+        Self { track, from, to, carries_bytes_per_s: carries, needs_bytes_per_s: needs }
+    }
+}
