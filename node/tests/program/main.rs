@@ -27,5 +27,6 @@ mod power_cut;
 mod rtmp;
 mod send;
 mod settings;
+mod sites;
 mod supervised;
 mod top;

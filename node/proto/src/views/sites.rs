@@ -85,7 +85,7 @@ pub struct NarrowLink {
 impl NarrowLink {
     #[doc(hidden)]
     #[must_use]
-    pub const fn new(track: String, (from, to): (String, String), carries: u64, needs: u64) -> Self {
+    pub fn new(track: String, (from, to): (String, String), carries: u64, needs: u64) -> Self {
         Self { track, from, to, carries_bytes_per_s: carries, needs_bytes_per_s: needs }
     }
 }

@@ -19,13 +19,19 @@ pub(crate) struct Fleet {
     folder: tempfile::TempDir,
     nodes: Vec<Child>,
     others: Vec<Child>,
+    /// The site of each node, if they are named.
+    sites: Vec<String>,
 }
 
 impl Fleet {
     /// Nodes with two slots each that know each other, and nothing is published.
     pub(crate) fn quiet(count: usize) -> Self {
+        Self::meet(count, Vec::new())
+    }
+
+    fn meet(count: usize, sites: Vec<String>) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut fleet = Self { folder, nodes: Vec::new(), others: Vec::new() };
+        let mut fleet = Self { folder, nodes: Vec::new(), others: Vec::new(), sites };
         fleet.run("--http 127.0.0.1:0 --root-slots 2");
         let address = eventually("an address", || Some(fleet.view(0, "status")?["addresses"][0].as_str()?.to_owned()));
         for _ in 1..count {
@@ -41,7 +47,16 @@ impl Fleet {
 
     /// Nodes with two slots each, all attached.
     pub(crate) fn start(count: usize) -> Self {
-        let mut fleet = Self::quiet(count);
+        Self::attach(Self::quiet(count))
+    }
+
+    /// As [`Fleet::start`], with one node for each name of a site.
+    pub(crate) fn in_sites(sites: &[&str]) -> Self {
+        Self::attach(Self::meet(sites.len(), sites.iter().map(ToString::to_string).collect()))
+    }
+
+    fn attach(mut fleet: Self) -> Self {
+        let count = fleet.nodes.len();
         let mut publisher = fleet.command(0, "publish cam/1 --framing lines").stdin(Stdio::piped()).spawn();
         let mut lines = publisher.as_mut().expect("it runs").stdin.take().expect("it is piped");
         // Until the publisher is gone.
@@ -80,6 +95,7 @@ impl Fleet {
         let mut command = self.command(at, &line);
         let data = self.folder.path().join(format!("data-{at}"));
         let out = std::fs::File::create(self.folder.path().join(format!("out-{at}"))).expect("it is writable");
+        command.envs(self.sites.get(at).map(|site| ("BANYAN_SITE", site)));
         command.arg("--data-dir").arg(data).stdin(Stdio::null()).stdout(out);
         self.nodes.push(command.spawn().expect("it runs"));
     }
