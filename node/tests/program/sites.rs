@@ -65,7 +65,8 @@ fn the_page_draws_a_box_for_each_site() {
     browser.go(&fleet.page());
     let boxes = "return [...document.querySelectorAll('.site')].map((site) => site.dataset.site)";
     eventually("three boxes", || (browser.run(boxes) == json!([ODD, "north", "annex"])).then_some(()));
-    let count = |browser: &mut Browser, what| browser.run(&format!("return document.querySelectorAll('{what}').length"));
+    let count =
+        |browser: &mut Browser, what| browser.run(&format!("return document.querySelectorAll('{what}').length"));
     assert_eq!([count(&mut browser, "#sites tr"), count(&mut browser, "#sites b")], [json!(3), json!(0)]);
     let far: Value = count(&mut browser, ".edge.far");
     assert!(far.as_u64() >= Some(2));

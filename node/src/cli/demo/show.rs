@@ -77,7 +77,7 @@ impl<'a> Show<'a> {
         let clients = self.cluster.members.iter().map(|member| member.client.clone()).collect();
         let sampler = Sampler::start(clients, TRACK);
         let before = self.wait_attached(ATTACHED).await?;
-        self.narrator.show(&render::tree::tree(self.narrator.style, &before));
+        self.narrator.show(&render::tree::tree(self.narrator.style, &before, &Default::default()));
 
         // That nobody had a parent while nobody published is no news.
         watch.forget();
@@ -95,7 +95,7 @@ impl<'a> Show<'a> {
             Err(Failure::new(Exit::Timeout, "the publishing node did not take the end of the stream", "try again"))
         })?;
         debug_assert_eq!(published.objects, sent.objects);
-        self.narrator.show(&render::tree::tree(self.narrator.style, &after));
+        self.narrator.show(&render::tree::tree(self.narrator.style, &after, &Default::default()));
         self.wait_delivered(&sent, &mut watch).await;
         Ok(self.report(&sent, dropped, &sampler, start.elapsed()))
     }
