@@ -314,9 +314,12 @@ AGO        WHAT HAPPENED
 1 min 1 s  t: parent to a at depth 1 (joined, 1 try, 3.0 ms)
 ";
         let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
-        assert_eq!(track(Style::PLAIN, &sample(), &labels), expected);
+        assert_eq!(track(Style::PLAIN, &sample(), &labels, &Sites::default()), expected);
         let striped = WhyTrack { lenders: vec![name("c"), name("d")], ..sample() };
-        assert!(track(Style::PLAIN, &striped, &labels).contains("\nstripes   from the parent and from c, d\n"));
+        assert!(
+            track(Style::PLAIN, &striped, &labels, &Sites::default())
+                .contains("\nstripes   from the parent and from c, d\n")
+        );
     }
 
     #[test]

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::{
     DialFailure,
     ids::{self, Libp2pId},
+    moving::Successor,
     resolve::{self, Shape},
     transport::Refused,
 };
@@ -42,8 +43,8 @@ pub(super) enum Purpose {
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
     /// A connection for bulk streams, by [`Bulk::carrier`](super::handler::Bulk::carrier).
     Data { peer: PeerId, carrier: usize },
-    /// A connection that replaces the data connection `from` by a better way.
-    Move { peer: PeerId, carrier: usize, from: ConnectionId },
+    /// A connection that replaces a data connection by a better way.
+    Move(Successor),
     /// A connection that only finds out who answers.
     Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
 }
@@ -74,7 +75,7 @@ impl Dial {
     pub(super) fn peer(&self) -> Option<PeerId> {
         match &self.purpose {
             Purpose::Link { peer, .. } => *peer,
-            Purpose::Data { peer, .. } | Purpose::Move { peer, .. } => Some(*peer),
+            Purpose::Data { peer, .. } | Purpose::Move(Successor { peer, .. }) => Some(*peer),
             Purpose::Identify(_) => None,
         }
     }

@@ -59,7 +59,7 @@ impl Driver {
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
         // Its row may not name the address that it has on a network that only this host shares with it.
         let heard = peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer));
-        let heard = heard.filter(|at| !resolved.contains(at) && !matches!(dial.purpose, Purpose::Move { .. }));
+        let heard = heard.filter(|at| !resolved.contains(at) && !matches!(dial.purpose, Purpose::Move(_)));
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();
         match self.own.plan(Instant::now(), peer, &all) {
             Ok(attempts) => dial.attempts = attempts,
@@ -71,7 +71,7 @@ impl Driver {
                 }
             }
         }
-        if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move { .. }) {
+        if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move(_)) {
             let choice = dial.attempts.iter_mut().filter(|attempt| attempt.addresses.len() > 1);
             choice.for_each(|attempt| self.ways.sort(&mut attempt.addresses));
             dial.favour_first(Instant::now());
@@ -140,7 +140,7 @@ impl Driver {
                 }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
-            Purpose::Move { peer, .. } => tracing::debug!(%peer, "a better way does not work: {reason}"),
+            Purpose::Move(successor) => tracing::debug!(peer = %successor.peer, "a better way does not work: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {
                 let link = self.link_of(&peer);

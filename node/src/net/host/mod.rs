@@ -90,7 +90,7 @@ impl fmt::Debug for HostConfig {
 /// Bounds of a host; the defaults hold for a LAN node.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Established connections to one peer.
+    /// Established connections to one peer: a link, two for data each way, and their successors on a better way.
     pub connections_per_peer: u32,
     /// Established connections in all; one costs a file descriptor and about 100 KiB, plus at most
     /// 256 KiB of receive window a stream.
@@ -106,7 +106,7 @@ const DATA_STREAMS: usize = crate::mesh::TRACKS_MAX + 32;
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { connections_per_peer: 8, connections: 1000, pending_incoming: 128, data_streams: DATA_STREAMS }
+        Self { connections_per_peer: 12, connections: 1000, pending_incoming: 128, data_streams: DATA_STREAMS }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Moving data connections to a better [way](super::ways) when one appears.
 //!
-//! The better address is dialled beside the connection in use. Once it stands, new streams take it, and the users of the
+//! The better address is dialled beside the connection in use. Once the peer has accepted it, new streams take it, and the users of the
 //! old connection are told to open theirs again. The old connection closes after its last stream.
 
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use libp2p::{Multiaddr, swarm::ConnectionId};
 use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
 
 /// The pause before the same better addresses are dialled again; it doubles from the first duration to the second.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const RETRY: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// The interval at which a machine with several interfaces reads them: routes and carriers change without a new address.
 const READ_EVERY: Duration = Duration::from_secs(3);
 
@@ -21,6 +21,14 @@ pub(super) struct Attempts {
     better: Vec<Multiaddr>,
     next: Instant,
     pause: Duration,
+}
+
+/// A connection that is to replace a data connection.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Successor {
+    pub(super) peer: PeerId,
+    pub(super) carrier: usize,
+    pub(super) from: ConnectionId,
 }
 
 impl Driver {
@@ -53,15 +61,17 @@ impl Driver {
                 None => RETRY.0,
             };
             self.moves.insert(connection, Attempts { better: better.clone(), next: now + pause, pause });
-            if let Some(id) = self.dials.start(Purpose::Move { peer, carrier, from: connection }) {
+            if let Some(id) = self.dials.start(Purpose::Move(Successor { peer, carrier, from: connection })) {
                 self.on_resolved(id, &better, None);
             }
         }
     }
 
-    /// The connection `to` stands, which was dialled to replace `from`.
-    pub(super) fn on_better_way(&mut self, peer: PeerId, carrier: usize, from: ConnectionId, to: ConnectionId) {
+    /// The peer has spoken on the connection `to`. The handshake is not proof enough: a peer at its limit closes after it.
+    pub(super) fn on_accepted(&mut self, to: ConnectionId) {
+        let Some(Successor { peer, carrier, from }) = self.successors.remove(&to) else { return };
         if self.data[carrier].open(&peer) != Some(from) {
+            self.swarm.close_connection(to);
             return;
         }
         let address = |connection| self.remotes.get(&connection).map(ToString::to_string);

@@ -38,7 +38,7 @@ use super::{
     ids::{self, Libp2pId},
     listen,
     mdns::Mdns,
-    moving::Attempts,
+    moving::{Attempts, Successor},
     resolve, transport,
     ways::Ways,
 };
@@ -81,6 +81,8 @@ pub(super) struct Driver {
     pub(super) ways_read: Instant,
     /// The data connections for which a better way was dialled.
     pub(super) moves: BTreeMap<ConnectionId, Attempts>,
+    /// The connections on a better way that their peer has not accepted yet.
+    pub(super) successors: BTreeMap<ConnectionId, Successor>,
     /// The local address of each incoming connection.
     reached: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) discovery: Discovery,
@@ -132,6 +134,7 @@ impl Driver {
             ways: Ways::read(),
             ways_read: now,
             moves: BTreeMap::new(),
+            successors: BTreeMap::new(),
             reached: BTreeMap::new(),
             discovery,
             failed_incoming: 0,
@@ -274,6 +277,9 @@ impl Driver {
                 {
                     self.swarm.close_connection(*connection_id);
                 }
+                if let identify::Event::Received { connection_id, .. } = &event {
+                    self.on_accepted(*connection_id);
+                }
                 self.discovery.on_identify(event, &self.remotes);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Kad(event)) => {
@@ -345,10 +351,11 @@ impl Driver {
             }
             return;
         }
-        if let Purpose::Move { peer, carrier, from } = dial.purpose {
+        if let Purpose::Move(successor) = dial.purpose {
             self.dials.finish(id);
-            self.carriers.insert(connection, peer);
-            return self.on_better_way(peer, carrier, from, connection);
+            self.carriers.insert(connection, successor.peer);
+            self.successors.insert(connection, successor);
+            return;
         }
         // A link's dial waits on for its control stream.
         if let Purpose::Data { peer: wanted, carrier } = dial.purpose {
@@ -372,7 +379,7 @@ impl Driver {
                 let finished = self.dials.detach(connection).and_then(|id| self.dials.finish(id));
                 let dial = finished.and_then(|finished| match finished.purpose {
                     Purpose::Link { dial, .. } => Some(dial),
-                    Purpose::Data { .. } | Purpose::Move { .. } | Purpose::Identify(_) => None,
+                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Identify(_) => None,
                 });
                 self.links.insert(connection, peer);
                 self.discovery.on_links(self.links.len());
@@ -405,6 +412,7 @@ impl Driver {
     fn on_closed(&mut self, peer: &Libp2pId, connection: ConnectionId, cause: Option<String>) {
         self.remotes.remove(&connection);
         self.moves.remove(&connection);
+        self.successors.remove(&connection);
         self.identified.remove(&connection);
         self.reached.remove(&connection);
         let Some(peer) = ids::from_libp2p(peer) else { return };
