@@ -177,6 +177,7 @@ impl Download {
         self.goodput.settle(now, true);
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         for peer in peers {
+            let outside = self.is_outside(&peer);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
             if late > self.config.tick {
@@ -185,7 +186,7 @@ impl Download {
             if source.backoff.is_some_and(|until| until <= now) {
                 source.backoff = None;
             }
-            if source.is_stalled(now) {
+            if source.is_stalled(now, outside) {
                 source.back_off(now, Backoff::Stalled, Duration::ZERO, &mut self.rng);
                 self.give_up_stalled(now, peer);
             }

@@ -116,7 +116,8 @@ impl Download {
             let (request, piece, _) = pieces.find(|(_, piece, _)| self.can_take(have, *piece))?;
             Some(Overdue { source, request, piece, time: slow.time(0)? })
         };
-        let steal = if self.affords_duplicate(PIECE_BYTES.into()) { STEAL } else { STEAL_LATE };
+        let is_cheap = !self.is_outside(&faster) && self.affords_duplicate(PIECE_BYTES.into());
+        let steal = if is_cheap { STEAL } else { STEAL_LATE };
         let Some(overdue) = self.slowest(faster, steal, overdue) else { return false };
         self.give_up(now, overdue.source, overdue.request, overdue.piece);
         self.request(now, faster, overdue.piece..overdue.piece + 1);

@@ -101,9 +101,9 @@ impl Source {
         self.fault.is_none() && self.backoff.is_none() && self.room() > 0
     }
 
-    /// Whether the source has done nothing wrong, and has delivered since its last stall or refusal.
+    /// Whether the source has done nothing wrong, and has not stalled or refused twice in a row.
     pub(super) const fn is_sound(&self) -> bool {
-        self.fault.is_none() && self.failures == 0
+        self.fault.is_none() && self.failures < 2
     }
 
     /// Pieces that it may be asked for. Until one of its pieces was right it gets no further than to be left out.
@@ -183,9 +183,11 @@ impl Source {
         self.failures
     }
 
-    /// Whether it owes something and nothing came for too long.
-    pub(super) fn is_stalled(&self, now: Instant) -> bool {
-        let patience = self.patience.saturating_mul(1 << self.failures.min(5));
+    /// Whether it owes something and nothing came for too long. A source `outside` of the site gets more time: a full
+    /// link loses packets, and a piece that is given up has crossed that link in vain.
+    pub(super) fn is_stalled(&self, now: Instant, outside: bool) -> bool {
+        let patience = if outside { self.patience.max(STALL_NEW) } else { self.patience };
+        let patience = patience.saturating_mul(1 << self.failures.min(5));
         self.outstanding > 0 && now.saturating_duration_since(self.heard) >= patience
     }
 
