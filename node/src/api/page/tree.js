@@ -260,7 +260,7 @@ export class Tree {
     this.levels.replaceChildren(...this.plan.names.flatMap(({ y, text, loose }) => {
       const name = svg('text', { class: loose ? 'level-name loose' : 'level-name', x: 8, y: y + 3 });
       name.textContent = text;
-      return [svg('line', { class: 'level', x1: PAD.left, x2: width - 8, y1: y, y2: y }), name];
+      return [svg('line', { class: 'level', x1: PAD.left, x2: width - (this.plan.boxes.length ? PAD.right : 8), y1: y, y2: y }), name];
     }));
     this.onPath = this.path;
     for (const [id, item] of this.items) {
@@ -295,7 +295,7 @@ export class Tree {
     const title = svg('title');
     title.textContent = `${name} ${text}`;
     group.append(svg('rect', { x, y: 8, width, height: height - 12, rx: 8 }), title,
-      line(name || 'no site', 'site-name', 26, 7.2), line(text, 'site-link', 41, 6));
+      line(name || 'no site', 'site-name', 26, 7.2), line(text || (name === this.siteOf.get(this.view.origin) ? 'published here' : ''), 'site-link', 41, 6));
     return group;
   }
 
