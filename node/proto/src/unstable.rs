@@ -6,7 +6,11 @@ use std::{
 };
 
 use crate::relay::{Start, Track, epochs::Line, track::ReaderId};
-pub use crate::{admission::handshake::hinting_nonce, batch::COPY_BELOW_BYTES};
+pub use crate::{
+    admission::handshake::hinting_nonce,
+    batch::COPY_BELOW_BYTES,
+    relay::track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
+};
 
 /// A duration as views show it: milliseconds with three decimals.
 pub fn ms(duration: Duration) -> f64 {

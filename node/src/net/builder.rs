@@ -175,6 +175,8 @@ impl Builder {
     }
 
     /// The lag after which a reader of a live track with start points skips to the newest one. Default: 2 s.
+    ///
+    /// Without start points, a child skips to the newest object if its link is too slow to keep the lag below this.
     #[must_use]
     pub const fn max_delay(mut self, delay: Duration) -> Self {
         self.max_delay = delay;

@@ -64,7 +64,7 @@ pub(crate) async fn feed(
     let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace)));
     let _offered = line.offer_to(feeder.clone());
     let writing = write_frames(&line, &feeder, yields);
-    let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, |lenders| feeder.set_lenders(lenders)));
+    let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, &feeder));
     let error = tokio::select! {
         Err(error) = &mut reading => error,
         // Whoever leaves drops the stream behind it: that may be met before what was said last is read.
@@ -124,7 +124,7 @@ async fn read_acks(
     reader: ReaderId,
     mut stream: impl AsyncRead + Unpin,
     activity: &Activity,
-    set_lenders: impl Fn(u8),
+    feeder: &Feeder<impl AsyncWrite + Unpin>,
 ) -> Result<(), DataError> {
     let mut decoder = Decoder::default();
     let mut buffer = BytesMut::new();
@@ -140,12 +140,19 @@ async fn read_acks(
         while let Some(frame) = decoder.decode(&mut buffer)? {
             match frame {
                 Frame::Leave => return Err(DataError::Left),
-                Frame::Lenders(lenders) => set_lenders(lenders),
+                Frame::Lenders(lenders) => feeder.set_lenders(lenders),
                 frame => acked = Some(feed::take_ack(&frame)?),
             }
         }
         if let Some(id) = acked {
-            line.acking(|track| track.ack(Instant::now(), reader, id));
+            let was_held = line.acking(|track| {
+                let was_held = track.waits_for_ack(reader);
+                track.ack(Instant::now(), reader, id);
+                was_held
+            });
+            if was_held {
+                feeder.bell.ring();
+            }
         }
     }
 }

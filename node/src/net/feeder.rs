@@ -85,7 +85,7 @@ impl Sent {
 }
 
 /// A child to which something was sent within this time is left to its task, which sends more at once.
-const QUIET: Duration = Duration::from_millis(1);
+const DIRECT_WRITE_GAP: Duration = Duration::from_millis(1);
 /// Maximum bytes written directly, outside of the child's task.
 const OFFER_BYTES: usize = 64 * 1024;
 
@@ -170,7 +170,9 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
     fn offer(&self, now: Instant, line: &Line) {
         let done = self.sending.try_lock().is_ok_and(|mut sending| {
-            if !sending.is_idle() || sending.filled_bytes == 0 || now.saturating_duration_since(sending.filled) < QUIET
+            if !sending.is_idle()
+                || sending.filled_bytes == 0
+                || now.saturating_duration_since(sending.filled) < DIRECT_WRITE_GAP
             {
                 return false;
             }
@@ -217,6 +219,10 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
             line.acks.ring();
         }
         let bytes = batch.len();
+        // For the uplink's estimate, a full window is the same as a full socket.
+        if bytes == 0 && line.lock().waits_for_ack(feed.reader()) {
+            sent.blocked.start(now);
+        }
         if bytes > 0 {
             parts.add(batch);
             (self.flushed, self.filled, self.filled_bytes) = (false, now, bytes);

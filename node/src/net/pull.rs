@@ -10,10 +10,11 @@ use std::{
 };
 
 use banyan_gossip::Keys;
+use banyan_proto::unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{Notify, oneshot, watch},
     time::{sleep_until, timeout},
 };
 
@@ -25,7 +26,7 @@ use super::{
     line::{Line, SharedTrack},
 };
 use crate::relay::{
-    Decoder, Frame, Integrity, Opening, Pull, Terms, Track, TrackConfig,
+    Decoder, Frame, Integrity, Mode, Opening, Pull, Terms, Track, TrackConfig,
     pull::{AckStep, Acks, Begin, PullError},
     seal::Scope,
 };
@@ -107,11 +108,20 @@ async fn try_pull(
     events.opened(begin).await;
     let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
     let (frames, lenders) = Merged::new(frames, wanted.terms, answers);
-    let leaving = AtomicBool::new(false);
+    let signals = Signals::default();
     tokio::select! {
-        result = read_frames(&line, pull, wanted, frames, events, &leaving) => result,
-        result = write_acks(&line, to_parent, leave, lenders, config.hold, &leaving) => result,
+        result = read_frames(&line, pull, wanted, frames, events, &signals) => result,
+        result = write_acks(&line, to_parent, leave, lenders, config.hold, &signals) => result,
     }
+}
+
+/// The signals between the reading and the writing half of a pull.
+#[derive(Default)]
+struct Signals {
+    /// Whether this node is leaving the parent.
+    is_leaving: AtomicBool,
+    /// Notified when enough of a live track has arrived for an acknowledgement.
+    received: Notify,
 }
 
 async fn read_frames<S: AsyncRead + Unpin>(
@@ -120,9 +130,9 @@ async fn read_frames<S: AsyncRead + Unpin>(
     wanted: &Wanted,
     mut frames: Merged<S>,
     mut events: impl PullEvents,
-    leaving: &AtomicBool,
+    signals: &Signals,
 ) -> Result<Infallible, DataError> {
-    let mut source = Source { line, pull };
+    let mut source = Source { line, pull, unacked_bytes: 0 };
     loop {
         let first = if source.pull.waits_for_seal() {
             let patience = SEAL_TIMEOUT + SEAL_TIMEOUT_PER_LEVEL * u32::from(wanted.depth);
@@ -133,13 +143,17 @@ async fn read_frames<S: AsyncRead + Unpin>(
         let mut next = first.map(Some);
         while let Ok(Some(frame)) = next {
             // What a former parent misses, the next one may have.
-            if matches!(frame, Frame::Gap { .. }) && leaving.load(Ordering::Relaxed) {
+            if matches!(frame, Frame::Gap { .. }) && signals.is_leaving.load(Ordering::Relaxed) {
                 next = Err(DataError::Closed);
                 break;
             }
-            next = take_frames(line, &mut source.pull, wanted, frame, &mut frames, &mut events);
+            next = take_frames(&mut source, wanted, frame, &mut frames, &mut events);
         }
         line.announce(Instant::now());
+        if source.unacked_bytes >= LIVE_ACK_BYTES && wanted.terms.mode == Mode::Live {
+            source.unacked_bytes = 0;
+            signals.received.notify_one();
+        }
         next?;
     }
 }
@@ -149,6 +163,8 @@ async fn read_frames<S: AsyncRead + Unpin>(
 struct Source<'a> {
     line: &'a Line,
     pull: Pull,
+    /// The bytes received since the last notice to the writing half.
+    unacked_bytes: usize,
 }
 
 impl Drop for Source<'_> {
@@ -164,8 +180,7 @@ impl Drop for Source<'_> {
 /// lock, or at a gap, which must be checked. Children are notified only afterwards, so that objects are forwarded
 /// together with their seal.
 fn take_frames<S: AsyncRead + Unpin>(
-    line: &Line,
-    pull: &mut Pull,
+    Source { line, pull, unacked_bytes }: &mut Source<'_>,
     wanted: &Wanted,
     first: Frame,
     frames: &mut Merged<S>,
@@ -178,6 +193,7 @@ fn take_frames<S: AsyncRead + Unpin>(
     line.acking(|track| {
         let (now, mut next) = (Instant::now(), Some(first));
         while let Some(frame) = next {
+            *unacked_bytes = unacked_bytes.saturating_add(frame.wire_bytes());
             if let Some((from, to)) = pull.take(now, track, frame)? {
                 events.gap(from, to);
             }
@@ -197,12 +213,14 @@ async fn write_acks(
     mut leave: oneshot::Receiver<Option<u64>>,
     mut lenders: watch::Receiver<u8>,
     patience: Duration,
-    leaves: &AtomicBool,
+    signals: &Signals,
 ) -> Result<Infallible, DataError> {
     let mut acks = Acks::default();
     let mut bytes = BytesMut::new();
     // What has to be consumed before this node leaves, and until when it waits for that.
     let mut leaving: Option<(u64, Instant)> = None;
+    // On a live track: the earliest time of the next acknowledgement, and whether one is pending.
+    let (mut live_ack_at, mut has_received) = (Instant::now(), false);
     loop {
         let times = line.acks.times();
         let (step, settled) = {
@@ -230,6 +248,13 @@ async fn write_acks(
         tokio::select! {
             () = line.acks.rung_since(times) => {}
             () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => {}
+            () = signals.received.notified(), if !has_received => has_received = true,
+            () = sleep_until(live_ack_at.into()), if has_received => {
+                (live_ack_at, has_received) = (Instant::now() + LIVE_ACK_INTERVAL, false);
+                let next = line.lock().ring().next().id;
+                Frame::Ack(next).encode(&mut bytes);
+                write_flushed(&mut stream, &bytes.split()).await?;
+            }
             Ok(()) = lenders.changed() => {
                 Frame::Lenders(*lenders.borrow_and_update()).encode(&mut bytes);
                 write_flushed(&mut stream, &bytes.split()).await?;
@@ -237,7 +262,7 @@ async fn write_acks(
             until = &mut leave, if leaving.is_none() => {
                 let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| line.lock().newest());
                 leaving = Some((until, Instant::now() + patience));
-                leaves.store(true, Ordering::Relaxed);
+                signals.is_leaving.store(true, Ordering::Relaxed);
             }
         }
     }

@@ -79,7 +79,7 @@ pub(crate) struct Run {
     /// Deepest level of a tree [default: 32]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
     pub(crate) max_depth: Option<u8>,
-    /// How far a viewer of live video may fall behind before it goes on at the newest key frame: 2s, 500ms [default: 2s]
+    /// How far a subscriber of a live track may fall behind before it skips to the newest key frame or object: 2s, 500ms [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     pub(crate) max_delay: Option<Duration>,
     /// Links to random peers beside those that trees need [default: 6]

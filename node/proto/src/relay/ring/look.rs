@@ -11,6 +11,11 @@ impl Cursor {
     pub const fn is_verifying(&self) -> bool {
         self.seals.is_some()
     }
+
+    /// Whether the reader has got the seals of all its objects, if it needs any.
+    pub(crate) const fn is_between_groups(&self) -> bool {
+        self.seals.is_none() || self.group == self.id
+    }
 }
 
 impl Ring {

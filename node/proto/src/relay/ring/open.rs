@@ -56,7 +56,7 @@ impl Ring {
         self.evict(now);
     }
 
-    pub(super) fn close_open(&mut self) {
+    pub(crate) fn close_open(&mut self) {
         if let Some(Entry { what, .. }) = self.entries.back_mut()
             && let Held::Open(open) = what
         {

@@ -12,6 +12,7 @@ mod ends;
 mod marks;
 mod runs;
 mod sealed;
+mod slow_links;
 
 use super::{
     Decoder, Feed, Frame, FrameError, Mode, OBJECT_BYTES_MAX, Pull, Start, Track, TrackConfig,

@@ -12,7 +12,7 @@ use crate::relay::{
 };
 
 /// Keyed hashes instead of signatures: as good for a test, and much cheaper.
-struct TestKeys(u8);
+pub(super) struct TestKeys(u8);
 
 fn id(number: u8) -> PeerId {
     PeerId::from_key_bytes([number; 32])
@@ -31,15 +31,15 @@ impl Keys for TestKeys {
     }
 }
 
-const ORIGIN: TestKeys = TestKeys(1);
+pub(super) const ORIGIN: TestKeys = TestKeys(1);
 const OTHER: TestKeys = TestKeys(2);
 
-fn scope() -> Scope {
+pub(super) fn scope() -> Scope {
     let (mesh, track) = (MeshName::new("home").expect("valid"), TrackName::new("cam/1").expect("valid"));
     Scope { mesh, track, epoch: 9, origin: id(1) }
 }
 
-fn seal_all(now: Instant, track: &mut Track) {
+pub(super) fn seal_all(now: Instant, track: &mut Track) {
     while let Some(group) = track.next_group() {
         let seal = scope().seal(&ORIGIN, &group);
         track.seal(now, seal, &group.chunks).expect("it follows");

@@ -8,8 +8,8 @@
 //! claim for [`TrackConfig::hold`], the time it has to turn up elsewhere; one that falls silent on an open stream, likewise.
 //! The origin waits longer for one that says that it is still looking ([`Track::set_orphans`]).
 //!
-//! A live track has no acknowledgements: rings keep the recent past, and a reader that falls
-//! behind it gets a gap.
+//! A live track waits for nobody: rings keep the recent past, and a reader that falls behind it gets a gap. So does a
+//! child whose link is slower than the track.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,6 +28,7 @@ use super::{
 };
 pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
 
+pub(crate) mod backlog;
 mod origin;
 mod readers;
 
@@ -43,7 +44,8 @@ pub struct TrackConfig {
     pub hold: Duration,
     /// A reader of a reliable track that consumes nothing of what is there for this long is cut off.
     pub laggard: Duration,
-    /// A reader of a live track that is further behind goes on at the newest start point, if that comes later.
+    /// The lag at which a reader of a live track skips to the newest start point. On a track without start points, a
+    /// child that keeps lagging by more skips to the newest object.
     pub behind_max: Duration,
 }
 

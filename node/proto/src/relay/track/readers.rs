@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use super::{Integrity, Mode, StartPoint, Track};
+use super::{Integrity, Mode, StartPoint, Track, backlog::Backlog};
 use crate::relay::{
     frame::{Chunk, Frame},
     marks::Marks,
@@ -100,8 +100,11 @@ pub(super) struct Reader {
     headed: u64,
     /// Goes before what comes next.
     before: VecDeque<Chunk>,
-    /// The start point to which the reader must skip.
+    /// The object to which the reader must skip.
     skip_to: Option<u64>,
+    /// Whether the reader has got only a part of its last object.
+    is_in_object: bool,
+    backlog: Backlog,
 }
 
 /// The claim of a lost reader.
@@ -126,10 +129,25 @@ impl Reader {
         grew
     }
 
-    /// Goes on with a start point. Returns the gap before it; `None`: it does not come later.
-    fn skip(&mut self, to: u64, ring: &Ring, marks: &Marks) -> Option<Frame> {
+    /// Whether the reader can use everything that it has got, even if nothing follows for a while.
+    const fn is_at_boundary(&self) -> bool {
+        !self.is_in_object && self.cursor.is_between_groups()
+    }
+
+    /// Whether the reader is a lagging child that must acknowledge before it gets more.
+    const fn is_held(&self) -> bool {
+        self.backlog.is_full() && self.is_at_boundary()
+    }
+
+    /// Carries out a pending skip, and returns the gap. Without start points the current object is finished first, or
+    /// a slow link might never complete one.
+    fn skip(&mut self, ring: &Ring, marks: &Marks) -> Option<Frame> {
+        let is_verifying = self.cursor.is_verifying();
+        let may_skip = self.is_at_boundary() || !marks.is_empty() && !is_verifying;
+        let to = self.skip_to.take_if(|_| may_skip).filter(|_| !is_verifying || self.backlog.is_slow())?;
+        let (cursor, to) = if is_verifying { ring.group_cursor(to, false) } else { (ring.cursor(to), to) };
         let from = self.cursor.id();
-        if to <= from || self.cursor.is_verifying() {
+        if to <= from {
             return None;
         }
         if let Some((first, end)) = marks.header_at(to).map(|header| header.ids())
@@ -138,7 +156,7 @@ impl Reader {
         {
             self.headed = end;
         }
-        (self.cursor, self.began, self.wants_header) = (ring.cursor(to), to, self.kind == ReaderKind::Local);
+        (self.cursor, self.began, self.wants_header) = (cursor, to, self.kind == ReaderKind::Local);
         Some(Frame::Gap { from, to })
     }
 
@@ -203,6 +221,8 @@ impl Track {
             headed: 0,
             before: VecDeque::new(),
             skip_to: None,
+            is_in_object: false,
+            backlog: Backlog::default(),
         };
         self.readers.insert(name, reader);
         self.expects_child.take_if(|_| kind == ReaderKind::Child);
@@ -330,18 +350,35 @@ impl Track {
         if let Some(chunk) = reader.before.pop_front() {
             return Read::Frame(Frame::Chunk(chunk));
         }
+        if reader.is_held() {
+            return Read::Wait;
+        }
         if self.mode == Mode::Live && !self.marks.is_empty() && self.ring.has_lost(&reader.cursor) {
             reader.skip_to = self.marks.newest(&self.ring);
         }
-        let skipped = reader.skip_to.take().and_then(|to| reader.skip(to, &self.ring, &self.marks));
+        let skipped = reader.skip(&self.ring, &self.marks);
+        let is_live_child = (reader.kind, self.mode) == (ReaderKind::Child, Mode::Live);
+        let arrived = is_live_child.then(|| self.ring.waits_since(&reader.cursor)).flatten();
         let frame = match (reader.kind, self.mode) {
             _ if skipped.is_some() => skipped,
             (ReaderKind::Local, Mode::Live) => self.ring.read_single(&mut reader.cursor),
+            // A whole run would overshoot the window.
+            _ if reader.backlog.has_window() => self.ring.read_single(&mut reader.cursor),
             _ => self.ring.read(&mut reader.cursor),
         };
         let frame = if reader.wants_header { reader.with_header(frame, &self.marks) } else { frame };
         match frame {
             Some(frame) => {
+                match &frame {
+                    Frame::Chunk(chunk) => {
+                        reader.is_in_object = !chunk.last;
+                        if let Some(arrived) = arrived {
+                            reader.backlog.on_sent(chunk.end(), chunk.wire.len(), arrived);
+                        }
+                    }
+                    Frame::Gap { .. } => reader.is_in_object = false,
+                    _ => {}
+                }
                 if reader.follow_claim() {
                     reader.caught_up = true;
                     self.follow_acks();
@@ -359,12 +396,22 @@ impl Track {
         let Some(reader) = self.readers.get_mut(&name) else {
             return;
         };
+        if (reader.kind, self.mode) == (ReaderKind::Child, Mode::Live) {
+            reader.backlog.on_ack(now, id, self.ring.waits_since(&reader.cursor), self.config.behind_max);
+        }
         reader.claimed = reader.claimed.max(id);
         if reader.follow_claim() {
             reader.moved = now;
             self.follow_acks();
             self.follow_delay(now);
         }
+    }
+
+    /// Whether a reader is a child of a live track that gets nothing until it acknowledges, since its link is slow.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waits_for_ack(&self, name: ReaderId) -> bool {
+        self.readers.get(&name).is_some_and(Reader::is_held)
     }
 
     /// Reports the stable mark to the window, which measures the delay.
@@ -420,18 +467,33 @@ impl Track {
         self.mode == Mode::Live || self.acked() >= id
     }
 
-    /// Readers that are too far behind go on at the newest start point. The lag of a reader counts from its opening at the
-    /// earliest: an orphan is behind by the length of its repair, and catches up.
-    fn skip_behind(&mut self, now: Instant) {
-        let Some(newest) = self.marks.newest(&self.ring) else {
-            return;
-        };
-        for reader in self.readers.values_mut().filter(|reader| reader.cursor.id() < newest) {
+    /// Makes lagging readers skip: any reader to the newest start point, and without start points a slow child to the
+    /// newest object. A lag counts from the reader's opening at the earliest: an orphan is behind by the length of its
+    /// repair, and catches up. Returns whether a child may get more now.
+    fn skip_behind(&mut self, now: Instant) -> bool {
+        let (start, newest, limit) = (self.marks.newest(&self.ring), self.newest_whole(), self.config.behind_max);
+        // A run has the arrival time of its newest object, so one that kept growing would hide the lag.
+        if self.readers.values().any(|reader| reader.backlog.has_window()) {
+            self.ring.close_open();
+        }
+        let mut is_released = false;
+        for reader in self.readers.values_mut() {
+            is_released |= reader.backlog.expire(now, limit);
+            let (to, limit) = match start {
+                Some(start) => (start, limit),
+                // The other half is for the data in flight.
+                None if self.marks.is_empty() && reader.backlog.is_slow() => (newest, limit / 2),
+                None => continue,
+            };
             let since = self.ring.waits_since(&reader.cursor).map(|since| since.max(reader.opened));
-            if since.is_some_and(|since| now.saturating_duration_since(since) > self.config.behind_max) {
-                reader.skip_to = Some(newest);
+            if reader.cursor.id() < to && since.is_some_and(|since| now.saturating_duration_since(since) > limit) {
+                reader.skip_to = Some(to);
+                if reader.backlog.is_slow() {
+                    reader.backlog.on_skip(now);
+                }
             }
         }
+        is_released
     }
 
     /// Lets claims expire, cuts off laggards, evicts by age. Call often: while a claim stands, the
@@ -441,8 +503,7 @@ impl Track {
         self.holds.retain(|hold| now < hold.since + self.config.hold);
         self.ring.evict(now);
         if self.mode == Mode::Live {
-            self.skip_behind(now);
-            return false;
+            return self.skip_behind(now);
         }
         let (newest, laggard) = (self.newest(), self.config.laggard);
         for reader in self.readers.values_mut() {
