@@ -44,7 +44,7 @@ pub(super) struct Matroska {
 }
 
 /// The meaning of a child element for its cluster.
-enum Says {
+enum ClusterEvidence {
     Nothing,
     /// The cluster's first video block, and whether it is a key frame.
     Video {
@@ -69,7 +69,7 @@ impl Format for Matroska {
         let Some(element) = Element::read(bytes) else { return Step::More };
         self.is_lost &= !matches!(element.id, EBML | CLUSTER);
         let step = match element.id {
-            _ if self.is_lost => self.find_back(bytes),
+            _ if self.is_lost => self.resynchronise(bytes),
             EBML => self.header(bytes),
             CLUSTER => self.cluster(bytes, element.head_bytes),
             SEGMENT => Step::take(element.head_bytes, Kind::Plain),
@@ -78,7 +78,7 @@ impl Format for Matroska {
             {
                 Step::Take(element.head_bytes as u64 + element.body_bytes, Kind::Plain)
             }
-            _ => self.find_back(bytes),
+            _ => self.resynchronise(bytes),
         };
         if step != Step::More {
             self.seen = 0;
@@ -89,7 +89,7 @@ impl Format for Matroska {
 
 impl Matroska {
     /// Resynchronises at the next header or cluster.
-    fn find_back(&mut self, bytes: &[u8]) -> Step {
+    fn resynchronise(&mut self, bytes: &[u8]) -> Step {
         self.is_lost = true;
         Step::take(next_of(bytes, &[EBML.to_be_bytes(), CLUSTER.to_be_bytes()]), Kind::Plain)
     }
@@ -103,7 +103,7 @@ impl Matroska {
                     self.seen += element.head_bytes;
                     continue;
                 }
-                0 => return self.find_back(bytes),
+                0 => return self.resynchronise(bytes),
                 _ if element.body_bytes > HEADER_BYTES_MAX as u64 => return Step::Flow,
                 _ => {}
             }
@@ -128,35 +128,37 @@ impl Matroska {
                 return Step::take(self.seen, Kind::Plain);
             }
             match self.says(&element) {
-                Says::Nothing => self.seen += element.head_bytes + element.body_bytes as usize,
-                Says::Video { key } => return Step::take(self.seen, if key { Kind::Start } else { Kind::Plain }),
-                Says::More => return Step::More,
+                ClusterEvidence::Nothing => self.seen += element.head_bytes + element.body_bytes as usize,
+                ClusterEvidence::Video { key } => {
+                    return Step::take(self.seen, if key { Kind::Start } else { Kind::Plain });
+                }
+                ClusterEvidence::More => return Step::More,
             }
         }
         Step::More
     }
 
-    fn says(&self, element: &Element<'_>) -> Says {
+    fn says(&self, element: &Element<'_>) -> ClusterEvidence {
         let block = match element.id {
             SIMPLE_BLOCK => Some(element.body),
             BLOCK_GROUP => match element.whole() {
                 Some(group) => child(group, BLOCK),
-                None => return Says::More,
+                None => return ClusterEvidence::More,
             },
-            _ => return Says::Nothing,
+            _ => return ClusterEvidence::Nothing,
         };
         // Track, two bytes of time, flags.
         let head = block.and_then(|block| number(block).and_then(|(track, at)| Some((track, u8_at(block, at + 2)?))));
         match head {
-            None if element.whole().is_none() => Says::More,
-            Some((track, flags)) if self.video == Some(track) => Says::Video {
+            None if element.whole().is_none() => ClusterEvidence::More,
+            Some((track, flags)) if self.video == Some(track) => ClusterEvidence::Video {
                 key: if element.id == SIMPLE_BLOCK {
                     flags & 0x80 != 0
                 } else {
                     child(element.body, REFERENCE_BLOCK).is_none()
                 },
             },
-            _ => Says::Nothing,
+            _ => ClusterEvidence::Nothing,
         }
     }
 }

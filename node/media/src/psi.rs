@@ -12,6 +12,16 @@ const SECTION_HEAD_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 
 const OTHER_SOUND: &str = "sound of another codec";
+const AC3_SOUND: &str = "AC-3 sound";
+const EAC3_SOUND: &str = "E-AC-3 sound";
+
+/// The tag and the first bytes of a private program descriptor, which names the streams that were dropped before this
+/// MPEG-TS was written. The names follow as ASCII, separated by commas.
+const LEFT_OUT: (u8, &[u8]) = (0xBA, b"BNYN");
+/// Maximum length of those names, in bytes, so that the map fits one packet.
+const LEFT_OUT_BYTES_MAX: usize = 96;
+/// The end of the name of a stream that this descriptor lists.
+pub(super) const OF_THE_SOURCE: &str = " of the source";
 
 /// Table id of the program association table.
 pub(super) const PAT: u8 = 0;
@@ -172,15 +182,38 @@ fn sound(stream_type: u8, descriptors: &[u8]) -> Option<&'static str> {
         (0x0F, _) => "AAC sound",
         (0x11, _) => "AAC sound in LATM",
         (0x06, Some(b"Opus")) => "Opus sound",
-        (0x81, _) | (0x06, Some(b"AC-3")) => "AC-3 sound",
-        (0x84 | 0x87, _) | (0x06, Some(b"EAC3")) => "E-AC-3 sound",
-        _ if has(0x6A) => "AC-3 sound",
-        _ if has(0x7A) => "E-AC-3 sound",
+        (0x81, _) | (0x06, Some(b"AC-3")) => AC3_SOUND,
+        (0x84 | 0x87, _) | (0x06, Some(b"EAC3")) => EAC3_SOUND,
+        _ if has(0x6A) => AC3_SOUND,
+        _ if has(0x7A) => EAC3_SOUND,
         (0x1C | 0x2D | 0x80..=0x85 | 0x8A | 0xA1 | 0xA2, _)
         | (0x06, Some(b"BSSD" | b"AC-4" | [b'D', b'T', b'S', _])) => OTHER_SOUND,
         _ if has(0x7B) || has(0x7C) => OTHER_SOUND,
         _ => return None,
     })
+}
+
+/// Whether a stream is AC-3 or E-AC-3.
+pub(super) fn is_ac3(entry: &Entry<'_>) -> bool {
+    matches!(sound(entry.stream_type, entry.descriptors), Some(AC3_SOUND | EAC3_SOUND))
+}
+
+/// The program descriptor that lists `names` as dropped. Empty if there are none.
+pub(super) fn left_out_descriptor(names: &[&str]) -> Vec<u8> {
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let text: Vec<u8> = names.join(",").bytes().take(LEFT_OUT_BYTES_MAX).collect();
+    [&[LEFT_OUT.0, (LEFT_OUT.1.len() + text.len()) as u8], LEFT_OUT.1, &text].concat()
+}
+
+/// The names of the dropped streams that a program map table lists.
+pub(super) fn left_out(pmt: &[u8]) -> impl Iterator<Item = String> {
+    let described = u16_at(pmt, 10).and_then(|length| pmt.get(12..12 + usize::from(length & 0x0FFF)));
+    let text = described.and_then(|descriptors| descriptor(descriptors, LEFT_OUT.0)?.strip_prefix(LEFT_OUT.1));
+    let text = text.filter(|text| text.iter().all(|byte| (b' '..=b'~').contains(byte))).unwrap_or_default();
+    let names = text.split(|byte| *byte == b',').filter(|name| !name.is_empty());
+    names.map(|name| format!("{}{OF_THE_SOURCE}", String::from_utf8_lossy(name)))
 }
 
 /// The format that a registration descriptor names.

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, fmt::Write};
 use bytes::Bytes;
 
 use crate::remux::{
-    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look, mp3::is_mp3,
+    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look,
 };
 
 /// Minimum duration of a segment that ends at a key frame, in ticks.
@@ -288,12 +288,12 @@ impl Segments {
 }
 
 impl Writer {
-    /// Chooses the segment format. Old televisions play only MPEG-TS; Apple's players accept only H.264, AAC and MP3 in
+    /// Chooses the segment format. Old televisions play only MPEG-TS; Apple's players accept neither H.265 nor Opus in
     /// it; browsers apply rotation only in MP4. A playlist cannot switch back from MP4, since its header applies to all
     /// later segments.
     fn new(before: Option<Self>, streams: Streams, look: Look, number: u64) -> Self {
         let fits = |kind, codec| streams.of(kind).is_none_or(|stream| stream.codec == codec);
-        let has_plain_sound = fits(Kind::Sound, Codec::Aac) || streams.sound.as_ref().is_some_and(is_mp3);
+        let has_plain_sound = streams.sound.as_ref().is_none_or(|sound| sound.codec != Codec::Opus && sound.fits_ts());
         let is_plain = fits(Kind::Video, Codec::H264) && has_plain_sound && look.turns == 0;
         match before {
             Some(Self::Ts(mut writer)) if is_plain => {

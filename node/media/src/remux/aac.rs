@@ -6,29 +6,20 @@
 use bytes::Bytes;
 
 use super::{
-    Codec, Kind, Stream,
+    Codec, Stream,
     bits::{Bits, Writer},
-    gather::Gather,
-    rescale, sound_sample,
+    frames::{Frame, HEAD_BYTES},
 };
 
 const RATES: [u32; 13] = [96000, 88200, 64000, 48000, 44100, 32000, 24000, 22050, 16000, 12000, 11025, 8000, 7350];
 /// Samples of sound in a frame.
 pub(super) const FRAME_SAMPLES: u32 = 1024;
-const HEAD_BYTES: usize = 7;
 /// The id of a PCE in a frame, of three bits.
 const PCE: u32 = 5;
 
-/// Reader of a byte stream of ADTS. It holds one frame, of at most 8 KiB.
+/// The state of a stream of ADTS.
 #[derive(Debug, Default)]
 pub(super) struct Adts {
-    held: Vec<u8>,
-    /// Timestamps with their offsets in `held`: one for the incomplete frame, one for the next frame.
-    stamps: Vec<(usize, i64)>,
-    /// The timestamp of the last stamped frame, and the audio samples since then.
-    clock: Option<(i64, i64)>,
-    /// Whether `held` begins at a frame boundary or a timestamp. Otherwise a sync word may be a coincidence.
-    in_step: bool,
     /// The last configuration with a PCE. Some muxers write that element once.
     described: Option<Bytes>,
 }
@@ -42,46 +33,8 @@ struct Config<'a> {
 }
 
 impl Adts {
-    pub(super) fn stamp(&mut self, time: i64) {
-        self.in_step |= self.held.is_empty();
-        self.stamps.retain(|(at, _)| *at == 0);
-        self.stamps.push((self.held.len(), time));
-        self.stamps.drain(..self.stamps.len().saturating_sub(2));
-    }
-
-    /// Drops all input up to the next timestamp.
-    pub(super) fn lose(&mut self) {
-        *self = Self { described: self.described.take(), ..Self::default() };
-    }
-
-    pub(super) fn push(&mut self, gather: &mut Gather, bytes: &[u8]) {
-        let mut held = std::mem::take(&mut self.held);
-        held.extend_from_slice(bytes);
-        let mut at = 0;
-        while let Some(head) = held[at..].first_chunk::<HEAD_BYTES>() {
-            let Some(length) = frame_bytes(head) else {
-                (at, self.in_step) = (at + 1, false);
-                continue;
-            };
-            let Some(frame) = held.get(at..at + length) else { break };
-            if !self.in_step {
-                let Some(next) = held[at + length..].first_chunk() else { break };
-                if frame_bytes(next).is_none() {
-                    at += 1;
-                    continue;
-                }
-            }
-            let due = self.stamps.iter().take_while(|(offset, _)| *offset <= at).count();
-            self.clock = self.stamps.drain(..due).next_back().map(|(_, time)| (time, 0)).or(self.clock);
-            self.frame(gather, frame);
-            (at, self.in_step) = (at + length, true);
-        }
-        held.drain(..at);
-        self.stamps.iter_mut().for_each(|(offset, _)| *offset = offset.saturating_sub(at));
-        self.held = held;
-    }
-
-    fn frame(&mut self, gather: &mut Gather, frame: &[u8]) {
+    /// Parses a whole frame, whose header is valid.
+    pub(super) fn frame<'a>(&mut self, frame: &'a [u8]) -> Option<Frame<'a>> {
         let (object_type, rate_index) = ((frame[2] >> 6) + 1, frame[2] >> 2 & 0xF);
         let layout = (frame[2] & 1) << 2 | frame[3] >> 6;
         let mut data = &frame[if frame[1] & 1 == 1 { HEAD_BYTES } else { HEAD_BYTES + 2 }..];
@@ -93,18 +46,13 @@ impl Adts {
             }
             config = self.described.clone().unwrap_or(config);
         }
-        let (Some(stream), Some((stamp, samples))) = (from_config(config), &mut self.clock) else { return };
-        let time = stamp.saturating_add(rescale(*samples, stream.rate, 90_000));
-        let length = i64::from(FRAME_SAMPLES) * i64::from((frame[6] & 3) + 1);
-        *samples += length;
-        let duration = rescale(length, stream.rate, 90_000);
-        gather.stream(Kind::Sound, stream);
-        gather.sample(sound_sample(time, duration, data));
+        let samples = FRAME_SAMPLES * u32::from((frame[6] & 3) + 1);
+        Some(Frame { stream: from_config(config)?, samples, data: data.into() })
     }
 }
 
 /// The length of the frame that begins with `head`, if that is a valid header.
-fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
+pub(super) fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     let length = usize::from(head[3] & 3) << 11 | usize::from(head[4]) << 3 | usize::from(head[5] >> 5);
     let is_header = head[0] == 0xFF && head[1] & 0xF6 == 0xF0 && usize::from(head[2] >> 2 & 0xF) < RATES.len();
     (is_header && length > HEAD_BYTES + if head[1] & 1 == 1 { 0 } else { 2 }).then_some(length)
@@ -143,6 +91,15 @@ pub(super) fn from_config(config: Bytes) -> Option<Stream> {
         channels => channels as u16,
     };
     (rate > 0).then_some(Stream { codec: Codec::Aac, config, size: (0, 0), rate, channels })
+}
+
+/// The length in bits of the configuration at the beginning of `bytes`.
+pub(super) fn config_bits(bytes: &[u8]) -> Option<usize> {
+    let Config { layout, mut rest, .. } = Config::read(bytes)?;
+    if layout == 0 {
+        copy_pce(&mut rest, &mut Writer::default())?;
+    }
+    Some(rest.position())
 }
 
 /// A frame of ADTS; `None` if ADTS cannot hold it. Each frame gets the PCE, so that a viewer can begin anywhere.

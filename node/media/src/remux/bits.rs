@@ -28,6 +28,11 @@ impl<'a> Bits<'a> {
         self.at = self.at.saturating_add(bits);
     }
 
+    /// The number of bits read or skipped so far.
+    pub(super) const fn position(&self) -> usize {
+        self.at
+    }
+
     /// Skips to the next byte boundary.
     pub(super) const fn align(&mut self) {
         self.at = self.at.next_multiple_of(8);

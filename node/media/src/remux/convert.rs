@@ -9,6 +9,8 @@ use super::{
 
 /// Duration of a fragment, in ticks: 80 ms. Shorter fragments cost more bytes, longer ones more delay.
 const FRAGMENT_TICKS: i64 = 7_200;
+/// A fragment also ends at this size, in bytes: the pictures of a source whose clock stands still last only one tick.
+const FRAGMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Converter of a track's objects. Its methods are those of [`Follower`], and add their result to `out`.
 #[derive(Debug)]
@@ -20,13 +22,13 @@ pub struct Converter {
 #[derive(Debug)]
 enum Writer {
     Mp4(Fragmenter),
-    Ts { writer: Option<TsWriter>, passage: Passage, left_out: Vec<String> },
+    Ts { writer: Option<TsWriter>, passage: TsRoute, left_out: Vec<String> },
 }
 
 /// The route of MPEG-TS output. A source with unknown codecs is passed through; any other is remuxed onto one time
 /// line.
 #[derive(Debug)]
-enum Passage {
+enum TsRoute {
     /// The program tables have not arrived yet. Holds the bytes received so far.
     Open(Vec<u8>),
     AsItIs(Packets),
@@ -38,6 +40,9 @@ enum Passage {
 pub(super) struct Fragmenter {
     writer: Option<Mp4Writer>,
     held: Vec<Sample>,
+    held_bytes: usize,
+    /// Whether the audio of a source with video is dropped.
+    is_mute: bool,
 }
 
 impl Converter {
@@ -47,10 +52,19 @@ impl Converter {
         Self { follower: Follower::default(), writer: Writer::Mp4(Fragmenter::default()) }
     }
 
+    /// A converter to fragmented MP4 that drops the audio, for a player that would fail at its codec.
+    #[must_use]
+    pub fn to_mute_mp4() -> Self {
+        Self {
+            follower: Follower::default(),
+            writer: Writer::Mp4(Fragmenter { is_mute: true, ..Fragmenter::default() }),
+        }
+    }
+
     /// A converter to MPEG-TS.
     #[must_use]
     pub fn to_ts() -> Self {
-        let writer = Writer::Ts { writer: None, passage: Passage::Open(Vec::new()), left_out: Vec::new() };
+        let writer = Writer::Ts { writer: None, passage: TsRoute::Open(Vec::new()), left_out: Vec::new() };
         Self { follower: Follower::default(), writer }
     }
 
@@ -60,23 +74,23 @@ impl Converter {
     /// [`Unplayable`].
     pub fn push(&mut self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Unplayable> {
         match &mut self.writer {
-            Writer::Ts { passage: Passage::AsItIs(packets), .. } => {
+            Writer::Ts { passage: TsRoute::AsItIs(packets), .. } => {
                 packets.push(bytes);
                 std::iter::from_fn(|| packets.next()).for_each(|packet| out.extend_from_slice(&packet));
                 return Ok(());
             }
-            Writer::Ts { passage: Passage::Open(begun), .. } => begun.extend_from_slice(bytes),
+            Writer::Ts { passage: TsRoute::Open(begun), .. } => begun.extend_from_slice(bytes),
             _ => {}
         }
         let pushed = self.follower.push(bytes);
         self.write(out)?;
-        if matches!(self.writer, Writer::Ts { passage: Passage::AsItIs(_), .. }) { Ok(()) } else { pushed }
+        if matches!(self.writer, Writer::Ts { passage: TsRoute::AsItIs(_), .. }) { Ok(()) } else { pushed }
     }
 
     /// Reports a gap before the next bytes.
     pub fn lose(&mut self) {
         self.follower.lose();
-        if let Writer::Ts { passage: Passage::AsItIs(packets), .. } = &mut self.writer {
+        if let Writer::Ts { passage: TsRoute::AsItIs(packets), .. } = &mut self.writer {
             packets.lose();
         }
     }
@@ -100,7 +114,7 @@ impl Converter {
         let _ = self.flush(out);
         self.follower.restart();
         if let Writer::Ts { passage, .. } = &mut self.writer {
-            *passage = Passage::Open(Vec::new());
+            *passage = TsRoute::Open(Vec::new());
         }
     }
 
@@ -108,7 +122,7 @@ impl Converter {
     #[must_use]
     pub fn left_out(&self) -> Vec<String> {
         match &self.writer {
-            Writer::Ts { passage: Passage::AsItIs(_), .. } => Vec::new(),
+            Writer::Ts { passage: TsRoute::AsItIs(_), .. } => Vec::new(),
             Writer::Ts { left_out, .. } => [self.follower.left_out(), left_out].concat(),
             Writer::Mp4(_) => self.follower.left_out().to_vec(),
         }
@@ -116,26 +130,26 @@ impl Converter {
 
     fn write(&mut self, out: &mut Vec<u8>) -> Result<(), Unplayable> {
         if let Writer::Ts { passage, .. } = &mut self.writer
-            && let Passage::Open(begun) = passage
+            && let TsRoute::Open(begun) = passage
         {
             match (self.follower.reader.leaves_out(), self.follower.reader.stride()) {
                 (Some(true), Some(stride)) => {
                     let begun = std::mem::take(begun);
-                    *passage = Passage::AsItIs(Packets::new(stride));
+                    *passage = TsRoute::AsItIs(Packets::new(stride));
                     self.push(out, &begun)?;
                 }
                 (None, _) if begun.len() <= HEADER_BYTES_MAX => {}
-                _ => *passage = Passage::Anew,
+                _ => *passage = TsRoute::Anew,
             }
         }
         while let Some((event, look)) = self.follower.next() {
             match (&mut self.writer, event) {
                 (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, look),
-                (Writer::Ts { writer, passage: Passage::AsItIs(_), .. }, Event::Streams(streams)) => {
+                (Writer::Ts { writer, passage: TsRoute::AsItIs(_), .. }, Event::Streams(streams)) => {
                     // A later source with the same streams is not told again.
                     *writer = Some(TsWriter::new(streams));
                 }
-                (Writer::Ts { passage: Passage::AsItIs(_), .. }, Event::Sample(_)) => {}
+                (Writer::Ts { passage: TsRoute::AsItIs(_), .. }, Event::Sample(_)) => {}
                 (Writer::Ts { writer, left_out, .. }, Event::Streams(streams)) => {
                     let all = [(&streams.video, "video"), (&streams.sound, "sound")];
                     let all = all.into_iter().filter_map(|(stream, name)| Some((stream.as_ref()?.fits_ts(), name)));
@@ -164,8 +178,9 @@ impl Converter {
 impl Fragmenter {
     pub(super) fn write(&mut self, out: &mut Vec<u8>, event: Event, look: Look) {
         match event {
-            Event::Streams(streams) => {
+            Event::Streams(mut streams) => {
                 self.flush(out);
+                streams.sound.take_if(|_| self.is_mute && streams.video.is_some());
                 let writer = match &mut self.writer {
                     Some(writer) => {
                         writer.change(streams);
@@ -183,8 +198,9 @@ impl Fragmenter {
                 // Each stream has its own span: one of them may lag.
                 let first = self.held.iter().find(|first| first.kind == sample.kind).unwrap_or(&sample).time;
                 let is_full = sample.end().saturating_sub(first) >= FRAGMENT_TICKS;
+                self.held_bytes += sample.data.len();
                 self.held.push(sample);
-                if is_full {
+                if is_full || self.held_bytes >= FRAGMENT_BYTES_MAX {
                     self.flush(out);
                 }
             }
@@ -193,6 +209,7 @@ impl Fragmenter {
 
     pub(super) fn flush(&mut self, out: &mut Vec<u8>) {
         let held = std::mem::take(&mut self.held);
+        self.held_bytes = 0;
         out.extend(self.writer.as_mut().map(|writer| writer.fragment(&held)).unwrap_or_default());
     }
 }

@@ -1,4 +1,4 @@
-//! Demuxing H.264, H.265, AAC, Opus and MP3 from FLV, and from RTMP messages, which are FLV tag bodies.
+//! Demuxing H.264, H.265, AAC, Opus, MP3 and AC-3 from FLV, and from RTMP messages, which are FLV tag bodies.
 //!
 //! Enhanced RTMP names codecs by four letters, and may carry several tracks of a kind. Track 0 is taken.
 
@@ -7,8 +7,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::{
     super::{fields::u32_at, nal},
     Event, Kind, SAMPLE_BYTES_MAX, Sample, aac,
+    frames::{Frames, Framing},
     gather::Gather,
-    mp3, opus,
+    opus,
     pictures::{self, Pictures},
     rescale, sound_sample,
 };
@@ -25,8 +26,11 @@ const FRAMES_WITHOUT_DELAY: u8 = 3;
 #[derive(Debug, Default)]
 pub struct FlvReader {
     held: BytesMut,
+    /// Whether `held` may begin in the middle of a tag.
+    is_lost: bool,
     pictures: Option<Pictures>,
-    mp3: mp3::Frames,
+    /// The reader of MP3, AC-3 or E-AC-3, with the four letters of its codec.
+    frames: Option<([u8; 4], Frames)>,
     /// The last picture, held until its duration is known. Until then it has the duration of the previous picture.
     before: Option<Sample>,
     pub(super) gather: Gather,
@@ -67,7 +71,10 @@ impl FlvReader {
             }
             let Some(head) = self.held.first_chunk::<HEAD_BYTES>().copied() else { return };
             let length = u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
-            if !matches!(head[0] & 0x1F, SOUND_TAG | VIDEO_TAG | 18) {
+            // A tag's type alone is too easily met by chance, and the length behind it would swallow up to 16 MiB.
+            let is_plausible = !self.is_lost || head[0] >> 5 == 0 && head[8..] == [0; 3] && length > 0;
+            self.is_lost = !(matches!(head[0] & 0x1F, SOUND_TAG | VIDEO_TAG | 18) && is_plausible);
+            if self.is_lost {
                 self.held.advance(1);
                 continue;
             }
@@ -88,8 +95,8 @@ impl FlvReader {
 
     pub(super) fn lose(&mut self) {
         self.flush();
-        self.held.clear();
-        self.mp3.lose();
+        (self.held, self.is_lost) = (BytesMut::new(), true);
+        self.frames.iter_mut().for_each(|(_, frames)| frames.lose());
         self.pictures.iter_mut().for_each(Pictures::lose);
     }
 
@@ -125,9 +132,12 @@ impl FlvReader {
             _ => return self.refuse(FlvError::Sound, "sound of another codec"),
         };
         let (samples, rate) = match (&name, packet) {
-            (b".mp3", FRAMES) => {
-                self.mp3.stamp(ticks(time_ms));
-                self.mp3.push(&mut self.gather, data);
+            (b".mp3" | b"ac-3" | b"ec-3", FRAMES) => {
+                self.frames.take_if(|(known, _)| *known != name);
+                let framing = if name == *b".mp3" { Framing::Mpeg } else { Framing::Ac3 };
+                let (_, frames) = self.frames.get_or_insert_with(|| (name, Frames::new(framing)));
+                frames.stamp(ticks(time_ms));
+                frames.push(&mut self.gather, data);
                 return Ok(());
             }
             // ffmpeg sends an empty configuration first if its source has none.
@@ -144,7 +154,7 @@ impl FlvReader {
             }
             (b"mp4a", FRAMES) => (aac::FRAME_SAMPLES, self.gather.rate().unwrap_or(48_000)),
             (b"Opus", FRAMES) => (opus::samples(data), opus::RATE),
-            (b"mp4a" | b"Opus" | b".mp3", _) => return Ok(()),
+            (b"mp4a" | b"Opus" | b".mp3" | b"ac-3" | b"ec-3", _) => return Ok(()),
             _ => return self.refuse(FlvError::Sound, "sound of another codec"),
         };
         self.gather.sample(sound_sample(ticks(time_ms), rescale(samples.into(), rate, 90_000), data));

@@ -10,20 +10,23 @@
 //! they differ from it. Of a container with several videos or sounds the first one that is known is taken.
 
 mod aac;
+mod ac3;
 mod access;
 mod bits;
 pub(crate) mod convert;
 mod flv;
 pub(crate) mod follower;
+mod frames;
 mod gather;
 mod h264;
 mod h265;
+mod latm;
 pub(crate) mod look;
-pub(crate) mod mp3;
 mod mp4_in;
 mod mp4_out;
 mod mp4_samples;
 mod mp4_tracks;
+mod mpeg_audio;
 mod muxer;
 mod nals;
 mod opus;
@@ -85,7 +88,8 @@ pub enum Codec {
     Aac,
     /// Opus. The configuration is the content of a `dOps` box.
     Opus,
-    /// Any other codec. The configuration is its whole MP4 sample entry. Except for MP3, it can only be written to MP4.
+    /// Any other codec. The configuration is its whole MP4 sample entry. MPEG audio, AC-3 and E-AC-3 can also
+    /// be written to MPEG-TS, the rest only to MP4.
     Other,
 }
 
@@ -165,9 +169,22 @@ impl Container {
 }
 
 impl Stream {
+    /// The stream type in MPEG-TS, if that can carry this stream.
+    fn ts_type(&self) -> Option<u8> {
+        Some(match (self.codec, self.config.get(4..8)) {
+            (Codec::H264, _) => 0x1B,
+            (Codec::H265, _) => 0x24,
+            (Codec::Aac, _) => 0x0F,
+            (Codec::Opus, _) => 0x06,
+            (Codec::Other, Some(b"ac-3")) => 0x81,
+            (Codec::Other, Some(b"ec-3")) => 0x87,
+            (Codec::Other, _) => return mpeg_audio::is_mpeg_audio(self).then_some(0x03),
+        })
+    }
+
     /// Whether MPEG-TS can carry this stream.
-    fn fits_ts(&self) -> bool {
-        self.codec != Codec::Other || mp3::is_mp3(self)
+    pub(crate) fn fits_ts(&self) -> bool {
+        self.ts_type().is_some()
     }
 }
 

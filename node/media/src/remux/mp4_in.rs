@@ -59,12 +59,12 @@ impl Mp4Reader {
         self.tracks.iter().find(|track| track.kind() == Some(Kind::Video)).map(|track| track.look).unwrap_or_default()
     }
 
-    /// Parses `moov`. For video and for audio, picks the first track with a known codec, or else the first track.
+    /// Parses `moov`. For video and for audio, picks the first of the tracks that the most players can play.
     pub(super) fn header(&mut self, moov: &Bytes) {
         self.release();
         let traks = boxes(moov).filter(|(kind, _)| kind == b"trak").take(TRACKS_MAX);
         let mut tracks: Vec<Track> = traks.filter_map(|(_, trak)| Track::read(moov, trak)).collect();
-        tracks.sort_by_key(|track| !track.is_known());
+        tracks.sort_by_key(Track::rank);
         let mut kinds = Vec::new();
         for track in &mut tracks {
             match track.kind() {

@@ -263,6 +263,16 @@ fn put_descriptors(out: &mut Vec<u8>, config: &[u8]) {
     out.put_slice(&[6, 1, 2]);
 }
 
+/// An audio stream of [`Codec::Other`] with the sample entry `name`, whose child boxes `children` writes.
+pub(super) fn sound_stream(name: &[u8; 4], rate: u32, channels: u16, children: impl FnOnce(&mut Vec<u8>)) -> Stream {
+    let mut entry = Vec::new();
+    put_box(&mut entry, name, |out| {
+        [0, 1, 0, 0, u32::from(channels) << 16 | 16, 0, rate << 16].into_iter().for_each(|field| out.put_u32(field));
+        children(out);
+    });
+    Stream { codec: Codec::Other, config: entry.into(), size: (0, 0), rate, channels }
+}
+
 pub(super) fn put_box(out: &mut Vec<u8>, kind: &[u8; 4], content: impl FnOnce(&mut Vec<u8>)) {
     let begin = out.len();
     out.put_u32(0);

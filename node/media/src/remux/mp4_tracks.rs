@@ -12,6 +12,7 @@ use super::{
     gather::Gather,
     look::Look,
     mp4_samples::{Index, Place, Timing},
+    mpeg_audio::is_mpeg_audio,
     opus,
     pictures::Pictures,
     rescale,
@@ -79,9 +80,13 @@ impl Track {
         }
     }
 
-    /// Whether the track's codec can be written to every output container.
-    pub(super) fn is_known(&self) -> bool {
-        !matches!(&self.coding, Coding::Plain(_, stream) if !stream.fits_ts())
+    /// The track's rank among several of its kind. The lower it is, the more players and containers support its codec.
+    pub(super) fn rank(&self) -> u8 {
+        match &self.coding {
+            Coding::Plain(_, stream) if !stream.fits_ts() => 2,
+            Coding::Plain(_, stream) if stream.codec == Codec::Other && !is_mpeg_audio(stream) => 1,
+            _ => 0,
+        }
     }
 
     /// Whether the box `tfhd` refers to this track.

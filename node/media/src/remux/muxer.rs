@@ -1,15 +1,21 @@
 //! Muxing a source's events into one MPEG-TS.
 
-use super::{Event, Timeline, TsWriter};
+use super::{super::psi, Event, Timeline, TsWriter};
 
 /// Writes the events of a source as MPEG-TS, on one time line.
 #[derive(Debug, Default)]
 pub struct TsMuxer {
     timeline: Timeline,
     writer: Option<TsWriter>,
+    descriptors: Vec<u8>,
 }
 
 impl TsMuxer {
+    /// Lists in the program map the source's streams that are dropped, so that viewers can be told.
+    pub(crate) fn name_left_out(&mut self, names: &[&str]) {
+        self.descriptors = psi::left_out_descriptor(names);
+    }
+
     /// Writes the packets for `event`. Pictures before the first key frame are dropped.
     pub fn write(&mut self, out: &mut Vec<u8>, event: Event) {
         match event {
@@ -22,6 +28,7 @@ impl TsMuxer {
             },
             Event::Sample(sample) => {
                 if let (Some(writer), Some(sample)) = (&mut self.writer, self.timeline.place(sample)) {
+                    writer.set_descriptors(&self.descriptors);
                     writer.write(out, &sample);
                 }
             }

@@ -48,7 +48,7 @@ pub(super) fn trimmed(unit: &[u8]) -> &[u8] {
 }
 
 /// The non-empty NAL units of a length-prefixed sample, and whether they fill it exactly.
-pub(super) fn behind_lengths(mut rest: &[u8], length_bytes: usize) -> (Vec<&[u8]>, bool) {
+pub(super) fn length_prefixed(mut rest: &[u8], length_bytes: usize) -> (Vec<&[u8]>, bool) {
     let mut units = Vec::new();
     while let Some((length, behind)) = rest.split_at_checked(length_bytes) {
         let length = length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
@@ -74,7 +74,7 @@ pub(super) fn with_start_codes(codec: nal::Codec, config: &[u8], look: Look, sam
         sets.iter().for_each(|set| put(set));
     }
     let mut orientation = look.orientation(codec);
-    for unit in behind_lengths(&sample.data, length_bytes).0 {
+    for unit in length_prefixed(&sample.data, length_bytes).0 {
         if let Some(orientation) = orientation.take_if(|_| matches!(codec.unit(unit[0]), Unit::Slice { .. })) {
             put(&orientation);
         }

@@ -110,7 +110,7 @@ impl Pictures {
 
     /// Adds a complete sample. Its `key` flag is trusted only for an intra picture.
     pub(super) fn sample(&mut self, gather: &mut Gather, sample: &Sample) {
-        let units = match nals::behind_lengths(&sample.data, self.length_bytes) {
+        let units = match nals::length_prefixed(&sample.data, self.length_bytes) {
             (_, false) if nals::has_start_code(&sample.data) => nals::split(&sample.data).collect(),
             (units, _) => units,
         };

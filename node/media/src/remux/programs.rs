@@ -7,7 +7,7 @@ use super::super::{
 
 /// After one program's map has come this many times, assume that all maps were seen. A multiplex may list programs that
 /// it does not carry.
-const ROUNDS: u8 = 3;
+const MAP_REPEATS_MAX: u8 = 3;
 
 /// Tracks the program tables of a stream.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Programs {
         let program = self.programs.iter_mut().find(|program| program.pid == packet.pid)?;
         let map = program.sections.push(packet.begins, packet.payload, PMT)?;
         (program.map, program.rounds) = (Some(map.clone()), program.rounds.saturating_add(1));
-        let is_overdue = program.rounds >= ROUNDS;
+        let is_overdue = program.rounds >= MAP_REPEATS_MAX;
         match &self.chosen {
             Some((_, chosen)) if *chosen == map => None,
             // Several programs may share a PID; bytes 3 and 4 are the number.

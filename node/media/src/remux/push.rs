@@ -30,6 +30,9 @@ impl Pushed {
 
     /// The packets for the messages so far.
     pub fn output(&mut self) -> Vec<u8> {
+        let names = self.reader.gather.left_out().iter().map(String::as_str);
+        // The other names are those of single messages.
+        self.muxer.name_left_out(&names.filter(|name| name.contains("sound")).collect::<Vec<_>>());
         let mut out = Vec::new();
         while let Some(event) = self.reader.next() {
             self.muxer.write(&mut out, event);

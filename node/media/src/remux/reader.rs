@@ -57,11 +57,11 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether remuxing this MPEG-TS would lose a video or audio stream. `None` while that is unknown.
+    /// Whether remuxing this MPEG-TS might lose some of its video or audio. `None` while that is unknown.
     #[must_use]
     pub fn leaves_out(&self) -> Option<bool> {
         match self.container.as_ref()? {
-            Inner::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0 || reader.has_mpeg_sound()),
+            Inner::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0 || reader.has_broadcast_sound()),
             Inner::Mp4(_) | Inner::Flv(_) => Some(false),
         }
     }

@@ -1,7 +1,10 @@
 //! Inspecting the beginning of a stream, to warn its publisher of anything that viewers will not get.
 
 use super::{
-    super::mp4::{boxes, child},
+    super::{
+        mp4::{boxes, child},
+        psi,
+    },
     Reader,
 };
 
@@ -34,7 +37,9 @@ impl Survey {
         let bytes = &bytes[..bytes.len().min(BYTES_MAX - self.begun.len())];
         self.begun.extend_from_slice(bytes);
         let is_read = self.reader.push(bytes).is_ok();
-        let shortfall = match self.reader.left_out() {
+        // Whoever dropped a stream of the source has reported it already.
+        let names = self.reader.left_out().iter().filter(|name| !name.ends_with(psi::OF_THE_SOURCE));
+        let shortfall = match &names.cloned().collect::<Vec<_>>()[..] {
             _ if is_whole_mp4(&self.begun) => Some(Shortfall::WholeMp4),
             [] => None,
             names => Some(Shortfall::LeftOut(names.to_vec())),

@@ -1,4 +1,4 @@
-//! Takes H.264, H.265, AAC, Opus and MP3 out of MPEG-TS (ISO/IEC 13818-1).
+//! Demuxing H.264, H.265, AAC, Opus, MPEG audio and AC-3 from MPEG-TS (ISO/IEC 13818-1).
 
 use std::collections::VecDeque;
 
@@ -11,8 +11,10 @@ use super::{
     Kind, Stream,
     aac::Adts,
     access::Stamp,
+    frames::{Frames, Framing},
     gather::Gather,
-    mp3, opus,
+    latm::Latm,
+    opus,
     pictures::Pictures,
     programs::Programs,
     rescale, sound_sample,
@@ -58,8 +60,7 @@ struct Elementary {
 #[derive(Debug)]
 enum Coding {
     Video(Box<Pictures>),
-    Aac(Adts),
-    Mp3(mp3::Frames),
+    Frames(Frames),
     Opus { stream: Stream, held: Vec<u8>, next: Option<i64> },
 }
 
@@ -84,16 +85,15 @@ impl TsReader {
         }
     }
 
-    /// How many streams are taken, and how many left out. MPEG sound is left out once its frames are no MP3.
+    /// The numbers of streams taken and left out. `None` before the tables have arrived.
     pub(super) fn counts(&self) -> Option<(usize, usize)> {
-        let is_mp2 = |stream: &&Elementary| matches!(&stream.coding, Coding::Mp3(frames) if frames.is_other_layer);
-        let mp2 = self.streams.iter().filter(is_mp2).count();
-        Some((self.streams.len() - mp2, self.left_out? + mp2))
+        Some((self.streams.len(), self.left_out?))
     }
 
-    /// Whether there is MPEG sound, whose layer the tables do not say.
-    pub(super) fn has_mpeg_sound(&self) -> bool {
-        self.streams.iter().any(|stream| matches!(stream.coding, Coding::Mp3(_)))
+    /// Whether the audio is in a format of television, which may hold more than is read here.
+    pub(super) fn has_broadcast_sound(&self) -> bool {
+        let is_broadcast = |frames: &Frames| !matches!(frames.framing, Framing::Adts(_));
+        self.streams.iter().any(|stream| matches!(&stream.coding, Coding::Frames(frames) if is_broadcast(frames)))
     }
 
     pub(super) fn lose(&mut self) {
@@ -140,9 +140,10 @@ impl TsReader {
     fn map(&mut self, section: &[u8]) {
         let mut before = std::mem::take(&mut self.streams);
         let mut left_out = 0;
-        // MPEG sound may turn out to be MP2, so other sound goes first.
+        psi::left_out(section).for_each(|name| self.gather.leave_out(&name));
+        // Of several audio streams, the one that most browsers play is taken.
         let mut entries: Vec<Entry<'_>> = psi::streams(section).collect();
-        entries.sort_by_key(|entry| matches!(entry.stream_type, 0x03 | 0x04));
+        entries.sort_by_key(|entry| (psi::is_ac3(entry), matches!(entry.stream_type, 0x03 | 0x04)));
         for entry in entries {
             let Some(name) = psi::name(entry.stream_type, entry.descriptors) else { continue };
             let coding = Coding::of(&entry);
@@ -236,8 +237,10 @@ impl Coding {
     fn of(entry: &Entry<'_>) -> Option<Self> {
         match (psi::video(entry.stream_type, entry.descriptors), entry.stream_type) {
             (Some(psi::Video::Nal(codec)), _) => Some(Self::Video(Box::new(Pictures::new(codec)))),
-            (None, 0x03 | 0x04) => Some(Self::Mp3(mp3::Frames::default())),
-            (None, 0x0F) => Some(Self::Aac(Adts::default())),
+            (None, 0x03 | 0x04) => Some(Self::Frames(Frames::new(Framing::Mpeg))),
+            (None, 0x0F) => Some(Self::Frames(Frames::new(Framing::Adts(Adts::default())))),
+            (None, 0x11) => Some(Self::Frames(Frames::new(Framing::Latm(Latm::default())))),
+            (None, _) if psi::is_ac3(entry) => Some(Self::Frames(Frames::new(Framing::Ac3))),
             (None, 0x06) if psi::registration(entry.descriptors) == Some(b"Opus") => {
                 // An extension descriptor says how many channels there are.
                 let channels = entry.descriptors.windows(4).find(|window| window[..3] == [0x7F, 2, 0x80]);
@@ -251,15 +254,14 @@ impl Coding {
     const fn kind(&self) -> Kind {
         match self {
             Self::Video(_) => Kind::Video,
-            Self::Aac(_) | Self::Mp3(_) | Self::Opus { .. } => Kind::Sound,
+            Self::Frames(_) | Self::Opus { .. } => Kind::Sound,
         }
     }
 
     fn stamp(&mut self, stamp: Stamp) {
         match self {
             Self::Video(pictures) => pictures.stamp(stamp),
-            Self::Aac(frames) => frames.stamp(stamp.shown),
-            Self::Mp3(frames) => frames.stamp(stamp.shown),
+            Self::Frames(frames) => frames.stamp(stamp.shown),
             Self::Opus { held, next, .. } => (*held, *next) = (Vec::new(), Some(stamp.shown)),
         }
     }
@@ -267,8 +269,7 @@ impl Coding {
     fn push(&mut self, gather: &mut Gather, data: &[u8]) {
         match self {
             Self::Video(pictures) => pictures.push(gather, data),
-            Self::Aac(frames) => frames.push(gather, data),
-            Self::Mp3(frames) => frames.push(gather, data),
+            Self::Frames(frames) => frames.push(gather, data),
             Self::Opus { stream, held, next: Some(next) } if held.len() < OPUS_BYTES_MAX => {
                 held.extend_from_slice(data);
                 let mut rest = &held[..];
@@ -287,8 +288,7 @@ impl Coding {
     fn drop_frame(&mut self) {
         match self {
             Self::Video(pictures) => pictures.drop_picture(),
-            Self::Aac(frames) => frames.lose(),
-            Self::Mp3(frames) => frames.lose(),
+            Self::Frames(frames) => frames.lose(),
             Self::Opus { next, .. } => *next = None,
         }
     }

@@ -1,4 +1,4 @@
-//! Puts H.264, H.265, AAC, Opus and MP3 into MPEG-TS (ISO/IEC 13818-1).
+//! Muxing H.264, H.265, AAC, Opus, MPEG audio and AC-3 into MPEG-TS (ISO/IEC 13818-1).
 
 use bytes::{BufMut, Bytes};
 
@@ -16,7 +16,7 @@ const MAP_PID: u16 = 0x1000;
 const VIDEO_PID: u16 = 0x100;
 const SOUND_PID: u16 = 0x101;
 /// The lead of timestamps over the program clock, in ticks: 200 ms of buffer for late data.
-const AHEAD: i64 = 18_000;
+const TIMESTAMP_LEAD: i64 = 18_000;
 /// The tables come at least this often, in ticks: 500 ms.
 const TABLES_EVERY: i64 = 45_000;
 const HEAD_BYTES: usize = 4;
@@ -31,6 +31,8 @@ pub struct TsWriter {
     tables: Option<i64>,
     /// The version of the map. Receivers read a map again only if its version is another one.
     version: u8,
+    /// The descriptors of the program.
+    descriptors: Vec<u8>,
     pub(crate) look: Look,
 }
 
@@ -47,12 +49,21 @@ impl TsWriter {
         for kind in [Kind::Video, Kind::Sound] {
             streams.of_mut(kind).take_if(|stream| !stream.fits_ts());
         }
-        Self { streams, counters: [0; 4], tables: None, version: 0, look: Look::default() }
+        Self { streams, counters: [0; 4], tables: None, version: 0, descriptors: Vec::new(), look: Look::default() }
     }
 
     /// Changes the streams; the samples from here on are of the new ones.
     pub fn change(&mut self, streams: Streams) {
-        *self = Self { counters: self.counters, version: (self.version + 1) % 32, ..Self::new(streams) };
+        let descriptors = std::mem::take(&mut self.descriptors);
+        *self = Self { counters: self.counters, version: (self.version + 1) % 32, descriptors, ..Self::new(streams) };
+    }
+
+    /// Sets the descriptors of the program, of at most 128 bytes.
+    pub(super) fn set_descriptors(&mut self, descriptors: &[u8]) {
+        if self.descriptors != descriptors {
+            self.version = (self.version + u8::from(self.tables.is_some())) % 32;
+            self.descriptors = descriptors.to_vec();
+        }
     }
 
     /// Writes the tables before the next sample, so that a player can start there.
@@ -70,7 +81,8 @@ impl TsWriter {
             self.tables = Some(sample.time);
         }
         let Some((stream_id, data)) = payload(&stream, self.look, sample) else { return };
-        let (shown, decoded) = (sample.time + i64::from(sample.delay.max(0)) + AHEAD, sample.time + AHEAD);
+        let (shown, decoded) =
+            (sample.time + i64::from(sample.delay.max(0)) + TIMESTAMP_LEAD, sample.time + TIMESTAMP_LEAD);
         let mut part = vec![0, 0, 1, stream_id];
         let head_bytes = if shown == decoded { 8 } else { 13 };
         // Pictures may be longer than can be said.
@@ -98,15 +110,17 @@ impl TsWriter {
         association.put_u16(0xE000 | MAP_PID);
         let mut map = Vec::new();
         map.put_u16(0xE000 | if self.streams.video.is_some() { VIDEO_PID } else { SOUND_PID });
-        map.put_u16(0xF000);
+        map.put_u16(0xF000 | self.descriptors.len() as u16);
+        map.extend(&self.descriptors);
         for (stream, pid) in [(&self.streams.video, VIDEO_PID), (&self.streams.sound, SOUND_PID)] {
-            let Some(stream) = stream else { continue };
-            let (kind, descriptors): (u8, Vec<u8>) = match stream.codec {
-                Codec::H264 => (0x1B, Vec::new()),
-                Codec::H265 => (0x24, Vec::new()),
-                Codec::Aac => (0x0F, Vec::new()),
-                Codec::Other => (0x03, Vec::new()),
-                Codec::Opus => (0x06, [b"\x05\x04Opus\x7F\x02\x80".as_slice(), &[stream.channels as u8]].concat()),
+            let Some((kind, stream)) = stream.as_ref().and_then(|stream| Some((stream.ts_type()?, stream))) else {
+                continue;
+            };
+            let descriptors = match kind {
+                0x06 => [b"\x05\x04Opus\x7F\x02\x80".as_slice(), &[stream.channels as u8]].concat(),
+                0x81 => b"\x05\x04AC-3".to_vec(),
+                0x87 => b"\x05\x04EAC3".to_vec(),
+                _ => Vec::new(),
             };
             map.push(kind);
             map.put_u16(0xE000 | pid);
@@ -130,7 +144,7 @@ fn payload(stream: &Stream, look: Look, sample: &Sample) -> Option<(u8, Bytes)> 
         }
         Codec::Aac => (0xC0, aac::with_head(&stream.config, &sample.data)?.into()),
         Codec::Opus => (0xBD, opus::with_head(&sample.data).into()),
-        Codec::Other => (0xC0, sample.data.clone()),
+        Codec::Other => (if stream.ts_type()? == 0x03 { 0xC0 } else { 0xBD }, sample.data.clone()),
     })
 }
 

@@ -16,6 +16,8 @@ const VERSION: u8 = 3;
 const CHUNK_BYTES: u32 = 4096;
 /// The acknowledgement window, in bytes.
 const WINDOW_BYTES: u32 = 2_500_000;
+/// Maximum size of a command, in bytes. Its values take up to 32 times as much memory, before any key is checked.
+const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// The message stream that every encoder gets.
 const STREAM: u32 = 1;
 
@@ -179,6 +181,9 @@ impl Session {
     }
 
     fn command(&mut self, body: &[u8]) -> Result<(), RtmpError> {
+        if body.len() > COMMAND_BYTES_MAX {
+            return Err(RtmpError::TooLarge);
+        }
         let values = amf::read(body).ok_or(RtmpError::Command)?;
         let name = values.first().and_then(Value::text).ok_or(RtmpError::Command)?;
         let call = match values.get(1) {

@@ -93,6 +93,12 @@ fn nested_values_end_somewhere() {
     assert_eq!(amf::read(&nested), None);
 }
 
+#[test]
+fn commands_have_a_size_limit() {
+    let sent = |values| [vec![3; 1 + 2 * 1536], command("connect", &vec![Value::Null; values])].concat();
+    assert_eq!([asked(&sent(60_000), &[]), asked(&sent(70_000), &[])], [Ok(Vec::new()), Err(RtmpError::TooLarge)]);
+}
+
 proptest! {
     #[test]
     fn asks_do_not_depend_on_reads(sizes in vec(0usize..700, 0..20)) {

@@ -13,7 +13,7 @@ use super::{
 use crate::remux::{RtpPacket, RtpReader, TICKS_PER_S, TsMuxer};
 
 /// `RTP-Info` and sender reports are ignored if they disagree with the arrival times by more than this, in ticks.
-const DOUBT: u64 = 5 * TICKS_PER_S as u64;
+const SKEW_MAX: u64 = 5 * TICKS_PER_S as u64;
 /// A smaller correction is not worth a hole, in ticks: 20 ms.
 const CORRECTION_MIN: u64 = 1_800;
 /// A packet at most this many sequence numbers behind the newest one is late or a duplicate.
@@ -58,7 +58,10 @@ impl Receiver {
         });
         let formats: Option<Vec<_>> = description.media.iter().map(|medium| medium.format.clone()).collect();
         let (streams, reader) = (streams.collect(), formats.map(RtpReader::new));
-        Self { streams, reader, muxer: TsMuxer::default(), out: Vec::new(), is_corrected: false, has_lost: false }
+        let names: Vec<String> = description.left_out.iter().map(|codec| format!("{codec} sound")).collect();
+        let mut muxer = TsMuxer::default();
+        muxer.name_left_out(&names.iter().map(String::as_str).collect::<Vec<_>>());
+        Self { streams, reader, muxer, out: Vec::new(), is_corrected: false, has_lost: false }
     }
 
     /// Takes the header `RTP-Info` of the answer to `PLAY`. It counts only if it names all streams.
@@ -126,7 +129,7 @@ impl Receiver {
             return;
         };
         self.is_corrected = true;
-        if (CORRECTION_MIN..DOUBT).contains(&one.abs_diff(other)) {
+        if (CORRECTION_MIN..SKEW_MAX).contains(&one.abs_diff(other)) {
             let early = if one > other { first } else { second };
             early.origin = early.origin.saturating_add_unsigned(one.abs_diff(other));
         }
@@ -139,7 +142,7 @@ impl Stream {
         let Some((sequence, stamp, units)) = self.last else {
             let arrived = i64::try_from(arrived.as_micros() * 9 / 100).unwrap_or(0);
             let origin = |stamp| self.ticks(since(stamp, packet.stamp));
-            let announced = self.announced.filter(|stamp| origin(*stamp).abs_diff(arrived) < DOUBT);
+            let announced = self.announced.filter(|stamp| origin(*stamp).abs_diff(arrived) < SKEW_MAX);
             (self.origin, self.announced) = (announced.map_or(arrived, origin), announced);
             self.last = Some((packet.sequence, packet.stamp, 0));
             return Some(false);

@@ -14,10 +14,10 @@ use super::super::{
 use crate::{Item, Node, Start, SubscribeOptions, Subscriber};
 
 /// How long a player waits for the first picture before it is told that there is none.
-pub(super) const FIRST: Duration = Duration::from_secs(10);
+pub(super) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An unpublished track counts as paused after this long without an object. Its last objects may arrive after the news
 /// that the publisher is gone.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Source {
     pub(super) async fn next(&mut self) -> Turn {
         loop {
             let deadline = gives_up(&self.subscriber, self.lost);
-            let pause = self.lost.filter(|_| self.has_run).map(|lost| lost + PAUSE);
+            let pause = self.lost.filter(|_| self.has_run).map(|lost| lost + PAUSE_TIMEOUT);
             let item = tokio::select! {
                 // What is there goes first, however long the client has paused.
                 biased;

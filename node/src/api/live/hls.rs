@@ -26,14 +26,14 @@ use crate::Start;
 /// Maximum number of tracks segmented at once. Each holds at most about 130 MiB.
 const PLAYLISTS_MAX: usize = 8;
 /// A track is segmented for this long after the last request.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The last segments are kept for this long after a track ends.
-const ENDED: Duration = Duration::from_secs(15);
+const ENDED_LINGER: Duration = Duration::from_secs(15);
 /// The wait after the first segment, during which the buffered objects arrive, so that viewers start with the newest
 /// segments.
-const CATCH_UP: Duration = Duration::from_millis(200);
+const CATCH_UP_DELAY: Duration = Duration::from_millis(200);
 /// The timeout for the first segment: the longest key frame interval expected of a camera.
-const FIRST: Duration = Duration::from_secs(25);
+const FIRST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The playlists of a server.
 #[derive(Debug, Clone, Default)]
@@ -84,11 +84,11 @@ impl Playlist {
     async fn run(&self, mut source: Source) {
         let mut follower = Follower::default();
         loop {
-            let idle = self.lock().asked + IDLE;
+            let idle = self.lock().asked + IDLE_TIMEOUT;
             let turn = tokio::select! {
                 turn = source.next() => turn,
                 () = sleep_until(idle) => {
-                    if self.lock().asked.elapsed() >= IDLE {
+                    if self.lock().asked.elapsed() >= IDLE_TIMEOUT {
                         return;
                     }
                     continue;
@@ -124,7 +124,7 @@ impl Playlist {
         }
         self.ready.send_replace(true);
         // Players still read the rest.
-        sleep(ENDED).await;
+        sleep(ENDED_LINGER).await;
     }
 }
 
@@ -134,8 +134,8 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, quer
     let playlist = open(shared, &track).await?;
     let mut ready = playlist.ready.subscribe();
     if !*ready.borrow() {
-        let _ = timeout(FIRST, ready.wait_for(|ready| *ready)).await;
-        sleep(CATCH_UP).await;
+        let _ = timeout(FIRST_SEGMENT_TIMEOUT, ready.wait_for(|ready| *ready)).await;
+        sleep(CATCH_UP_DELAY).await;
     }
     let mut state = playlist.lock();
     state.asked = Instant::now();

@@ -2,7 +2,7 @@
 //!
 //! | route | answer |
 //! |---|---|
-//! | `GET /live/{track}.mp4` | fragmented MP4 without an end |
+//! | `GET /live/{track}.mp4` | fragmented MP4 without an end; with `?sound=none` only its video |
 //! | `GET /live/{track}.ts` | MPEG-TS without an end |
 //! | `GET /live/{track}.webm` | a track that is WebM or Matroska, as it is |
 //! | `GET /live/{track}.m3u8` | a playlist of HLS |
@@ -10,7 +10,7 @@
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //!
 //! The node that is asked puts the stream into the other container, and nobody decodes anything. All begin with the newest
-//! key frame, HLS a few seconds before it, and go on when the source starts again. A query is ignored, since players and
+//! key frame, HLS a few seconds before it, and go on when the source starts again. Any other query is ignored, since players and
 //! portals add their own. Addresses in playlists and pages are relative, so that a proxy can put a path before them.
 
 mod follow;
@@ -34,7 +34,7 @@ use futures::stream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 
-use self::pour::{Form, Pour};
+use self::pour::{Form, Progressive};
 use super::{Shared, error::ApiError, password::Key, subscribe::TRAILERS};
 use crate::text::percent_decode;
 
@@ -53,6 +53,7 @@ async fn live(
     let unknown = || ApiError::unknown_route(uri.path());
     let (track, form) = uri.path().strip_prefix("/live/").and_then(|rest| rest.rsplit_once('.')).ok_or_else(unknown)?;
     let form = match form {
+        "mp4" if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "sound=none")) => Form::MuteMp4,
         "mp4" => Form::Mp4,
         "ts" => Form::Ts,
         "webm" => Form::WebM,
@@ -70,7 +71,7 @@ async fn live(
             Body::new(StreamBody::new(stream::empty::<Result<Frame<Bytes>, Infallible>>())),
         ));
     }
-    let pour = Pour::begin(&shared, track, form).await?;
+    let pour = Progressive::begin(&shared, track, form).await?;
     let left_out = pour.left_out();
     let mut response = name_left_out(answer(pour.content_type(), pour.into_body()), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{Shared, error::ApiError, subscribe::END_TRAILER},
-    follow::{FIRST, Source, Turn, unplayable},
+    follow::{FIRST_PICTURE_TIMEOUT, Source, Turn, unplayable},
 };
 use crate::{Start, media::Container};
 
@@ -22,6 +22,8 @@ use crate::{Start, media::Container};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Mp4,
+    /// MP4 without the audio.
+    MuteMp4,
     Ts,
     /// WebM, or its superset Matroska.
     WebM,
@@ -30,7 +32,7 @@ pub(super) enum Form {
 impl Form {
     pub(super) const fn content_type(self) -> &'static str {
         match self {
-            Self::Mp4 => Container::Mp4.content_type(),
+            Self::Mp4 | Self::MuteMp4 => Container::Mp4.content_type(),
             Self::Ts => Container::MpegTs.content_type(),
             Self::WebM => Container::WebM.content_type(),
         }
@@ -39,7 +41,7 @@ impl Form {
 
 /// A subscription that fills a response body.
 #[derive(Debug)]
-pub(super) struct Pour {
+pub(super) struct Progressive {
     source: Source,
     writer: Writer,
     ready: Vec<u8>,
@@ -54,13 +56,14 @@ enum Writer {
     WebM(Option<Container>),
 }
 
-impl Pour {
+impl Progressive {
     /// Subscribes, and waits until there is something to play.
     pub(super) async fn begin(shared: &Shared, track: TrackName, form: Form) -> Result<Self, ApiError> {
         let mut pour = Self {
             source: Source::open(&shared.node, track.clone(), Start::Newest).await?,
             writer: match form {
                 Form::Mp4 => Writer::Converted(form, Box::new(Converter::to_mp4())),
+                Form::MuteMp4 => Writer::Converted(form, Box::new(Converter::to_mute_mp4())),
                 Form::Ts => Writer::Converted(form, Box::new(Converter::to_ts())),
                 Form::WebM => Writer::WebM(None),
             },
@@ -68,7 +71,7 @@ impl Pour {
             has_ended: false,
             stopping: shared.stopping.clone(),
         };
-        match timeout(FIRST, pour.fill()).await {
+        match timeout(FIRST_PICTURE_TIMEOUT, pour.fill()).await {
             Ok(Ok(true)) => Ok(pour),
             Ok(Err(error)) => Err(unplayable(&track, &error)),
             Ok(Ok(false)) | Err(_) => Err(ApiError::nothing_to_play(&track)),

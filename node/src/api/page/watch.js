@@ -21,6 +21,9 @@ const STEADY_AFTER_BURST_MS = 3000;
 const LINES_MAX = 200;
 const QUIET_MS = 3000;
 
+/** The browser does not support a codec, or has failed to decode it. */
+class Unplayable extends Error {}
+
 /** Cuts a body in length framing into objects: 8-byte id, 4-byte length, payload. */
 async function* objects(body) {
   const reader = body.getReader();
@@ -107,7 +110,8 @@ export function codecs(moov) {
   // In the descriptors of MP3 its object type stands before the stream type of sound.
   const descriptors = ascii(moov, find('esds'), 40);
   if (find('mp4a') >= 0) found.push(/[\x69\x6b]\x15/.test(descriptors) && !descriptors.includes('\x40\x15') ? mp3() : 'mp4a.40.2');
-  if (find('Opus') >= 0) found.push('opus');
+  const sounds = { Opus: 'opus', dfLa: 'flac', dac3: 'ac-3', dec3: 'ec-3' };
+  found.push(...Object.keys(sounds).filter((name) => find(name) >= 0).map((name) => sounds[name]));
   return found.join(',');
 }
 
@@ -178,7 +182,7 @@ class Player {
   async begin(type, start) {
     if (this.buffer) this.open();
     await this.opened;
-    if (!MediaSource.isTypeSupported(type)) throw new Error(`this browser cannot play ${type}`);
+    if (!MediaSource.isTypeSupported(type)) throw new Unplayable(`this browser cannot play ${type}`);
     const buffer = this.source.addSourceBuffer(type);
     this.buffer = buffer;
     buffer.addEventListener('updateend', () => buffer === this.buffer && this.next());
@@ -312,21 +316,38 @@ export class Watch {
     }
   }
 
-  /** Plays what the node puts into MP4. */
+  /** Plays the track as MP4. If the browser fails at that, the cause is usually the sound: it then gets the video alone. */
   async live(track, kind, signal) {
-    const response = await fetch(livePath(track, 'mp4'), { signal });
+    try {
+      await this.playMp4(track, kind, signal, false);
+    } catch (error) {
+      if (!(error instanceof Unplayable) || signal.aborted) throw error;
+      this.player.close();
+      await this.playMp4(track, kind, signal, true);
+    }
+  }
+
+  async playMp4(track, kind, signal, mute) {
+    const response = await fetch(livePath(track, 'mp4') + (mute ? '?sound=none' : ''), { signal });
     if (!response.ok) {
       const { message, hint } = (await response.json()).data;
       throw new Error(`${message}: ${hint}`);
     }
-    const names = response.headers.get('banyan-left-out');
-    this.leftOut = names ? `without ${names}` : '';
+    const names = [mute && 'its sound, which this browser cannot play', response.headers.get('banyan-left-out')].filter(Boolean);
+    this.leftOut = names.length ? `without ${names.join(', ')}` : '';
     const take = this.begin(track, { ...kind, show: 'media' });
     this.player.steady = true;
     const reader = response.body.getReader();
-    for (let read = await reader.read(); !read.done; read = await reader.read()) {
-      await take(read.value);
-      this.count(read.value.length);
+    const { video } = this.player;
+    try {
+      for (let read = await reader.read(); !read.done; read = await reader.read()) {
+        // A decoding error after playback has begun comes from damaged data, not from a codec.
+        if (video.error && video.played.length === 0) throw new Unplayable(`this browser cannot play the track: ${video.error.message}`);
+        await take(read.value);
+        this.count(read.value.length);
+      }
+    } finally {
+      reader.cancel().catch(() => {});
     }
   }
 

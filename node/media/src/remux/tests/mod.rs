@@ -1,3 +1,4 @@
+mod codecs;
 mod packing;
 mod sources;
 

@@ -209,7 +209,7 @@ fn decoded(stream: &[u8], choices: &mut Choices, from: usize) -> Vec<Picture> {
     let (streams, samples) = parted(std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect());
     let mut set = h264::parameter_sets(&streams.video.expect("it has video").config).expect("it has some")[1].to_vec();
     let picture = |sample: &Sample| {
-        let units = nals::behind_lengths(&sample.data, 4).0.into_iter().map(<[u8]>::to_vec);
+        let units = nals::length_prefixed(&sample.data, 4).0.into_iter().map(<[u8]>::to_vec);
         let (sets, units): (Vec<_>, Vec<_>) = units.partition(|unit| matches!(unit[0], 0x67 | 0x68));
         set = sets.into_iter().rfind(|unit| unit[0] == 0x68).unwrap_or(set.clone());
         Picture {

@@ -23,7 +23,7 @@ const WHOLE: &[u8] = include_bytes!("../../../../tests/media/whole.mp4");
 const FILM: &[u8] = include_bytes!("../../../../tests/media/film.mp4");
 
 /// All samples of a finished stream, and the number of its `Streams` events.
-fn followed(stream: &[u8]) -> (Vec<Sample>, usize) {
+pub(super) fn followed(stream: &[u8]) -> (Vec<Sample>, usize) {
     let mut follower = Follower::default();
     follower.push(stream).and_then(|()| follower.flush()).expect("it is known");
     let events: Vec<Event> = std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect();
@@ -31,7 +31,7 @@ fn followed(stream: &[u8]) -> (Vec<Sample>, usize) {
     (parted(events).1, told)
 }
 
-fn converted(mut converter: Converter, stream: &[u8]) -> (Vec<u8>, Vec<String>) {
+pub(super) fn converted(mut converter: Converter, stream: &[u8]) -> (Vec<u8>, Vec<String>) {
     let mut out = Vec::new();
     converter.push(&mut out, stream).and_then(|()| converter.flush(&mut out)).expect("it is known");
     (out, converter.left_out())
@@ -49,7 +49,7 @@ fn played(file: &[u8], rounds: usize) -> Result<(Vec<u8>, Vec<Duration>), Playba
     Ok((stream, dues))
 }
 
-fn contains(bytes: &[u8], part: &[u8]) -> bool {
+pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
@@ -112,27 +112,13 @@ fn stream_that_is_joined_between_key_frames_has_one_header_and_all_its_sound() {
 }
 
 #[test]
-fn sound_of_dvb_passes_in_mpeg_ts_and_is_named_in_mp4() {
-    let map = [0xE1, 0, 0xF0, 0, 0x1B, 0xE1, 0, 0xF0, 0, 0x06, 0xE1, 1, 0xF0, 3, 0x6A, 1, 0];
-    let stream = with_table(0x1000, psi::PMT, &map);
+fn unknown_sound_passes_in_mpeg_ts_and_is_named_in_mp4() {
+    let dts = [0xE1, 0, 0xF0, 0, 0x1B, 0xE1, 0, 0xF0, 0, 0x06, 0xE1, 1, 0xF0, 3, 0x7B, 1, 0];
+    let stream = with_table(0x1000, psi::PMT, &dts);
     assert!(converted(Converter::to_ts(), &stream) == (stream.clone(), Vec::new()));
     let (mp4, left_out) = converted(Converter::to_mp4(), &stream);
-    assert_eq!((followed(&mp4).0.len(), &left_out[..]), (30, &["AC-3 sound".to_owned()][..]));
+    assert_eq!((followed(&mp4).0.len(), &left_out[..]), (30, &["sound of another codec".to_owned()][..]));
     assert_eq!(Survey::default().push(&stream), Some(Shortfall::LeftOut(left_out)));
-}
-
-#[test]
-fn mp3_goes_through_every_container_and_mp2_is_named() {
-    let flv = include_bytes!("../../../../tests/media/h264-mp3.flv");
-    let sound = coded(&followed(flv).0, Kind::Sound);
-    assert!(sound.len() > 110, "three seconds in frames of 26 ms");
-    let mut ts = converted(Converter::to_ts(), &converted(Converter::to_mp4(), flv).0).0;
-    let (mp4, left_out) = converted(Converter::to_mp4(), &ts);
-    assert!(coded(&followed(&mp4).0, Kind::Sound) == sound && left_out.is_empty());
-    let first = ts.windows(8).position(|bytes| *bytes == sound[0].1[..8]).expect("it is there");
-    ts[first + 1] ^= 0b110;
-    let (mp4, left_out) = converted(Converter::to_mp4(), &ts);
-    assert!(followed(&mp4).0.len() == 30 && left_out == ["MP2 sound"] && converted(Converter::to_ts(), &ts).0 == ts);
 }
 
 #[test]
