@@ -5,7 +5,7 @@
 
 use std::{env, ffi::OsString, process};
 
-use crate::{platform::process::begin_anew, text::without_logins};
+use crate::{platform::process::reexec, text::without_logins};
 
 /// The prefix of the variables that hold hidden arguments. The argument's position follows.
 const VARIABLE: &str = "_BANYAN_WORD_";
@@ -25,7 +25,7 @@ pub(super) fn words() -> Vec<OsString> {
         let hidden = words.iter().zip(&shown).enumerate().filter(|(_, (word, shown))| word != shown);
         let variables =
             hidden.map(|(at, (word, _))| (format!("{VARIABLE}{at}"), own.clone() + &word.to_string_lossy()));
-        begin_anew(&shown, &variables.collect::<Vec<_>>());
+        reexec(&shown, &variables.collect::<Vec<_>>());
     }
     words
 }

@@ -22,14 +22,24 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The file to read: `named`, or else the first default that exists. An inaccessible default is skipped with a warning.
 pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<String>) -> Option<PathBuf> {
-    let usual = || [own(mesh), folders::settings_of_all().map(|folder| of_mesh(&folder, mesh))].into_iter().flatten();
     let mut is_there = |path: &PathBuf| {
         path.try_exists().unwrap_or_else(|error| {
             warnings.push(format!("the settings in {} are left out, if there are any: {error}", path.display()));
             false
         })
     };
-    named.map(Path::to_owned).or_else(|| usual().find(&mut is_there))
+    if let Some(path) = named.map(Path::to_owned).or_else(|| own(mesh).filter(&mut is_there)) {
+        return Some(path);
+    }
+    let shared = folders::settings_of_all().map(|folder| of_mesh(&folder, mesh)).filter(is_there)?;
+    if folders::is_planted(&shared) {
+        warnings.push(format!(
+            "the settings in {} are left out: another user owns the file, not the administrators",
+            shared.display()
+        ));
+        return None;
+    }
+    Some(shared)
 }
 
 /// Where a user's file for a mesh is.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags},
+    fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, RawMode},
     io::Errno,
 };
 
@@ -124,7 +124,7 @@ const fn is_refused_name(error: Errno) -> bool {
 }
 
 /// Changes the mode of an open file or folder, unless the disk has no modes.
-fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(u32) -> u32) -> Result<(), StoreError> {
+fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(RawMode) -> RawMode) -> Result<(), StoreError> {
     let mode = fs::fstat(file).map_err(failed(path))?.st_mode & 0o7777;
     match fs::fchmod(file, Mode::from_raw_mode(change(mode))) {
         Err(error) if error == Errno::PERM || is_unsupported(error) => Ok(()),
@@ -132,7 +132,7 @@ fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(u32) -> u32) ->
     }
 }
 
-fn kind(mode: u32) -> Kind {
+fn kind(mode: RawMode) -> Kind {
     match FileType::from_raw_mode(mode) {
         FileType::RegularFile => Kind::File,
         FileType::Directory => Kind::Dir,
@@ -220,7 +220,9 @@ impl Store for FsStore {
             .and_then(|(dir, name)| fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(failed(path)));
         match stat {
             Err(error) if error.is_not_found() => Ok(None),
-            stat => Ok(Some(stat?.st_mode & 0o777)),
+            // Modes have only 16 bits on macOS and the BSDs.
+            #[cfg_attr(target_os = "linux", expect(clippy::useless_conversion, reason = "other systems need it"))]
+            stat => Ok(Some(u32::from(stat?.st_mode & 0o777))),
         }
     }
 
@@ -228,7 +230,7 @@ impl Store for FsStore {
         let (dir, name) = self.place(path)?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = fs::openat(&dir, name, flags, Mode::empty()).map_err(failed(path))?;
-        change_mode(&file, path, |mode| mode & (allowed | !0o077))
+        change_mode(&file, path, |mode| mode & ((allowed & 0o077) as RawMode | !0o077))
     }
 
     fn set_modified(&self, file: &FsFile, modified_ns: i64) {

@@ -17,7 +17,7 @@ use crate::{
         path::PackagePath,
         store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, parts},
     },
-    platform::files::patiently,
+    platform::files::retry_while_in_use,
 };
 
 /// A folder on a disk, which cannot be moved or removed while the store is open.
@@ -114,13 +114,13 @@ impl FsStore {
 fn open_dir(at: &Path, write: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(write).share_mode(SHARE_READ | SHARE_WRITE);
-    patiently_shared(|| options.custom_flags(BACKUP_SEMANTICS | OPEN_REPARSE_POINT).open(at))
+    retry_while_shared(|| options.custom_flags(BACKUP_SEMANTICS | OPEN_REPARSE_POINT).open(at))
 }
 
 /// Retries `open` while another process renames or removes the file, but not if access is denied for good.
-fn patiently_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn retry_while_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     const ACCESS_DENIED: i32 = 5;
-    let opened = patiently(|| match open() {
+    let opened = retry_while_in_use(|| match open() {
         Err(error) if error.raw_os_error() == Some(ACCESS_DENIED) => Ok(Err(error)),
         opened => opened.map(Ok),
     });
@@ -166,7 +166,7 @@ impl Store for FsStore {
     fn lock(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path)?;
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).to_owned();
-        let file = patiently_shared(|| options.open(&place.at)).map_err(failed(path))?;
+        let file = retry_while_shared(|| options.open(&place.at)).map_err(failed(path))?;
         match file.try_lock() {
             Ok(()) => {
                 let _ = self.lock.set(file);
@@ -188,7 +188,7 @@ impl Store for FsStore {
         let open = |flags: u32, share: u32| {
             let mut options = options.clone();
             options.custom_flags(flags).share_mode(SHARE_READ | SHARE_WRITE | share);
-            patiently_shared(|| options.open(&place.at))
+            retry_while_shared(|| options.open(&place.at))
         };
         let not_a_file = || StoreError::WrongKind(path.to_owned(), "file");
         let mut file = match open(OPEN_REPARSE_POINT, SHARE_DELETE) {
@@ -244,7 +244,7 @@ impl Store for FsStore {
             return file.file.sync_all().map_err(failed(&file.path));
         }
         // Only a handle that may write does it.
-        let writer = patiently_shared(|| File::options().write(true).open(&file.at));
+        let writer = retry_while_shared(|| File::options().write(true).open(&file.at));
         writer.and_then(|writer| writer.sync_all()).map_err(failed(&file.path))
     }
 
@@ -306,7 +306,7 @@ impl Store for FsStore {
 
     fn create_dir(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path)?;
-        patiently_shared(|| fs::create_dir(&place.at)).map_err(failed(path))
+        retry_while_shared(|| fs::create_dir(&place.at)).map_err(failed(path))
     }
 
     /// Syncs a folder if the system supports it. NTFS journals names in order, so an earlier name is never lost while a
@@ -338,7 +338,7 @@ impl Store for FsStore {
             return Err(StoreError::Exists(to.to_owned()));
         }
         // A folder cannot be moved while anything in it is open.
-        patiently(|| fs::rename(&old.at, &new.at)).map_err(failed(to))
+        retry_while_in_use(|| fs::rename(&old.at, &new.at)).map_err(failed(to))
     }
 
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {
@@ -349,7 +349,7 @@ impl Store for FsStore {
         }
         // Links to folders are removed like these.
         let is_dir_link = metadata.is_symlink() && metadata.file_attributes() & 0x10 != 0;
-        patiently(|| if is_dir_link { fs::remove_dir(&place.at) } else { fs::remove_file(&place.at) })
+        retry_while_in_use(|| if is_dir_link { fs::remove_dir(&place.at) } else { fs::remove_file(&place.at) })
             .map_err(failed(path))
     }
 
@@ -358,6 +358,6 @@ impl Store for FsStore {
         if !is_dir(&place.at.symlink_metadata().map_err(failed(path))?) {
             return Err(StoreError::WrongKind(path.to_owned(), "folder"));
         }
-        patiently(|| fs::remove_dir(&place.at)).map_err(failed(path))
+        retry_while_in_use(|| fs::remove_dir(&place.at)).map_err(failed(path))
     }
 }

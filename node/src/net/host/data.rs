@@ -19,7 +19,7 @@ const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 /// After a failed dial the link's connection is used at once, for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A connection that closes sooner than this was refused by the remote: an idle one lasts longer.
-const YOUNG: Duration = Duration::from_secs(5);
+const EARLY_CLOSE: Duration = Duration::from_secs(5);
 /// Most streams that wait for the data connection of one peer.
 const WAITING_MAX: usize = super::DATA_STREAMS;
 
@@ -135,7 +135,7 @@ impl DataConnections {
         if *open != connection {
             return;
         }
-        if now.saturating_duration_since(*since) < YOUNG {
+        if now.saturating_duration_since(*since) < EARLY_CLOSE {
             self.peers.insert(peer, State::Failed { until: now + RETRY_AFTER });
         } else {
             self.peers.remove(&peer);

@@ -92,7 +92,7 @@ impl Dial {
     pub(super) fn note(&mut self, failure: DialFailure) {
         let knows_peer = self.peer().is_some();
         let failures = self.failure.take().into_iter().chain([failure]);
-        self.failure = most_telling(failures, knows_peer);
+        self.failure = most_informative(failures, knows_peer);
     }
 }
 
@@ -247,7 +247,7 @@ pub(super) fn classify(error: &DialError, knows_peer: bool) -> (DialFailure, Vec
                 failure
             });
             let failures: Vec<_> = failures.collect();
-            let failure = most_telling(failures, knows_peer);
+            let failure = most_informative(failures, knows_peer);
             return (failure.unwrap_or_else(|| DialFailure::Unreachable("no address".into())), own);
         }
         DialError::LocalPeerId { address } => return (DialFailure::SelfDial, vec![address.clone()]),
@@ -312,7 +312,7 @@ fn classify_transport(address: &Multiaddr, error: &TransportError<io::Error>) ->
 
 /// The most informative of `failures`. Reaching this host itself ranks low for a known peer, whose loopback address
 /// always leads here, and high for an unknown one.
-fn most_telling(failures: impl IntoIterator<Item = DialFailure>, knows_peer: bool) -> Option<DialFailure> {
+fn most_informative(failures: impl IntoIterator<Item = DialFailure>, knows_peer: bool) -> Option<DialFailure> {
     failures.into_iter().min_by_key(|failure| match failure {
         DialFailure::NotThisMesh => 0,
         DialFailure::WrongPeer { .. } => 1,
@@ -373,8 +373,8 @@ mod tests {
     fn a_known_peers_loopback_address_does_not_hide_the_real_reason() {
         let unreachable = DialFailure::Unreachable("refused".into());
         let failures = [DialFailure::SelfDial, unreachable.clone()];
-        assert_eq!(most_telling(failures.clone(), true), Some(unreachable));
-        assert_eq!(most_telling(failures, false), Some(DialFailure::SelfDial));
+        assert_eq!(most_informative(failures.clone(), true), Some(unreachable));
+        assert_eq!(most_informative(failures, false), Some(DialFailure::SelfDial));
     }
     #[test]
     fn dials_under_way_are_bounded_and_one_that_ends_makes_room() {

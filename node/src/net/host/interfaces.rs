@@ -11,7 +11,7 @@ use super::{
     Multiaddr,
     resolve::{Name, Shape},
 };
-use crate::platform::network::is_port_of_another;
+use crate::platform::network::is_bridge_member;
 
 /// Most interfaces that are looked at; a machine with many containers has hundreds.
 pub(super) const INTERFACES_MAX: usize = 64;
@@ -67,7 +67,7 @@ pub(super) fn interfaces() -> Vec<Interface> {
         let down = matches!(interface.oper_status, IfOperStatus::Down | IfOperStatus::LowerLayerDown);
         let Some(index) = interface.index.filter(|_| !interface.is_loopback() && !down) else { continue };
         // Left out before counting: each container has such a port, with a link-local address.
-        if is_port_of_another(&interface.name) {
+        if is_bridge_member(&interface.name) {
             continue;
         }
         if found.len() < INTERFACES_MAX || found.contains_key(&index) {

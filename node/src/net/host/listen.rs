@@ -13,7 +13,7 @@ use super::{
     behaviour::Behaviour,
     resolve::{Name, Shape},
 };
-use crate::platform::network::take_port_of_ended;
+use crate::platform::network::reuse_closed_port;
 
 /// Opens the listeners. If some of their ports are taken, all move on to the next port, `next_ports` times, and then to any
 /// that is free; without `next_ports`, an address that cannot be listened on is left out.
@@ -111,7 +111,7 @@ fn trial(address: &Multiaddr) -> io::Result<()> {
     if quic {
         return socket.bind(&address.into());
     }
-    take_port_of_ended(&socket)?;
+    reuse_closed_port(&socket)?;
     socket.bind(&address.into())?;
     socket.listen(1)
 }

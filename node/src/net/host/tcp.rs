@@ -32,7 +32,7 @@ use super::{
 };
 
 /// A second connection is started if the first is not established after this time.
-const AGAIN: Duration = Duration::from_millis(300);
+const SECOND_CONNECT_DELAY: Duration = Duration::from_millis(300);
 
 /// See the module.
 pub(super) struct Tcp(Inner);
@@ -45,18 +45,18 @@ impl Tcp {
 
 /// The first of two connections to be established. The second is not started if the first succeeds or is refused in
 /// time.
-async fn sooner<T>(
+async fn first_established<T>(
     mut first: BoxFuture<'static, io::Result<T>>,
     second: BoxFuture<'static, io::Result<T>>,
 ) -> io::Result<T> {
-    match timeout(AGAIN, &mut first).await {
+    match timeout(SECOND_CONNECT_DELAY, &mut first).await {
         Ok(done) => done,
         Err(_) => select_ok([first, second]).await.map(|(stands, _)| stands),
     }
 }
 
 /// Fails a connection that is not established after [`DIAL_TIMEOUT`].
-async fn limited<T>(connect: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_dial_timeout<T>(connect: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
@@ -90,14 +90,14 @@ impl Transport for Tcp {
             let first = self.0.dial(address.clone(), options)?.boxed();
             // Two connections cannot have the same port at both ends.
             let second = self.0.dial(address, DialOpts { port_use: PortUse::New, ..options })?.boxed();
-            return Ok(limited(sooner(first, second)).boxed());
+            return Ok(with_dial_timeout(first_established(first, second)).boxed());
         };
         let connect = async move {
             let socket = tokio::net::TcpStream::connect(to?).await?;
             socket.set_nodelay(true)?;
             Ok(TcpStream(socket))
         };
-        Ok(limited(connect).boxed())
+        Ok(with_dial_timeout(connect).boxed())
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
@@ -116,11 +116,11 @@ mod tests {
     async fn a_connection_is_begun_again_only_while_nothing_is_heard() {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let never = || async { panic!("it is begun") }.boxed();
-        assert_eq!(sooner(ready(Ok(1)).boxed(), never()).await.expect("it stands"), 1);
+        assert_eq!(first_established(ready(Ok(1)).boxed(), never()).await.expect("it stands"), 1);
         assert!(sooner::<u8>(ready(Err(refused())).boxed(), never()).await.is_err());
-        assert_eq!(sooner(pending().boxed(), ready(Ok(2)).boxed()).await.expect("it stands"), 2);
+        assert_eq!(first_established(pending().boxed(), ready(Ok(2)).boxed()).await.expect("it stands"), 2);
         // The first may still be the one that answers.
-        let late = sleep(2 * AGAIN).map(|()| Ok(1)).boxed();
-        assert_eq!(sooner(late, ready(Err(refused())).boxed()).await.expect("it stands"), 1);
+        let late = sleep(2 * SECOND_CONNECT_DELAY).map(|()| Ok(1)).boxed();
+        assert_eq!(first_established(late, ready(Err(refused())).boxed()).await.expect("it stands"), 1);
     }
 }

@@ -101,7 +101,7 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     let tcp = Tcp::new()
         .map_err(Carrier)
         .map(|socket, endpoint| {
-            hold_back(&socket.0);
+            limit_kernel_queue(&socket.0);
             Intake::new(socket, endpoint.is_dialer().then_some(DIAL_TIMEOUT))
         })
         .upgrade(Version::V1)
@@ -133,7 +133,7 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
 
 /// Limits the socket's unsent bytes to [`UNSENT_BYTES`]. More would queue ahead of urgent data, unseen by this node.
 /// Loopback sockets are not limited.
-fn hold_back(socket: &tokio::net::TcpStream) {
+fn limit_kernel_queue(socket: &tokio::net::TcpStream) {
     let ends = socket.peer_addr().and_then(|peer| Ok((peer.ip(), socket.local_addr()?.ip())));
     if ends.is_ok_and(|(peer, local)| peer == local) {
         return;

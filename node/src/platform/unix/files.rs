@@ -64,13 +64,13 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
     } else {
         mode
     };
-    secluded(path, mode, owner, user)?;
+    check_private(path, mode, owner, user)?;
     Ok(Some(file))
 }
 
 /// Whether a key file is readable only by the node's user, by root, and by a group that root chose, as in secret
 /// volumes and systemd credentials.
-fn secluded(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), String> {
+fn check_private(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), String> {
     const ROOT: u32 = 0;
     let path = path.display();
     if owner != user && owner != ROOT && user != ROOT {
@@ -138,7 +138,11 @@ pub(crate) mod tests {
             (0o640, other, root, false),
             (0o640, other, node, false),
         ] {
-            assert_eq!(secluded(Path::new("k"), mode, owner, user).is_ok(), read, "{mode:o} of {owner} for {user}");
+            assert_eq!(
+                check_private(Path::new("k"), mode, owner, user).is_ok(),
+                read,
+                "{mode:o} of {owner} for {user}"
+            );
         }
     }
 

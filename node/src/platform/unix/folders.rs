@@ -25,6 +25,11 @@ pub(crate) fn settings_of_all() -> Option<PathBuf> {
     Some("/etc".into())
 }
 
+/// Whether a file below [`settings_of_all`] may have been put there by another ordinary user. Only root writes to `/etc`.
+pub(crate) const fn is_planted(_: &Path) -> bool {
+    false
+}
+
 /// Where the system's service has its socket.
 pub(crate) fn service_socket(mesh: &MeshName) -> Option<PathBuf> {
     Some(format!("/run/banyan/{mesh}.sock").into())

@@ -21,7 +21,7 @@ use tokio::net::{UnixListener, UnixSocket};
 use crate::platform::{SocketError, check_length};
 
 /// Longest path that a unix socket can have, in bytes.
-pub const PATH_BYTES_MAX: usize = 107;
+pub const PATH_BYTES_MAX: usize = if cfg!(any(target_os = "android", target_os = "linux")) { 107 } else { 103 };
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 128;
 /// How often the folder's lock is tried, 50 ms apart.
@@ -227,12 +227,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn path_of_108_bytes_is_refused_and_one_of_107_is_not() {
+    async fn longest_path_is_accepted_and_a_longer_one_refused() {
         let folder = folder();
         let room = PATH_BYTES_MAX - folder.path().as_os_str().len() - 1;
         assert!(Socket::bind(&folder.path().join("x".repeat(room))).is_ok());
         let error = Socket::bind(&folder.path().join("x".repeat(room + 1))).expect_err("it is too long");
-        assert!(error.to_string().contains("108 bytes"), "{error}");
+        assert!(error.to_string().contains(&format!("{} bytes", PATH_BYTES_MAX + 1)), "{error}");
     }
 
     #[test]

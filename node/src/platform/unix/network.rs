@@ -32,7 +32,7 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
 }
 
 /// Sets `SO_REUSEADDR`, so that a TCP listener can bind a port that only closed connections still hold.
-pub(crate) fn take_port_of_ended(socket: &Socket) -> io::Result<()> {
+pub(crate) fn reuse_closed_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Re
 }
 
 /// Whether an interface is a member of a bridge or a bond.
-pub(crate) fn is_port_of_another(interface: &str) -> bool {
+pub(crate) fn is_bridge_member(interface: &str) -> bool {
     has(interface, "master")
 }
 

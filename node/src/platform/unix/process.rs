@@ -44,8 +44,10 @@ pub(crate) fn open_files_max() -> Option<u64> {
 /// Raises the limit on open files to the hard limit. Each connection uses one file, and two in a benchmark.
 pub(crate) fn raise_open_files_max() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    // macOS reports no hard limit, but refuses a soft one above `OPEN_MAX`.
+    let current = maximum.or(cfg!(target_os = "macos").then_some(10_240));
     // Without it, fewer nodes work.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
 /// All limits of this process, as text for people; empty where the system does not say.
@@ -60,7 +62,7 @@ pub(crate) fn shield(command: &mut Command) {
 
 /// Replaces this process with the same program, with the arguments `words` and the added `variables`. Returns only on
 /// failure.
-pub(crate) fn begin_anew(words: &[OsString], variables: &[(String, String)]) {
+pub(crate) fn reexec(words: &[OsString], variables: &[(String, String)]) {
     if let (Ok(program), Some((name, words))) = (env::current_exe(), words.split_first()) {
         let _ = process::Command::new(program)
             .arg0(name)

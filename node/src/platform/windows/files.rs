@@ -16,7 +16,7 @@ use std::{
 use super::process::user_sid;
 
 /// How long another program, a virus scanner above all, may hold a file that is to be replaced.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The errors for a file that is open elsewhere: access denied, sharing violation, lock violation.
 const IN_USE: [i32; 3] = [5, 32, 33];
 
@@ -27,14 +27,14 @@ pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     }
     fs::create_dir_all(path)?;
     let is_private = env::var_os("LOCALAPPDATA").is_some_and(|profile| path.starts_with(profile));
-    if !is_private && let Err(error) = seclude(path) {
+    if !is_private && let Err(error) = restrict_to_user(path) {
         tracing::warn!(path = %path.display(), %error, "other users of this machine may be able to read this folder");
     }
     Ok(())
 }
 
 /// Restricts a folder and its future contents to the user and the system.
-fn seclude(path: &Path) -> io::Result<()> {
+fn restrict_to_user(path: &Path) -> io::Result<()> {
     let user = user_sid().ok_or_else(|| io::Error::other("the system does not say who runs this program"))?;
     let system = env::var_os("SystemRoot").map_or_else(|| r"C:\Windows".into(), PathBuf::from);
     let done = Command::new(system.join(r"System32\icacls.exe"))
@@ -57,20 +57,21 @@ pub(crate) fn private() -> OpenOptions {
 /// Replaces a file, so that after a crash either the old or the new content is there.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
-    let mut file = patiently(|| private().create(true).truncate(true).open(&temporary))?;
+    let mut file = retry_while_in_use(|| private().create(true).truncate(true).open(&temporary))?;
     file.write_all(content)?;
     file.sync_all()?;
     drop(file);
-    patiently(|| fs::rename(&temporary, path))
+    retry_while_in_use(|| fs::rename(&temporary, path))
 }
 
 /// Retries `operation` for some seconds while another process holds the file. Blocks.
-pub(crate) fn patiently<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn retry_while_in_use<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let (start, mut pause) = (Instant::now(), Duration::from_millis(5));
     loop {
         match operation() {
             Err(error)
-                if error.raw_os_error().is_some_and(|code| IN_USE.contains(&code)) && start.elapsed() < PATIENCE =>
+                if error.raw_os_error().is_some_and(|code| IN_USE.contains(&code))
+                    && start.elapsed() < IN_USE_TIMEOUT =>
             {
                 park_timeout(pause);
                 pause = (2 * pause).min(Duration::from_millis(200));
@@ -88,7 +89,7 @@ pub(crate) fn can_replace(path: &Path) -> bool {
 
 /// Opens a file of secrets. `own`: the node writes it itself, and it may be missing. The error says why in words.
 pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
-    match patiently(|| File::open(path)) {
+    match retry_while_in_use(|| File::open(path)) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound && own => Ok(None),
         Err(error) => Err(error.to_string()),

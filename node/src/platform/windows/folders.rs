@@ -1,8 +1,14 @@
 //! Where settings and state are kept: below the user's profile, and below `C:\ProgramData` for all.
 
-use std::{env, path::PathBuf};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
 
 use banyan_gossip::MeshName;
+
+use super::process::user_sid;
 
 /// Where the settings of a mesh are looked for, in words.
 pub(crate) const SETTINGS: &str = r"%APPDATA%\banyan\MESH.toml, else %PROGRAMDATA%\banyan\MESH.toml";
@@ -20,6 +26,22 @@ pub(crate) fn settings() -> Option<PathBuf> {
 /// The settings of all users.
 pub(crate) fn settings_of_all() -> Option<PathBuf> {
     named("PROGRAMDATA")
+}
+
+/// Whether a file below [`settings_of_all`] was put there by another ordinary user, as Windows allows by default. Its
+/// owner tells: the system, the administrators and this user are trusted. `false` if the owner cannot be found out.
+pub(crate) fn is_planted(path: &Path) -> bool {
+    const TRUSTED: [&str; 2] = ["S-1-5-18", "S-1-5-32-544"];
+    const SCRIPT: &str =
+        "(Get-Acl -LiteralPath $env:BANYAN_FILE).GetOwner([Security.Principal.SecurityIdentifier]).Value";
+    let system = named("SystemRoot").unwrap_or_else(|| r"C:\Windows".into());
+    let output = Command::new(system.join(r"System32\WindowsPowerShell\v1.0\powershell.exe"))
+        .args(["-NoProfile", "-NonInteractive", "-Command", SCRIPT])
+        .env("BANYAN_FILE", path)
+        .stdin(Stdio::null())
+        .output();
+    let owner = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
+    owner.starts_with("S-1-") && !TRUSTED.contains(&owner.as_str()) && user_sid() != Some(owner)
 }
 
 /// The socket of the system's service. Windows has none.

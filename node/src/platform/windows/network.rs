@@ -33,7 +33,7 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
 
 /// Does nothing: Windows already lets a listener bind a port of closed connections, and its `SO_REUSEADDR` would let
 /// two programs share a port.
-pub(crate) const fn take_port_of_ended(_: &Socket) -> io::Result<()> {
+pub(crate) const fn reuse_closed_port(_: &Socket) -> io::Result<()> {
     Ok(())
 }
 
@@ -61,7 +61,7 @@ pub(crate) const fn limit_unsent(_: &tokio::net::TcpStream, _bytes: u32) -> io::
 }
 
 /// Whether an interface is a member of a bridge or a bond. On Windows such members have no addresses.
-pub(crate) const fn is_port_of_another(_interface: &str) -> bool {
+pub(crate) const fn is_bridge_member(_interface: &str) -> bool {
     false
 }
 

@@ -60,7 +60,7 @@ pub(crate) fn shield(command: &mut Command) {
 }
 
 /// Does nothing: on Windows other users cannot read a command line.
-pub(crate) const fn begin_anew(_words: &[OsString], _variables: &[(String, String)]) {}
+pub(crate) const fn reexec(_words: &[OsString], _variables: &[(String, String)]) {}
 
 /// The command that opens an address in the user's browser.
 pub(crate) const fn opener() -> Option<&'static str> {

@@ -28,7 +28,7 @@ const OUT_BYTES_MAX: usize = 64 * 1024;
 /// The round trip is measured this often.
 const PING_EVERY: Duration = Duration::from_secs(10);
 /// A window that is used up sooner than this grows, however short the round trip: the reader may be busy for a while.
-const TURN: Duration = Duration::from_millis(10);
+const GROWTH_TIME_MIN: Duration = Duration::from_millis(10);
 
 /// Names a stream of a connection.
 pub(super) type StreamId = u32;
@@ -283,7 +283,7 @@ impl Session {
             return;
         }
         let took = now.saturating_duration_since(flow.updated);
-        if took < rtt.map_or(TURN, |rtt| TURN.max(2 * rtt)) {
+        if took < rtt.map_or(GROWTH_TIME_MIN, |rtt| GROWTH_TIME_MIN.max(2 * rtt)) {
             let more = (flow.window as usize).min(*spare);
             let grown = u32::try_from(more).expect("windows are small");
             *spare -= more;
