@@ -23,6 +23,15 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     Some(text.replace('\u{a0}', " "))
 }
 
+/// Joins `items` for a message: the first `most` of them, then the number of the others.
+pub(crate) fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -> String {
+    let shown = items.iter().take(most).map(AsRef::as_ref).collect::<Vec<_>>().join(separator);
+    match items.len().saturating_sub(most) {
+        0 => shown,
+        more => format!("{shown}{separator}and {more} more"),
+    }
+}
+
 /// The known word that a misspelt one stands for, if one is near: a third of its letters may differ, and two that
 /// changed places count as one.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {

@@ -13,7 +13,7 @@ use super::{Shared, error::ApiError, query, shown};
 use crate::views::{Health, Status};
 
 /// The time within which the core task must answer.
-const TURN: Duration = Duration::from_secs(1);
+const LOOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the main loop turns.
 pub(super) async fn livez(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
@@ -38,7 +38,7 @@ pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Res
 async fn look(shared: &Shared) -> Result<(Health, Status), ApiError> {
     let asked = Instant::now();
     // The answer comes from the main loop: what it says matters less than that it speaks.
-    let status = timeout(TURN, shared.node.status()).await.map_err(|_| stuck())??;
+    let status = timeout(LOOP_TIMEOUT, shared.node.status()).await.map_err(|_| stuck())??;
     let turn_ms = (asked.elapsed().as_secs_f64() * 1e6).round() / 1e3;
     Ok((Health { turn_ms, peers: status.peers, listening: !status.addresses.is_empty() }, status))
 }

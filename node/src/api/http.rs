@@ -26,12 +26,12 @@ use super::{
     error::ApiError,
     listener::Listener,
     names,
-    password::{Brought, Password, without_key},
+    password::{Credentials, Password, without_key},
     sites::Sites,
 };
 
 /// The delay before a wrong password is rejected.
-const GUESS: Duration = Duration::from_secs(1);
+const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 
 /// TCP keep-alive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: TcpKeepalive =
@@ -157,8 +157,8 @@ async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Respo
 /// Middleware that passes on only requests with the password.
 async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -> Response {
     match password.look(request.headers(), request.uri()) {
-        Brought::Header => next.run(request).await,
-        Brought::Address(key) => {
+        Credentials::Header => next.run(request).await,
+        Credentials::Address(key) => {
             *request.uri_mut() = without_key(request.uri());
             request.extensions_mut().insert(key);
             let mut response = next.run(request).await;
@@ -166,8 +166,8 @@ async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -
             response
         }
         refused => {
-            if refused == Brought::Wrong {
-                tokio::time::sleep(GUESS).await;
+            if refused == Credentials::Wrong {
+                tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
             }
             let wanted = HeaderValue::from_static("Basic realm=\"Banyan\", charset=\"UTF-8\"");
             ([(header::WWW_AUTHENTICATE, wanted)], password_wanted()).into_response()

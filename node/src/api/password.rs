@@ -21,7 +21,7 @@ pub(super) struct Password {
 
 /// The credentials found in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Brought {
+pub(super) enum Credentials {
     /// The password, in a header.
     Header,
     /// The right password, given in the URL as `key=…`.
@@ -42,7 +42,7 @@ impl Password {
     }
 
     /// Finds the credentials in a request's headers and URL.
-    pub(super) fn look(&self, headers: &HeaderMap, uri: &Uri) -> Brought {
+    pub(super) fn look(&self, headers: &HeaderMap, uri: &Uri) -> Credentials {
         let key = uri.query().unwrap_or_default().split('&').find(|pair| pair.starts_with("key="));
         let mut has_any = false;
         let mut is_right = |found: bool| {
@@ -52,13 +52,13 @@ impl Password {
         if let Some(key) = key
             && is_right(self.is(&crate::text::percent_decode(&key[4..]).unwrap_or_default()))
         {
-            return Brought::Address(Key(key.to_owned()));
+            return Credentials::Address(Key(key.to_owned()));
         }
         let basic = headers.get(header::AUTHORIZATION).and_then(|value| basic(value.to_str().ok()?));
         if basic.is_some_and(|password| is_right(self.is(&password))) || self.has_cookie(headers) {
-            return Brought::Header;
+            return Credentials::Header;
         }
-        if has_any { Brought::Wrong } else { Brought::Nothing }
+        if has_any { Credentials::Wrong } else { Credentials::Nothing }
     }
 
     /// The `Set-Cookie` value for a client that gave the password in the URL.
@@ -101,7 +101,7 @@ fn basic(value: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn brought(uri: &str, lines: &[(&'static str, &str)]) -> Brought {
+    fn brought(uri: &str, lines: &[(&'static str, &str)]) -> Credentials {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
             headers.append(*name, value.parse().expect("a value"));
@@ -112,21 +112,21 @@ mod tests {
     #[test]
     fn password_comes_by_basic_address_or_cookie() {
         let basic = |text: &str| format!("Basic {}", BASE64.encode(text.as_bytes()));
-        assert_eq!(brought("/watch", &[("authorization", &basic("anybody:a b:c"))]), Brought::Header);
-        assert_eq!(brought("/watch?key=a%20b:c", &[]), Brought::Address(Key("key=a%20b:c".to_owned())));
+        assert_eq!(brought("/watch", &[("authorization", &basic("anybody:a b:c"))]), Credentials::Header);
+        assert_eq!(brought("/watch?key=a%20b:c", &[]), Credentials::Address(Key("key=a%20b:c".to_owned())));
         let cookie = Password::new("a b:c", 7070).set_cookie();
         let cookie = cookie.to_str().expect("text").split(';').next().expect("a pair").to_owned();
-        assert_eq!(brought("/watch", &[("cookie", &format!("x=y; {cookie}"))]), Brought::Header);
+        assert_eq!(brought("/watch", &[("cookie", &format!("x=y; {cookie}"))]), Credentials::Header);
         for line in [("authorization", basic("a b:d")), ("authorization", basic(":a b"))] {
-            assert_eq!(brought("/watch", &[(line.0, &line.1)]), Brought::Wrong, "{line:?}");
+            assert_eq!(brought("/watch", &[(line.0, &line.1)]), Credentials::Wrong, "{line:?}");
         }
-        assert_eq!(brought("/watch?key=", &[]), Brought::Wrong);
+        assert_eq!(brought("/watch?key=", &[]), Credentials::Wrong);
         let others = [("authorization", "Bearer a"), ("authorization", "Basic §"), ("cookie", "banyan-7070=a b:c")];
         for line in others {
-            assert_eq!(brought("/watch?keys=a", &[line]), Brought::Nothing, "{line:?}");
+            assert_eq!(brought("/watch?keys=a", &[line]), Credentials::Nothing, "{line:?}");
         }
         let other = Password::new("x", 7070).set_cookie();
-        assert_eq!(brought("/watch", &[("cookie", other.to_str().expect("text"))]), Brought::Nothing);
+        assert_eq!(brought("/watch", &[("cookie", other.to_str().expect("text"))]), Credentials::Nothing);
     }
 
     #[test]

@@ -33,14 +33,17 @@ use crate::{
 };
 
 /// How long the rest of a body is read after it was refused, so that the client gets to read why.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes a request body.
 pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &HeaderMap, mut body: Body) -> Response {
     match run(node, track, uri, headers, &mut body).await {
         Ok(published) => Json(published.enveloped()).into_response(),
         Err(error) => {
-            tokio::spawn(tokio::time::timeout(DRAIN, async move { while let Some(Ok(_)) = body.frame().await {} }));
+            tokio::spawn(tokio::time::timeout(
+                DRAIN_TIMEOUT,
+                async move { while let Some(Ok(_)) = body.frame().await {} },
+            ));
             error.into_response()
         }
     }
@@ -97,7 +100,7 @@ enum Cutter {
 }
 
 /// A stream shorter than this does not count as live.
-const LIVE_FOR: Duration = Duration::from_secs(2);
+const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
 
 impl Source {
     fn new(arguments: &query::Publish) -> Self {
@@ -125,7 +128,7 @@ impl Source {
     fn may_come_back(&self) -> bool {
         let lasted = self.begun.elapsed();
         let media = matches!(&self.cutter, Cutter::Media(cutter) if cutter.container().is_some());
-        self.live && media && lasted >= LIVE_FOR && 2 * self.waited >= lasted
+        self.live && media && lasted >= LIVE_DURATION_MIN && 2 * self.waited >= lasted
     }
 
     fn push(&mut self, chunk: Bytes) {

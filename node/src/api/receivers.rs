@@ -10,6 +10,7 @@ use super::{error::ApiError, query};
 use crate::{
     Condition, Mode, Node, PublishOptions, Publisher,
     net::publisher::DELIVERY_PATIENCE,
+    text::some_of,
     views::delivery::{Delivery, Receiver, ReceiverState},
 };
 
@@ -21,7 +22,7 @@ pub(crate) const PREFER_RECEIVERS: &str = "receivers";
 /// How long receivers may take to come, unless the client says so. The server may not notice a client that gives up meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for receivers without progress, if the client has not demanded any receivers.
-const BRIEF_PATIENCE: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most receivers that a message names.
 const NAMES_MAX: usize = 10;
 
@@ -40,7 +41,7 @@ impl Report {
         match (arguments.receivers, super::lists(headers, PREFER, PREFER_RECEIVERS)) {
             (Some(_), false) => Self::Verdict,
             (Some(_), true) => Self::List(DELIVERY_PATIENCE),
-            (None, true) if arguments.mode == Mode::Reliable => Self::List(BRIEF_PATIENCE),
+            (None, true) if arguments.mode == Mode::Reliable => Self::List(STALL_TIMEOUT),
             (None, _) => Self::None,
         }
     }
@@ -90,9 +91,9 @@ impl Report {
 
 /// One line on the receivers that have not confirmed everything, if there are any.
 pub(crate) fn shortfall(receivers: &[Receiver]) -> Option<String> {
-    let short: Vec<&Receiver> = receivers.iter().filter(|receiver| receiver.state != ReceiverState::Complete).collect();
-    let mut named: Vec<String> = short.iter().take(NAMES_MAX).map(|it| format!("{} {}", it.name(), it.state)).collect();
-    named.extend((short.len() > NAMES_MAX).then(|| format!("and {} more", short.len() - NAMES_MAX)));
+    let short = receivers.iter().filter(|receiver| receiver.state != ReceiverState::Complete);
+    let short: Vec<String> = short.map(|receiver| format!("{} {}", receiver.name(), receiver.state)).collect();
     let (all, complete) = (receivers.len(), receivers.len() - short.len());
-    (!short.is_empty()).then(|| format!("{complete} of {all} receivers have confirmed all: {}", named.join("; ")))
+    (!short.is_empty())
+        .then(|| format!("{complete} of {all} receivers have confirmed all: {}", some_of(&short, NAMES_MAX, "; ")))
 }

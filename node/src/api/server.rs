@@ -25,7 +25,7 @@ use crate::Node;
 /// Maximum number of excess connections that get an error response at a time. Further ones are closed.
 const REFUSALS_MAX: usize = 16;
 /// Time to refuse a connection.
-const REFUSAL: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most bytes of a request's head or body that are read ahead.
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// Most headers of a request.
@@ -33,7 +33,7 @@ const HEADERS_MAX: usize = 64;
 /// Time to send the head of a request, and time that an idle connection is kept.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that open connections have to end when the server stops.
-const GRACE: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -99,7 +99,7 @@ pub(super) async fn accept_all<L: Listener>(
     drop(listener);
     stopping.cancel();
     tasks.close();
-    if timeout(GRACE, tasks.wait()).await.is_err() {
+    if timeout(SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
         tracing::debug!(connections = tasks.len(), "connections are cut off");
         cut.cancel();
         tasks.wait().await;
@@ -142,6 +142,6 @@ async fn refuse(stream: impl AsyncRead + AsyncWrite + Unpin, permit: OwnedSemaph
     });
     let mut http = http();
     let refusing = http.keep_alive(false).serve_connection(TokioIo::new(stream), service);
-    let _ = timeout(REFUSAL, refusing).await;
+    let _ = timeout(REFUSAL_TIMEOUT, refusing).await;
     drop(permit);
 }

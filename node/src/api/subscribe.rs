@@ -54,11 +54,11 @@ const BATCH_BYTES: usize = 64 * 1024;
 const COPY_BYTES_MAX: usize = 8 * 1024;
 
 /// How long a publisher that was interrupted may take to publish the track anew.
-const INTERRUPTED_PATIENCE: Duration = Duration::from_secs(10);
+const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If a new subscription learns within this time that the track has ended, it arrived after the end. It then waits for
 /// the next publication.
-const NEWS: Duration = Duration::from_secs(1);
+const LATE_END_WINDOW: Duration = Duration::from_secs(1);
 
 /// Subscribes to a track. `cuts` means that the client can learn of a loss only from an aborted response.
 pub(super) async fn subscribe(
@@ -205,7 +205,9 @@ impl Feed {
     fn take(&mut self, item: Item) {
         let expects_news = std::mem::take(&mut self.expects_news);
         match item {
-            Item::End(End::Complete) if expects_news && self.since.elapsed() < NEWS => self.subscriber.await_next(),
+            Item::End(End::Complete) if expects_news && self.since.elapsed() < LATE_END_WINDOW => {
+                self.subscriber.await_next()
+            }
             Item::Object { id, payload } => {
                 self.since = Instant::now();
                 self.lost = self.lost.map(|_| Instant::now());
@@ -276,7 +278,7 @@ pub(super) fn given_up(subscriber: &Subscriber) -> &'static str {
 /// The deadline for a new publisher of a track that has had none since `lost`. There is no deadline if the publisher's
 /// node is gone, since it may restart or the network may heal.
 pub(super) fn gives_up(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
-    lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + INTERRUPTED_PATIENCE)
+    lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + REPUBLISH_TIMEOUT)
 }
 
 pub(super) async fn expiry(deadline: Option<Instant>) {

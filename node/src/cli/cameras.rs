@@ -18,7 +18,7 @@ use super::{
 use crate::{Node, NodeError, PublishOptions, Publisher, media::Cutter};
 
 /// A source that is silent for this long counts as gone. Cameras have a shorter timeout of their own.
-const SILENCE: Duration = Duration::from_secs(7);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(7);
 /// Largest object, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
 const HINT: &str = "write \"cam/door = rtsp://HOST/PATH\" or \"cam/yard = udp://0.0.0.0:5000\"";
@@ -72,7 +72,7 @@ impl Feed {
             let begun = Instant::now();
             let mut came = false;
             let error = match self.source.open(|text| tracing::warn!("{text}")).await {
-                Ok((mut input, failure)) => self.pour(&node, &mut input, failure, &mut came).await,
+                Ok((mut input, failure)) => self.publish_once(&node, &mut input, failure, &mut came).await,
                 Err(failure) => io::Error::other(failure.view.message),
             };
             let text = error.to_string();
@@ -85,7 +85,7 @@ impl Feed {
     }
 
     /// Publishes the source until it fails, and returns the reason.
-    async fn pour(
+    async fn publish_once(
         &self,
         node: &Node,
         input: &mut mpsc::Receiver<Bytes>,
@@ -123,7 +123,7 @@ async fn forward(mut publisher: Publisher, first: Bytes, input: &mut mpsc::Recei
         while let Some(piece) = cutter.next_piece() {
             publisher.send_marked(piece.payload, piece.mark).await?;
         }
-        next = timeout(SILENCE, input.recv()).await.unwrap_or_default();
+        next = timeout(SILENCE_TIMEOUT, input.recv()).await.unwrap_or_default();
     }
     while let Some(piece) = cutter.finish() {
         publisher.send_marked(piece.payload, piece.mark).await?;

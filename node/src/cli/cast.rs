@@ -29,12 +29,12 @@ const SYNC: u8 = 0x47;
 /// Seven packets: the size that receivers expect, and that fits an Ethernet frame.
 const DATAGRAM_BYTES: usize = 7 * PACKET_BYTES;
 /// The longest wait for more packets to fill a datagram.
-const FILL: Duration = Duration::from_millis(20);
+const FILL_TIMEOUT: Duration = Duration::from_millis(20);
 /// The datagrams sent back to back before a short pause. This limits the rate to 170 Mbit/s.
 const BURST: u32 = 32;
 const BREATH: Duration = Duration::from_millis(2);
 /// Pause before a track is asked for again that nobody publishes yet.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Where datagrams go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +103,7 @@ async fn begin(client: &Client, track: &TrackName, limit: Option<Duration>) -> O
             None => asked.await,
         };
         match answer {
-            Err(failure) if failure.view.code == "unknown_track" => sleep(AGAIN).await,
+            Err(failure) if failure.view.code == "unknown_track" => sleep(RETRY_INTERVAL).await,
             answer => return answer,
         }
     }
@@ -117,7 +117,7 @@ async fn send(
 ) -> Outcome {
     let (mut packets, mut since, mut sent) = (Packets::default(), Instant::now(), 0);
     loop {
-        let frame = match timeout(FILL, stream.body.frame()).await {
+        let frame = match timeout(FILL_TIMEOUT, stream.body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|error| client.lost(&error))?,
             Ok(None) => return ended(&Default::default()),
             Err(_) => {

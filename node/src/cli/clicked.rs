@@ -13,7 +13,7 @@ use super::{
 };
 
 /// The interval between attempts to open the page of a node that is starting.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a node and opens its page in the browser; only the page if a node runs already.
 pub(super) async fn clicked() -> Outcome {
@@ -23,7 +23,7 @@ pub(super) async fn clicked() -> Outcome {
     say("Banyan is starting. This window is your node: close it to leave the mesh.");
     let page = async {
         while matches!(open().await, Err(Failure { exit: Exit::Unreachable, .. })) {
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
         say("The page in the browser shows what is there. Double-click the program again to have it back.");
         std::future::pending().await

@@ -34,9 +34,9 @@ use crate::{
 /// Largest answer that is a view: a table of 4,096 full rows, in bytes.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Time that a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to send the confirmation of a stream.
-const CONFIRMED: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most bytes that are read ahead of a stream.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
@@ -58,7 +58,7 @@ pub(crate) struct Streamed {
 impl Streamed {
     /// Returns when the rest of the request is sent.
     pub(crate) async fn closed(self) {
-        let _ = timeout(CONFIRMED, self.connection).await;
+        let _ = timeout(CONFIRM_TIMEOUT, self.connection).await;
     }
 }
 
@@ -113,7 +113,7 @@ impl Client {
             let (response, _connection) = self.request(request).await?;
             self.read_view(response).await
         };
-        timeout(ANSWER, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
     }
 
     /// Requests a document and returns it unparsed.
@@ -125,7 +125,7 @@ impl Client {
             }
             serde_json::from_slice(&self.read(response).await?).map_err(|_| self.not_understood())
         };
-        timeout(ANSWER, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
     }
 
     /// Sends a document, or nothing, and reads the view that is the answer.
@@ -141,7 +141,7 @@ impl Client {
             let (response, _connection) = self.request(request(method, path, body)).await?;
             self.read_view(response).await
         };
-        timeout(ANSWER, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
     }
 
     fn too_late(&self) -> Failure {

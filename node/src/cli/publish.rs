@@ -79,7 +79,7 @@ const INCOMPLETE: &str = "subscribers are told that the track is incomplete; pub
 
 /// A source that ran for this long may come back. The node decides whether its stream counts as paused or as
 /// interrupted.
-const LIVE_FOR: Duration = Duration::from_secs(3);
+const LIVE_DURATION_MIN: Duration = Duration::from_secs(3);
 
 /// Why nothing more is read.
 enum Stop {
@@ -206,7 +206,7 @@ async fn run(
         () = signals.next() => Stop::Interrupted,
         stop = forwarded => stop,
     };
-    let may_come_back = comes_back && begun.elapsed() >= LIVE_FOR;
+    let may_come_back = comes_back && begun.elapsed() >= LIVE_DURATION_MIN;
     match stop {
         Stop::Failed(_) if may_come_back => publication.fail(),
         Stop::Failed(_) | Stop::Interrupted => publication.interrupt(),

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     api::{query, receivers::shortfall},
+    mesh::unstable::RECEIVERS_MAX,
     views::{
         checkup::Waited,
         delivery::{Delivered, Receiver},
@@ -20,7 +21,7 @@ use crate::{
 };
 
 /// The interval between polls of the number of receivers.
-const ROUND: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -45,7 +46,8 @@ impl Receivers {
         let Some(wanted) = self.receivers else { return Ok(()) };
         let (deadline, mut said) = (self.timeout.map(|timeout| Instant::now() + timeout), String::new());
         loop {
-            let left = deadline.map_or(ROUND, |at| at.saturating_duration_since(Instant::now()).min(ROUND));
+            let left =
+                deadline.map_or(POLL_INTERVAL, |at| at.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
             let path = format!("/v1/wait/receivers={wanted}@{track}?timeout={}", left.as_secs_f64().max(0.001));
             let Some(missing) = client.view::<Waited>(&path).await?.missing else { return Ok(()) };
             if deadline.is_some_and(|at| at <= Instant::now()) {
@@ -66,6 +68,9 @@ impl Receivers {
     /// ones.
     pub(super) fn report(&self, delivered: &Delivered) -> Outcome {
         let receivers = delivered.receivers.as_deref().unwrap_or_default();
+        if receivers.len() >= RECEIVERS_MAX {
+            eprintln!("warning: only {RECEIVERS_MAX} receivers are followed; nothing is known of any others");
+        }
         let shortfall = shortfall(receivers);
         if self.receivers.is_none() {
             shortfall.inspect(|shortfall| eprintln!("warning: {}", one_line(shortfall)));

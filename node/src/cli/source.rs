@@ -36,9 +36,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const CAMERA_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause after a permanent error. Cameras lock out clients that keep trying a wrong password.
-const LASTING_PAUSE: Duration = Duration::from_secs(60);
+const PERMANENT_ERROR_PAUSE: Duration = Duration::from_secs(60);
 /// After a run of at least this length, the restart pause is reset to its minimum.
-const RAN_WELL: Duration = Duration::from_secs(10);
+const BACKOFF_RESET: Duration = Duration::from_secs(10);
 
 /// Where a track comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,13 +143,13 @@ pub(super) struct Pauses {
 impl Pauses {
     /// The pause before restarting a source that ran for `ran` and ended with `error`.
     pub(super) fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
-        if ran >= RAN_WELL {
+        if ran >= BACKOFF_RESET {
             self.next = PAUSE;
         }
         let pause = self.next;
         self.next = (2 * pause).min(self.longest);
         // A server may know a path only when its source is there.
-        if is_lasting(error) && error.kind() != io::ErrorKind::NotFound { LASTING_PAUSE } else { pause }
+        if is_lasting(error) && error.kind() != io::ErrorKind::NotFound { PERMANENT_ERROR_PAUSE } else { pause }
     }
 }
 
@@ -300,7 +300,7 @@ mod tests {
         let error = io::Error::other("it is gone");
         let short: Vec<Duration> = (0..8).map(|_| pauses.after_run(Duration::ZERO, &error)).collect();
         assert_eq!((short[0], short[1], short[7]), (PAUSE, 2 * PAUSE, PAUSE_MAX));
-        assert_eq!(pauses.after_run(RAN_WELL, &error), PAUSE);
-        assert_eq!(pauses.after_run(RAN_WELL, &io::ErrorKind::PermissionDenied.into()), LASTING_PAUSE);
+        assert_eq!(pauses.after_run(BACKOFF_RESET, &error), PAUSE);
+        assert_eq!(pauses.after_run(BACKOFF_RESET, &io::ErrorKind::PermissionDenied.into()), PERMANENT_ERROR_PAUSE);
     }
 }

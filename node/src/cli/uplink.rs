@@ -74,11 +74,7 @@ async fn sent_away(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
 
 fn names(mut all: Vec<&str>) -> String {
     all.sort_unstable();
-    one_line(&match all.len() {
-        0 => "-".to_owned(),
-        1..=NAMES_MAX => all.join(" "),
-        count => format!("{} and {} more", all[..NAMES_MAX].join(" "), count - NAMES_MAX),
-    })
+    if all.is_empty() { "-".to_owned() } else { one_line(&crate::text::some_of(&all, NAMES_MAX, " ")) }
 }
 
 /// Warns on standard error whenever the track exceeds the mesh's capacity, and names the links between sites that are

@@ -38,10 +38,10 @@ EXIT CODES:
   0 it is so, 6 it was not so in time";
 
 /// The timeout of one long-poll request.
-const ROUND: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The interval between attempts to reach a node that has not started yet.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 fn check(text: &str) -> Result<String, String> {
     parse_condition(text).map(|_| text.to_owned())
@@ -51,7 +51,8 @@ pub(crate) async fn wait(args: Args) -> Outcome {
     let client = Client::new(args.at.path())?;
     let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
     loop {
-        let left = deadline.map_or(ROUND, |at| at.saturating_duration_since(Instant::now()).min(ROUND));
+        let left = deadline
+            .map_or(LONG_POLL_TIMEOUT, |at| at.saturating_duration_since(Instant::now()).min(LONG_POLL_TIMEOUT));
         // A node that was asked for no time at all still says what lacks.
         let timeout = left.as_secs_f64().max(0.001);
         let path = format!("/v1/wait/{}?timeout={timeout}", percent_encode(&args.condition));
@@ -67,7 +68,7 @@ pub(crate) async fn wait(args: Args) -> Outcome {
             Err(failure) if over => {
                 return Err(Failure { exit: Exit::Timeout, ..failure });
             }
-            Err(_) => sleep(AGAIN.min(left)).await,
+            Err(_) => sleep(RETRY_INTERVAL.min(left)).await,
         }
     }
 }

@@ -7,13 +7,13 @@ use crate::text::distance;
 use crate::views::Track;
 
 /// The silence after which the hint is printed.
-const PATIENCE: Duration = Duration::from_secs(1);
+const HINT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of names suggested.
 const NAMES_MAX: usize = 5;
 
 /// Prints the hint on standard error, unless the future is dropped first.
 pub(super) async fn tell(client: Client, track: String) {
-    tokio::time::sleep(PATIENCE).await;
+    tokio::time::sleep(HINT_DELAY).await;
     // Whoever subscribes hears from the subscription itself what is wrong with the node.
     if let Ok(tracks) = client.known_tracks().await
         && let Some(text) = words(&track, &tracks.tracks)

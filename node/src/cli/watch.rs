@@ -95,12 +95,12 @@ async fn show<T: View + DeserializeOwned + Clone, M>(
         if redraw {
             print(&screen(&text, rows()))?;
         } else if args.show.format == Format::Jsonl {
-            let now: Vec<(Value, &str)> = text.lines().map(|line| (timeless(line), line)).collect();
+            let now: Vec<(Value, &str)> = text.lines().map(|line| (without_clock_fields(line), line)).collect();
             let news = now.iter().filter(|(value, _)| !seen.contains(&value.to_string()));
             print(&news.map(|(_, line)| format!("{line}\n")).collect::<String>())?;
             seen = now.into_iter().map(|(value, _)| value.to_string()).collect();
         } else {
-            let document = timeless(&document(view)).to_string();
+            let document = without_clock_fields(&document(view)).to_string();
             if !seen.contains(&document) {
                 print(&text)?;
                 seen = BTreeSet::from([document]);
@@ -111,7 +111,7 @@ async fn show<T: View + DeserializeOwned + Clone, M>(
 }
 
 /// A document without the fields that change with time alone.
-fn timeless(document: &str) -> Value {
+fn without_clock_fields(document: &str) -> Value {
     let mut value = serde_json::from_str(document).unwrap_or(Value::Null);
     if let Some(data) = value.get_mut("data").and_then(Value::as_object_mut) {
         data.remove("uptime_s");
@@ -147,8 +147,10 @@ mod tests {
 
     #[test]
     fn time_that_passes_is_no_change() {
-        let at = |uptime: u64| timeless(&format!(r#"{{"schema":"s","data":{{"uptime_s":{uptime},"links":1}}}}"#));
+        let at = |uptime: u64| {
+            without_clock_fields(&format!(r#"{{"schema":"s","data":{{"uptime_s":{uptime},"links":1}}}}"#))
+        };
         assert_eq!(at(1), at(2));
-        assert_ne!(at(1), timeless(r#"{"schema":"s","data":{"links":2}}"#));
+        assert_ne!(at(1), without_clock_fields(r#"{"schema":"s","data":{"links":2}}"#));
     }
 }

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// The timeout of a join, longer than any dial and greeting.
-const JOIN: Duration = Duration::from_secs(25);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// Most bootstrap addresses.
 const BOOTSTRAPS_MAX: usize = 64;
 
@@ -84,7 +84,7 @@ impl Node {
         let multiaddr = parse(address)?;
         let not_joined = |reason| NodeError::NotJoined { address: shown(address), reason };
         let joined = self.ask(|reply| Request::Control(ControlRequest::Join(multiaddr, reply)));
-        match timeout(JOIN, joined).await {
+        match timeout(JOIN_TIMEOUT, joined).await {
             Ok(Ok(Err(NodeError::NotJoined { reason, .. }))) => Err(not_joined(reason)),
             Ok(joined) => joined?,
             Err(_) => Err(not_joined("no answer in time".to_owned())),

@@ -23,11 +23,11 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// The next block is larger if one was full sooner than this.
 const BLOCK_TIME: Duration = Duration::from_millis(100);
 /// The next block is smaller if one took longer than this to fill.
-const SLOW: Duration = Duration::from_secs(1);
+const BLOCK_TIME_SLOW: Duration = Duration::from_secs(1);
 /// Most full blocks of the largest size whose memory may be used again: a little more than a ring holds.
 const FULL_MAX: usize = 12;
 /// Their memory is given back when nothing came for this long.
-const IDLE: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
+const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
 
 /// Why no frame came.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         let read = self.stream.read(&mut self.read);
         let length = if self.full.is_empty() {
             read.await?
-        } else if let Ok(length) = timeout(IDLE, read).await {
+        } else if let Ok(length) = timeout(IDLE_TIMEOUT, read).await {
             length?
         } else {
             self.full.clear();
@@ -101,7 +101,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         }
         self.activity.note();
         // The track has become slow: the next block will be smaller, whenever it begins.
-        if !self.full.is_empty() && self.begun.elapsed() > SLOW {
+        if !self.full.is_empty() && self.begun.elapsed() > BLOCK_TIME_SLOW {
             self.full.clear();
         }
         let room = self.buffer.capacity() - self.buffer.len();
@@ -130,7 +130,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         let took = std::mem::replace(&mut self.begun, Instant::now()).elapsed();
         if took < BLOCK_TIME {
             self.block = (2 * self.block).min(BLOCK_BYTES_MAX);
-        } else if took > SLOW {
+        } else if took > BLOCK_TIME_SLOW {
             self.block = (self.block / 2).max(BLOCK_BYTES_MIN);
         }
         let read = self.block.min(READ_BYTES_MAX);
@@ -259,7 +259,7 @@ mod tests {
     #[tokio::test]
     async fn a_stream_that_becomes_slow_gives_its_blocks_back() {
         let (mut frames, mut parent) = fast().await;
-        frames.begun -= 2 * SLOW;
+        frames.begun -= 2 * BLOCK_TIME_SLOW;
         parent.write_all(&[0]).await.expect("there is room");
         frames.read_some().await.expect("a byte");
         assert!(frames.full.is_empty());

@@ -23,11 +23,11 @@ use crate::{
 };
 
 /// The interval at which a blocked publisher checks again.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long [`Publisher::deliver`] waits while no receiver makes progress: as long as a reliable track waits for a subscriber.
 pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
 /// A publication that has lasted longer would have heard of a rival by gossip.
-const RIVAL_HEARD: Duration = Duration::from_secs(2);
+const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, unless it was told otherwise with
 /// [`Publisher::interrupt_on_drop`], or a panic drops it.
@@ -123,7 +123,7 @@ impl Publisher {
             }
             self.line.held.start(Instant::now());
             // The window also grows with the time.
-            let _ = timeout(LOOK_AGAIN, self.line.acks.rung_since(times)).await;
+            let _ = timeout(RECHECK_INTERVAL, self.line.acks.rung_since(times)).await;
         }
     }
 
@@ -185,7 +185,7 @@ impl Publisher {
 
     /// As [`Publisher::finish`]; a short publication also makes sure that none of another node has taken its receivers.
     pub(crate) async fn finish_unrivalled(mut self) -> Result<(), NodeError> {
-        if self.begun.elapsed() >= RIVAL_HEARD {
+        if self.begun.elapsed() >= RIVAL_GOSSIP_TIME {
             return self.finish().await;
         }
         let wait = Wait { goal: Goal::Begun, patience: RIVAL_PATIENCE, limit: RIVAL_PATIENCE };

@@ -29,7 +29,7 @@ const AHEAD_BYTES: usize = 64 * 1024;
 const ACK_AFTER: Duration = Duration::from_millis(1);
 
 /// How long to wait for a paused live source: about the time that a camera takes to restart.
-const PAUSED_PATIENCE: Duration = Duration::from_secs(60);
+const PAUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Receives the objects of a track. Dropping it unsubscribes.
 #[derive(Debug)]
@@ -286,7 +286,7 @@ impl Subscriber {
     /// Whether to wait for the source after the current publication was read to its end.
     fn may_come_back(&mut self) -> bool {
         let now = tokio::time::Instant::now();
-        self.is_paused() && now < *self.gives_up.get_or_insert(now + PAUSED_PATIENCE)
+        self.is_paused() && now < *self.gives_up.get_or_insert(now + PAUSED_TIMEOUT)
     }
 
     fn is_last_line(&self) -> bool {

@@ -34,13 +34,13 @@ const READ_BYTES: usize = 64 * 1024;
 const BYTES_PER_S: f64 = 25e6;
 const BURST_BYTES: f64 = 25e6;
 /// The timeout for a silent encoder, after which its track is free again. Also the time allowed for sending `publish`.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time allowed for the encoder to read a refusal.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a wrong key is rejected.
-const GUESS: Duration = Duration::from_secs(1);
+const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 /// Largest object of a pushed track, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
 
@@ -179,7 +179,7 @@ impl Encoder {
         if let Broken::Refused(refusal, why) = error {
             if refusal == Refusal::Denied {
                 // Whoever guesses keys is to take its time.
-                sleep(GUESS).await;
+                sleep(WRONG_KEY_DELAY).await;
             }
             self.session.refuse(refusal, &why);
             let farewell = async {
@@ -190,7 +190,7 @@ impl Encoder {
                 while self.stream.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
-            let _ = timeout(FAREWELL, farewell).await;
+            let _ = timeout(REFUSAL_TIMEOUT, farewell).await;
         }
     }
 
@@ -207,11 +207,12 @@ impl Encoder {
         let (begun, mut received) = (Instant::now(), 0.0);
         let (mut idle_since, mut buffer) = (begun, vec![0; READ_BYTES]);
         loop {
-            let length = timeout(SILENCE, self.stream.read(&mut buffer)).await.map_err(|_| Broken::Silent)??;
+            let length =
+                timeout(SILENCE_TIMEOUT, self.stream.read(&mut buffer)).await.map_err(|_| Broken::Silent)??;
             if length == 0 {
                 return Ok(());
             }
-            if self.publication.is_none() && idle_since.elapsed() >= SILENCE {
+            if self.publication.is_none() && idle_since.elapsed() >= SILENCE_TIMEOUT {
                 return Err(Broken::Silent);
             }
             received += length as f64;
@@ -244,7 +245,7 @@ impl Encoder {
                 publication.forward().await?;
             }
             let output = self.session.output();
-            timeout(SILENCE, self.stream.write_all(&output)).await.map_err(|_| Broken::Silent)??;
+            timeout(SILENCE_TIMEOUT, self.stream.write_all(&output)).await.map_err(|_| Broken::Silent)??;
         }
     }
 

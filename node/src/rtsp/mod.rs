@@ -22,11 +22,11 @@ use self::{connection::Connection, ports::Ports};
 pub use address::{InvalidRtspAddress, RtspAddress};
 
 /// The connect timeout. It is short, so that a camera that is switched on again is found soon.
-const CONNECT: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout from connecting until the camera plays.
-const BEGIN: Duration = Duration::from_secs(10);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A camera that sends no video or audio for this long is gone, even if it sends other messages.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The session timeout in seconds, unless the camera names a shorter one (RFC 2326, 12.37).
 const SESSION_S: u64 = 60;
 /// Most packets that are kept from before the answer to `PLAY`.
@@ -89,11 +89,11 @@ impl Camera {
     /// # Errors
     /// [`RtspError`].
     pub async fn open(address: &RtspAddress) -> Result<Self, RtspError> {
-        let connected = timeout(CONNECT, TcpStream::connect(address.target())).await;
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.target())).await;
         let unreachable = |error| RtspError::Unreachable(address.clone(), error);
         let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(unreachable)?;
         let ip = stream.peer_addr().map_err(unreachable)?.ip();
-        let begun = timeout(BEGIN, Self::begin(Connection::new(address.clone(), stream), ip)).await;
+        let begun = timeout(SETUP_TIMEOUT, Self::begin(Connection::new(address.clone(), stream), ip)).await;
         begun.unwrap_or_else(|_| Err(RtspError::Silent(address.clone())))
     }
 
@@ -167,7 +167,7 @@ impl Camera {
         let response = successful(&self.connection.address, response)?;
         self.receiver.announce(response.header("rtp-info").unwrap_or_default());
         self.played = Instant::now();
-        (self.deadline, self.keep_alive.2) = (self.played + SILENCE, self.played + self.keep_alive.1);
+        (self.deadline, self.keep_alive.2) = (self.played + SILENCE_TIMEOUT, self.played + self.keep_alive.1);
         early.into_iter().for_each(|packet| self.take(packet));
         Ok(())
     }
@@ -218,7 +218,7 @@ impl Camera {
                 let had_lost = self.receiver.has_lost();
                 if let Some(index) = index(channel) {
                     if self.receiver.packet(index, &packet, self.played.elapsed()) {
-                        self.deadline = Instant::now() + SILENCE;
+                        self.deadline = Instant::now() + SILENCE_TIMEOUT;
                     }
                 } else if let Some(index) = index(channel.wrapping_sub(1)) {
                     self.receiver.report(index, &packet);

@@ -33,13 +33,13 @@ use crate::{
 };
 
 /// Time for all nodes to be attached.
-const ATTACHED: Duration = Duration::from_secs(60);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the rest to arrive once everything is published.
-const DELIVERED: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of a GiB.
 const GIB: f64 = (1u64 << 30) as f64;
 /// The polling interval.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn fanout(args: args::Fanout) -> Outcome {
     args.check()?;
@@ -73,7 +73,7 @@ struct Mesh {
 impl Mesh {
     async fn start(args: &args::Fanout, clock: Clock) -> Outcome<Self> {
         process::raise_open_files_max();
-        let deadline = Instant::now() + ATTACHED;
+        let deadline = Instant::now() + ATTACH_TIMEOUT;
         let track = TrackName::new("bench").expect("it follows the rules");
         let mesh = MeshName::new("bench").expect("it follows the rules");
         let builder = Node::builder().mesh(mesh).mdns(false).listen("/ip4/127.0.0.1/tcp/0");
@@ -96,7 +96,7 @@ impl Mesh {
             if Instant::now() >= deadline {
                 return Err(late("did not all find a place in the tree"));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(mesh)
     }
@@ -128,7 +128,7 @@ impl Mesh {
         let mut total = Tally::default();
         let mut late = pin!(async {
             tokio::select! {
-                () = sleep(DELIVERED) => {}
+                () = sleep(DELIVERY_TIMEOUT) => {}
                 () = signals.next() => {}
             }
             self.stop.cancel();
@@ -206,19 +206,20 @@ async fn receive(mut subscriber: Subscriber, clock: Clock, stop: CancellationTok
 /// The first address that a node listens on.
 async fn listening(node: &Node, deadline: Instant) -> Outcome<String> {
     loop {
-        let status = timeout(ATTACHED, node.status()).await.map_err(|_| late("did not answer"))?.map_err(failed)?;
+        let status =
+            timeout(ATTACH_TIMEOUT, node.status()).await.map_err(|_| late("did not answer"))?.map_err(failed)?;
         if let Some(address) = status.addresses.into_iter().next() {
             return Ok(address);
         }
         if Instant::now() >= deadline {
             return Err(late("did not listen"));
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 fn late(what: &str) -> Failure {
-    let message = format!("the nodes {what} within {} s", ATTACHED.as_secs());
+    let message = format!("the nodes {what} within {} s", ATTACH_TIMEOUT.as_secs());
     Failure::new(Exit::Timeout, message, "use less --nodes or more --capacity")
 }
 

@@ -27,7 +27,7 @@ use crate::{
 /// Objects that are due are sent together up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
 /// Time for the node to accept the publication.
-const ACCEPTED: Duration = Duration::from_secs(30);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn publish(args: args::Publish) -> Outcome {
     let args::Publish { track, at, load, format } = args;
@@ -39,7 +39,7 @@ pub(super) async fn publish(args: args::Publish) -> Outcome {
     let mut publication = client.publish(format!("/v1/tracks/{track}/publish?framing=length&mode={mode}"), queue);
     let accepted = publication.accepted.clone();
     tokio::select! {
-        accepted = timeout(ACCEPTED, accepted.cancelled()) => accepted.map_err(|_| {
+        accepted = timeout(ACCEPT_TIMEOUT, accepted.cancelled()) => accepted.map_err(|_| {
             Failure::new(Exit::Timeout, "the node did not accept the track in time", "is its machine overloaded? try again")
         })?,
         answer = publication.answer() => return Err(answer.err().unwrap_or_else(ended_early)),

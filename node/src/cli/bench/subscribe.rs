@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Pause before a track that has ended is looked at again.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why receiving ended.
 enum Ended {
@@ -52,7 +52,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
             Ok(chunk) => chunk,
             // The track has ended before; whoever publishes it anew is waited for.
             Err(trailers) if tally.objects == 0 && ending::ended(&trailers).is_ok() && Instant::now() < give_up => {
-                sleep(AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
                 stream = client.stream(&path).await?;
                 continue;
             }

@@ -31,9 +31,9 @@ pub(super) const BOOTSTRAP: usize = 0;
 /// The node that publishes.
 pub(super) const PUBLISHER: usize = 1;
 /// Time for all nodes to answer.
-const READY: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One node.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl Cluster {
 
     /// Starts the nodes: first the one that the others join by.
     pub(super) async fn start(&mut self, args: &Args) -> Outcome {
-        let deadline = Instant::now() + READY;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let program = env::current_exe().map_err(|error| {
             Failure::internal(format!("cannot find this program: {error}"), "start it by its full path")
         })?;
@@ -140,10 +140,10 @@ impl Cluster {
                 return Err(Failure::internal(one_line(&message), "try `banyan run` by itself"));
             }
             if Instant::now() >= deadline {
-                let message = format!("node {} was not ready within {} s", member.name, READY.as_secs());
+                let message = format!("node {} was not ready within {} s", member.name, READY_TIMEOUT.as_secs());
                 return Err(Failure::new(Exit::Timeout, message, "use less --nodes on a slow machine"));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -30,17 +30,17 @@ use crate::{
 /// The track that is shown.
 const TRACK: &str = "demo/stream";
 /// Time for everyone to be attached.
-const ATTACHED: Duration = Duration::from_secs(30);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for survivors to be attached again before the last drawing.
-const SETTLED: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed for rows to report their numbers of children, which lag a little.
-const COUNTED: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for survivors to receive the rest once everything is published.
-const DELIVERED: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between progress updates.
-const PROGRESS: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A demo under way.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl<'a> Show<'a> {
         let (chunks, mut publication) = self.publish().await?;
         let clients = self.cluster.members.iter().map(|member| member.client.clone()).collect();
         let sampler = Sampler::start(clients, TRACK);
-        let before = self.wait_attached(ATTACHED).await?;
+        let before = self.wait_attached(ATTACH_TIMEOUT).await?;
         self.narrator.show(&render::tree::tree(self.narrator.style, &before, &Default::default()));
 
         // That nobody had a parent while nobody published is no news.
@@ -84,14 +84,14 @@ impl<'a> Show<'a> {
         let start = Instant::now();
         let sent = self.stream(feed, &chunks, &mut publication, &mut watch).await?;
         self.note_pauses();
-        let after = match self.wait_attached(SETTLED).await {
+        let after = match self.wait_attached(SETTLE_TIMEOUT).await {
             Ok(tree) => tree,
             Err(_) => self.tree().await?,
         };
         let dropped = self.dropped().await;
         // Only now the track ends: receivers that have everything leave the tree.
         drop(chunks);
-        let published = timeout(DELIVERED, publication.answer()).await.unwrap_or_else(|_| {
+        let published = timeout(DELIVERY_TIMEOUT, publication.answer()).await.unwrap_or_else(|_| {
             Err(Failure::new(Exit::Timeout, "the publishing node did not take the end of the stream", "try again"))
         })?;
         debug_assert_eq!(published.objects, sent.objects);
@@ -109,7 +109,7 @@ impl<'a> Show<'a> {
         tokio::select! {
             () = accepted.cancelled() => Ok((chunks, publication)),
             answer = publication.answer() => Err(answer.err().unwrap_or_else(ended_early)),
-            () = sleep(ATTACHED) => {
+            () = sleep(ATTACH_TIMEOUT) => {
                 Err(Failure::new(Exit::Timeout, "the publishing node did not answer", "use less --nodes on a slow machine"))
             }
         }
@@ -132,7 +132,7 @@ impl<'a> Show<'a> {
                 .filter(|member| member.alive && !is_attached(&member.peer_id))
                 .map(|member| &*member.name)
                 .collect();
-            if missing.is_empty() && (counts_agree(&tree) || start.elapsed() >= limit.min(COUNTED)) {
+            if missing.is_empty() && (counts_agree(&tree) || start.elapsed() >= limit.min(COUNT_TIMEOUT)) {
                 self.narrator.say(Paint::Plain, "everyone is attached");
                 return Ok(tree);
             }
@@ -141,7 +141,7 @@ impl<'a> Show<'a> {
                     format!("{} did not find a place in the tree within {} s", missing.join(" "), limit.as_secs());
                 return Err(Failure::new(Exit::Timeout, message, "use less --nodes or more --capacity"));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -160,7 +160,7 @@ impl<'a> Show<'a> {
             count.send_replace(sent.objects);
         };
         let mut feeding = std::pin::pin!(feed.run(chunks, progress, self.args.input.as_deref()));
-        let mut looks = interval(PROGRESS);
+        let mut looks = interval(PROGRESS_INTERVAL);
         let share = Duration::from_secs(self.args.seconds.into()) / (u32::from(self.args.kill) + 1);
         let mut kills = 0;
         loop {
@@ -260,8 +260,8 @@ impl<'a> Show<'a> {
 
     /// Waits until the streams of all survivors have ended.
     async fn wait_delivered(&mut self, sent: &Sent, watch: &mut Watch) {
-        let deadline = Instant::now() + DELIVERED;
-        let mut looks = interval(POLL);
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+        let mut looks = interval(POLL_INTERVAL);
         while !self.survivors().all(|receiver| receiver.tally().ended) && Instant::now() < deadline {
             tokio::select! {
                 (index, event) = watch.next() => self.on_event(index, &event),

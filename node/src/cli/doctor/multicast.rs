@@ -24,10 +24,10 @@ const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const PORT: u16 = 5353;
 
 /// How long answers are listened for: nodes answer within 120 ms, but at most once a second.
-const LISTEN: Duration = Duration::from_millis(1_200);
+const LISTEN_TIME: Duration = Duration::from_millis(1_200);
 
 /// How long one interface is listened to at a time.
-const TURN: Duration = Duration::from_millis(20);
+const LISTEN_SLICE: Duration = Duration::from_millis(20);
 
 /// A question for `_p2p._udp.local`, as libp2p asks it: id 0, no flags, one question of type PTR, class IN.
 const QUESTION: &[u8] = b"\0\0\0\0\0\x01\0\0\0\0\0\0\x04_p2p\x04_udp\x05local\0\0\x0c\0\x01";
@@ -93,7 +93,7 @@ fn ask(interface: Ipv4Addr) -> io::Result<Socket> {
     socket.join_multicast_v4(&GROUP, &interface)?;
     socket.set_multicast_if_v4(&interface)?;
     socket.set_multicast_loop_v4(true)?;
-    socket.set_read_timeout(Some(TURN))?;
+    socket.set_read_timeout(Some(LISTEN_SLICE))?;
     socket.send_to(QUESTION, &SocketAddrV4::new(GROUP, PORT).into())?;
     Ok(socket)
 }
@@ -102,7 +102,7 @@ fn ask(interface: Ipv4Addr) -> io::Result<Socket> {
 fn listen<'a>(sockets: impl Iterator<Item = &'a Socket>) -> BTreeSet<Ipv4Addr> {
     let sockets: Vec<&Socket> = sockets.collect();
     let mut heard = BTreeSet::new();
-    let end = Instant::now() + LISTEN;
+    let end = Instant::now() + LISTEN_TIME;
     let mut buffer = [MaybeUninit::uninit(); 9_000];
     while Instant::now() < end && !sockets.is_empty() {
         for socket in &sockets {

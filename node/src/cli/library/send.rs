@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The polling interval while the node scans the outbox.
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -99,6 +99,6 @@ async fn read(client: &Client, outbox: &Outbox) -> Outcome {
                 "change that, or send it as an archive",
             ));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

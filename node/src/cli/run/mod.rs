@@ -51,7 +51,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     let mut signals = Signals::listen()?;
     if let Some(token) = invitation {
-        take_up(&token, &mut args).await?;
+        redeem_invitation(&token, &mut args).await?;
     }
     let socket = Socket::bind(&args.at.own_path())?;
     let socket_path = socket.path().to_owned();
@@ -99,7 +99,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             greet(&node, &args, &socket_path, page).await;
             std::future::pending().await
         } => {}
-        () = until_told(&mut signals, &reload) => {}
+        () = wait_for_signal(&mut signals, &reload) => {}
         () = orphaned.cancelled() => {}
         () = node.closed() => {}
     }
@@ -136,7 +136,7 @@ fn invitation(secret: &Secret) -> Outcome<Token> {
 }
 
 /// Redeems an invitation, which also sets the mesh's name.
-async fn take_up(token: &Token, args: &mut Run) -> Outcome {
+async fn redeem_invitation(token: &Token, args: &mut Run) -> Outcome {
     if args.at.mesh != token.mesh && args.at.mesh.as_str() != "default" {
         let message = format!("the invitation is to mesh {}, not to {}", token.mesh, args.at.mesh);
         return Err(Failure::usage(message, "leave --mesh out"));
@@ -152,7 +152,7 @@ async fn take_up(token: &Token, args: &mut Run) -> Outcome {
 
 /// Waits for a signal to leave. SIGHUP reloads the settings, unless the node's terminal was closed: then it means to
 /// leave.
-async fn until_told(signals: &mut Signals, reload: &Reload) {
+async fn wait_for_signal(signals: &mut Signals, reload: &Reload) {
     let terminals = terminals();
     while signals.next_kind().await == Signal::Hangup && terminals == self::terminals() {
         reload.reload().await;

@@ -10,7 +10,7 @@ use crate::views::Track;
 /// Rates that are kept, about a second apart.
 const POINTS_MAX: usize = 300;
 /// The minimum interval between two readings that give a rate.
-const EVERY: Duration = Duration::from_millis(900);
+const INTERVAL_MIN: Duration = Duration::from_millis(900);
 
 /// Counters of a track in an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) struct Rates {
 
 impl Rates {
     pub(super) fn take(&mut self, now: Instant, tracks: &[Track]) {
-        if self.before.as_ref().is_some_and(|(at, _)| now.saturating_duration_since(*at) < EVERY) {
+        if self.before.as_ref().is_some_and(|(at, _)| now.saturating_duration_since(*at) < INTERVAL_MIN) {
             return;
         }
         let counters = |track: &Track| {

@@ -12,7 +12,7 @@ use crate::{mesh::AddressBook, platform::files::write_private};
 
 /// The bounds of the interval between saves, which otherwise equals the node's uptime. So a young mesh survives a power
 /// cut, and an old one writes little.
-const LOOK: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// The book and its file.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct BookKeeper {
 
 impl BookKeeper {
     pub(crate) fn new(book: AddressBook, path: PathBuf, now: Instant) -> Self {
-        Self { book, path, due: now + LOOK.0, writing: None }
+        Self { book, path, due: now + SAVE_INTERVAL.0, writing: None }
     }
 
     pub(super) const fn due(&self) -> Instant {
@@ -37,7 +37,7 @@ impl Core {
     /// Writes the book if it has changed.
     pub(super) fn keep_book(&mut self, now: Instant) {
         let Some(keeper) = &mut self.book_keeper else { return };
-        keeper.due = now + now.saturating_duration_since(self.started).clamp(LOOK.0, LOOK.1);
+        keeper.due = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
         if keeper.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return; // a slow disk
         }

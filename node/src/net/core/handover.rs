@@ -14,11 +14,12 @@ use crate::{
         delivery::canvass::{Canvasser, Wait, Watch},
         types::NodeError,
     },
+    text::some_of,
 };
 
 const HANDOVER: Wait = Wait { goal: Goal::Held, patience: Duration::from_secs(3), limit: Duration::from_secs(20) };
 /// The interval between checks of whether an origin still wants a receipt.
-const LOOK: Duration = Duration::from_millis(25);
+const RECEIPT_POLL: Duration = Duration::from_millis(25);
 /// Most receivers that the error names.
 const NAMES_MAX: usize = 10;
 
@@ -42,7 +43,7 @@ impl Core {
                 outcome.get_or_init(|| error);
             }
             while ledger.is_wanted(Instant::now()) && begun.elapsed() < HANDOVER.patience {
-                sleep(LOOK).await;
+                sleep(RECEIPT_POLL).await;
             }
             let _ = tasks.send(FromTask::HandedOver).await;
         });
@@ -60,9 +61,5 @@ fn shortfall(watches: &[Arc<Watch>]) -> Option<NodeError> {
         let short = watch.tally().short_of(Instant::now(), HANDOVER.goal);
         names.extend(short.iter().map(|receiver| format!("{} to {}", watch.track, receiver.name())));
     }
-    if names.len() > NAMES_MAX {
-        let more = names.split_off(NAMES_MAX).len();
-        names.push(format!("and {more} more"));
-    }
-    (!names.is_empty()).then(|| NodeError::NotHandedOver(names.join(", ")))
+    (!names.is_empty()).then(|| NodeError::NotHandedOver(some_of(&names, NAMES_MAX, ", ")))
 }

@@ -86,6 +86,9 @@ impl Core {
     pub(super) fn take_statements(&mut self) -> bool {
         let Some((id, statements)) = self.mesh.poll_statements() else { return false };
         let now = Instant::now();
+        if statements.len() >= crate::mesh::unstable::RECEIVERS_MAX {
+            tracing::warn!(answers = statements.len(), "an inquiry has reached its limit: further nodes are not heard");
+        }
         match self.inquiries.remove(&id) {
             // A round that nobody waits for may be older than one that was taken already.
             Some(Purpose::Canvass(round, subjects)) if !round.reply.is_closed() => {

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// A link that breaks sooner than this counts as dropped by the peer.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const EARLY_CLOSE: Duration = Duration::from_secs(1);
 
 /// A link in use.
 #[derive(Debug)]
@@ -353,7 +353,7 @@ impl Core {
     fn on_link_closed(&mut self, peer: PeerId, connection: ConnectionId) {
         if self.links.get(&peer).is_some_and(|link| link.connection == connection) {
             self.note_silence(&peer);
-            let at_once = |link: &mesh::Link| !link.graceful && link.since.elapsed() < AT_ONCE;
+            let at_once = |link: &mesh::Link| !link.graceful && link.since.elapsed() < EARLY_CLOSE;
             if self.mismatches.link_ended(&peer, self.mesh.links().link(&peer).is_some_and(at_once)) {
                 self.on_doubled();
             }

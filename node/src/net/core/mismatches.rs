@@ -17,10 +17,10 @@ const REASON_CHARS_MAX: usize = 120;
 const PEERS_MAX: usize = 1_024;
 
 /// After this many links in a row that a peer drops at once, assume that another node has this node's identity.
-const TAKEN_MIN: u32 = 3;
+const EARLY_CLOSES_MIN: u32 = 3;
 
 /// How long a duplicate identity stays reported.
-const TOLD_FOR: Duration = Duration::from_secs(600);
+const REPORT_DURATION: Duration = Duration::from_secs(600);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ impl Mismatches {
             return false;
         };
         lives.taken = if taken { lives.taken.saturating_add(1) } else { 0 };
-        lives.taken >= TAKEN_MIN
+        lives.taken >= EARLY_CLOSES_MIN
     }
 
     /// Records that another node has this node's key. Returns whether that is new.
@@ -85,7 +85,7 @@ impl Mismatches {
 
     /// Whether another node had this node's key lately.
     pub(super) fn is_doubled(&self, now: Instant) -> bool {
-        self.doubled.is_some_and(|at| now.saturating_duration_since(at) < TOLD_FOR)
+        self.doubled.is_some_and(|at| now.saturating_duration_since(at) < REPORT_DURATION)
     }
 
     /// Why greetings failed, and how often each.
@@ -95,7 +95,7 @@ impl Mismatches {
 
     /// The peers recently seen as two processes at once.
     pub(super) fn twins(&self, now: Instant) -> impl Iterator<Item = PeerId> {
-        let lately = move |at: Instant| now.saturating_duration_since(at) < TOLD_FOR;
+        let lately = move |at: Instant| now.saturating_duration_since(at) < REPORT_DURATION;
         self.lives.iter().filter(move |(_, lives)| lives.twin.is_some_and(lately)).map(|(peer, _)| *peer)
     }
 }
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(mismatches.twins(now).count(), 0);
         mismatches.greeted(now, PEER, 2);
         assert_eq!(mismatches.twins(now).collect::<Vec<_>>(), [PEER]);
-        assert_eq!(mismatches.twins(now + TOLD_FOR).count(), 0);
+        assert_eq!(mismatches.twins(now + REPORT_DURATION).count(), 0);
     }
 
     #[test]

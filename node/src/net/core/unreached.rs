@@ -11,11 +11,11 @@ use banyan_gossip::PeerId;
 /// Maximum number of peers tracked.
 const PEERS_MAX: usize = 256;
 /// The failed dials needed for a report, since a single one may have come too early.
-const DIALS: u32 = 2;
+const FAILED_DIALS_MIN: u32 = 2;
 /// A failure older than this says nothing about now.
-const FRESH: Duration = Duration::from_secs(120);
+const FAILURE_LIFETIME: Duration = Duration::from_secs(120);
 /// A dead member may still count as alive for this long.
-const DOUBT: Duration = Duration::from_secs(30);
+const DEATH_DETECTION: Duration = Duration::from_secs(30);
 /// The minimum interval between two warnings about one peer.
 const WARN_PAUSE: Duration = Duration::from_secs(3600);
 
@@ -42,7 +42,7 @@ impl Unreached {
     /// Nobody answered at these addresses.
     pub(super) fn failed(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>, reason: String) {
         if self.0.len() >= PEERS_MAX && !self.0.contains_key(&peer) {
-            self.0.retain(|_, failing| now.saturating_duration_since(failing.last) < FRESH);
+            self.0.retain(|_, failing| now.saturating_duration_since(failing.last) < FAILURE_LIFETIME);
             if self.0.len() >= PEERS_MAX {
                 return;
             }
@@ -57,7 +57,7 @@ impl Unreached {
             warned: None,
         };
         let failing = self.0.entry(peer).or_insert_with(new);
-        if now.saturating_duration_since(failing.last) >= FRESH {
+        if now.saturating_duration_since(failing.last) >= FAILURE_LIFETIME {
             *failing = Failing { warned: failing.warned, ..new() };
         }
         *failing = Failing { addresses, reason, dials: failing.dials + 1, last: now, ..failing.clone() };
@@ -103,8 +103,10 @@ impl Unreached {
 impl Failing {
     fn is_there(&self, now: Instant, is_live: bool) -> bool {
         let heard = self.heard.is_some_and(|at| at > self.since);
-        let known = is_live && now.saturating_duration_since(self.since) >= DOUBT;
-        self.dials >= DIALS && now.saturating_duration_since(self.last) < FRESH && (heard || known)
+        let known = is_live && now.saturating_duration_since(self.since) >= DEATH_DETECTION;
+        self.dials >= FAILED_DIALS_MIN
+            && now.saturating_duration_since(self.last) < FAILURE_LIFETIME
+            && (heard || known)
     }
 }
 
@@ -130,7 +132,7 @@ mod tests {
         assert!(unreached.is_due(at(5), &PEER, false).is_some());
         assert!(unreached.is_due(at(6), &PEER, false).is_none(), "it is said once");
         assert_eq!(unreached.peers(at(6), |_| false).count(), 1);
-        assert_eq!(unreached.peers(at(5) + FRESH, |_| false).count(), 0);
+        assert_eq!(unreached.peers(at(5) + FAILURE_LIFETIME, |_| false).count(), 0);
         unreached.forget(&PEER);
         assert_eq!(unreached.peers(at(6), |_| true).count(), 0);
     }
@@ -139,9 +141,9 @@ mod tests {
     fn a_member_that_others_see_for_long_is_there() {
         let (start, mut unreached) = (Instant::now(), Unreached::default());
         fail(&mut unreached, start, PEER);
-        fail(&mut unreached, start + DOUBT / 2, PEER);
-        assert_eq!(unreached.peers(start + DOUBT / 2, |_| true).count(), 0);
-        assert_eq!(unreached.peers(start + DOUBT, |_| true).count(), 1);
+        fail(&mut unreached, start + DEATH_DETECTION / 2, PEER);
+        assert_eq!(unreached.peers(start + DEATH_DETECTION / 2, |_| true).count(), 0);
+        assert_eq!(unreached.peers(start + DEATH_DETECTION, |_| true).count(), 1);
     }
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
             fail(&mut unreached, now, PeerId::from_key_bytes(key));
         });
         assert_eq!(unreached.0.len(), PEERS_MAX);
-        fail(&mut unreached, now + FRESH, PEER);
+        fail(&mut unreached, now + FAILURE_LIFETIME, PEER);
         assert_eq!(unreached.0.len(), 1);
     }
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A peer that has come back gets the history if a link to it comes up within this time.
-const RETURNED_FOR: Duration = Duration::from_secs(10);
+const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 
 /// The history of user events, and its file.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Core {
     pub(super) fn on_returned(&mut self, peer: PeerId) {
         let now = Instant::now();
         if !self.user_events.history.is_empty() {
-            self.user_events.returned.retain(|_, since| now < *since + RETURNED_FOR);
+            self.user_events.returned.retain(|_, since| now < *since + HISTORY_WINDOW);
             self.user_events.returned.insert(peer, now);
             self.offer_history(peer);
         }
@@ -101,7 +101,7 @@ impl Core {
     /// Sends the history to a peer that has just come back, if it is linked.
     pub(super) fn offer_history(&mut self, peer: PeerId) {
         if self.links.contains_key(&peer)
-            && self.user_events.returned.remove(&peer).is_some_and(|since| since.elapsed() < RETURNED_FOR)
+            && self.user_events.returned.remove(&peer).is_some_and(|since| since.elapsed() < HISTORY_WINDOW)
         {
             self.send_history(peer, self.user_events.history.ages(now_ms()));
         }

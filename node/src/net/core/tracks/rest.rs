@@ -9,7 +9,7 @@ use crate::net::line::{Line, SharedTrack};
 
 /// The bounds of the interval between visits to an idle track, which age its ring and notice its end. Otherwise the
 /// interval equals the time that the track has been silent.
-const REST: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const IDLE_VISIT_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 /// The state in which a resting track was left.
 #[derive(Debug)]
@@ -26,7 +26,8 @@ impl Rest {
         // Before the line: if another one begins after this, the track signals it.
         let changes = shared.changed.times();
         let line = shared.line();
-        let until = now + now.saturating_duration_since(silent_since).clamp(REST.0, REST.1);
+        let until =
+            now + now.saturating_duration_since(silent_since).clamp(IDLE_VISIT_INTERVAL.0, IDLE_VISIT_INTERVAL.1);
         Self { until, signals: changes + signals(line.as_deref()), line, table_revision }
     }
 
