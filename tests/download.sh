@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # The static programs for Linux, each in a folder that holds nothing else but devices: it joins a node of this machine, follows a
 # track of it and publishes one to it. Run as root, after `.ci/release`; that for ARM runs under qemu-user-static.
+# Exits 77 if a program could not be tried.
 #
 #   tests/download.sh [folder with the programs]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+((EUID == 0)) && command -v jq >/dev/null || { echo "needs root and jq; skipped"; exit 77; }
 files=$(realpath "${1:-target/download}")
 work=$(mktemp -d)
 pids=()
@@ -30,6 +32,7 @@ follows() {
     exit 1
 }
 
+code=0
 for program in "$files"/banyan-linux-*; do
     kind=${program##*-} root=$work/$kind qemu=()
     mkdir -p "$root/dev"
@@ -37,7 +40,8 @@ for program in "$files"/banyan-linux-*; do
     mknod "$root/dev/urandom" c 1 9
     cp "$program" "$root/banyan"
     if [[ $kind != "$(uname -m)" ]]; then
-        cp "$(command -v "qemu-$kind-static")" "$root/qemu"
+        emulator=$(command -v "qemu-$kind-static") || { echo "$kind: needs qemu-user-static; skipped"; code=77; continue; }
+        cp "$emulator" "$root/qemu"
         qemu=(/qemu)
     fi
     run() { chroot "$root" "${qemu[@]}" /banyan "$@"; }
@@ -60,3 +64,4 @@ for program in "$files"/banyan-linux-*; do
     cmp "$work/sent" "$work/back.$kind"
     echo "$kind: 20 MB came and went, in a folder with $(find "$root" -maxdepth 1 -type f | wc -l) file(s)"
 done
+exit $code
