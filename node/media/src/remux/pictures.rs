@@ -110,10 +110,16 @@ impl Pictures {
 
     /// Adds a complete sample. Its `key` flag is trusted only for an intra picture.
     pub(super) fn sample(&mut self, gather: &mut Gather, sample: &Sample) {
-        let units = match nals::length_prefixed(&sample.data, self.length_bytes) {
+        let mut units = match nals::length_prefixed(&sample.data, self.length_bytes) {
             (_, false) if nals::has_start_code(&sample.data) => nals::split(&sample.data).collect(),
             (units, _) => units,
         };
+        // Some phones put a whole picture, with its start codes, behind the length of one prefix unit.
+        if let [unit] = units[..]
+            && self.codec.base_unit(unit) == Unit::Prefix
+        {
+            units = nals::split(unit).collect();
+        }
         let content = self.content(&units);
         if let Some(sample) = self.picture(gather, &units, &content, sample) {
             gather.sample(sample);

@@ -146,6 +146,19 @@ fn the_two_fields_of_a_frame_become_one_sample() {
 }
 
 #[test]
+fn pictures_with_start_codes_inside_a_prefix_unit_are_found() {
+    let (streams, samples) = parted(events(SAMPLES[3].1, &[]));
+    let mut wrapped = samples.clone();
+    for picture in wrapped.iter_mut().filter(|sample| sample.kind == Kind::Video) {
+        let units = super::super::nals::length_prefixed(&picture.data, 4).0;
+        let inner = [vec![&[0x6E, 0xC0, 0x80, 0x0F][..]], units].concat().join(&[0, 0, 0, 1][..]);
+        picture.data = [&(inner.len() as u32).to_be_bytes()[..], &inner].concat().into();
+    }
+    let found = coded(&parted(events(&to_mp4(&streams, &wrapped), &[])).1, Kind::Video);
+    assert!(found.len() == 30 && found == coded(&samples, Kind::Video));
+}
+
+#[test]
 fn a_clock_that_stands_still_does_not_pile_up_pictures() {
     let (mut fragmenter, mut out) = (super::super::convert::Fragmenter::default(), Vec::new());
     fragmenter.write(&mut out, Event::Streams(parted(events(SAMPLES[0].1, &[])).0), Look::default());
