@@ -16,6 +16,9 @@ const STEAL: (f64, Duration) = (1.5, Duration::from_millis(50));
 const STEAL_LATE: (f64, Duration) = (2.0, Duration::from_millis(500));
 /// What is begun is repeated if the other needs this many times as long, and a bit.
 const REPEAT: (f64, Duration) = (2.0, Duration::from_millis(100));
+/// The least gain for which a source outside of the site takes over or repeats. Such sources mostly share one link, so that
+/// their rates change places, and every duplicate delays the whole site.
+const GAIN_OUTSIDE: Duration = Duration::from_secs(2);
 /// A source that needs longer for a piece than the job will take gets none, unless it is this quick.
 const WORTH: Duration = Duration::from_secs(1);
 
@@ -116,8 +119,7 @@ impl Download {
             let (request, piece, _) = pieces.find(|(_, piece, _)| self.can_take(have, *piece))?;
             Some(Overdue { source, request, piece, time: slow.time(0)? })
         };
-        let is_cheap = !self.is_outside(&faster) && self.affords_duplicate(PIECE_BYTES.into());
-        let steal = if is_cheap { STEAL } else { STEAL_LATE };
+        let steal = if self.affords_duplicate(PIECE_BYTES.into()) { STEAL } else { STEAL_LATE };
         let Some(overdue) = self.slowest(faster, steal, overdue) else { return false };
         self.give_up(now, overdue.source, overdue.request, overdue.piece);
         self.request(now, faster, overdue.piece..overdue.piece + 1);
@@ -156,6 +158,7 @@ impl Download {
         overdue: impl Fn(PeerId, &Source, &PieceSet) -> Option<Overdue>,
     ) -> Option<Overdue> {
         let quick = &self.sources[&faster];
+        let bit = if self.is_outside(&faster) { bit.max(GAIN_OUTSIDE) } else { bit };
         let much = |bytes| Some(quick.time(bytes)?.mul_f64(times) + bit);
         let least = much(0)?;
         let slow = self.sources.iter().filter(|(peer, source)| {
