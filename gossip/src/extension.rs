@@ -8,6 +8,8 @@ use crate::{Row, TrackKey};
 const ROLL_CALL_MAX: usize = 16;
 /// Longest site, in bytes. A row with a longer one has no site.
 pub const SITE_BYTES_MAX: usize = 64;
+/// Longest field for topics, in bytes.
+pub const TOPICS_BYTES_MAX: usize = 144;
 
 /// The extension of a row. Its presence says that the owner speaks the protocol of version 0.1.1.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -18,12 +20,14 @@ pub struct RowExtension {
     roll_call: Vec<u64>,
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
+    #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
+    topics: Vec<u8>,
 }
 
 impl RowExtension {
     /// An extension with the first 16 tracks of `roll_call`; see the getters.
     pub fn new(sparse: bool, roll_call: impl Iterator<Item = TrackKey>) -> Self {
-        Self { sparse, roll_call: roll_call.take(ROLL_CALL_MAX).map(TrackKey::number).collect(), site: None }
+        Self { sparse, roll_call: roll_call.take(ROLL_CALL_MAX).map(TrackKey::number).collect(), ..Self::default() }
     }
 
     /// The same extension with another [site](Self::site).
@@ -36,6 +40,19 @@ impl RowExtension {
     #[must_use]
     pub fn site(&self) -> Option<&str> {
         self.site.as_deref()
+    }
+
+    /// The same with an advert of topics, of at most [`TOPICS_BYTES_MAX`] bytes.
+    #[must_use]
+    pub fn with_topics(mut self, advert: &[u8]) -> Self {
+        self.topics = advert[..advert.len().min(TOPICS_BYTES_MAX)].to_vec();
+        self
+    }
+
+    /// The owner's advert of its topics and questions, which gossip does not read.
+    #[must_use]
+    pub fn topics(&self) -> Option<&[u8]> {
+        (!self.topics.is_empty()).then_some(&self.topics)
     }
 
     /// Whether the owner may follow or relay tracks that neither its row nor its digest names.
@@ -97,13 +114,17 @@ mod tests {
         let keys: Vec<TrackKey> =
             (0..=ROLL_CALL_MAX).map(|n| TrackKey::of(&TrackName::new(&format!("t/{n}")).expect("valid"))).collect();
         let site = "s".repeat(SITE_BYTES_MAX);
-        let bytes = RowExtension::new(true, keys.iter().copied()).with_site(Some(&site)).encode_with(&row);
+        let bytes = RowExtension::new(true, keys.iter().copied())
+            .with_site(Some(&site))
+            .with_topics(&[7; 200])
+            .encode_with(&row);
         let plain = Op::Row(row);
         assert_eq!(ciborium::from_reader::<Op, _>(&bytes[..]).expect("unknown keys are skipped"), plain);
         assert!(bytes.len() <= encode(&plain).len() + crate::own_row::EXTENSION_BYTES_MAX);
         let read = RowExtension::decode_from(&bytes).expect("it has one");
         assert!(read.is_sparse() && read.calls_roll(keys[ROLL_CALL_MAX - 1]) && !read.calls_roll(keys[ROLL_CALL_MAX]));
         assert_eq!(read.site(), Some(&*site));
+        assert_eq!(read.topics(), Some(&[7; TOPICS_BYTES_MAX][..]));
         assert_eq!(RowExtension::decode_from(&encode(&plain)), None);
     }
 

@@ -44,5 +44,5 @@ pub use suspicion::{Suspected, SuspicionConfig};
 /// Items for the other crates of Banyan. They may change in any version.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::extension::{RowExtension, SITE_BYTES_MAX};
+    pub use crate::extension::{RowExtension, SITE_BYTES_MAX, TOPICS_BYTES_MAX};
 }

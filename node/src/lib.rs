@@ -9,6 +9,7 @@
 //! | `embed` | `Node`, with sockets and files |
 //! | `net` (default) | the local HTTP API and the command line |
 //! | `video` (default) | what players and cameras talk to |
+//! | `mqtt` (default) | the MQTT server |
 //!
 //! A program that embeds a node needs the names at the root of this crate, and these modules:
 //!
@@ -16,6 +17,7 @@
 //! |---|---|
 //! | [`views`] | the results of `Node::status` and its like, and events |
 //! | [`streams`] | the settings and errors of typed streams |
+//! | `topics` | topics and questions |
 //! | [`admission`] | mesh keys and invitations |
 //! | `api` | serving the local API from an embedded node |
 //!
@@ -53,12 +55,16 @@ pub mod api;
 pub mod cli;
 #[cfg(feature = "net")]
 mod logs;
+#[cfg(feature = "mqtt")]
+pub mod mqtt;
 #[cfg(feature = "embed")]
 pub mod net;
 #[cfg(feature = "embed")]
 mod platform;
 #[cfg(feature = "embed")]
 mod text;
+#[cfg(feature = "embed")]
+pub mod topics;
 
 pub use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};

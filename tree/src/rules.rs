@@ -59,7 +59,14 @@ impl Rules {
         peer: &PeerId,
         tags: Option<&BTreeMap<String, String>>,
     ) -> bool {
-        let first = self.0.iter().find(|rule| rule.pattern.matches(track));
+        self.allow_name(right, track.as_str(), peer, tags)
+    }
+
+    /// As [`Rules::allow`], for the name of a topic or a question.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allow_name(&self, right: Right, name: &str, peer: &PeerId, tags: Option<&BTreeMap<String, String>>) -> bool {
+        let first = self.0.iter().find(|rule| rule.pattern.matches(name));
         first.is_none_or(|rule| match right {
             Right::Publish => rule.publish.includes(peer, tags),
             Right::Subscribe => rule.subscribe.includes(peer, tags),
@@ -82,10 +89,10 @@ enum Pattern {
 }
 
 impl Pattern {
-    fn matches(&self, track: &TrackName) -> bool {
+    fn matches(&self, name: &str) -> bool {
         match self {
-            Self::Name(name) => name == track,
-            Self::Prefix(prefix) => track.as_str().starts_with(prefix),
+            Self::Name(own) => own.as_str() == name,
+            Self::Prefix(prefix) => name.starts_with(prefix),
         }
     }
 }

@@ -1,13 +1,15 @@
-//! The bodies of requests: small JSON documents.
+//! The bodies of requests: small JSON documents, and the payloads of messages.
 
 use std::time::Duration;
 
 use axum::{body::Body, http::StatusCode};
+use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::error::ApiError;
+use crate::topics::TopicError;
 
 /// Largest body of a request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -16,21 +18,32 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads a JSON body. `example` is shown in the error if the body is invalid.
 pub(super) async fn read<T: DeserializeOwned>(body: Body, example: &str) -> Result<T, ApiError> {
-    let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await.map_err(|_| {
+    let too_large = || {
+        let message = "the body of the request has more than 65536 bytes";
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send one small JSON document")
+    };
+    serde_json::from_slice(&collect(body, BODY_BYTES_MAX, too_large).await?).map_err(|error| {
+        let message = format!("the body of the request is not understood: {error}");
+        ApiError::bad_argument(message, &format!("send JSON, for example {example}"))
+    })
+}
+
+/// Reads the payload of a message, a question or an answer.
+pub(super) async fn payload(body: Body) -> Result<Bytes, ApiError> {
+    collect(body, banyan_topics::PAYLOAD_BYTES_MAX, || TopicError::TooLarge.into()).await
+}
+
+async fn collect(body: Body, bytes_max: usize, too_large: fn() -> ApiError) -> Result<Bytes, ApiError> {
+    let body = timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await.map_err(|_| {
         let message = "the body of the request did not come within 10 s";
         ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message, "send it at once")
     })?;
-    let body = body.map_err(|error| {
+    body.map(|body| body.to_bytes()).map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let message = "the body of the request has more than 65536 bytes";
-            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send one small JSON document")
+            too_large()
         } else {
             ApiError::bad_argument(format!("the body of the request broke off: {error}"), "send it whole")
         }
-    })?;
-    serde_json::from_slice(&body.to_bytes()).map_err(|error| {
-        let message = format!("the body of the request is not understood: {error}");
-        ApiError::bad_argument(message, &format!("send JSON, for example {example}"))
     })
 }
 

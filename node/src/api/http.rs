@@ -202,6 +202,7 @@ fn is_open(path: &str) -> bool {
         None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "sites" | "library"),
         // One peer, but no round trips to it.
         Some(("peers", peer)) => !peer.contains('/'),
+        Some(("status", part)) => part == "topics",
         Some((first, _)) => matches!(first, "tracks" | "why" | "library"),
     }
 }

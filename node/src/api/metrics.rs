@@ -48,6 +48,7 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     now.register("build", "Version of the program", Info::new(version));
     mesh(&mut now, &node.figures().await?);
     library(&mut now, node).await;
+    topics(&mut now, node);
     let mut process = Registry::with_prefix("process");
     self::process(&mut process, meters.started);
     let own: String = [&now, &meters.registry, &process].into_iter().map(encoded).collect();
@@ -184,6 +185,41 @@ async fn library(registry: &mut Registry, node: &Node) {
     registry.register("library_jobs", "Jobs that run and the last that ended, by state", states);
     let help = "Bytes per second that jobs get through at present";
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
+}
+
+/// Topics are no labels: there may be 100,000 of them.
+fn topics(registry: &mut Registry, node: &Node) {
+    let (stats, view) = (node.topics.with(|topics, _| topics.stats()), super::topics::view(node));
+    for (name, help, count) in [
+        ("topic_written_messages", "Messages written on this node", stats.written),
+        ("topic_written_bytes", "Their payload bytes", stats.written_bytes),
+        ("topic_received_messages", "Messages received from other nodes", stats.received),
+        ("topic_received_bytes", "Their payload bytes", stats.received_bytes),
+        ("topic_recovered_messages", "Messages received from another node than their writer", stats.recovered),
+        ("topic_sent_bytes", "Bytes of all frames of topics and questions sent to other nodes", stats.sent_bytes),
+        ("topic_gaps", "Gaps that listeners were told", stats.gaps),
+        ("topic_missed_messages", "Messages in the gaps with a known count", stats.missed),
+        ("topic_refused_streams", "Streams refused because of too many readers", stats.refused_streams),
+        ("topic_broken_streams", "Streams closed because the peer broke the protocol", stats.broken_streams),
+        ("questions_asked", "Questions asked on this node", stats.asked),
+        ("questions_answered", "Questions answered on this node", stats.answered),
+    ] {
+        registry.register(name, help, ConstCounter::new(count));
+    }
+    for (name, help, value) in [
+        ("topic_listeners", "Listeners, including sessions of MQTT", view.listeners),
+        ("topic_readers", "Other nodes that subscribe here", view.readers),
+        ("topic_writers", "Other nodes at which this one subscribes", view.writers),
+        ("topic_queued_bytes", "Memory of what waits for listeners", view.queued_bytes),
+        ("topic_log_bytes", "Memory of the log of own messages", view.log_bytes),
+        ("topic_copies_bytes", "Memory of the copies of other writers' messages", view.copies_bytes),
+        ("topic_stored_values", "Last values of topics written on this node", view.stored_values),
+        ("topic_cached_values", "Last values of other topics", view.cached_values),
+        ("question_responders", "Programs that answer questions", view.responders),
+        ("mqtt_clients", "Connected MQTT clients", view.mqtt_clients),
+    ] {
+        registry.register(name, help, ConstGauge::new(integer(value)));
+    }
 }
 
 /// Registers the standard process metrics, leaving out those that the system does not provide.

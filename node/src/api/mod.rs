@@ -28,6 +28,11 @@
 //! | `GET /v1/config` | the settings, and where each comes from |
 //! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=` | the body becomes the track |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
+//! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
+//! | `GET /v1/topics?filter=&since=&once=` | last values and messages, as JSON lines |
+//! | `POST /v1/questions/{name}?to=&timeout=` | asks nodes; a JSON line for each |
+//! | `GET /v1/questions/{name}`, `POST /v1/answers/{id}?failed=` | the questions to this node as JSON lines; the answer to one |
+//! | `GET /v1/status/topics` | counters of topics and questions |
 //! | `GET /v1/library` | the [library](crate::views::library): what the mesh has |
 //! | `GET /v1/library/packages/{package}` | one package: name, name@version, or the first digits of its id |
 //! | `GET /v1/library/jobs`, `/v1/library/jobs/{id}`, `/v1/library/jobs/{id}/explain` | what is being done |
@@ -65,11 +70,13 @@ mod page;
 mod password;
 mod publish;
 pub(crate) mod query;
+mod questions;
 pub(crate) mod receivers;
 mod server;
 pub(crate) mod sites;
 pub mod socket;
 pub mod subscribe;
+mod topics;
 mod track_path;
 pub(crate) mod wait;
 
@@ -119,6 +126,8 @@ fn router(shared: Shared) -> Router {
         .merge(insight::routes())
         .merge(keys::routes())
         .merge(open::routes())
+        .merge(topics::routes())
+        .merge(questions::routes())
         .route("/v1/library", any(library::answer))
         .route("/v1/library/{*rest}", any(library::answer))
         .fallback(async |uri: Uri| ApiError::unknown_route(uri.path()))

@@ -18,7 +18,7 @@ enum Body {
     None,
     /// A JSON document.
     Json(fn(&mut SchemaGenerator) -> Value),
-    /// The payload of a track.
+    /// The payload of a track, a message, a question or an answer.
     Bytes,
 }
 
@@ -29,19 +29,23 @@ enum Answer {
     View(&'static str),
     /// Server-sent events, each with a view of this schema name.
     Events(&'static str),
+    /// JSON lines, each with a view of this schema name.
+    Lines(&'static str),
     /// The payload of a track.
     Bytes,
     /// Something of this content type.
     Other(&'static str),
 }
 
-use Answer::{Events, Other, View};
+use Answer::{Events, Lines, Other, View};
 use Body::{Json, None as Nothing};
 
 /// A route: method, path, summary, query parameters, request body, response.
 type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)], Body, Answer);
 
 const FRAMING: (&str, &str) = ("framing", "bytes, lines or length: what an object is");
+const WAIT: (&str, &str) = ("wait", "answer when this many other nodes have the message; else with the error partial");
+const PATIENCE: (&str, &str) = ("timeout", "how long to wait for them: 10s unless it is given");
 
 const ROUTES: &[Route] = &[
     ("get", "/v1/status", "This node at a glance", &[], Nothing, View("banyan.status/v1")),
@@ -169,6 +173,55 @@ const ROUTES: &[Route] = &[
     ("get", "/segments/{track}/{file}", "A part of a track that its HLS names", &[], Nothing, Other("video/*")),
     ("get", "/watch", "A page that lists what is on", &[], Nothing, Other("text/html")),
     ("get", "/watch/{track}", "A page that plays a track", &[], Nothing, Other("text/html")),
+    (
+        "post",
+        "/v1/topics/{topic}",
+        "Writes the body to a topic",
+        &[("retain", "true: keep it as the last value"), WAIT, PATIENCE],
+        Body::Bytes,
+        View("banyan.written/v1"),
+    ),
+    (
+        "delete",
+        "/v1/topics/{topic}",
+        "Removes the last value of a topic",
+        &[WAIT, PATIENCE],
+        Nothing,
+        View("banyan.written/v1"),
+    ),
+    (
+        "get",
+        "/v1/topics",
+        "Last values and messages of topics",
+        &[
+            ("filter", "topics, with + for one level and a last # (%23) for any number; may be repeated"),
+            ("since", "begin with the messages of so long ago: 30s, 10m"),
+            ("once", "true: end after the line synced"),
+        ],
+        Nothing,
+        Lines("banyan.heard/v1"),
+    ),
+    (
+        "post",
+        "/v1/questions/{name}",
+        "Asks nodes the body; a line for each node",
+        &[
+            ("to", "all, a label, label=GLOB, tag:KEY, tag:KEY=VALUE or a peer id; may be repeated"),
+            ("timeout", "how long the nodes have to answer: 5s unless it is given, at most 1h"),
+        ],
+        Body::Bytes,
+        Lines("banyan.answer/v1"),
+    ),
+    ("get", "/v1/questions/{name}", "Takes the questions of this name", &[], Nothing, Lines("banyan.question/v1")),
+    (
+        "post",
+        "/v1/answers/{id}",
+        "Answers a question with the body",
+        &[("failed", "true: the body says why there is no answer")],
+        Body::Bytes,
+        View("banyan.replied/v1"),
+    ),
+    ("get", "/v1/status/topics", "Counters of topics and questions", &[], Nothing, View("banyan.topics/v1")),
     ("get", "/v1/library", "What the mesh has", &[], Nothing, View("banyan.library/v1")),
     ("get", "/v1/library/packages/{package}", "One package", &[], Nothing, View("banyan.package/v1")),
     ("get", "/v1/library/jobs", "What is being done", &[], Nothing, View("banyan.jobs/v1")),
@@ -232,6 +285,7 @@ fn operation((method, path, summary, query, body, answer): &Route, generator: &m
     let content = match answer {
         View(name) => json!({ "application/json": { "schema": reference(name) } }),
         Events(name) => json!({ "text/event-stream": { "itemSchema": reference(name) } }),
+        Lines(name) => json!({ "application/jsonl": { "itemSchema": reference(name) } }),
         Answer::Bytes => json!({ "application/octet-stream": {} }),
         Other(kind) => json!({ (*kind): {} }),
     };
@@ -307,7 +361,7 @@ mod tests {
     #[test]
     fn every_answer_has_a_schema() {
         for (_, path, .., answer) in ROUTES {
-            if let View(name) | Events(name) = answer {
+            if let View(name) | Events(name) | Lines(name) = answer {
                 assert!(ALL.iter().any(|named| named.name == *name), "{path}: {name} is not in views::schemas::ALL");
             }
         }

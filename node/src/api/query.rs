@@ -192,7 +192,7 @@ fn bad(message: String, example: &str) -> ApiError {
     ApiError::bad_argument(message, &format!("write {example}"))
 }
 
-fn unknown(key: &str, known: &str) -> ApiError {
+pub(super) fn unknown(key: &str, known: &str) -> ApiError {
     let key: String = key.chars().take(64).collect();
     ApiError::bad_argument(format!("unknown argument {key:?}"), &format!("this route takes {known}"))
 }

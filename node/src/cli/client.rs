@@ -136,12 +136,31 @@ impl Client {
         document: Option<&impl Serialize>,
     ) -> Outcome<T> {
         let document = document.map(|document| serde_json::to_vec(document).expect("documents have text keys"));
-        let body = Full::from(document.unwrap_or_default()).map_err(|never| match never {}).boxed_unsync();
+        let body = full(document.unwrap_or_default().into());
         let answer = async {
             let (response, _connection) = self.request(request(method, path, body)).await?;
             self.read_view(response).await
         };
         timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+    }
+
+    /// Posts a payload and reads the view that is the answer, for which the node may take `patience` longer than usual.
+    pub(crate) async fn post<T: View + DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Bytes,
+        patience: Duration,
+    ) -> Outcome<T> {
+        let answer = async {
+            let (response, _connection) = self.request(request(Method::POST, path, full(body))).await?;
+            self.read_view(response).await
+        };
+        timeout(ANSWER_TIMEOUT + patience, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+    }
+
+    /// Posts a payload, and the answer is a stream.
+    pub(crate) async fn post_for_stream(&self, path: &str, body: Bytes) -> Outcome<Streamed> {
+        self.open_stream(request(Method::POST, path, full(body))).await
     }
 
     fn too_late(&self) -> Failure {
@@ -289,6 +308,10 @@ impl Client {
         let message = format!("the answer on {} is not one of a node that this program knows", self.socket.display());
         Failure::internal(message, "use the same version of banyan for both")
     }
+}
+
+fn full(body: Bytes) -> RequestBody {
+    Full::new(body).map_err(|never| match never {}).boxed_unsync()
 }
 
 fn empty() -> RequestBody {

@@ -4,7 +4,7 @@ use clap::{Parser, Subcommand};
 
 use super::{
     bench, config, control, debug, demo, doctor, key, library, open, peers, program, publish::Publish, repairs,
-    run::Run, show, subscribe::Subscribe, top, wait, watch::Read, why,
+    run::Run, show, subscribe::Subscribe, top, topics, wait, watch::Read, why,
 };
 
 /// One source, many machines: nodes that find each other and relay live streams.
@@ -23,6 +23,14 @@ pub(crate) enum Command {
     Publish(Publish),
     /// Write a track to standard output.
     Subscribe(Subscribe),
+    /// Write a small message to a topic.
+    Put(topics::put::Args),
+    /// Print the last values and messages of topics.
+    Listen(topics::listen::Args),
+    /// Ask nodes a question, and print the answer of each.
+    Ask(topics::ask::Args),
+    /// Answer questions with a program.
+    Answer(topics::answer::Args),
     /// Show this node at a glance.
     #[command(after_help = STATUS_EXAMPLES)]
     Status(Read),
@@ -31,6 +39,9 @@ pub(crate) enum Command {
     /// Show what is published and followed.
     #[command(after_help = TRACKS_EXAMPLES)]
     Tracks(Read),
+    /// Show this node's counters of topics, questions and MQTT.
+    #[command(after_help = topics::EXAMPLES)]
+    Topics(Read),
     /// Draw the relay tree of a track.
     Tree(show::Tree),
     /// Watch the mesh live: the tree, peers, tracks, rates, repairs.
@@ -91,6 +102,8 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan run                                      be a node of this LAN
   ffmpeg … -f mpegts - | banyan publish cam/1     publish, on one machine
   banyan subscribe cam/1 | ffplay -               subscribe, on any other
+  banyan put room/temperature 21.5 --retain       write to a topic, on any machine
+  banyan listen 'room/#'                          read topics, on any other
   banyan library                                  what the mesh has in its libraries
   banyan open                                     the same in a browser, to click on
 

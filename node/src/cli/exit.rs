@@ -132,6 +132,13 @@ impl From<crate::rtmp::RtmpListenError> for Failure {
     }
 }
 
+#[cfg(feature = "mqtt")]
+impl From<crate::mqtt::MqttListenError> for Failure {
+    fn from(error: crate::mqtt::MqttListenError) -> Self {
+        Self::new(io_exit(&error.source), error.to_string(), "does a broker run there? choose another --mqtt address")
+    }
+}
+
 impl From<SocketError> for Failure {
     fn from(error: SocketError) -> Self {
         let message = error.to_string();

@@ -10,7 +10,7 @@ use crate::{platform::process::reexec, text::without_logins};
 /// The prefix of the variables that hold hidden arguments. The argument's position follows.
 const VARIABLE: &str = "_BANYAN_WORD_";
 /// Flags whose value is secret.
-const FLAGS: [&str; 2] = ["--http-password", "--rtmp-key"];
+const FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-key"];
 
 /// The words of the command line.
 pub(super) fn words() -> Vec<OsString> {

@@ -36,6 +36,7 @@ mod source;
 mod sse;
 mod subscribe;
 mod top;
+mod topics;
 mod uplink;
 mod usage;
 mod wait;
@@ -131,6 +132,11 @@ async fn execute(asked: Asked) -> Outcome {
         Command::Run(_) => unreachable!("it is told apart above"),
         Command::Publish(args) => publish::publish(args).await,
         Command::Subscribe(args) => subscribe::subscribe(args).await,
+        Command::Put(args) => topics::put::put(args).await,
+        Command::Listen(args) => topics::listen::listen(args).await,
+        Command::Ask(args) => topics::ask::ask(args).await,
+        Command::Answer(args) => topics::answer::answer(args).await,
+        Command::Topics(args) => topics::status(args).await,
         Command::Status(args) => show::status(args).await,
         Command::Peers(args) => peers::peers(args).await,
         Command::Tracks(args) => show::tracks(args).await,

@@ -27,6 +27,7 @@ use super::{
     node::Node,
     seeds,
     streams::session::Incoming,
+    topics::{Hub, Stored},
     types::{BuildError, KeyFileError},
     verified::SharedKeys,
 };
@@ -267,6 +268,7 @@ impl Builder {
         if let Some(path) = &self.data_dir {
             bootstraps.extend(addresses(&keys::load_bootstraps(path)?, host::parse_address)?);
         }
+        let stored = Stored::load(self.data_dir.as_deref())?;
         let keys = Ed25519Keys::from_seed(&identity.seed);
         let me = LocalPeer { peer: keys.peer_id(), incarnation: identity.incarnation };
         let hello = Hello {
@@ -313,13 +315,14 @@ impl Builder {
             self.library_accept,
         )
         .await?;
+        let (topics, topics_requests) = Hub::start(me, stored, mesh.config(), host.clone());
         let meters = Arc::new(Meters::new(host.metrics()));
         let node = Node::new(
             mesh.me(),
             requests,
             Arc::downgrade(&events),
             Arc::clone(&incoming),
-            library,
+            (library, Arc::clone(&topics)),
             admission,
             Arc::clone(&meters),
         );
@@ -342,6 +345,8 @@ impl Builder {
             incoming,
             library: Some(door),
             library_requests,
+            topics,
+            topics_requests,
             meters,
             heartbeat: self.heartbeat,
             book_keeper,

@@ -34,6 +34,7 @@ mod seeds;
 pub mod streams;
 pub mod subscriber;
 pub(crate) mod system;
+pub(crate) mod topics;
 pub mod types;
 mod verified;
 pub mod wait;

@@ -26,6 +26,7 @@ use super::{
         session::{Incoming, OPEN_TIMEOUT, Session},
     },
     subscriber::Subscriber,
+    topics::Hub,
     types::{NodeError, PublishOptions, SubscribeOptions},
 };
 use crate::{
@@ -58,6 +59,7 @@ pub struct Node {
     library: Library,
     admission: Admission,
     meters: Arc<Meters>,
+    pub(crate) topics: Arc<Hub>,
     /// Set by a handover that has failed.
     pub(super) undelivered: Arc<OnceLock<NodeError>>,
 }
@@ -68,11 +70,11 @@ impl Node {
         requests: mpsc::Sender<Request>,
         events: Weak<EventLog>,
         incoming: Arc<Incoming>,
-        library: Library,
+        (library, topics): (Library, Arc<Hub>),
         admission: Admission,
         meters: Arc<Meters>,
     ) -> Self {
-        Self { me, requests, events, incoming, library, admission, meters, undelivered: Arc::default() }
+        Self { me, requests, events, incoming, library, admission, meters, topics, undelivered: Arc::default() }
     }
 
     /// This node's id.
@@ -317,7 +319,8 @@ impl Node {
     }
 
     /// Leaves the mesh: hands over what was published, says goodbye, hands the children over, closes everything and unlocks the
-    /// data directory. That takes 3 s at most, and up to 20 s more while receivers are still getting a publication.
+    /// data directory. That takes 3 s at most, up to 3 s more for readers of topics, and up to 20 s more while receivers are still
+    /// getting a publication.
     pub async fn shutdown(&self) {
         let _ = self.ask(Request::Shutdown).await;
     }

@@ -77,6 +77,11 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-why", Shows(&["why", "peer:b"], "banyan.why/v1", "banyan.why/v1")),
     ("banyan-repairs", Shows(&["repairs"], "banyan.repairs/v1", "banyan.repair/v1")),
     ("banyan-tracks", Shows(&["tracks"], "banyan.tracks/v1", "banyan.track/v1")),
+    ("banyan-topics", Shows(&["topics"], "banyan.topics/v1", "banyan.topics/v1")),
+    ("banyan-put", Shows(&["put", "a", "b", "--wait", "1"], "banyan.written/v1", "banyan.written/v1")),
+    ("banyan-listen", Not("it goes on; topics.rs checks its lines")),
+    ("banyan-ask", Not("topics.rs has responders")),
+    ("banyan-answer", Not("its output is none")),
     ("banyan-tree", Shows(&["tree", "cam/1"], "banyan.tree/v1", TREE)),
     ("banyan-tree", Shows(&["tree", "cam/1", "--offload"], "banyan.offload/v1", OFFLOAD)),
     ("banyan-top", Not("it is for people; the tests of top read its screen")),
@@ -156,6 +161,7 @@ fn every_command_shows_what_its_schema_says() {
     b.json(&["join", &a.address()]).expect("it joins");
     let (mut publisher, _output) = b.follow(&["bench", "publish", "cam/1", "--seconds", "60"]);
     let (mut subscriber, _output) = a.follow(&["subscribe", "cam/1"]);
+    let (mut listener, _output) = b.follow(&["listen", "a"]);
     until("a is fed", || a.json(&["tree", "cam/1"]).is_some_and(|tree| tree["nodes"][1]["attached"] == true));
 
     for (_, case) in COMMANDS {
@@ -187,7 +193,7 @@ fn every_command_shows_what_its_schema_says() {
         event.join().expect("it comes")
     });
     conforms(&told.to_string(), "banyan.event/v1");
-    for child in [&mut events, &mut publisher, &mut subscriber] {
+    for child in [&mut events, &mut publisher, &mut subscriber, &mut listener] {
         child.kill().expect("it runs");
         child.wait().expect("it ends");
     }
@@ -271,7 +277,7 @@ fn every_failure_has_a_code_and_a_hint() {
 // --- Schemas ---------------------------------------------------------------------------------
 
 /// Checks a document against the schema file of a name.
-fn conforms(text: &str, name: &str) {
+pub(crate) fn conforms(text: &str, name: &str) {
     let document: Value = serde_json::from_str(text).unwrap_or_else(|error| panic!("{name}: {error}: {text}"));
     let file = fs::read_to_string(schema_file(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     let root: Value = serde_json::from_str(&file).expect("it is JSON");

@@ -30,3 +30,5 @@ mod settings;
 mod sites;
 mod supervised;
 mod top;
+mod topics;
+mod topics_examples;

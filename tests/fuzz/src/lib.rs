@@ -6,6 +6,7 @@ mod machines;
 mod mdns;
 mod media;
 mod remux;
+mod topics;
 
 pub use decoders::{admission, control, data_frames, opening};
 pub use library::{catalog, index, journal, manifest, titles, unpack, wire};
@@ -13,3 +14,4 @@ pub use machines::{mesh, serve, streams};
 pub use mdns::mdns;
 pub use media::media;
 pub use remux::{remux, rtmp, rtsp, viewers};
+pub use topics::{mqtt, topics};

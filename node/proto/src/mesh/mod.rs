@@ -124,6 +124,8 @@ pub struct Mesh {
     wanted: BTreeSet<PeerId>,
     /// Peers whose links the node's own user needs.
     held: BTreeSet<PeerId>,
+    /// The advert of topics in the own row.
+    topics: Vec<u8>,
     why_closed: BTreeMap<PeerId, &'static str>,
     table_seen: u64,
     row_changed: bool,
@@ -180,6 +182,7 @@ impl Mesh {
             addresses: Vec::new(),
             wanted: BTreeSet::new(),
             held: BTreeSet::new(),
+            topics: Vec::new(),
             why_closed: BTreeMap::new(),
             table_seen: 0,
             row_changed: true,

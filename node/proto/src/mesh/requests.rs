@@ -204,6 +204,14 @@ impl Mesh {
         self.settle(now);
     }
 
+    /// Puts the advert of this node's topics and questions into its row.
+    #[doc(hidden)]
+    pub fn set_topics(&mut self, now: Instant, advert: Vec<u8>) {
+        self.row_changed |= self.topics != advert;
+        self.topics = advert;
+        self.settle(now);
+    }
+
     /// Leaves the mesh: hands children over, says goodbye. Ends with [`super::Output::Left`].
     pub fn leave(&mut self, now: Instant) {
         if self.leaving.is_none() {

@@ -35,7 +35,7 @@ impl Mesh {
             (self.row_changed, self.row_made, self.free_told) = (false, now, free);
             self.review_size();
             let body = self.row_body();
-            let extension = self.budget.extension().with_site(self.sites.own());
+            let extension = self.budget.extension().with_site(self.sites.own()).with_topics(&self.topics);
             self.gossip.update_extended(now, body, extension, self.budget.is_relaxed());
         }
         if let Some(feeders) = self.trees.take_feeders() {

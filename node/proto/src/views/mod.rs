@@ -17,6 +17,8 @@ pub mod reports;
 pub mod schemas;
 #[doc(hidden)]
 pub mod sites;
+#[doc(hidden)]
+pub mod topics;
 pub mod why;
 
 use std::collections::BTreeMap;

@@ -16,6 +16,7 @@ use super::{
     repairs::{Repair, Repairs},
     reports::{BenchReport, DemoReport},
     sites::Sites,
+    topics::{AnswerView, Heard, QuestionView, Replied, TopicsView, Written},
     why::{PeerDetail, Why},
 };
 
@@ -63,6 +64,12 @@ pub const ALL: &[Named] = &[
     view::<Sites>(),
     view::<Why>(),
     view::<PeerDetail>(),
+    view::<Written>(),
+    view::<Heard>(),
+    view::<AnswerView>(),
+    view::<QuestionView>(),
+    view::<Replied>(),
+    view::<TopicsView>(),
     view::<DemoReport>(),
     view::<BenchReport>(),
     item::<Peer>("banyan.peer/v1"),

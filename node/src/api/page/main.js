@@ -101,7 +101,7 @@ async function read() {
   panes.peers(peers);
   panes.tracks(tracks, rates.take(tracks, performance.now()));
   offer(tracks);
-  await Promise.all([readTree(status.peer_id), readLibrary()]);
+  await Promise.all([readTree(status.peer_id), readLibrary(), view('/v1/status/topics').then((topics) => panes.topics(topics))]);
 }
 
 async function turn() {

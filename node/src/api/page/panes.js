@@ -71,6 +71,7 @@ export class Panes {
         [`${from} → ${to}`], [`${copies}`, 'n'], narrow ? ['too narrow', 'n bad'] : [load ? mbit(load) : '', 'n'],
       ]);
     this.siteOf = new Map();
+    this.topicsTable = new Table(at('topics'), ([name]) => name, ([name, value, kind = '']) => [[name, 'dim'], [value, `n ${kind}`]]);
     this.titlesTable = new Table(at('titles'), (title) => `${title.name} ${title.version}`,
       (title) => [[title.name], [title.version], [bytes(title.bytes), 'n'], [`${title.peers}`, 'n'], [title.here ?? '', 'good']]);
     this.filter = at('peers-filter');
@@ -127,6 +128,19 @@ export class Panes {
     const shown = peers.filter((peer) => text(peer).includes(wanted)).sort((a, b) =>
       (rank[a.state] ?? 4) - (rank[b.state] ?? 4) || compare(site(a), site(b)) || compare(this.nameOf(a.peer_id), this.nameOf(b.peer_id)));
     this.peersTable.show(shown);
+  }
+
+  topics(view) {
+    document.querySelector('.topics').hidden = !Object.values(view).some(Boolean);
+    this.topicsTable.show([
+      ['Messages', `${view.written} written, ${view.received} received`],
+      ['Gaps', `${view.gaps}, with ${count(view.missed, 'message', 'messages')}`, view.gaps ? 'warn' : ''],
+      ['Listeners', `${view.listeners}, ${bytes(view.queued_bytes)} waiting`],
+      ['MQTT clients', `${view.mqtt_clients}`],
+      ['Other nodes', `${count(view.writers, 'writer', 'writers')}, ${count(view.readers, 'reader', 'readers')}`],
+      ['Last values', `${view.stored_values} stored, ${view.cached_values} cached`],
+      ['Questions', `${view.asked} asked, ${view.answered} answered`],
+    ]);
   }
 
   library(library, jobs) {

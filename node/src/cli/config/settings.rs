@@ -28,7 +28,7 @@ const LIVE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "tag"];
 /// Arguments that have an environment variable but no key in files: the file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
 /// Settings that may stand in a file, and are not shown.
-const SECRETS: [&str; 1] = ["http-password"];
+const SECRETS: [&str; 2] = ["http-password", "mqtt-password"];
 /// Arguments that exist only as flags.
 const FLAGS: [&str; 2] = ["exit-with-stdin", "help"];
 /// The prefix of the environment variables.

@@ -36,7 +36,7 @@ pub(crate) struct Run {
     /// The building, rack or zone of this node; tracks and packages enter each once [default: its subnet]
     #[arg(long, value_name = "NAME", value_parser = parse_site)]
     pub(crate) site: Option<String>,
-    /// Who may publish and who may follow a track, or all whose names begin so: "cam/*: publish=WHO subscribe=WHO", where
+    /// Who may publish and who may follow a track or topic, or all whose names begin so: "cam/*: publish=WHO subscribe=WHO", where
     /// WHO is all, none, or peer ids, tag:KEY and tag:KEY=VALUE with commas; may be repeated, the first that matches
     /// decides [default: everybody may]
     #[arg(long, value_name = "RULE")]
@@ -107,6 +107,15 @@ pub(crate) struct Run {
     /// the environment or a file, since others can read a command line [default: none]
     #[arg(long, value_name = "PASSWORD", value_parser = secret)]
     pub(crate) http_password: Option<Secret>,
+    /// Serve MQTT clients on this address; they read and write the topics of the whole mesh: 127.0.0.1:1883
+    #[cfg(feature = "mqtt")]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt)]
+    pub(crate) mqtt: Option<SocketAddr>,
+    /// The password of MQTT clients on other machines, with any user name; best from the environment or a file, since others can
+    /// read a command line [default: none, and they are refused]
+    #[cfg(feature = "mqtt")]
+    #[arg(long, value_name = "PASSWORD", value_parser = secret)]
+    pub(crate) mqtt_password: Option<Secret>,
     /// Take streams that OBS, ffmpeg and cameras push by RTMP on this address: 127.0.0.1:1935
     #[cfg(feature = "video")]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
@@ -154,6 +163,11 @@ fn parse_site(text: &str) -> Result<String, String> {
     crate::net::core::check_site(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
+#[cfg(feature = "mqtt")]
+fn parse_mqtt(text: &str) -> Result<SocketAddr, &'static str> {
+    parse_http(text).map_err(|_| "write 127.0.0.1:1883, or 0.0.0.0:1883 for other machines too")
+}
+
 /// A label; a host name with dots is refused with a label like it.
 fn parse_label(text: &str) -> Result<Label, String> {
     text.parse().map_err(|error: InvalidName| {
@@ -171,6 +185,7 @@ const RUN_EXAMPLES: &str = "EXAMPLES:
   banyan run --library ~/library                  share packages, and fetch others into that folder
   banyan run --rule 'cam/*: publish=tag:studio'   follow no others that publish cam/…; the same on all nodes
   banyan run --http 127.0.0.1:7070                show itself to a browser on this machine
+  banyan run --mqtt 127.0.0.1:1883                be the MQTT broker of this machine's programs
   banyan run --mesh lab                           a second mesh on this machine
   banyan run --log debug --log-format json 2>log
 

@@ -16,7 +16,7 @@ use crate::{Node, api::socket, views::Status};
 const ADDRESSES: Duration = Duration::from_secs(1);
 
 /// Says on standard output who this node is and what to try.
-pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, page: Option<SocketAddr>) {
+pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 2]) {
     let deadline = Instant::now() + ADDRESSES;
     let status = loop {
         let Ok(status) = node.status().await else { return };
@@ -26,12 +26,12 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, page: Option<S
         sleep(Duration::from_millis(20)).await;
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
-    let banner = banner(&status, socket, page, default);
+    let banner = banner(&status, socket, ports, default);
     // Standard output may be gone, or paused; the node runs and takes signals all the same.
     let _ = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes())).await;
 }
 
-fn banner(status: &Status, socket: &Path, page: Option<SocketAddr>, default: bool) -> String {
+fn banner(status: &Status, socket: &Path, [page, mqtt]: [Option<SocketAddr>; 2], default: bool) -> String {
     let at = if default { String::new() } else { format!(" --socket {}", socket.display()) };
     let label = status.label.as_ref().map(|label| format!(" as {label}")).unwrap_or_default();
     let mut addresses = status.addresses.join("\n           ");
@@ -39,12 +39,13 @@ fn banner(status: &Status, socket: &Path, page: Option<SocketAddr>, default: boo
         addresses.push_str("nowhere yet");
     }
     let page = page.map(|address| format!("page       http://{address}/\n")).unwrap_or_default();
+    let mqtt = mqtt.map(|address| format!("mqtt       {address}\n")).unwrap_or_default();
     format!(
         "banyan {}, in mesh {}{label}\n\
          peer       {}\n\
          listens on {addresses}\n\
          socket     {}\n\
-         {page}\n\
+         {page}{mqtt}\n\
          try, here and on another machine:\n  \
            while date; do sleep 1; done | banyan publish demo/clock --framing lines{at}\n  \
            banyan subscribe demo/clock --framing lines{at}\n  \
@@ -80,9 +81,9 @@ mod tests {
             uptime_s: 0,
             uplink_bytes_per_s: None,
         };
-        let text = banner(&status, Path::new("/x.sock"), None, false);
+        let text = banner(&status, Path::new("/x.sock"), [None; 2], false);
         assert!(text.contains("banyan tree demo/clock --socket /x.sock\n"), "{text}");
         assert!(text.starts_with("banyan 1.2.3, in mesh lab as h1\npeer       12D3KooWx\n"), "{text}");
-        assert!(!banner(&status, Path::new("/x.sock"), None, true).contains("--socket"));
+        assert!(!banner(&status, Path::new("/x.sock"), [None; 2], true).contains("--socket"));
     }
 }

@@ -28,6 +28,8 @@ use super::{
     key, log,
     signals::Signals,
 };
+#[cfg(feature = "mqtt")]
+use crate::mqtt::Mqtt;
 #[cfg(feature = "video")]
 use crate::rtmp::Rtmp;
 use crate::{
@@ -70,6 +72,17 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         Some(address) => Some(Rtmp::bind(address, args.rtmp_key.as_ref().map(|key| key.0.as_str())).await?),
         None => None,
     };
+    #[cfg(feature = "mqtt")]
+    let mqtt = match args.mqtt {
+        Some(address) => {
+            Some(Mqtt::bind(address, args.mqtt_password.as_ref().map(|password| password.0.as_str())).await?)
+        }
+        None => None,
+    };
+    #[cfg(feature = "mqtt")]
+    let broker = mqtt.as_ref().map(Mqtt::address);
+    #[cfg(not(feature = "mqtt"))]
+    let broker = None;
     let mut builder = builder(&args)?;
     if let Some(interval) = supervisor.watchdog() {
         let supervisor = Arc::clone(&supervisor);
@@ -85,6 +98,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     #[cfg(feature = "video")]
     let rtmp = rtmp.map(|rtmp| tokio::spawn(rtmp.serve(node.clone(), stop.clone().cancelled_owned())));
     let feeding = CancellationToken::new();
+    #[cfg(feature = "mqtt")]
+    let mqtt = mqtt.map(|mqtt| tokio::spawn(mqtt.serve(node.clone(), feeding.clone().cancelled_owned())));
     #[cfg(feature = "video")]
     let feeds = tokio::spawn(cameras::publish(node.clone(), feeds, feeding.clone()));
     let orphaned = CancellationToken::new();
@@ -96,7 +111,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let reload = Reload { flags, node: node.clone(), log, config, secrets: Secrets::of(&args) };
     tokio::select! {
         () = async {
-            greet(&node, &args, &socket_path, page).await;
+            greet(&node, &args, &socket_path, [page, broker]).await;
             std::future::pending().await
         } => {}
         () = wait_for_signal(&mut signals, &reload) => {}
@@ -111,6 +126,10 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             feeding.cancel();
             #[cfg(feature = "video")]
             let _ = feeds.await;
+            #[cfg(feature = "mqtt")]
+            if let Some(mqtt) = mqtt {
+                let _ = mqtt.await;
+            }
             let left = node.leave().await;
             stop.cancel();
             let _ = server.await;

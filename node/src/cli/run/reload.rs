@@ -45,6 +45,8 @@ impl Secrets {
         };
         Self(BTreeMap::from([
             ("http-password", hash(&mut run.http_password.iter())),
+            #[cfg(feature = "mqtt")]
+            ("mqtt-password", hash(&mut run.mqtt_password.iter())),
             #[cfg(feature = "video")]
             ("source", hash(&mut run.source.iter())),
         ]))

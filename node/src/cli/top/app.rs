@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     cli::render::{events::sentence_with, short},
-    views::{EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, sites::Sites},
+    views::{
+        EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, sites::Sites,
+        topics::TopicsView,
+    },
 };
 
 /// Lines of events that are kept.
@@ -54,6 +57,8 @@ pub(super) struct Snapshot {
     pub(super) offload: Option<OffloadView>,
     /// Those of the tree, or else those of the mesh.
     pub(super) sites: Sites,
+    /// `None` if the node is too old to have topics.
+    pub(super) topics: Option<TopicsView>,
 }
 
 /// The pane that has the keyboard focus.

@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     cli::render::{self, mbit, milliseconds},
-    views::sites::{Site, Sites},
+    views::{
+        sites::{Site, Sites},
+        topics::TopicsView,
+    },
 };
 
 /// From this width on, addresses and states have room.
@@ -26,8 +29,14 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let area = frame.area();
     let wide = area.width >= WIDE;
     let events = (area.height / 4).clamp(4, 14);
-    let [head, body, feed, foot] = Layout::vertical([
+    let used = app
+        .snapshot
+        .as_ref()
+        .and_then(|snapshot| snapshot.topics.clone())
+        .filter(|view| *view != TopicsView::default());
+    let [head, topics, body, feed, foot] = Layout::vertical([
         Constraint::Length(1),
+        Constraint::Length(used.is_some().into()),
         Constraint::Min(6),
         Constraint::Length(events),
         Constraint::Length(1),
@@ -43,6 +52,9 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let [rates, tracks, sites, peers] = Layout::vertical(heights.into_iter().chain([Constraint::Min(3)])).areas(right);
     let mut canvas = Canvas { app, now, frame };
     canvas.head(head);
+    if let Some(view) = used {
+        canvas.topics(topics, &view);
+    }
     canvas.tree(left);
     canvas.rates(rates);
     canvas.tracks(tracks);
@@ -123,6 +135,23 @@ impl Canvas<'_, '_> {
             let corner = Rect { x: area.right() - width, y: area.y.saturating_sub(1), width, height: 1 };
             self.frame.render_widget(Line::styled(text, self.dim()), corner);
         }
+    }
+
+    fn topics(&mut self, area: Rect, view: &TopicsView) {
+        let TopicsView { written, received, gaps, listeners, mqtt_clients, asked, answered, .. } = view;
+        let values = view.stored_values + view.cached_values;
+        let line = Line::from(vec![
+            Span::styled("   topics", Style::new().add_modifier(Modifier::BOLD)),
+            Span::styled(format!("  {written} out · {received} in · "), self.dim()),
+            Span::styled(format!("{gaps} gaps"), if *gaps > 0 { self.colour(Color::Yellow) } else { self.dim() }),
+            Span::styled(
+                format!(
+                    " · {listeners} listeners · {mqtt_clients} MQTT · {values} values · {asked} asked · {answered} answered"
+                ),
+                self.dim(),
+            ),
+        ]);
+        self.frame.render_widget(line, area);
     }
 
     fn head(&mut self, area: Rect) {

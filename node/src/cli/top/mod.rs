@@ -111,8 +111,9 @@ pub(super) async fn top(args: Args) -> Outcome {
 async fn read(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
     let (status, peers, tracks) =
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;
+    let topics = client.view("/v1/status/topics").await.ok();
     let sites = sites(client, track).await?;
-    let mut snapshot = Snapshot { status, peers, tracks, tree: None, offload: None, sites };
+    let mut snapshot = Snapshot { status, peers, tracks, tree: None, offload: None, sites, topics };
     if let Some(track) = track {
         let (tree, offload) = (format!("/v1/tracks/{track}/tree"), format!("/v1/tracks/{track}/offload"));
         // A track that is gone has no tree; that is no failure.

@@ -107,6 +107,7 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
     Input::Snapshot(Box::new(Snapshot {
         sites: Default::default(),
         status,
+        topics: Some(Default::default()),
         peers: Peers {
             peers: vec![peer("porch", "dead"), peer("cellar", "alive"), peer("attic", "alive")],
             unreachable: Vec::new(),
@@ -145,6 +146,19 @@ fn screen(app: &mut App, now: Instant, columns: u16, lines: u16) -> String {
     let buffer = terminal.backend().buffer();
     let cells: Vec<&str> = buffer.content().iter().map(ratatui::buffer::Cell::symbol).collect();
     cells.chunks(columns.into()).map(|line| line.concat().trim_end().to_owned() + "\n").collect()
+}
+
+#[test]
+fn topics_get_a_line_once_they_are_used() {
+    let (now, mut app) = (Instant::now(), started(Instant::now()));
+    assert!(!screen(&mut app, now, 80, 24).contains("topics"));
+    let topics = app.snapshot.as_mut().and_then(|snapshot| snapshot.topics.as_mut()).expect("the node has them");
+    (topics.written, topics.received, topics.gaps, topics.mqtt_clients) = (12_345, 7, 1, 3);
+    let line = screen(&mut app, now, 80, 24).lines().nth(1).map(str::to_owned);
+    assert_eq!(
+        line.as_deref(),
+        Some("   topics  12345 out · 7 in · 1 gaps · 0 listeners · 3 MQTT · 0 values · 0 asked")
+    );
 }
 
 #[test]

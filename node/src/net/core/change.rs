@@ -64,7 +64,9 @@ impl Core {
                 let _ = reply.send(());
             }
             ControlRequest::Rules(rules, reply) => {
-                self.mesh.set_rules(now, Arc::new(rules));
+                let rules = Arc::new(rules);
+                self.topics.hub.with(|topics, _| topics.set_rules(Arc::clone(&rules)));
+                self.mesh.set_rules(now, rules);
                 let _ = reply.send(());
             }
             ControlRequest::Tell { name, payload, reply } => {
@@ -98,6 +100,7 @@ impl Core {
     fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
         check_tags(&tags)?;
         self.mesh.set_tags(now, tags);
+        self.tell_topics_of_peers(now);
         Ok(())
     }
 

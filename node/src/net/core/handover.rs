@@ -1,4 +1,4 @@
-//! The handover at shutdown: a node first delivers its publishers' remaining objects, and its receipts.
+//! The handover at shutdown: a node first delivers its publishers' remaining objects, its log of topics, and its receipts.
 
 use std::{
     sync::Arc,
@@ -30,14 +30,16 @@ impl Core {
             return;
         }
         let (watches, ledger) = (self.shut_publications(), Arc::clone(&self.ledger));
-        if watches.is_empty() && !ledger.is_wanted(Instant::now()) {
+        let topics = Arc::clone(&self.topics.hub);
+        if !topics.leave() && watches.is_empty() && !ledger.is_wanted(Instant::now()) {
             return self.leave();
         }
         let (tasks, outcome) = (self.tasks.clone(), Arc::clone(&self.undelivered));
         tokio::spawn(async move {
             let begun = Instant::now();
             // Its only error is that the core has gone.
-            let _ = Canvasser(tasks.clone()).wait(watches.clone(), HANDOVER).await;
+            let canvasser = Canvasser(tasks.clone());
+            let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), topics.hand_over());
             if let Some(error) = shortfall(&watches) {
                 tracing::warn!("{error}");
                 outcome.get_or_init(|| error);

@@ -123,6 +123,7 @@ impl Core {
     /// The link is gone, or could not be had.
     pub(super) fn on_bulk_link_down(&mut self, peer: &PeerId) {
         self.on_streams_link_down(peer);
+        self.topics.on_link_down(peer);
         self.library.waiting.remove(peer);
         self.library.held.remove(peer);
         self.mesh.let_go(peer);
@@ -130,7 +131,7 @@ impl Core {
 
     /// Lets a link go unless something else needs it.
     pub(super) fn let_go(&mut self, peer: &PeerId) {
-        if !self.library.held.contains_key(peer) && !self.streams_need_link(peer) {
+        if !self.library.held.contains_key(peer) && !self.streams_need_link(peer) && !self.topics.needs_link(peer) {
             self.mesh.let_go(peer);
         }
     }

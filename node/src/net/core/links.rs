@@ -89,6 +89,7 @@ impl Core {
             HostEvent::Data { peer, stream } => self.read_opening(peer, stream),
             HostEvent::Streams { peer, stream } => self.on_streams_stream(peer, stream),
             HostEvent::Library { peer, stream } => self.on_library_stream(peer, stream),
+            HostEvent::Topics { peer, stream } => self.on_topics_stream(peer, stream),
             HostEvent::DialFailed { dial, reason, addresses, peer } => {
                 self.on_dial_failed(dial, &reason);
                 if let Some(peer) = peer {
@@ -303,6 +304,7 @@ impl Core {
         }
         self.on_streams_link_up(peer);
         self.on_library_link_up(peer);
+        self.on_topics_link_up(peer);
         self.on_probe_link_up(peer);
         if self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2 {
             self.host.add_known(peer, self.addresses_of(&peer));
@@ -346,6 +348,8 @@ impl Core {
         if self.links.remove(peer).is_some() {
             tracing::debug!(%peer, reason, "closing link");
             self.on_streams_link_down(peer);
+            self.topics.on_link_down(peer);
+            self.let_go(peer);
             self.mesh.handle_input(Instant::now(), mesh::Input::LinkDown { peer: *peer });
         }
     }

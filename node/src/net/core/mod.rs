@@ -21,6 +21,7 @@ mod repairs;
 mod sites;
 mod spares;
 mod streams;
+mod topics;
 mod tracks;
 mod unreached;
 mod user_events;
@@ -50,6 +51,7 @@ use super::{
     publisher::Publisher,
     streams::{session::Incoming, task::SessionId},
     subscriber::Subscriber,
+    topics::{Hub, TopicsRequest},
     types::{From, NodeError},
 };
 use crate::{
@@ -78,6 +80,7 @@ use sites::OwnSite;
 pub(crate) use sites::check_site;
 use spares::Spares;
 use streams::{SessionReply, Sessions};
+use topics::TopicLinks;
 pub(super) use tracks::THROUGH_MAX;
 use tracks::{LocalTrack, Publication, Retained};
 use unreached::Unreached;
@@ -177,6 +180,8 @@ pub(crate) struct Parts {
     pub(crate) incoming: Arc<Incoming>,
     pub(crate) library: Option<Inbox>,
     pub(crate) library_requests: mpsc::Receiver<LibraryRequest>,
+    pub(crate) topics: Arc<Hub>,
+    pub(crate) topics_requests: mpsc::Receiver<TopicsRequest>,
     pub(crate) meters: Arc<Meters>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
@@ -234,6 +239,7 @@ pub(crate) struct Core {
     unopened: Arc<()>,
     sessions: Sessions,
     library: LibraryLinks,
+    topics: TopicLinks,
     events: Arc<EventLog>,
     repairs: RepairLog,
     /// How long each closing link had been silent.
@@ -279,6 +285,8 @@ pub(crate) async fn run(parts: Parts) {
         incoming,
         library,
         mut library_requests,
+        topics,
+        mut topics_requests,
         meters,
         heartbeat,
         book_keeper,
@@ -314,6 +322,7 @@ pub(crate) async fn run(parts: Parts) {
         unopened: Arc::new(()),
         sessions: Sessions::new(incoming),
         library: LibraryLinks::new(library),
+        topics: TopicLinks::new(topics),
         heartbeat,
         book_keeper,
         events,
@@ -372,6 +381,10 @@ pub(crate) async fn run(parts: Parts) {
                     let Ok(request) = library_requests.try_recv() else { break };
                     core.on_library_request(request);
                 }
+                for _ in 0..REQUESTS_MAX {
+                    let Ok(request) = topics_requests.try_recv() else { break };
+                    core.on_topics_request(request);
+                }
             }
             Some(event) = host_events.recv() => {
                 core.woke = Instant::now();
@@ -396,11 +409,15 @@ pub(crate) async fn run(parts: Parts) {
                 core.woke = Instant::now();
                 core.on_library_request(request);
             }
+            Some(request) = topics_requests.recv() => {
+                core.woke = Instant::now();
+                core.on_topics_request(request);
+            }
             () = sleep_until(timer.into()) => core.woke = Instant::now(),
         }
         core.on_time();
     }
-    drop(library_requests);
+    drop((library_requests, topics_requests));
     core.finish().await;
 }
 
@@ -411,7 +428,7 @@ impl Core {
         let book = self.book_keeper.as_ref().map(BookKeeper::due);
         let timers =
             [self.mesh.poll_timeout(), self.next_tick, self.sessions.next_tick, beat, book, self.user_events.due];
-        timers.into_iter().flatten().min().unwrap_or(far)
+        timers.into_iter().flatten().chain(self.topics_due()).min().unwrap_or(far)
     }
 
     fn on_time(&mut self) {
@@ -435,6 +452,9 @@ impl Core {
         }
         if self.book_keeper.as_ref().is_some_and(|keeper| keeper.due() <= now) {
             self.keep_book(now);
+        }
+        if is_due(self.topics_due()) {
+            self.tell_topics_of_peers(now);
         }
         if is_due(self.user_events.due) {
             self.report_missed_events();
@@ -582,6 +602,7 @@ impl Core {
     async fn finish(mut self) {
         self.close_tracks();
         self.library.stop().await;
+        self.topics.hub.stop().await;
         self.close_book().await;
         self.user_events.close().await;
         self.links.clear();

@@ -226,7 +226,7 @@ impl Core {
 
     fn let_go_unless_streaming(&mut self, peer: &PeerId) {
         let probing = self.probes.waiting.values().any(|waiting| waiting.peer == *peer);
-        if !probing && !self.sessions.has(peer) {
+        if !probing && !self.sessions.has(peer) && !self.topics.needs_link(peer) {
             self.mesh.let_go(peer);
         }
     }

@@ -53,6 +53,7 @@ impl Behaviour {
             data: protocol(config, "data/2"),
             streams: protocol(config, "streams/1"),
             library: protocol(config, "library/1"),
+            topics: protocol(config, "topics/1"),
         };
         let identify = identify::Config::new(identify_version(config), identity.public())
             .with_agent_version(concat!("banyan/", env!("CARGO_PKG_VERSION")).into())

@@ -29,6 +29,8 @@ pub(super) enum Bulk {
     Streams,
     /// Packages of a library.
     Library,
+    /// Topics and questions.
+    Topics,
 }
 
 impl Bulk {
@@ -37,11 +39,13 @@ impl Bulk {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
+            // Never dialled: the connection of the link serves.
+            Self::Topics => 2,
         }
     }
 
-    /// The maximum number of bulk connections to one peer.
-    pub(super) const CARRIERS: usize = 2;
+    /// The number of values of [`Bulk::carrier`].
+    pub(super) const CARRIERS: usize = 3;
 }
 
 /// Answers a request for a bulk stream.
@@ -76,6 +80,7 @@ pub(super) struct Protocols {
     pub(super) data: StreamProtocol,
     pub(super) streams: StreamProtocol,
     pub(super) library: StreamProtocol,
+    pub(super) topics: StreamProtocol,
 }
 
 /// An event from a handler.
@@ -221,6 +226,7 @@ impl ConnectionHandler for Handler {
                 Bulk::Data => self.protocols.data.clone(),
                 Bulk::Streams => self.protocols.streams.clone(),
                 Bulk::Library => self.protocols.library.clone(),
+                Bulk::Topics => self.protocols.topics.clone(),
             };
             self.request(protocol, Request::Data { reply, slot });
         } else {
@@ -262,10 +268,10 @@ pub(super) enum Kind {
 
 impl UpgradeInfo for Protocols {
     type Info = StreamProtocol;
-    type InfoIter = [StreamProtocol; 4];
+    type InfoIter = [StreamProtocol; 5];
 
     fn protocol_info(&self) -> Self::InfoIter {
-        [self.control.clone(), self.data.clone(), self.streams.clone(), self.library.clone()]
+        [self.control.clone(), self.data.clone(), self.streams.clone(), self.library.clone(), self.topics.clone()]
     }
 }
 
@@ -281,6 +287,8 @@ impl InboundUpgrade<libp2p::Stream> for Protocols {
             Kind::Bulk(Bulk::Streams)
         } else if protocol == self.library {
             Kind::Bulk(Bulk::Library)
+        } else if protocol == self.topics {
+            Kind::Bulk(Bulk::Topics)
         } else {
             Kind::Bulk(Bulk::Data)
         };

@@ -242,6 +242,14 @@ pub enum HostEvent {
         /// The stream.
         stream: Stream,
     },
+    /// A peer opened a stream to read topics or to ask questions.
+    #[doc(hidden)]
+    Topics {
+        /// The remote peer, authenticated.
+        peer: PeerId,
+        /// The stream.
+        stream: Stream,
+    },
     /// A [`Host::try_dial`] led to no link.
     DialFailed {
         /// The dial's number.
@@ -400,6 +408,11 @@ impl Host {
     /// See [`OpenError`].
     pub async fn open_library(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Result<Stream, OpenError> {
         self.open(peer, addresses, Bulk::Library).await
+    }
+
+    /// Opens a stream for topics on the connection of the link: a node may read hundreds of peers, mostly for a few bytes.
+    pub(crate) async fn open_topics(&self, peer: PeerId) -> Result<Stream, OpenError> {
+        self.open(peer, Vec::new(), Bulk::Topics).await
     }
 
     async fn open(&self, peer: PeerId, addresses: Vec<Multiaddr>, bulk: Bulk) -> Result<Stream, OpenError> {

@@ -399,6 +399,7 @@ impl Driver {
                     Bulk::Data => HostEvent::Data { peer, stream },
                     Bulk::Streams => HostEvent::Streams { peer, stream },
                     Bulk::Library => HostEvent::Library { peer, stream },
+                    Bulk::Topics => HostEvent::Topics { peer, stream },
                 });
             }
             // What flows at all answers by then.

@@ -1,0 +1,210 @@
+//! Packets of all versions, as those of version 5.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use mqtt_proto::{
+    Encodable, Error, Protocol, QoS, v3,
+    v5::{self, ConnectReasonCode, DisconnectReasonCode as Reason, ErrorV5, Packet, PublishProperties},
+};
+
+/// The first bytes of these packets.
+const CONNECT: u8 = 0x10;
+const SUBACK: u8 = 0x90;
+/// The id of the property Subscription Identifier.
+const SUBSCRIPTION_ID: u8 = 0x0b;
+
+/// Takes the next whole packet off `input`. Before the version is known it must be a CONNECT.
+pub(crate) fn next(
+    input: &mut BytesMut,
+    version: Option<Protocol>,
+    bytes_max: usize,
+) -> Result<Option<Packet>, Reason> {
+    if version.is_none() && input.first().is_some_and(|first| *first != CONNECT) {
+        return Err(Reason::ProtocolError);
+    }
+    let Some(digits) = input.iter().skip(1).take(4).position(|byte| *byte < 0x80).map(|last| last + 1) else {
+        return if input.len() > 4 { Err(Reason::MalformedPacket) } else { Ok(None) };
+    };
+    let length = 1 + digits + input[1..=digits].iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
+    if length > bytes_max {
+        return Err(Reason::PacketTooLarge);
+    }
+    let Some(bytes) = input.get(..length) else { return Ok(None) };
+    let version = match version {
+        Some(version) => version,
+        None => Protocol::decode(bytes, &mut (1 + digits)).map_err(|_| Reason::ImplementationSpecificError)?,
+    };
+    let packet = if version == Protocol::V500 {
+        Packet::decode(bytes).map_err(|error| match error {
+            ErrorV5::InvalidPayloadFormat => Reason::PayloadFormatInvalid,
+            ErrorV5::Common(Error::InvalidTopicName(_)) => Reason::TopicNameInvalid,
+            ErrorV5::Common(Error::InvalidTopicFilter(_)) => Reason::TopicFilterInvalid,
+            _ => Reason::MalformedPacket,
+        })?
+    } else {
+        v3::Packet::decode(bytes).map_err(|_| Reason::MalformedPacket)?.and_then(upgrade)
+    };
+    input.advance(length);
+    packet.map(Some).ok_or(Reason::MalformedPacket)
+}
+
+/// `None`: no client sends such a packet.
+fn upgrade(packet: v3::Packet) -> Option<Packet> {
+    Some(match packet {
+        v3::Packet::Connect(old) => Packet::Connect(v5::Connect {
+            protocol: old.protocol,
+            clean_start: old.clean_session,
+            keep_alive: old.keep_alive,
+            properties: v5::ConnectProperties {
+                session_expiry_interval: (!old.clean_session).then_some(u32::MAX),
+                ..Default::default()
+            },
+            client_id: old.client_id,
+            last_will: old.last_will.map(|will| v5::LastWill {
+                qos: will.qos,
+                retain: will.retain,
+                topic_name: will.topic_name,
+                payload: will.message,
+                properties: Default::default(),
+            }),
+            username: old.username,
+            password: old.password,
+        }),
+        v3::Packet::Publish(v3::Publish { dup, retain, qos_pid, topic_name, payload }) => {
+            Packet::Publish(v5::Publish { dup, retain, qos_pid, topic_name, payload, properties: Default::default() })
+        }
+        v3::Packet::Puback(pid) => v5::Puback::new_success(pid).into(),
+        v3::Packet::Pubrec(pid) => v5::Pubrec::new_success(pid).into(),
+        v3::Packet::Pubrel(pid) => v5::Pubrel::new_success(pid).into(),
+        v3::Packet::Pubcomp(pid) => v5::Pubcomp::new_success(pid).into(),
+        v3::Packet::Subscribe(old) => {
+            let options = |max_qos: QoS| v5::SubscriptionOptions {
+                max_qos,
+                no_local: false,
+                retain_as_published: false,
+                retain_handling: v5::RetainHandling::SendAtSubscribe,
+            };
+            v5::Subscribe::new(old.pid, old.topics.into_iter().map(|(filter, qos)| (filter, options(qos))).collect())
+                .into()
+        }
+        v3::Packet::Unsubscribe(old) => v5::Unsubscribe::new(old.pid, old.topics).into(),
+        v3::Packet::Pingreq => Packet::Pingreq,
+        v3::Packet::Disconnect => v5::Disconnect::new_normal().into(),
+        v3::Packet::Connack(_) | v3::Packet::Suback(_) | v3::Packet::Unsuback(_) | v3::Packet::Pingresp => return None,
+    })
+}
+
+/// `None`: version 3 has no such packet, or it is a SUBACK.
+fn downgrade(packet: &Packet) -> Option<v3::Packet> {
+    use v3::ConnectReturnCode as Return;
+    Some(match packet {
+        Packet::Connack(new) => {
+            let code = match new.reason_code {
+                ConnectReasonCode::Success => Return::Accepted,
+                ConnectReasonCode::UnsupportedProtocolVersion => Return::UnacceptableProtocolVersion,
+                ConnectReasonCode::ClientIdentifierNotValid => Return::IdentifierRejected,
+                ConnectReasonCode::BadUserNameOrPassword => Return::BadUserNameOrPassword,
+                ConnectReasonCode::NotAuthorized => Return::NotAuthorized,
+                ConnectReasonCode::QuotaExceeded | ConnectReasonCode::ServerBusy => Return::ServerUnavailable,
+                _ => return None,
+            };
+            v3::Packet::Connack(v3::Connack { session_present: new.session_present, code })
+        }
+        Packet::Puback(new) => v3::Packet::Puback(new.pid),
+        Packet::Pubrec(new) => v3::Packet::Pubrec(new.pid),
+        Packet::Pubrel(new) => v3::Packet::Pubrel(new.pid),
+        Packet::Pubcomp(new) => v3::Packet::Pubcomp(new.pid),
+        Packet::Unsuback(new) => v3::Packet::Unsuback(new.pid),
+        Packet::Pingresp => v3::Packet::Pingresp,
+        _ => return None,
+    })
+}
+
+/// Appends any packet but a PUBLISH.
+pub(crate) fn write(packet: &Packet, version: Protocol, out: &mut Vec<u8>) {
+    if let (Packet::Suback(suback), false) = (packet, version == Protocol::V500) {
+        // The codec writes a refusal of version 3 as 3 instead of 0x80.
+        out.push(SUBACK);
+        put_length(2 + suback.topics.len(), out);
+        out.extend(suback.pid.value().to_be_bytes());
+        return out.extend(suback.topics.iter().map(|code| (*code as u8).min(0x80)));
+    }
+    let bytes =
+        if version == Protocol::V500 { Some(packet.encode()) } else { downgrade(packet).map(|old| old.encode()) };
+    // Encoding fails only beyond 256 MiB.
+    if let Some(Ok(bytes)) = bytes {
+        out.extend_from_slice(bytes.as_ref());
+    }
+}
+
+/// The properties that travel with a message; empty if there are none.
+pub(crate) fn pack(properties: &PublishProperties) -> Bytes {
+    let mut bytes = Vec::new();
+    if *properties == PublishProperties::default() || properties.encode(&mut bytes).is_err() {
+        return Bytes::new();
+    }
+    bytes.into()
+}
+
+/// The properties of a message from any node; none if a client could not read them.
+pub(crate) fn unpack(bytes: &[u8]) -> PublishProperties {
+    let read = PublishProperties::decode(bytes, &mut 0, v5::PacketType::Publish).ok().filter(is_plain);
+    PublishProperties { topic_alias: None, subscription_id: None, ..read.unwrap_or_default() }
+}
+
+/// Whether every client accepts the texts in these properties.
+pub(crate) fn is_plain(properties: &PublishProperties) -> bool {
+    let pairs = properties.user_properties.iter().flat_map(|property| [&property.name, &property.value]);
+    let texts = pairs.chain(&properties.content_type).map(Arc::as_ref);
+    texts.chain(properties.response_topic.as_deref()).all(banyan_topics::is_plain_text)
+}
+
+/// A PUBLISH to a client. It is written here because the codec knows only one subscription identifier, and copies the payload.
+#[derive(Debug)]
+pub(crate) struct Publish<'a> {
+    pub(crate) dup: bool,
+    pub(crate) retain: bool,
+    pub(crate) qos: u8,
+    pub(crate) packet_id: u16,
+    pub(crate) topic: &'a str,
+    /// For version 5: the properties, and the identifiers of the matching subscriptions.
+    pub(crate) properties: Option<(PublishProperties, &'a [u32])>,
+    pub(crate) payload: &'a [u8],
+}
+
+impl Publish<'_> {
+    /// Appends the packet, unless it is larger than `bytes_max`.
+    pub(crate) fn write(&self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+        let mut block = Vec::new();
+        if let Some((properties, ids)) = &self.properties {
+            let packed = pack(properties);
+            let mut body = packed[packed.iter().position(|byte| *byte < 0x80).map_or(0, |last| last + 1)..].to_vec();
+            for id in *ids {
+                body.push(SUBSCRIPTION_ID);
+                put_length(*id as usize, &mut body);
+            }
+            put_length(body.len(), &mut block);
+            block.extend(body);
+        }
+        let id = &self.packet_id.to_be_bytes()[..if self.qos > 0 { 2 } else { 0 }];
+        let parts = [&(self.topic.len() as u16).to_be_bytes()[..], self.topic.as_bytes(), id, &block, self.payload];
+        let (at, length) = (out.len(), parts.iter().map(|part| part.len()).sum());
+        out.push(0x30 | u8::from(self.dup) << 3 | self.qos << 1 | u8::from(self.retain));
+        put_length(length, out);
+        if out.len() - at + length > bytes_max {
+            out.truncate(at);
+            return false;
+        }
+        parts.iter().for_each(|part| out.extend_from_slice(part));
+        true
+    }
+}
+
+fn put_length(mut length: usize, out: &mut Vec<u8>) {
+    while length >= 0x80 {
+        out.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    out.push(length as u8);
+}

@@ -1,0 +1,26 @@
+//! The server side of MQTT 3.1, 3.1.1 and 5 without IO, on top of a node's [`Topics`](banyan_topics::Topics).
+//!
+//! A session is a listener with a subscription for each filter; a PUBLISH is a message. `mqtt-proto` reads the packets. Those of
+//! version 3 are converted to version 5 and back, so that the logic exists once.
+//!
+//! This crate is an inner part of `banyan-node`. Its items may change.
+
+mod codec;
+mod connect;
+mod deliver;
+mod requests;
+mod server;
+mod session;
+
+pub use server::{ConnectionId, Limits, Server};
+
+/// Largest packet, in bytes: a message at all its bounds.
+const PACKET_BYTES_MAX: usize = banyan_topics::PAYLOAD_BYTES_MAX + banyan_topics::PROPERTIES_BYTES_MAX + 2048;
+/// Largest CONNECT packet, in bytes.
+const CONNECT_BYTES_MAX: usize = 128 * 1024;
+/// Longest client id, in bytes.
+const CLIENT_ID_BYTES_MAX: usize = 1024;
+/// Messages of QoS 1 and 2 that may be unacknowledged in each direction.
+const IN_FLIGHT_MAX: u16 = 256;
+/// Topic aliases of a connection, in each direction.
+const ALIASES_MAX: u16 = 64;

@@ -1,0 +1,161 @@
+//! Who is refused, and what happens at each bound.
+
+use std::sync::Arc;
+
+use banyan_mqtt::Limits;
+use banyan_topics::{Config, PAYLOAD_BYTES_MAX};
+use banyan_tree::Rules;
+use mqtt_proto::{
+    QoS,
+    v5::{self, ConnectReasonCode as Code, DisconnectReasonCode as Reason, Packet, SubscribeReasonCode as Granted},
+};
+
+use crate::kit::{Bench, connect, payloads, publish};
+
+fn code(packets: &[Packet]) -> Option<Code> {
+    if let [Packet::Connack(connack)] = packets { Some(connack.reason_code) } else { None }
+}
+
+#[test]
+fn other_machines_need_the_password_and_a_guess_takes_a_second() {
+    for (known, given, expected) in [
+        (None, Some("p"), Code::NotAuthorized),
+        (Some("p"), Some("p"), Code::Success),
+        (Some("p"), Some("q"), Code::BadUserNameOrPassword),
+        (Some("p"), None, Code::BadUserNameOrPassword),
+    ] {
+        let mut bench = Bench::new(known, Limits::default(), Config::default());
+        let (owner, id) = (bench.client("a"), bench.server.accept(bench.now, false));
+        bench.send(id, v5::Connect { password: given.map(Into::into), ..connect("a", 0) });
+        bench.send(id, publish("a", "x", 0, 0));
+        if expected == Code::BadUserNameOrPassword {
+            assert_eq!(bench.bytes(id), (Vec::new(), true));
+            bench.wait(1.0);
+        }
+        let is_admitted = expected == Code::Success;
+        assert_eq!((code(&bench.read(id)), bench.bytes(id).1), (Some(expected), is_admitted));
+        assert_eq!((bench.topics.stats().written == 1, bench.reason(owner).is_some()), (is_admitted, is_admitted));
+    }
+}
+
+#[test]
+fn sessions_strangers_and_subscriptions_are_bounded() {
+    let mut bench = Bench::new(None, Limits { sessions: 2, strangers: 2, subscriptions: 1 }, Config::default());
+    let strangers = [(); 3].map(|()| bench.server.accept(bench.now, true));
+    assert_eq!(strangers.map(|id| bench.bytes(id).1), [false, true, true]);
+    bench.wait(10.0);
+    assert_eq!(strangers.map(|id| bench.bytes(id).1), [false; 3]);
+    let [a, b] = ["a", "b"].map(|name| bench.open(connect(name, 1000)).0);
+    let third = bench.server.accept(bench.now, true);
+    bench.send(third, connect("c", 0));
+    assert_eq!(code(&bench.read(third)), Some(Code::QuotaExceeded));
+    bench.drop_connection(a);
+    bench.client("c");
+    assert_eq!((bench.server.clients(), bench.topics.stats().listeners), (2, 2));
+    let granted = ["x", "x", "y", "$share/g/x"].map(|filter| match &bench.subscribe(b, filter, QoS::Level1)[..] {
+        [Packet::Suback(suback)] => suback.topics[0],
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(
+        granted,
+        [Granted::GrantedQoS1, Granted::GrantedQoS1, Granted::QuotaExceeded, Granted::SharedSubscriptionNotSupported]
+    );
+}
+
+#[test]
+fn packets_beyond_their_bounds_end_the_connection_with_a_reason() {
+    let mut bench = Bench::plain();
+    let mut aliased = publish("a", "", 0, 0);
+    aliased.properties.topic_alias = Some(65);
+    for (packets, expected) in [
+        (vec![publish(&"t".repeat(1024), &"x".repeat(PAYLOAD_BYTES_MAX), 0, 0)], None),
+        (vec![publish("a", &"x".repeat(PAYLOAD_BYTES_MAX + 1), 0, 0)], Some(Reason::PacketTooLarge)),
+        (vec![publish(&"t".repeat(1025), "", 0, 0)], Some(Reason::TopicNameInvalid)),
+        (vec![publish("a\nb", "", 0, 0)], Some(Reason::TopicNameInvalid)),
+        (vec![aliased], Some(Reason::TopicAliasInvalid)),
+        ((1..=256).map(|id| publish("a", "", 2, id)).collect(), None),
+        ((1..=257).map(|id| publish("a", "", 2, id)).collect(), Some(Reason::ReceiveMaximumExceeded)),
+    ] {
+        let client = bench.client("a");
+        packets.into_iter().for_each(|packet| bench.send(client, packet));
+        assert_eq!(bench.reason(client), expected);
+    }
+    let client = bench.client("a");
+    bench.raw(client, b"\x30\xff\xff\xff\x7f");
+    assert_eq!(bench.reason(client), Some(Reason::PacketTooLarge), "the header is enough");
+    for (first, answer) in [
+        (&b"GET / HTTP/1.1\r\n"[..], &b""[..]),
+        (b"\x10\xff\xff\x09", b""),
+        (b"\x10\x07\0\x04MQTT\x06", b"\x20\x02\0\x01"),
+    ] {
+        let stranger = bench.server.accept(bench.now, true);
+        bench.raw(stranger, first);
+        assert_eq!(bench.bytes(stranger), (answer.to_vec(), false));
+    }
+}
+
+#[test]
+fn a_client_that_does_not_read_or_acknowledge_is_sent_and_read_no_further() {
+    let mut bench = Bench::plain();
+    let client = bench.client("a");
+    bench.subscribe(client, "a", QoS::Level1);
+    (0..300).for_each(|_| bench.send(client, publish("a", "x", 1, 1)));
+    assert_eq!(payloads(&bench.read(client)).len(), 256);
+    let pings = (0..).take_while(|_| {
+        bench.send(client, Packet::Pingreq);
+        bench.server.wants_bytes(client)
+    });
+    assert!(pings.take(100_000).count() < 40_000);
+}
+
+#[test]
+fn rules_refuse_in_the_way_of_each_version() {
+    let mut bench = Bench::plain();
+    let rule = "a: publish=none subscribe=none".parse().expect("a rule");
+    bench.topics.set_rules(Arc::new(Rules::new(vec![rule]).expect("one is few")));
+    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, true));
+    bench.send(new, publish("a", "x", 1, 1));
+    let packets = bench.subscribe(new, "a", QoS::Level0);
+    let [Packet::Puback(puback), Packet::Suback(suback)] = &packets[..] else { panic!("{packets:?}") };
+    assert_eq!((puback.reason_code, suback.topics[0]), (v5::PubackReasonCode::NotAuthorized, Granted::NotAuthorized));
+    bench.raw(old, b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o\x32\x06\0\x01a\0\x01x");
+    assert_eq!(bench.bytes(old), (b"\x20\x02\0\0".to_vec(), false));
+}
+
+#[test]
+fn changed_packets_cause_no_panic_and_leave_nothing_behind() {
+    let mut rich = publish("a/b", "payload", 2, 3);
+    rich.properties.user_properties = vec![v5::UserProperty { name: "n".into(), value: "v".into() }];
+    (rich.retain, rich.properties.topic_alias, rich.properties.message_expiry_interval) = (true, Some(1), Some(9));
+    let will = v5::LastWill::new(QoS::Level1, "w".try_into().expect("a topic"), "x".into());
+    let mut subscribe = v5::Subscribe::new(
+        Default::default(),
+        vec![("+/#".try_into().expect("a filter"), v5::SubscriptionOptions::new(QoS::Level2))],
+    );
+    subscribe.properties.subscription_id = 456_789.try_into().ok();
+    let packets: [Packet; 6] = [
+        v5::Connect { last_will: Some(will), ..connect("a", 5) }.into(),
+        subscribe.into(),
+        rich.into(),
+        v5::Pubrec::new_success(Default::default()).into(),
+        v5::Unsubscribe::new(Default::default(), vec!["+/#".try_into().expect("a filter")]).into(),
+        v5::Disconnect::new_normal().into(),
+    ];
+    let talk: Vec<u8> =
+        packets.iter().flat_map(|packet| packet.encode().expect("it is small").as_ref().to_vec()).collect();
+    let (mut rng, mut bench) = (fastrand::Rng::with_seed(1), Bench::plain());
+    for _ in 0..6000 {
+        let (id, mut bytes) = (bench.server.accept(bench.now, true), talk.clone());
+        (0..rng.u8(..4)).for_each(|_| bytes[rng.usize(..talk.len())] = [rng.u8(..), rng.u8(..6)][rng.usize(..2)]);
+        for piece in bytes.chunks(rng.usize(1..60)) {
+            bench.raw(id, piece);
+            bench.bytes(id);
+        }
+        bench.drop_connection(id);
+        bench.wait(1.0);
+    }
+    assert!(bench.topics.stats().written > 1500);
+    bench.server.shut_down(&mut bench.topics, bench.now);
+    let stats = bench.topics.stats();
+    assert_eq!((stats.listeners, stats.filters, stats.queued_bytes, bench.server.clients()), (0, 0, 0, 0));
+}

@@ -1,0 +1,102 @@
+//! The routes of questions.
+
+use std::time::Instant;
+
+use axum::{
+    Router,
+    body::Body,
+    extract::State,
+    http::Uri,
+    response::Response,
+    routing::{get, post},
+};
+use banyan_proto::unstable::ms;
+use futures::stream;
+
+use super::{
+    Shared, body,
+    error::ApiError,
+    not_allowed, query, shown,
+    topics::{arguments, content, duration, flag, invalid, line, lines, name_in},
+};
+use crate::{
+    topics::{AskOptions, Outcome},
+    views::{
+        peers::PeerName,
+        topics::{AnswerView, Payload, QuestionView, Replied},
+    },
+};
+
+pub(super) fn routes() -> Router<Shared> {
+    Router::new()
+        .route("/v1/questions/{*name}", get(take).post(ask).fallback(async || not_allowed("GET, POST")))
+        .route("/v1/answers/{id}", post(reply).fallback(async || not_allowed("POST")))
+}
+
+async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+    let (name, mut options) = (name_in(&uri, "/v1/questions/")?, AskOptions::default());
+    for (key, value) in arguments(&uri)? {
+        options = match &*key {
+            "to" => options.to(value.parse().unwrap_or_else(|never| match never {})),
+            "timeout" => options.timeout(duration(&key, &value)?),
+            _ => return Err(query::unknown(&key, "to and timeout")),
+        };
+    }
+    let payload = body::payload(body).await?;
+    let asked = Instant::now();
+    let answers = shared.node.ask_peers(&name, payload, options).await?;
+    let views = stream::unfold(answers, move |mut answers| async move {
+        let answer = answers.next().await?;
+        let (content, reason) = match &answer.outcome {
+            Outcome::Answered(payload) => (content(payload), None),
+            Outcome::Failed(reason) => (Payload::default(), Some(reason.clone())),
+            _ => (Payload::default(), None),
+        };
+        let view = AnswerView {
+            node: PeerName { peer_id: answer.peer.to_string(), label: answers.label(&answer.peer).map(str::to_owned) },
+            outcome: answer.outcome.as_str().to_owned(),
+            content,
+            reason,
+            elapsed_ms: ms(asked.elapsed()),
+            remaining: answers.remaining(),
+        };
+        let mut bytes = Vec::new();
+        line(view, &mut bytes);
+        Some((bytes, answers))
+    });
+    Ok(lines(&shared, views))
+}
+
+async fn take(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    query::none(&uri)?;
+    let responder = shared.node.answer(&name_in(&uri, "/v1/questions/")?)?;
+    let views = stream::unfold(responder, async |mut responder| {
+        let question = responder.next().await?;
+        let view = QuestionView {
+            id: question.id,
+            from: question.from.to_string(),
+            content: content(&question.payload),
+            timeout_ms: u64::try_from(question.timeout.as_millis()).unwrap_or(u64::MAX),
+        };
+        let mut bytes = Vec::new();
+        line(view, &mut bytes);
+        Some((bytes, responder))
+    });
+    Ok(lines(&shared, views))
+}
+
+async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+    let id = name_in(&uri, "/v1/answers/")?;
+    let (id, mut failed) = (id.parse().map_err(|_| invalid("id", &id, "the id of the question's line"))?, false);
+    for (key, value) in arguments(&uri)? {
+        failed = if key == "failed" { flag(&key, &value)? } else { return Err(query::unknown(&key, "failed")) };
+    }
+    let payload = body::payload(body).await;
+    shared.node.topics.with(|topics, now| match &payload {
+        Ok(reason) if failed => topics.reply(now, id, Err(&String::from_utf8_lossy(reason))),
+        Ok(payload) => topics.reply(now, id, Ok(payload.clone())),
+        // The asker need not wait for the timeout.
+        Err(error) => topics.reply(now, id, Err(&error.view.message)),
+    })?;
+    payload.map(|_| shown(Replied { id }))
+}

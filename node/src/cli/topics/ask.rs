@@ -1,0 +1,103 @@
+//! `banyan ask`: asks nodes a question, and prints the result at each.
+
+use std::{ffi::OsString, time::Duration};
+
+use super::{Lines, bytes_of, escaped, finish, name, payload};
+use crate::{
+    api::query::parse_timeout,
+    cli::{
+        args::{Format, Show},
+        exit::{Exit, Failure, Outcome},
+        library::percent_encode,
+        pipe::Stdout,
+        show::{client, items},
+    },
+    topics::Topic,
+    views::{View, topics::AnswerView},
+};
+
+/// Most nodes that the error names.
+const NAMES_MAX: usize = 10;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// The name of the question, as given to `banyan answer`
+    name: Topic,
+    /// What is asked, of at most 1 MiB; - is standard input
+    #[arg(allow_negative_numbers = true)]
+    payload: Option<OsString>,
+    /// Whom to ask: all, a label or a pattern like 'cam-*', tag:KEY, tag:KEY=VALUE or a peer id; may be repeated [default: all other
+    /// nodes, and this one if it has a responder]
+    #[arg(long, value_name = "NODES")]
+    to: Vec<String>,
+    /// How long the nodes have to answer, at most 1h
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "5s")]
+    timeout: Duration,
+    /// Print only the answers, unchanged
+    #[arg(long, conflicts_with = "format")]
+    raw: bool,
+    #[command(flatten)]
+    show: Show,
+}
+
+const EXAMPLES: &str = "EXAMPLES:
+  banyan answer uptime -- uptime                  on each node
+  banyan ask uptime                               a line for each node; code 0 only if all have answered
+  banyan ask disk /var --to tag:role=db --timeout 30s
+  banyan ask snapshot --to cam-3 --raw > picture.jpg";
+
+pub(crate) async fn ask(args: Args) -> Outcome {
+    let client = client(&args.show)?;
+    let to: String = args.to.iter().map(|to| format!("&to={}", percent_encode(to))).collect();
+    let path =
+        format!("/v1/questions/{}?timeout={}ms{to}", percent_encode(args.name.as_str()), args.timeout.as_millis());
+    let payload = payload(args.payload.unwrap_or_default()).await?;
+    let mut lines = Lines::new(client.clone(), client.post_for_stream(&path, payload).await?);
+    let (stdout, mut silent, mut nodes) = (Stdout::new(), Vec::new(), 0);
+    let ended = loop {
+        let answer: AnswerView = match lines.next().await {
+            Ok(answer) => answer,
+            Err(failure) => break Err(failure),
+        };
+        let remaining = answer.remaining;
+        nodes += 1;
+        if answer.outcome != "answered" {
+            silent.push(format!("{} ({})", name(&answer.node), answer.outcome.replace('_', " ")));
+        }
+        let bytes = match args.show.format {
+            _ if args.raw => bytes_of(answer.content),
+            Format::Table => text(answer).into_bytes(),
+            Format::Json | Format::Jsonl => items(AnswerView::SCHEMA, &[answer]).into_bytes(),
+        };
+        stdout.write(bytes.into()).await;
+        if remaining == 0 {
+            break Ok(());
+        }
+    };
+    finish(stdout).await.and(ended)?;
+    if silent.is_empty() {
+        return Ok(());
+    }
+    let more = if silent.len() > NAMES_MAX { ", and more" } else { "" };
+    let names = silent[..silent.len().min(NAMES_MAX)].join(", ");
+    let message = format!("{} of {nodes} nodes have not answered: {names}{more}", silent.len());
+    Err(Failure::new(Exit::Partial, message, "run `banyan answer` on each node that is meant, or name fewer with --to"))
+}
+
+/// Each line of an answer after the name of its node.
+fn text(answer: AnswerView) -> String {
+    let node = name(&answer.node);
+    if answer.outcome != "answered" {
+        let reason =
+            answer.reason.map(|reason| format!(": {}", escaped(reason.trim_end().as_bytes()))).unwrap_or_default();
+        return format!("{node} [{}{reason}]\n", answer.outcome.replace('_', " "));
+    }
+    let bytes = bytes_of(answer.content);
+    let lines = bytes.trim_ascii_end().split(|byte| *byte == b'\n');
+    lines
+        .map(|line| {
+            format!("{node}: {}\n", line.split(|byte| *byte == b'\t').map(escaped).collect::<Vec<_>>().join("\t"))
+        })
+        .collect()
+}

@@ -1,0 +1,169 @@
+//! `banyan listen`: prints the messages of topics.
+
+use std::time::Duration;
+
+use banyan_topics::Filter;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Lines, bytes_of, escaped, finish, name, warn};
+use crate::{
+    api::query::parse_timeout,
+    cli::{
+        args::{Format, Show},
+        exit::{Exit, Failure, Outcome},
+        library::percent_encode,
+        pipe::Stdout,
+        show::{client, items},
+        signals::Signals,
+    },
+    views::{View, topics::Heard},
+};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Topics, in which + stands for one level and a last # for any number
+    #[arg(required = true, value_name = "FILTER")]
+    filters: Vec<Filter>,
+    /// Begin with the messages of this long ago, as far as logs hold them: 30s, 10m
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    since: Option<Duration>,
+    /// End after the last values and the messages from the past
+    #[arg(long)]
+    once: bool,
+    /// End after this many messages
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// End with code 6 when no message has come for this long
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    /// Print only the payloads, unchanged, each with a line end
+    #[arg(long, conflicts_with = "format")]
+    raw: bool,
+    #[command(flatten)]
+    show: Show,
+}
+
+const EXAMPLES: &str = "EXAMPLES:
+  banyan listen 'sensors/#'                       last values, then every message
+  banyan listen 'sensors/+/temperature' --once    last values only
+  banyan listen 'logs/#' --since 10m
+  banyan listen config/mode --once --raw
+  banyan listen '#' --format jsonl | jq -r .data.payload
+
+Gaps and unreachable writers are told on standard error, or as lines of JSON. The code is then 9.";
+
+/// Output is written in pieces of up to this many bytes.
+const BATCH_BYTES: usize = 64 * 1024;
+
+/// What has been heard so far.
+struct Hearing<'a> {
+    args: &'a Args,
+    out: Vec<u8>,
+    messages: u64,
+    /// Why the output may be incomplete.
+    shortfall: Option<String>,
+}
+
+pub(crate) async fn listen(args: Args) -> Outcome {
+    let client = client(&args.show)?;
+    let filters = args.filters.iter().map(|filter| format!("filter={}&", percent_encode(filter.as_str())));
+    let since = args.since.unwrap_or_default().as_millis();
+    let path = format!("/v1/topics?{}since={since}ms", filters.collect::<String>());
+    let mut lines = Lines::new(client.clone(), client.stream(&path).await?);
+    let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
+    let mut hearing = Hearing { args: &args, out: Vec::new(), messages: 0, shortfall: None };
+    tokio::select! {
+        ended = async {
+            let heard = hearing.run(&mut lines, &stdout).await;
+            finish(stdout).await.and(heard)
+        } => ended?,
+        () = signals.next() => {}
+    }
+    let hint = "a node that stays within the log's 10 minutes and 32 MiB misses nothing; use a track for heavy streams";
+    hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))
+}
+
+impl Hearing<'_> {
+    async fn run(&mut self, lines: &mut Lines, stdout: &Stdout) -> Outcome {
+        let mut last = Instant::now();
+        loop {
+            let first = tokio::select! {
+                biased;
+                heard = lines.next() => heard?,
+                () = sleep_until(last + self.args.timeout.unwrap_or_default()), if self.args.timeout.is_some() => {
+                    return Err(Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'"));
+                }
+            };
+            let (before, mut flow) = (self.messages, self.take(first));
+            while flow == Ok(true) && self.out.len() < BATCH_BYTES {
+                let Some(heard) = lines.ready() else { break };
+                flow = self.take(heard);
+            }
+            if !stdout.write(std::mem::take(&mut self.out).into()).await || !flow? {
+                return Ok(());
+            }
+            if self.messages > before {
+                last = Instant::now();
+            }
+        }
+    }
+
+    /// Returns whether to go on.
+    fn take(&mut self, heard: Heard) -> Outcome<bool> {
+        let is_text = self.args.show.format == Format::Table;
+        if !is_text {
+            self.out.extend(items(Heard::SCHEMA, std::slice::from_ref(&heard)).bytes());
+        }
+        let (warning, goes_on) = match heard {
+            Heard::Message { topic, content, .. } => {
+                if self.args.raw {
+                    self.out.extend(bytes_of(content).into_iter().chain([b'\n']));
+                } else if is_text {
+                    self.out.extend(format!("{} {}\n", escaped(topic.as_bytes()), escaped(&bytes_of(content))).bytes());
+                }
+                self.messages += 1;
+                return Ok(Some(self.messages) != self.args.count);
+            }
+            Heard::Synced { unreached } if unreached.is_empty() => return Ok(!self.args.once),
+            Heard::Synced { unreached } => {
+                let names = unreached.iter().map(name).collect::<Vec<_>>().join(", ");
+                let warning =
+                    format!("last values may be missing or old, because these writers were not reached: {names}");
+                if self.args.once {
+                    return Err(Failure::new(Exit::Partial, warning, "see what is known of them with `banyan peers`"));
+                }
+                (warning, true)
+            }
+            Heard::Gap { writer, count, reason } => {
+                let what = count.map_or("messages may be".to_owned(), |count| format!("{count} of the messages are"));
+                let why = match &*reason {
+                    "expired" => "they had left its log",
+                    "slow" => "this listener was too slow",
+                    "writer_lost" => "it has crashed or stays away",
+                    _ => "this node has no room for more last values",
+                };
+                self.shortfall = Some("messages were missing, or may have been".to_owned());
+                (format!("{what} missing from {}: {why}", name(&writer)), true)
+            }
+            Heard::Refused { writer } => (
+                format!(
+                    "{} is not read for now: a topic has at most 256 readers and writers; use a track for more",
+                    name(&writer)
+                ),
+                true,
+            ),
+            Heard::Shutdown => {
+                return Err(Failure::new(
+                    Exit::Unreachable,
+                    "the node has shut down",
+                    "start it again with `banyan run`",
+                ));
+            }
+        };
+        if is_text {
+            warn(&warning);
+        }
+        Ok(goes_on)
+    }
+}

@@ -1,0 +1,195 @@
+//! The commands of topics and questions.
+
+pub(super) mod answer;
+pub(super) mod ask;
+pub(super) mod listen;
+pub(super) mod put;
+
+use std::{
+    ffi::OsString,
+    io::{self, Write},
+};
+
+use banyan_topics::PAYLOAD_BYTES_MAX;
+use bytes::{Bytes, BytesMut};
+use data_encoding::BASE64;
+use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
+
+use super::{
+    client::{Client, Streamed},
+    exit::{Failure, Outcome},
+    pipe,
+    render::{self, amount, table::pairs},
+    show::items,
+    watch::{Read, read},
+};
+use crate::{
+    logs,
+    text::is_unprintable,
+    views::{
+        Envelope, View,
+        peers::PeerName,
+        topics::{Payload, TopicsView},
+    },
+};
+
+/// Longest line of a stream, in bytes: JSON writes a control character in six.
+const LINE_BYTES_MAX: usize = 8 * PAYLOAD_BYTES_MAX;
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  banyan topics
+  banyan topics --watch
+  banyan listen '#' --once                        the topics themselves, with their last values";
+
+/// `banyan topics`.
+pub(super) async fn status(args: Read) -> Outcome {
+    let table = |style, view: &TopicsView| {
+        let bytes = |bytes: usize| amount(bytes as u64);
+        let rows = [
+            (
+                "messages",
+                format!(
+                    "{} written, {} received, {} of those from copies",
+                    view.written, view.received, view.recovered
+                ),
+            ),
+            ("gaps", format!("{} told, with {} counted messages", view.gaps, view.missed)),
+            (
+                "listeners",
+                format!("{} with {} filters; {} wait for them", view.listeners, view.filters, bytes(view.queued_bytes)),
+            ),
+            ("MQTT clients", view.mqtt_clients.to_string()),
+            ("nodes", format!("{} are read from here, {} read here", view.writers, view.readers)),
+            (
+                "log",
+                format!(
+                    "{} messages in {}; copies in {}",
+                    view.log_messages,
+                    bytes(view.log_bytes),
+                    bytes(view.copies_bytes)
+                ),
+            ),
+            ("last values", format!("{} stored, {} cached", view.stored_values, view.cached_values)),
+            ("questions", format!("{} asked, {} answered, {} responders", view.asked, view.answered, view.responders)),
+        ];
+        pairs(style, &rows)
+    };
+    read(&args, "/v1/status/topics", table, |view| items(TopicsView::SCHEMA, std::slice::from_ref(view))).await
+}
+
+/// An answer of JSON lines.
+struct Lines {
+    client: Client,
+    streamed: Streamed,
+    buffer: BytesMut,
+    /// Bytes of the buffer that have no line end.
+    searched: usize,
+}
+
+impl Lines {
+    fn new(client: Client, streamed: Streamed) -> Self {
+        Self { client, streamed, buffer: BytesMut::new(), searched: 0 }
+    }
+
+    /// The next line if it has arrived. Lines that this program does not know are skipped.
+    fn ready<T: View + DeserializeOwned>(&mut self) -> Option<T> {
+        while let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
+            let line = self.buffer.split_to(std::mem::take(&mut self.searched) + at + 1);
+            if let Some(envelope) =
+                serde_json::from_slice::<Envelope<T>>(&line).ok().filter(|line| line.schema == T::SCHEMA)
+            {
+                return Some(envelope.data);
+            }
+        }
+        self.searched = self.buffer.len();
+        None
+    }
+
+    /// The next line. These streams end by a line of their own or not at all, so an end means that the node is gone. Cancel-safe.
+    async fn next<T: View + DeserializeOwned>(&mut self) -> Outcome<T> {
+        loop {
+            if let Some(line) = self.ready() {
+                return Ok(line);
+            }
+            match self.streamed.body.frame().await.filter(|_| self.buffer.len() <= LINE_BYTES_MAX) {
+                Some(Ok(frame)) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Some(Err(error)) => return Err(self.client.lost(&error)),
+                None => return Err(self.client.lost(&io::Error::other("its answer has ended"))),
+            }
+        }
+    }
+}
+
+/// A payload from the command line; `-` is all of standard input.
+async fn payload(word: OsString) -> Outcome<Bytes> {
+    if word != "-" {
+        return Ok(word.into_encoded_bytes().into());
+    }
+    let ((mut chunks, mut failure), mut all) = (pipe::stdin(), BytesMut::new());
+    while let Some(chunk) = chunks.recv().await {
+        all.extend_from_slice(&chunk);
+        if all.len() > PAYLOAD_BYTES_MAX {
+            return Err(too_large("standard input"));
+        }
+    }
+    failure.try_recv().map_or(Ok(all.freeze()), |error| Err(unreadable(&error)))
+}
+
+fn too_large(what: &str) -> Failure {
+    Failure::usage(
+        format!("{what} has more than 1 MiB"),
+        "use `banyan send` for files, and `banyan publish` for streams",
+    )
+}
+
+fn unreadable(error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot read standard input: {error}"), "give the value as an argument")
+}
+
+fn bytes_of(content: Payload) -> Vec<u8> {
+    let decoded = || BASE64.decode(content.payload_base64?.as_bytes()).ok();
+    content.payload.map(String::into_bytes).or_else(decoded).unwrap_or_default()
+}
+
+/// Any bytes as one line that cannot steer a terminal.
+fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if is_unprintable(c) { text.extend(c.escape_default()) } else { text.push(c) }
+        }
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+    }
+    text
+}
+
+fn name(node: &PeerName) -> String {
+    escaped(node.label.as_deref().unwrap_or_else(|| render::short(&node.peer_id)).as_bytes())
+}
+
+fn warn(text: &str) {
+    // Nobody is left to be told when standard error is gone.
+    let _ = io::stderr().write_all(logs::error_text(&format!("warning: {text}\n")).as_bytes());
+}
+
+/// Ends the output of a command. A reader that has gone is no failure.
+async fn finish(stdout: pipe::Stdout) -> Outcome {
+    match stdout.finish().await {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::internal(
+            format!("cannot write to standard output: {error}"),
+            "what was written is incomplete",
+        )),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn payloads_cannot_steer_a_terminal_or_forge_a_line() {
+        assert_eq!(escaped(b"21 \xc2\xb0C\n\x1b[2J\xff\xe2\x80\xae"), "21 °C\\n\\u{1b}[2J\\xff\\u{202e}");
+    }
+}

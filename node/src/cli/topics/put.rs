@@ -1,0 +1,107 @@
+//! `banyan put`: writes to a topic.
+
+use std::{
+    ffi::OsString,
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use banyan_topics::PAYLOAD_BYTES_MAX;
+use bytes::{Bytes, BytesMut};
+
+use super::{name, payload, too_large, unreadable};
+use crate::{
+    api::query::parse_timeout,
+    cli::{
+        args::Show,
+        client::Client,
+        exit::{Failure, Outcome},
+        library::percent_encode,
+        pipe,
+        show::{client, shown},
+    },
+    topics::Topic,
+    views::topics::Written,
+};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// The topic: levels with slashes between them
+    topic: Topic,
+    /// The message, of at most 1 MiB [default: standard input]
+    #[arg(allow_negative_numbers = true)]
+    value: Option<OsString>,
+    /// Keep it as the topic's last value, which later listeners get first; an empty one removes the value
+    #[arg(long)]
+    retain: bool,
+    /// Remove the topic's last value
+    #[arg(long, conflicts_with_all = ["value", "lines"])]
+    remove: bool,
+    /// Write each line of standard input as a message; empty lines are skipped
+    #[arg(long, conflicts_with = "value")]
+    lines: bool,
+    /// Wait until this many other nodes have the message, and name them; else end with code 9
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    wait: u16,
+    /// How long to wait for them
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "10s", requires = "wait")]
+    timeout: Duration,
+    #[command(flatten)]
+    show: Show,
+}
+
+const EXAMPLES: &str = "EXAMPLES:
+  banyan put sensors/kitchen/temperature 21.5 --retain
+  banyan put jobs/new --wait 2 < job.json         return when two other nodes have it
+  journalctl -f | banyan put logs/$HOSTNAME --lines
+  banyan put sensors/kitchen/temperature --remove";
+
+pub(crate) async fn put(mut args: Args) -> Outcome {
+    let client = client(&args.show)?;
+    if args.lines {
+        return put_lines(&client, &args).await;
+    }
+    let value = match args.value.take() {
+        _ if args.remove => Bytes::new(),
+        None if io::stdin().is_terminal() => {
+            return Err(Failure::usage("the message is missing", "give it after the topic, or on standard input"));
+        }
+        value => payload(value.unwrap_or_else(|| "-".into())).await?,
+    };
+    write(&client, &args, value).await
+}
+
+async fn put_lines(client: &Client, args: &Args) -> Outcome {
+    let ((mut chunks, mut failure), mut rest) = (pipe::stdin(), BytesMut::new());
+    loop {
+        let chunk = chunks.recv().await;
+        rest.extend_from_slice(chunk.as_deref().unwrap_or(b"\n"));
+        while let Some(at) = rest.iter().position(|byte| *byte == b'\n') {
+            let line = rest.split_to(at + 1).freeze();
+            let length = at - usize::from(line.ends_with(b"\r\n"));
+            if length > 0 {
+                write(client, args, line.slice(..length)).await?;
+            }
+        }
+        if rest.len() > PAYLOAD_BYTES_MAX {
+            return Err(too_large("a line"));
+        }
+        if chunk.is_none() {
+            return failure.try_recv().map_or(Ok(()), |error| Err(unreadable(&error)));
+        }
+    }
+}
+
+async fn write(client: &Client, args: &Args, value: Bytes) -> Outcome {
+    if value.len() > PAYLOAD_BYTES_MAX {
+        return Err(too_large("the message"));
+    }
+    let (topic, retain, millis) =
+        (percent_encode(args.topic.as_str()), args.retain || args.remove, args.timeout.as_millis());
+    let path = format!("/v1/topics/{topic}?retain={retain}&wait={}&timeout={millis}ms", args.wait);
+    let written: Written = client.post(&path, value, args.timeout).await?;
+    shown(args.show.format, written, |_, written| {
+        written.receipts.iter().map(|node| name(node) + " has it\n").collect()
+    })
+}

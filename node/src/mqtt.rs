@@ -1,0 +1,259 @@
+//! The MQTT server of a node: clients of versions 3.1, 3.1.1 and 5 read and write its topics over TCP, and reach nothing else.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use banyan_mqtt::{ConnectionId, Limits, Server};
+use banyan_topics::{Handle, Now, Topics};
+use futures::{StreamExt, stream::FuturesUnordered};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::Notify,
+    time::{sleep_until, timeout},
+};
+
+use crate::{
+    Node,
+    net::{system::lock, topics::Hub},
+};
+
+/// Size of one read, and about that of one write, in bytes.
+const CHUNK_BYTES: usize = 32 * 1024;
+/// Most connections that wait for their client to read the last packets and close.
+const FAREWELLS_MAX: usize = 256;
+/// Time for that.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// Pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Least time between two warnings about clients; the others are logged at the level debug.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
+/// Finds clients that have vanished, and whose keep-alive is 0.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
+
+/// Why the address was not opened; nothing was changed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on mqtt://{address}: {source}")]
+#[non_exhaustive]
+pub struct MqttListenError {
+    /// The address as given.
+    pub address: SocketAddr,
+    /// What the system said.
+    pub source: io::Error,
+}
+
+/// A TCP port for MQTT clients.
+#[derive(Debug)]
+pub struct Mqtt {
+    listener: TcpListener,
+    address: SocketAddr,
+    server: Server,
+}
+
+impl Mqtt {
+    /// Listens. Clients that do not connect from a loopback address need the password, with any user name. Without a password, or with
+    /// an empty one, they are refused.
+    ///
+    /// # Errors
+    /// [`MqttListenError`].
+    pub async fn bind(address: SocketAddr, password: Option<&str>) -> Result<Self, MqttListenError> {
+        let failed = |source| MqttListenError { address, source };
+        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        let password = password.filter(|password| !password.is_empty());
+        if !address.ip().is_loopback() && password.is_none() {
+            tracing::warn!(%address, "without --mqtt-password only clients that connect to 127.0.0.1 or ::1 are admitted");
+        }
+        Ok(Self { listener, address, server: Server::new(password, Limits::default()) })
+    }
+
+    /// Where it is.
+    #[must_use]
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Serves clients until `stop` completes or the node has left. Then their wills are published, so stop this before the node.
+    pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
+        let state = Mutex::new(State { server: self.server, wakers: BTreeMap::new(), clients: 0, warned: None });
+        let farewells = tokio::sync::Semaphore::new(FAREWELLS_MAX);
+        let port = Arc::new(Port { hub: Arc::clone(&node.topics), state, timer: Notify::new(), farewells });
+        // One task serves all connections, in the order in which their packets have arrived. With a task for each, a PUBLISH would
+        // often overtake another client's SUBSCRIBE.
+        let (mut clients, mut stop, mut pause) = (FuturesUnordered::new(), std::pin::pin!(stop), None);
+        loop {
+            let due = lock(&port.state).server.poll_timeout().into_iter().chain(pause).min();
+            tokio::select! {
+                () = &mut stop => break,
+                () = node.closed() => break,
+                Some(()) = clients.next() => {}
+                () = port.timer.notified() => {}
+                () = sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
+                    pause = None;
+                    port.with(Server::handle_timeout);
+                }
+                accepted = self.listener.accept(), if pause.is_none() => match accepted {
+                    Ok((stream, from)) => clients.push(Client::accept(&port, from).serve(stream)),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept an MQTT client");
+                        pause = Some(Instant::now() + ACCEPT_PAUSE);
+                    }
+                },
+            }
+        }
+        drop(self.listener);
+        port.with(Server::shut_down);
+        while clients.next().await.is_some() {}
+    }
+}
+
+/// What the connections of one port share. Its lock is taken before that of the topics.
+#[derive(Debug)]
+struct Port {
+    hub: Arc<Hub>,
+    state: Mutex<State>,
+    timer: Notify,
+    farewells: tokio::sync::Semaphore,
+}
+
+#[derive(Debug)]
+struct State {
+    server: Server,
+    wakers: BTreeMap<ConnectionId, Arc<Notify>>,
+    /// This port's share of [`Hub::mqtt_clients`].
+    clients: usize,
+    warned: Option<Instant>,
+}
+
+impl Port {
+    /// Calls the server, and carries out what it wants.
+    fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
+        let state = &mut *lock(&self.state);
+        let due = state.server.poll_timeout();
+        let result = self.hub.with(|topics, now| call(&mut state.server, topics, now));
+        while let Some(id) = state.server.poll_woken() {
+            state.wakers.get(&id).into_iter().for_each(|waker| waker.notify_one());
+        }
+        while let Some(notice) = state.server.poll_notice() {
+            if state.warned.is_some_and(|at| at.elapsed() < WARNING_PAUSE) {
+                tracing::debug!("MQTT: {notice}");
+            } else {
+                state.warned = Some(Instant::now());
+                tracing::warn!("MQTT: {notice}");
+            }
+        }
+        if state.server.poll_timeout() != due {
+            self.timer.notify_one();
+        }
+        let before = std::mem::replace(&mut state.clients, state.server.clients());
+        self.hub.mqtt_clients.fetch_add(state.clients.wrapping_sub(before), Ordering::Relaxed);
+        result
+    }
+}
+
+/// One connection.
+struct Client {
+    port: Arc<Port>,
+    id: ConnectionId,
+    wake: Arc<Notify>,
+    listener: Option<Handle>,
+    /// Packets for the client, and how many of their bytes are written.
+    out: Vec<u8>,
+    written: usize,
+}
+
+impl Client {
+    fn accept(port: &Arc<Port>, from: SocketAddr) -> Self {
+        let id = port.with(|server, _, now| server.accept(now, from.ip().to_canonical().is_loopback()));
+        let wake = Arc::<Notify>::default();
+        lock(&port.state).wakers.insert(id, Arc::clone(&wake));
+        Self { port: Arc::clone(port), id, wake, listener: None, out: Vec::new(), written: 0 }
+    }
+
+    async fn serve(mut self, mut stream: TcpStream) {
+        let _ = stream.set_nodelay(true);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+        let ended = self.converse(&mut stream).await;
+        self.port.with(|server, topics, now| server.handle_closed(topics, now, self.id));
+        lock(&self.port.state).wakers.remove(&self.id);
+        self.listener.into_iter().for_each(|listener| self.port.hub.unset_waker(listener, &self.wake));
+        let rest = &self.out[self.written..];
+        if ended.is_err() || rest.is_empty() {
+            return;
+        }
+        let Ok(_permit) = self.port.farewells.try_acquire() else { return drop(stream.try_write(rest)) };
+        // A socket that is closed with unread input is reset, and the client may never see why it was disconnected.
+        let farewell = async {
+            stream.write_all(rest).await?;
+            stream.shutdown().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        };
+        let _ = timeout(FAREWELL, farewell).await;
+    }
+
+    async fn converse(&mut self, stream: &mut TcpStream) -> io::Result<()> {
+        let (mut reader, mut writer) = stream.split();
+        // The buffer grows with the traffic: most clients are nearly idle.
+        let mut buffer = vec![0; 1024];
+        // A client that has sent its packets and closed can no longer be written to, but must be read to the end.
+        let mut is_writable = true;
+        loop {
+            tokio::task::coop::consume_budget().await;
+            if self.written == self.out.len() || !is_writable {
+                (self.out, self.written) = (Vec::new(), 0);
+            }
+            let enough = if self.out.is_empty() { CHUNK_BYTES } else { 0 };
+            let (is_open, reads, deadline, listener) = self.port.with(|server, topics, now| {
+                let is_open = server.poll_bytes(topics, now, self.id, &mut self.out, enough);
+                (is_open, server.wants_bytes(self.id), server.deadline(self.id), server.listener(self.id))
+            });
+            if !is_open {
+                return Ok(());
+            }
+            if let Some(listener) = listener.filter(|_| self.listener.is_none()) {
+                self.listener = Some(listener);
+                self.port.hub.set_waker(listener, Some(&self.wake));
+                continue;
+            }
+            tokio::select! {
+                written = writer.write(&self.out[self.written..]), if self.written < self.out.len() => match written {
+                    Ok(length) => self.written += length,
+                    Err(_) => is_writable = false,
+                },
+                read = reader.read(&mut buffer), if reads => {
+                    let length = read?;
+                    if length == 0 {
+                        return Ok(());
+                    }
+                    self.take(&buffer[..length]).await;
+                    if length == buffer.len() {
+                        buffer.resize(CHUNK_BYTES, 0);
+                        tokio::task::yield_now().await;
+                    }
+                }
+                () = self.wake.notified() => {}
+                () = sleep_until(deadline.unwrap_or_else(Instant::now).into()), if deadline.is_some() => {}
+            }
+        }
+    }
+
+    /// Handles input. Last values are on disk before they are acknowledged.
+    async fn take(&self, bytes: &[u8]) {
+        let mark = self.port.with(|server, topics, now| {
+            let before = topics.value_mark();
+            server.handle_bytes(topics, now, self.id, bytes);
+            Some(topics.value_mark()).filter(|mark| *mark != before)
+        });
+        if let Some(mark) = mark {
+            // MQTT has no answer for "published, but not stored". The log has the failure.
+            let _ = self.port.hub.saved(mark).await;
+        }
+    }
+}

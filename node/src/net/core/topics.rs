@@ -1,0 +1,120 @@
+//! What topics need of the mesh: the peer table, links, and the streams that peers open.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, table::Status};
+use banyan_topics::{Handle, PeerRow, Presence};
+
+use super::Core;
+use crate::net::{
+    host::Stream,
+    topics::{Hub, LinkReply, TopicsRequest},
+};
+
+/// Least time between two readings of the whole peer table, for each of its rows.
+const LOOK_PER_ROW: Duration = Duration::from_micros(100);
+
+/// The core's side of topics.
+#[derive(Debug)]
+pub(super) struct TopicLinks {
+    pub(super) hub: Arc<Hub>,
+    /// The streams for which a link is held.
+    held: BTreeMap<PeerId, BTreeSet<Handle>>,
+    /// Until the link is up.
+    waiting: BTreeMap<PeerId, Vec<LinkReply>>,
+    /// The revision of the table that the topics have seen, and the earliest time of the next reading.
+    revision: Option<u64>,
+    next_look: Instant,
+}
+
+impl TopicLinks {
+    pub(super) fn new(hub: Arc<Hub>) -> Self {
+        Self { hub, held: BTreeMap::new(), waiting: BTreeMap::new(), revision: None, next_look: Instant::now() }
+    }
+
+    pub(super) fn needs_link(&self, peer: &PeerId) -> bool {
+        self.held.contains_key(peer)
+    }
+
+    pub(super) fn on_link_down(&mut self, peer: &PeerId) {
+        self.held.remove(peer);
+        self.waiting.remove(peer);
+        self.hub.on_link_down(peer);
+    }
+}
+
+impl Drop for TopicLinks {
+    fn drop(&mut self) {
+        self.hub.stopped.cancel();
+    }
+}
+
+impl Core {
+    pub(super) fn on_topics_request(&mut self, request: TopicsRequest) {
+        match request {
+            TopicsRequest::Advert(advert) => self.mesh.set_topics(Instant::now(), advert),
+            TopicsRequest::Link(stream, reply) => {
+                if !self.mesh.hold_link(Instant::now(), stream.peer) {
+                    return self.let_go(&stream.peer);
+                }
+                self.topics.held.entry(stream.peer).or_default().insert(stream.handle);
+                let waiting = self.topics.waiting.entry(stream.peer).or_default();
+                waiting.retain(|reply| !reply.is_closed());
+                waiting.push(reply);
+                self.on_topics_link_up(stream.peer);
+            }
+            TopicsRequest::LetGo(stream) => {
+                if self
+                    .topics
+                    .held
+                    .get_mut(&stream.peer)
+                    .is_some_and(|held| held.remove(&stream.handle) && held.is_empty())
+                {
+                    self.topics.held.remove(&stream.peer);
+                    self.let_go(&stream.peer);
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_topics_link_up(&mut self, peer: PeerId) {
+        let Some(link) = self.links.get(&peer) else { return };
+        for reply in self.topics.waiting.remove(&peer).unwrap_or_default() {
+            let _ = reply.send(Arc::clone(&link.activity));
+        }
+    }
+
+    /// A peer without a row is not served, since the rules go by its tags; it tries again.
+    pub(super) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
+        match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
+            Some((link, row)) => self.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity)),
+            None => tracing::debug!(%peer, "refused a topics stream"),
+        }
+    }
+
+    /// When the topics must be told of a change of the table.
+    pub(super) fn topics_due(&self) -> Option<Instant> {
+        (self.topics.revision != Some(self.mesh.table().revision())).then_some(self.topics.next_look)
+    }
+
+    pub(super) fn tell_topics_of_peers(&mut self, now: Instant) {
+        let table = self.mesh.table();
+        let rows = table.iter().map(|(status, row)| PeerRow {
+            peer: row.peer,
+            presence: match status {
+                Status::Alive | Status::Suspect => Presence::Live,
+                Status::Dead => Presence::Dead,
+                Status::Left => Presence::Left,
+            },
+            tags: &row.tags,
+            advert: table.extension(&row.peer).and_then(|extension| extension.topics()),
+        });
+        self.topics.hub.with(|topics, now| topics.set_peers(now, &self.mesh.config().tags, rows));
+        self.topics.revision = Some(table.revision());
+        self.topics.next_look = now + LOOK_PER_ROW * u32::try_from(table.len()).unwrap_or(u32::MAX);
+    }
+}

@@ -1,0 +1,200 @@
+//! Writing and reading topics from Rust programs.
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Draft, Filter, Handle, Item, MessageId, Now, Subscription, Topic, TopicError, Topics};
+use bytes::Bytes;
+use futures::{Stream, stream};
+use tokio::sync::Notify;
+
+use super::Hub;
+use crate::Node;
+
+/// How to write a message.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PutOptions {
+    retain: bool,
+}
+
+impl PutOptions {
+    /// Makes the message the topic's last value, which later listeners get first. An empty payload removes the value.
+    #[must_use]
+    pub const fn retain(mut self, retain: bool) -> Self {
+        self.retain = retain;
+        self
+    }
+}
+
+/// How to listen. By default the last values come first, and then the messages from now on.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ListenOptions {
+    since: Duration,
+}
+
+impl ListenOptions {
+    /// Begins with the messages that were written this long ago, as far as logs still hold them.
+    #[must_use]
+    pub const fn since(mut self, ago: Duration) -> Self {
+        self.since = ago;
+        self
+    }
+}
+
+impl Node {
+    /// Writes a message to a topic. It waits for no reader; a last value is in the data directory when the call returns.
+    ///
+    /// # Errors
+    /// [`TopicError`].
+    pub async fn put(
+        &self,
+        topic: &str,
+        payload: impl Into<Bytes>,
+        options: PutOptions,
+    ) -> Result<MessageId, TopicError> {
+        let (id, mark) = self.write(topic, payload.into(), options, false)?;
+        self.saved(mark).await.map(|()| id)
+    }
+
+    /// As [`Node::put`], and the nodes that get the message confirm it.
+    ///
+    /// # Errors
+    /// [`TopicError`].
+    pub async fn put_with_receipts(
+        &self,
+        topic: &str,
+        payload: impl Into<Bytes>,
+        options: PutOptions,
+    ) -> Result<Receipts, TopicError> {
+        let (id, mark) = self.write(topic, payload.into(), options, true)?;
+        let handle = self.topics.with(|topics, _| topics.receipts(id.number).map(|(handle, _)| handle));
+        let receipts = Receipts { waiter: Waiter::new(&self.topics, handle.unwrap_or_default()), id, taken: 0 };
+        self.saved(mark).await.map(|()| receipts)
+    }
+
+    /// Returns the id, and for a last value the mark of its change.
+    fn write(
+        &self,
+        topic: &str,
+        payload: Bytes,
+        options: PutOptions,
+        receipt: bool,
+    ) -> Result<(MessageId, Option<u64>), TopicError> {
+        // A small payload that is a slice of a large buffer would keep all of it alive in the log.
+        let payload = if payload.len() < 64 * 1024 { Bytes::copy_from_slice(&payload) } else { payload };
+        let draft = Draft { retain: options.retain, receipt, ..Draft::new(Topic::new(topic)?, payload) };
+        self.topics.with(|topics, now| Ok((topics.put(now, draft)?, options.retain.then(|| topics.value_mark()))))
+    }
+
+    async fn saved(&self, mark: Option<u64>) -> Result<(), TopicError> {
+        match mark {
+            Some(mark) => self.topics.saved(mark).await,
+            // A loop of writes must not starve the tasks that send them.
+            None => {
+                tokio::task::coop::consume_budget().await;
+                Ok(())
+            }
+        }
+    }
+
+    /// Listens to all topics that match any of the filters, on whichever node they are written, now or later.
+    ///
+    /// # Errors
+    /// [`TopicError`].
+    pub fn listen(&self, filters: &[&str], options: ListenOptions) -> Result<Listener, TopicError> {
+        let filters = filters.iter().map(|filter| Filter::new(filter)).collect::<Result<_, _>>()?;
+        let asked = Subscription { since: options.since, ..Subscription::new(filters) };
+        let listener = Listener(Waiter::new(&self.topics, self.topics.with(|topics, _| topics.add_listener())));
+        self.topics.with(|topics, now| topics.subscribe(now, listener.0.handle, asked))?;
+        Ok(listener)
+    }
+}
+
+/// Waits for what the state machine has for one handle.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) hub: Arc<Hub>,
+    pub(super) handle: Handle,
+    wake: Arc<Notify>,
+}
+
+impl Waiter {
+    pub(super) fn new(hub: &Arc<Hub>, handle: Handle) -> Self {
+        let wake = Arc::default();
+        hub.set_waker(handle, Some(&wake));
+        Self { hub: Arc::clone(hub), handle, wake }
+    }
+
+    /// The first result of `poll`; `None` once the node has left. Cancel-safe.
+    pub(super) async fn next<T>(&self, mut poll: impl FnMut(&mut Topics, Now) -> Option<T>) -> Option<T> {
+        tokio::task::coop::consume_budget().await;
+        loop {
+            if let Some(found) = self.hub.with(&mut poll) {
+                return Some(found);
+            }
+            self.hub.stopped.run_until_cancelled(self.wake.notified()).await?;
+        }
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.hub.set_waker(self.handle, None);
+    }
+}
+
+/// A subscription to topics; it ends when this is dropped. A listener that does not read holds up nobody, and is told what it lost.
+#[derive(Debug)]
+pub struct Listener(Waiter);
+
+impl Listener {
+    /// The next item; `None` when the node has shut down. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Item> {
+        self.0.next(|topics, now| topics.poll_item(now, self.0.handle)).await
+    }
+
+    /// The next item, if one is waiting.
+    pub fn try_next(&mut self) -> Option<Item> {
+        self.0.hub.with(|topics, now| topics.poll_item(now, self.0.handle))
+    }
+
+    /// All items until the node has shut down, as a stream.
+    pub fn into_stream(self) -> impl Stream<Item = Item> + Send {
+        stream::unfold(self, async |mut listener| listener.next().await.map(|item| (item, listener)))
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.0.hub.with(|topics, now| topics.remove_listener(now, self.0.handle));
+    }
+}
+
+/// The confirmations of one message. A node confirms when it has queued the message for a listener, or stored it as a last value.
+#[derive(Debug)]
+pub struct Receipts {
+    waiter: Waiter,
+    id: MessageId,
+    taken: usize,
+}
+
+impl Receipts {
+    /// The message.
+    #[must_use]
+    pub const fn id(&self) -> MessageId {
+        self.id
+    }
+
+    /// The next other node that has the message; `None` when this node has shut down. Cancel-safe: put a timeout around it.
+    pub async fn next(&mut self) -> Option<PeerId> {
+        let peer = self.waiter.next(|topics, _| topics.receipts(self.id.number)?.1.get(self.taken).copied()).await?;
+        self.taken += 1;
+        Some(peer)
+    }
+}
+
+impl Drop for Receipts {
+    fn drop(&mut self) {
+        self.waiter.hub.with(|topics, _| topics.forget_receipts(self.id.number));
+    }
+}

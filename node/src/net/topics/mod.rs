@@ -1,0 +1,245 @@
+//! Topics and questions on a real network and disk.
+//!
+//! The state machine stands behind one lock, which programs and the tasks of streams take directly: no message passes through the core
+//! task. The core only supplies rows and links (`net/core/topics.rs`).
+
+mod handles;
+mod questions;
+mod store;
+mod streams;
+
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Mutex, atomic::AtomicUsize},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use banyan_gossip::LocalPeer;
+use banyan_topics::{Config, Handle, Now, Output, StreamId, Topics};
+use tokio::{
+    sync::{Notify, mpsc, oneshot, watch},
+    time::{sleep, sleep_until, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use self::store::{Saved, Store};
+pub use self::{
+    handles::{ListenOptions, Listener, PutOptions, Receipts},
+    questions::{Answers, AskOptions, Responder, Target},
+};
+use super::{activity::Activity, host::Host, system::lock, types::BuildError};
+use crate::mesh;
+
+/// Requests for links that wait for the core.
+const REQUESTS_MAX: usize = 64;
+/// How long a leaving node waits for its readers to confirm the end of its log.
+const HANDOVER: Duration = Duration::from_secs(3);
+/// Interval between two looks at that.
+const HANDOVER_LOOK: Duration = Duration::from_millis(10);
+
+/// Gets the signs of life of a peer when its link is up; dropped if the link cannot be had.
+pub(crate) type LinkReply = oneshot::Sender<Arc<Activity>>;
+
+/// What the tasks of topics ask of the core.
+#[derive(Debug)]
+pub(crate) enum TopicsRequest {
+    /// Holds the link to a peer for a stream.
+    Link(StreamId, LinkReply),
+    /// The stream has ended.
+    LetGo(StreamId),
+    /// What the own row is to say.
+    Advert(Vec<u8>),
+}
+
+/// The topics of a node, shared by everything that uses them.
+#[derive(Debug)]
+pub(crate) struct Hub {
+    state: Mutex<State>,
+    host: Host,
+    requests: mpsc::Sender<TopicsRequest>,
+    /// Wakes the task of the timer and the advert, and that of the disk.
+    timer: Notify,
+    unsaved: Notify,
+    /// `None` without a data directory.
+    saved: Option<watch::Receiver<Saved>>,
+    /// Handles are also dropped outside of the runtime.
+    runtime: tokio::runtime::Handle,
+    tasks: TaskTracker,
+    /// Cancelled when the node has left.
+    pub(crate) stopped: CancellationToken,
+    pub(crate) mqtt_clients: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct State {
+    topics: Topics,
+    wakers: BTreeMap<Handle, Arc<Notify>>,
+    streams: BTreeMap<StreamId, CancellationToken>,
+    advert: Option<Vec<u8>>,
+    /// When the timer's task wakes by itself.
+    timer: Option<Instant>,
+}
+
+fn now() -> Now {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Now { at: Instant::now(), unix_us: u64::try_from(since.as_micros()).unwrap_or(u64::MAX) }
+}
+
+/// The file of last values, read before the node starts.
+#[derive(Debug, Default)]
+pub(crate) struct Stored(Option<(Store, Vec<Arc<banyan_topics::Message>>)>);
+
+impl Stored {
+    pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
+        data_dir.map(Store::open).transpose().map(Self)
+    }
+}
+
+impl Hub {
+    pub(crate) fn start(
+        me: LocalPeer,
+        stored: Stored,
+        mesh: &mesh::Config,
+        host: Host,
+    ) -> (Arc<Self>, mpsc::Receiver<TopicsRequest>) {
+        let (store, values) = stored.0.unzip();
+        let mut topics = Topics::new(me.peer, me.incarnation, Config::default(), values.unwrap_or_default(), now());
+        topics.set_rules(Arc::clone(&mesh.tree.rules));
+        topics.set_peers(now(), &mesh.tags, std::iter::empty());
+        let ((requests, received), (save, saved)) = (mpsc::channel(REQUESTS_MAX), watch::channel(Saved::default()));
+        let state = State { topics, wakers: BTreeMap::new(), streams: BTreeMap::new(), advert: None, timer: None };
+        let hub = Arc::new(Self {
+            state: Mutex::new(state),
+            host,
+            requests,
+            timer: Notify::new(),
+            unsaved: Notify::new(),
+            saved: store.is_some().then_some(saved),
+            runtime: tokio::runtime::Handle::current(),
+            tasks: TaskTracker::new(),
+            stopped: CancellationToken::new(),
+            mqtt_clients: AtomicUsize::new(0),
+        });
+        hub.spawn(Arc::clone(&hub).keep_time());
+        if let Some(store) = store {
+            hub.tasks.spawn(store.run(Arc::clone(&hub), save));
+        }
+        (hub, received)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn_on(self.stopped.clone().run_until_cancelled_owned(task), &self.runtime);
+    }
+
+    /// Calls the state machine, and carries out what it wants.
+    pub(crate) fn with<T>(self: &Arc<Self>, call: impl FnOnce(&mut Topics, Now) -> T) -> T {
+        self.with_state(|state, now| call(&mut state.topics, now))
+    }
+
+    fn with_state<T>(self: &Arc<Self>, call: impl FnOnce(&mut State, Now) -> T) -> T {
+        let mut state = lock(&self.state);
+        let result = call(&mut state, now());
+        let mut opened = Vec::new();
+        while let Some(output) = state.topics.poll_output() {
+            match output {
+                Output::Wake(handle) => state.wakers.get(&handle).into_iter().for_each(|waker| waker.notify_one()),
+                Output::Open(stream) => opened.push((stream, state.add_stream(stream))),
+                Output::Close(stream) => {
+                    state.wakers.remove(&stream.handle);
+                    state.streams.remove(&stream).into_iter().for_each(|closed| closed.cancel());
+                }
+                Output::Advert(advert) => {
+                    state.advert = Some(advert);
+                    self.timer.notify_one();
+                }
+            }
+        }
+        if let Some(due) = state.topics.poll_timeout().filter(|due| state.timer.is_none_or(|set| *due < set)) {
+            state.timer = Some(due);
+            self.timer.notify_one();
+        }
+        if state.topics.has_unsaved() {
+            self.unsaved.notify_one();
+        }
+        // A runtime that shuts down drops a new task at once.
+        drop(state);
+        for (stream, end) in opened {
+            self.spawn(streams::open(Arc::clone(self), stream, end));
+        }
+        result
+    }
+
+    /// Has `waker` notified whenever the handle is woken, or no longer. The caller must poll afterwards.
+    pub(crate) fn set_waker(&self, handle: Handle, waker: Option<&Arc<Notify>>) {
+        let wakers = &mut lock(&self.state).wakers;
+        match waker {
+            Some(waker) => drop(wakers.insert(handle, Arc::clone(waker))),
+            None => drop(wakers.remove(&handle)),
+        }
+    }
+
+    /// Ends the waking of a handle, unless it has another waker by now.
+    #[cfg(feature = "mqtt")]
+    pub(crate) fn unset_waker(&self, handle: Handle, waker: &Arc<Notify>) {
+        let wakers = &mut lock(&self.state).wakers;
+        if wakers.get(&handle).is_some_and(|set| Arc::ptr_eq(set, waker)) {
+            wakers.remove(&handle);
+        }
+    }
+
+    async fn keep_time(self: Arc<Self>) {
+        loop {
+            let (advert, due) = self.with_state(|state, now| {
+                state.topics.handle_timeout(now);
+                state.timer = state.topics.poll_timeout();
+                (state.advert.take(), state.timer)
+            });
+            if let Some(advert) = advert {
+                let _ = self.requests.send(TopicsRequest::Advert(advert)).await;
+            }
+            tokio::select! {
+                () = self.timer.notified() => {}
+                () = sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {}
+            }
+        }
+    }
+
+    /// Takes no more messages. Returns whether [`Hub::hand_over`] has anything to wait for.
+    pub(crate) fn leave(self: &Arc<Self>) -> bool {
+        self.with(|topics, now| {
+            topics.leave(now);
+            !topics.is_handed_over()
+        })
+    }
+
+    /// Waits until the readers have the whole log, or for 3 s.
+    pub(crate) async fn hand_over(self: &Arc<Self>) {
+        let confirmed = async {
+            while !self.with(|topics, _| topics.is_handed_over()) {
+                sleep(HANDOVER_LOOK).await;
+            }
+        };
+        if timeout(HANDOVER, confirmed).await.is_err() {
+            tracing::warn!(
+                "a reader of topics has not confirmed the last messages; it gets them from other readers, or a gap"
+            );
+        }
+    }
+
+    /// Ends all tasks; the last values are on disk afterwards.
+    pub(crate) async fn stop(&self) {
+        self.stopped.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+impl State {
+    fn add_stream(&mut self, stream: StreamId) -> streams::End {
+        let end = streams::End::default();
+        self.wakers.insert(stream.handle, Arc::clone(&end.wake));
+        self.streams.insert(stream, end.closed.clone());
+        end
+    }
+}

@@ -1,0 +1,234 @@
+//! Asking and answering questions from Rust programs.
+
+use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Answer, Question, Tags, Topic, TopicError};
+use bytes::Bytes;
+
+use super::handles::Waiter;
+use crate::{Node, Targets, net::core::Request, views::Peer};
+
+/// Nodes to which a question goes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// Every node.
+    All,
+    /// The nodes whose labels match; `*` stands for any text, `?` for any character.
+    Label(String),
+    /// The nodes that have this tag, with this value or any.
+    Tag(String, Option<String>),
+    /// One node.
+    Peer(PeerId),
+}
+
+impl Target {
+    fn matches(&self, peer: &PeerId, label: Option<&str>, tags: &Tags) -> bool {
+        match self {
+            Self::All => true,
+            Self::Label(pattern) => Targets::Label(pattern.clone()).matches(peer, label),
+            Self::Tag(key, value) => tags.get(key).is_some_and(|has| value.as_ref().is_none_or(|value| value == has)),
+            Self::Peer(id) => id == peer,
+        }
+    }
+}
+
+/// `all`, `label=GLOB`, `tag:KEY`, `tag:KEY=VALUE` or a peer id; any other text is a label.
+impl FromStr for Target {
+    type Err = std::convert::Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(match (text, text.strip_prefix("tag:").map(|tag| (tag, tag.split_once('=')))) {
+            ("all", _) => Self::All,
+            (_, Some((_, Some((key, value))))) => Self::Tag(key.to_owned(), Some(value.to_owned())),
+            (_, Some((key, None))) => Self::Tag(key.to_owned(), None),
+            _ => text
+                .parse()
+                .map_or_else(|_| Self::Label(text.strip_prefix("label=").unwrap_or(text).to_owned()), Self::Peer),
+        })
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => f.write_str("all"),
+            Self::Label(pattern) => write!(f, "label={pattern}"),
+            Self::Tag(key, None) => write!(f, "tag:{key}"),
+            Self::Tag(key, Some(value)) => write!(f, "tag:{key}={value}"),
+            Self::Peer(peer) => peer.fmt(f),
+        }
+    }
+}
+
+/// How to ask. By default all nodes are asked, and have 5 s to answer.
+#[derive(Debug, Clone)]
+pub struct AskOptions {
+    to: Vec<Target>,
+    timeout: Duration,
+}
+
+impl Default for AskOptions {
+    fn default() -> Self {
+        Self { to: Vec::new(), timeout: Duration::from_secs(5) }
+    }
+}
+
+impl AskOptions {
+    /// Asks these nodes instead of all; may be given several times.
+    #[must_use]
+    pub fn to(mut self, target: Target) -> Self {
+        self.to.push(target);
+        self
+    }
+
+    /// How long the nodes have to answer; at most an hour.
+    #[must_use]
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+}
+
+/// A node that a question may be meant for.
+struct Candidate {
+    id: PeerId,
+    label: Option<String>,
+    tags: Tags,
+    is_live: bool,
+}
+
+impl Node {
+    /// Asks nodes a question. This node is among [`Target::All`] only if it has a responder. A dead node is meant unless a live one has
+    /// its label; a node that has left in order is meant only by its id.
+    ///
+    /// # Errors
+    /// [`TopicError`]: nobody was asked.
+    pub async fn ask_peers(
+        &self,
+        name: &str,
+        payload: impl Into<Bytes>,
+        options: AskOptions,
+    ) -> Result<Answers, TopicError> {
+        let (name, payload) = (Topic::new(name)?, payload.into());
+        let own = self.status().await.map_err(|_| TopicError::Shutdown)?;
+        let peers = self.known_peers().await.ok_or(TopicError::Shutdown)?;
+        let is_live = |peer: &Peer| !matches!(&*peer.state, "dead" | "left");
+        let is_replaced = |gone: &Peer| {
+            gone.label.is_some()
+                && (gone.label == own.label || peers.iter().any(|peer| is_live(peer) && peer.label == gone.label))
+        };
+        let candidates = peers.iter().filter_map(|peer| {
+            let id = peer.peer_id.parse().ok()?;
+            let is_missed = peer.state == "dead" && !is_replaced(peer);
+            let candidate =
+                || Candidate { id, label: peer.label.clone(), tags: peer.tags.clone(), is_live: is_live(peer) };
+            (is_live(peer) || is_missed || options.to.contains(&Target::Peer(id))).then(candidate)
+        });
+        let me = Candidate { id: self.peer_id(), label: own.label.clone(), tags: own.tags.clone(), is_live: true };
+        let candidates: Vec<Candidate> = candidates.chain([me]).collect();
+        let is_responder = self.topics.with(|topics, _| topics.answers(&name));
+        let mut meant = BTreeMap::new();
+        for target in if options.to.is_empty() { &[Target::All][..] } else { &options.to } {
+            let matching = candidates.iter().filter(|node| {
+                target.matches(&node.id, node.label.as_deref(), &node.tags)
+                    && (is_responder || *target != Target::All || node.id != self.peer_id())
+            });
+            let matching: Vec<_> = matching.map(|node| (node.id, node)).collect();
+            if matching.is_empty() {
+                return Err(TopicError::NoTarget(target.to_string().chars().take(160).collect()));
+            }
+            meant.extend(matching);
+        }
+        let targets: Vec<_> = meant.values().map(|node| (node.id, node.is_live)).collect();
+        let handle = self.topics.with(|topics, now| topics.ask(now, (name, payload), options.timeout, &targets))?;
+        let labels = meant.values().map(|node| (node.id, node.label.clone())).collect();
+        Ok(Answers { waiter: Waiter::new(&self.topics, handle), labels, remaining: targets.len() })
+    }
+
+    /// Answers the questions of this name that come to this node. Several responders of one name share them.
+    ///
+    /// # Errors
+    /// [`TopicError`].
+    pub fn answer(&self, name: &str) -> Result<Responder, TopicError> {
+        let name = Topic::new(name)?;
+        let handle = self.topics.with(|topics, now| topics.add_responder(now, name))?;
+        Ok(Responder(Waiter::new(&self.topics, handle)))
+    }
+
+    /// The peer table as it is, without asking the mesh.
+    pub(crate) async fn known_peers(&self) -> Option<Vec<Peer>> {
+        Some(self.ask(Request::Peers).await.ok()?.peers)
+    }
+}
+
+/// The results of a question: one for each node that is meant, in the order of their arrival.
+#[derive(Debug)]
+pub struct Answers {
+    waiter: Waiter,
+    labels: BTreeMap<PeerId, Option<String>>,
+    remaining: usize,
+}
+
+impl Answers {
+    /// The next result; `None` after the last, or when this node has shut down. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Answer> {
+        let remaining = self.remaining.checked_sub(1)?;
+        let answer = self.waiter.next(|topics, _| topics.poll_answer(self.waiter.handle)).await?;
+        self.remaining = remaining;
+        Some(answer)
+    }
+
+    /// How many results are still to come.
+    #[must_use]
+    pub const fn remaining(&self) -> usize {
+        self.remaining
+    }
+
+    /// The label of a node that was asked.
+    #[must_use]
+    pub fn label(&self, peer: &PeerId) -> Option<&str> {
+        self.labels.get(peer)?.as_deref()
+    }
+}
+
+impl Drop for Answers {
+    fn drop(&mut self) {
+        self.waiter.hub.with(|topics, _| topics.forget_ask(self.waiter.handle));
+    }
+}
+
+/// Takes the questions of one name. When it is dropped, those that it has not answered fail.
+#[derive(Debug)]
+pub struct Responder(Waiter);
+
+impl Responder {
+    /// The next question; `None` when the node has shut down. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Question> {
+        self.0.next(|topics, now| topics.poll_question(now, self.0.handle)).await
+    }
+
+    /// Answers a question.
+    ///
+    /// # Errors
+    /// [`TopicError::UnknownQuestion`]; [`TopicError::TooLarge`], and the asker is told that the question has failed.
+    pub fn reply(&self, question: &Question, payload: impl Into<Bytes>) -> Result<(), TopicError> {
+        let payload = payload.into();
+        self.0.hub.with(|topics, now| topics.reply(now, question.id, Ok(payload)))
+    }
+
+    /// Tells the asker that a question has failed, with the first 1,024 bytes of a reason.
+    ///
+    /// # Errors
+    /// [`TopicError::UnknownQuestion`].
+    pub fn fail(&self, question: &Question, reason: &str) -> Result<(), TopicError> {
+        self.0.hub.with(|topics, now| topics.reply(now, question.id, Err(reason)))
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        self.0.hub.with(|topics, now| topics.remove_responder(now, self.0.handle));
+    }
+}

@@ -1,0 +1,9 @@
+//! Topics and questions: small messages from any node to any node. `docs/TOPICS.md` says what is guaranteed.
+//!
+//! Begin at [`Node::put`](crate::Node::put), [`Node::listen`](crate::Node::listen), [`Node::ask_peers`](crate::Node::ask_peers) and
+//! [`Node::answer`](crate::Node::answer).
+#![doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/counter.rs"), "```")]
+
+pub use banyan_topics::{Answer, Gap, GapReason, Item, Message, MessageId, Outcome, Question, Topic, TopicError};
+
+pub use crate::net::topics::{Answers, AskOptions, ListenOptions, Listener, PutOptions, Receipts, Responder, Target};

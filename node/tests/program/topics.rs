@@ -1,0 +1,250 @@
+//! Topics and questions through the commands and the HTTP API of real processes, and through the Rust API.
+
+use std::{
+    fs,
+    io::{BufRead, Read, Write},
+    os::unix::net::UnixStream,
+    path::Path,
+    process::{Child, Stdio},
+    thread,
+};
+
+use banyan_node::{
+    Node,
+    topics::{AskOptions, Item, ListenOptions, Outcome, PutOptions, TopicError},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    contract::conforms,
+    kit::process::{LIMIT, Process, banyan, next, until},
+};
+
+/// Nodes that know each other.
+pub(crate) fn mesh<const N: usize>(folder: &Path, nodes: [(&str, &[&str]); N]) -> [Process; N] {
+    let nodes = nodes.map(|(name, more)| Process::start(folder, name, more));
+    for node in &nodes[1..] {
+        node.json(&["join", &nodes[0].address()]).expect("it joins");
+    }
+    until("all know each other", || {
+        nodes.iter().all(|node| node.json(&["status"]).is_some_and(|status| status["peers"] == N - 1))
+    });
+    nodes
+}
+
+/// The exit code, standard output and standard error of a command.
+pub(crate) fn said(node: &Process, words: &[&str]) -> (i32, String, String) {
+    let output = node.run(words);
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (output.status.code().expect("no signal ends it"), text(&output.stdout), text(&output.stderr))
+}
+
+/// A process that ends with the test.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The status and the body; `None` if the node has gone.
+fn http(node: &Path, request: &str, body: &[u8]) -> Option<(u16, String)> {
+    let (mut stream, mut answer) = (UnixStream::connect(node).ok()?, Vec::new());
+    write!(stream, "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len()).ok()?;
+    // A node that refuses a body does not read all of it.
+    let _ = (stream.write_all(body), stream.read_to_end(&mut answer));
+    let (head, body) = str::from_utf8(&answer).ok()?.split_once("\r\n\r\n")?;
+    Some((head.get(9..12)?.parse().ok()?, body.to_owned()))
+}
+
+#[test]
+fn a_listener_gets_last_values_then_messages_and_the_writer_its_receipt() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [a, mut b] = mesh(folder.path(), [("a", &[]), ("b", &[])]);
+    for (topic, value) in [("room/1/heat", "-2"), ("room/2/heat", "old"), ("room/1/light", "on")] {
+        assert_eq!(said(&a, &["put", topic, value, "--retain"]), (0, String::new(), String::new()));
+    }
+    assert_eq!(said(&a, &["put", "room/2/heat", "--remove"]).0, 0);
+    until("the value is known", || said(&b, &["listen", "room/+/heat", "--once"]).1 == "room/1/heat -2\n");
+
+    let (listener, mut lines) = b.follow(&["listen", "room/+/heat", "new/#", "--format", "jsonl"]);
+    let mut listener = Running(listener);
+    let mut heard = || {
+        let line = next(&mut lines, |_| true);
+        conforms(&line.to_string(), "banyan.heard/v1");
+        line["data"].clone()
+    };
+    assert_eq!((&heard()["last_value"], heard()), (&json!(true), json!({ "kind": "synced", "unreached": [] })));
+    assert_eq!(said(&a, &["put", "new/ü ?%", "\u{1b}[2J", "--wait", "1"]), (0, "b has it\n".to_owned(), String::new()));
+    let message = heard();
+    assert_eq!((&message["topic"], &message["payload"]), (&json!("new/ü ?%"), &json!("\u{1b}[2J")));
+    assert_eq!(http(&a.socket, "POST /v1/topics/new/bytes", b"\xff\0").expect("it answers").0, 200);
+    assert_eq!(heard()["payload_base64"], "/wA=");
+    assert_eq!(
+        said(&b, &["listen", "new/#", "--since", "5m", "--once"]).1,
+        "new/ü ?% \\u{1b}[2J\nnew/bytes \\xff\\u{0}\n"
+    );
+
+    let (code, _, error) = said(&a, &["put", "other", "x", "--wait", "1", "--timeout", "200ms"]);
+    assert!(code == 9 && error.contains("only 0 of 1"), "{error}");
+    assert_eq!(said(&b, &["listen", "silent", "--timeout", "200ms"]).0, 6);
+    let metrics = http(&a.socket, "GET /metrics", b"").expect("it answers").1;
+    assert!(metrics.contains("\nbanyan_topic_written_messages_total 7\n"), "{metrics}");
+    b.run(&["leave"]);
+    assert_eq!((heard(), b.ended()), (json!({ "kind": "shutdown" }), Some(0)));
+    assert_eq!(listener.0.wait().expect("it ends").code(), Some(4));
+}
+
+#[test]
+fn every_acknowledged_value_survives_a_kill_at_any_moment_and_a_damaged_file_is_kept() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (seed, mut acknowledged, mut number) = (fastrand::u64(..), [0_u64; 4], 0);
+    let mut rng = fastrand::Rng::with_seed(seed);
+    for _ in 0..4 {
+        let node = Process::start(folder.path(), "a", &[]);
+        let stored = said(&node, &["listen", "#", "--once", "--raw"]).1;
+        let stored: Vec<u64> = stored.lines().map(|line| line.trim().parse().expect("a number")).collect();
+        assert!(
+            number == 0 || (stored.len() == 4 && stored.iter().zip(acknowledged).all(|(is, was)| *is >= was)),
+            "seed {seed}"
+        );
+        let (killed_at, node) = (number + rng.u64(8..80), &node);
+        thread::scope(|scope| {
+            loop {
+                number += 1;
+                if number == killed_at {
+                    scope.spawn(|| node.signal("KILL"));
+                }
+                // Large enough that the file is also rewritten.
+                let (topic, value) = (number as usize % 4, format!("{number:60000}"));
+                let Some((200, _)) = http(&node.socket, &format!("POST /v1/topics/{topic}?retain"), value.as_bytes())
+                else {
+                    break;
+                };
+                acknowledged[topic] = number;
+            }
+        });
+    }
+    let file = folder.path().join("a/values");
+    let mut bytes = fs::read(&file).expect("it is there");
+    bytes[100] ^= 1;
+    fs::write(&file, &bytes).expect("it is written");
+    assert!(said(&Process::start(folder.path(), "a", &[]), &["listen", "#", "--once"]).1.lines().count() >= 3);
+    assert_eq!(fs::read(file.with_extension("damaged")).ok(), Some(bytes));
+
+    fs::write(&file, "banyan-values 2\n").expect("it is written");
+    let (data, socket) = (folder.path().join("a"), folder.path().join("a.sock"));
+    let output =
+        banyan(&["run", "--no-mdns", "--data-dir"]).arg(data).arg("--socket").arg(socket).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a newer version") && !output.status.success());
+    assert_eq!(fs::read_to_string(&file).expect("it is there"), "banyan-values 2\n");
+}
+
+#[test]
+fn a_question_names_every_node_that_is_meant() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let tag: &[&str] = &["--tag", "role=db"];
+    let [a, b, c, d] = mesh(folder.path(), [("a", &[]), ("b", tag), ("c", tag), ("d", &[])]);
+    let respond = |node: &Process, script: &str| {
+        let mut command = banyan(&["answer", "disk/free", "--socket"]);
+        Running(
+            command.arg(&node.socket).args(["--", "sh", "-c", script]).stderr(Stdio::null()).spawn().expect("it runs"),
+        )
+    };
+    let _responders = [respond(&b, "tr a-z A-Z"), respond(&c, "echo full >&2; exit 3")];
+    let ask = |more: &[&str]| {
+        let (code, out, _) = said(&a, &[&["ask", "disk/free", "var", "--timeout", "20s"], more].concat());
+        let mut lines: Vec<String> = out.lines().map(str::to_owned).collect();
+        lines.sort();
+        (code, lines.join("|"))
+    };
+    until("both respond", || ask(&[]) == (9, "b: VAR|c [failed: exit status: 3; full]|d [no responder]".to_owned()));
+    assert_eq!(ask(&["--to", "b", "--raw"]), (0, "VAR".to_owned()));
+    assert_eq!(ask(&["--to", "tag:role=db"]).1.matches('|').count(), 1);
+    assert_eq!(ask(&["--to", "b", "--to", "nobody"]).0, 3);
+    conforms(&ask(&["--to", "b", "--format", "jsonl"]).1, "banyan.answer/v1");
+    let large =
+        http(&a.socket, "POST /v1/questions/disk/free?to=b&timeout=20", &vec![b'x'; 1 << 20]).expect("it answers").1;
+    assert!(serde_json::from_str::<Value>(&large).expect("one line")["data"]["payload"] == "X".repeat(1 << 20));
+    c.signal("KILL");
+    d.run(&["leave"]);
+    until("the dead node is named, and the one that has left is not", || {
+        ask(&[]) == (9, "b: VAR|c [unreachable]".to_owned())
+    });
+}
+
+#[test]
+fn nonsense_and_forbidden_requests_are_refused_with_their_codes() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &["--rule", "locked/*: publish=none subscribe=none"]);
+    for (request, bytes, status, code) in [
+        ("POST /v1/topics/a/+", 0, 400, "invalid_name"),
+        ("POST /v1/topics/a%0A", 0, 400, "invalid_name"),
+        ("POST /v1/topics/%ff", 0, 400, "invalid_name"),
+        ("POST /v1/topics/a?wait=many", 0, 400, "invalid_argument"),
+        ("POST /v1/topics/a?qos=1", 0, 400, "invalid_argument"),
+        ("POST /v1/topics/a", (1 << 20) + 1, 413, "object_too_large"),
+        ("POST /v1/topics/locked/a", 0, 403, "forbidden"),
+        ("GET /v1/topics/a", 0, 405, "method_not_allowed"),
+        ("GET /v1/topics", 0, 400, "invalid_argument"),
+        ("GET /v1/topics?filter=a/%23/b", 0, 400, "invalid_name"),
+        ("GET /v1/topics?filter=locked/a", 0, 403, "forbidden"),
+        ("GET /v1/questions/locked/a", 0, 403, "forbidden"),
+        ("POST /v1/questions/a", 0, 404, "unknown_peer"),
+        ("POST /v1/answers/1", 0, 404, "not_found"),
+    ] {
+        let (found, body) = http(&node.socket, request, &vec![0; bytes]).expect("it answers");
+        assert!(found == status && body.contains(&format!("\"code\":\"{code}\"")), "{request}: {found} {body}");
+    }
+    assert_eq!([&["put", "a/#", "x"], &["put", "locked/a", "x"]].map(|words| said(&node, words).0), [2, 5]);
+    let mut writer = banyan(&["put", "/a//", "--lines", "--socket"])
+        .arg(&node.socket)
+        .stdin(Stdio::piped())
+        .spawn()
+        .expect("it runs");
+    writer.stdin.take().expect("it is piped").write_all(b"1\r\n\n2").expect("it reads");
+    assert!(writer.wait().expect("it ends").success());
+    let lines = http(&node.socket, "GET /v1/topics?filter=/+/+/+&since=1h&once", b"").expect("it answers").1;
+    let payloads =
+        lines.as_bytes().lines().map(|line| serde_json::from_str::<Value>(&line.expect("text")).expect("JSON"));
+    assert_eq!(
+        payloads.map(|line| line["data"]["payload"].clone()).collect::<Vec<_>>(),
+        [json!("1"), json!("2"), Value::Null]
+    );
+    until("no listener is left", || node.json(&["topics"]).is_some_and(|topics| topics["listeners"] == 0));
+}
+
+#[tokio::test]
+async fn rust_programs_answer_and_a_writer_that_leaves_at_once_loses_nothing() {
+    let builder = || Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
+    let (a, b) = (builder().start().await.expect("it starts"), builder().start().await.expect("it starts"));
+    let (mut responder, mut listener) =
+        (b.answer("q").expect("it may"), b.listen(&["a/#"], ListenOptions::default()).expect("it may"));
+    let story = async {
+        a.join(&b.addresses().await.expect("it runs")[0]).await.expect("it joins");
+        a.wait(&banyan_node::Condition::Peers(1)).await.expect("it runs");
+        for outcome in [Outcome::Answered("yes".into()), Outcome::Failed("no".into())] {
+            let mut answers = a.ask_peers("q", "?", AskOptions::default().timeout(LIMIT)).await.expect("it may");
+            let question = responder.next().await.expect("it comes");
+            let is_failure = matches!(outcome, Outcome::Failed(_));
+            if is_failure { responder.fail(&question, "no") } else { responder.reply(&question, "yes") }
+                .expect("it is open");
+            assert_eq!(answers.next().await.map(|answer| (answer.peer, answer.outcome)), Some((b.peer_id(), outcome)));
+            assert_eq!(answers.next().await, None);
+        }
+        for number in 0..1000 {
+            a.put("a/b", number.to_string(), PutOptions::default()).await.expect("it may");
+        }
+        a.shutdown().await;
+        assert_eq!(a.put("a/b", "", PutOptions::default()).await, Err(TopicError::Shutdown));
+        b.shutdown().await;
+        let mut numbers = Vec::new();
+        while let Some(item) = listener.next().await {
+            numbers.extend(if let Item::Message(message) = item { Some(message.id().number) } else { None });
+        }
+        assert_eq!(numbers, (0..1000).collect::<Vec<_>>());
+    };
+    tokio::time::timeout(LIMIT, story).await.expect("it ends");
+}

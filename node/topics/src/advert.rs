@@ -1,0 +1,118 @@
+//! What a node's row says of its topics and questions.
+
+use crate::{Filter, Topic, wire::Field};
+
+/// A set of first levels, each hashed to one of 256 bits. It may contain a level that was never inserted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Levels([u64; 4]);
+
+impl Levels {
+    pub(crate) const NONE: Self = Self([0; 4]);
+
+    pub(crate) fn of(topic: &Topic) -> Self {
+        Self::hashed(first_level(topic.as_str()))
+    }
+
+    /// The first levels of all topics that a filter matches.
+    pub(crate) fn matching(filter: &Filter) -> Self {
+        match first_level(filter.as_str()) {
+            "+" | "#" => Self([u64::MAX; 4]),
+            level => Self::hashed(level),
+        }
+    }
+
+    /// FNV-1a with 32 bits, folded to 8.
+    fn hashed(level: &str) -> Self {
+        let hash = level.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        Self::bit(hash.to_le_bytes().into_iter().fold(0, |folded, byte| folded ^ byte))
+    }
+
+    fn bit(bit: u8) -> Self {
+        let mut words = [0; 4];
+        words[usize::from(bit / 64)] = 1 << (bit % 64);
+        Self(words)
+    }
+
+    pub(crate) fn with(self, other: Self) -> Self {
+        Self(std::array::from_fn(|word| self.0[word] | other.0[word]))
+    }
+
+    pub(crate) fn meets(self, other: Self) -> bool {
+        self.0.iter().zip(other.0).any(|(own, other)| own & other != 0)
+    }
+}
+
+fn first_level(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(first, _)| first)
+}
+
+/// A length byte, then the numbers of up to 31 bits; or the length 32 and a bitmap.
+impl Field for Levels {
+    fn put(&self, out: &mut Vec<u8>, _: crate::Micros) {
+        let bits: Vec<u8> = (0..=u8::MAX).filter(|bit| self.meets(Self::bit(*bit))).collect();
+        let bytes = if bits.len() < 32 { bits } else { self.0.iter().flat_map(|word| word.to_le_bytes()).collect() };
+        out.push(bytes.len() as u8);
+        out.extend(bytes);
+    }
+
+    fn take(input: &mut &[u8], _: crate::Micros) -> Option<Self> {
+        let length = usize::from(*input.split_off_first()?);
+        let bytes = input.split_off(..length)?;
+        if length < 32 {
+            return Some(bytes.iter().fold(Self::NONE, |levels, bit| levels.with(Self::bit(*bit))));
+        }
+        let (words, _) = bytes.as_chunks::<8>();
+        Some(Self(std::array::from_fn(|word| u64::from_le_bytes(words[word]))))
+    }
+}
+
+/// The field of a row. A node that has never written, kept or answered anything has none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Advert {
+    pub(crate) epoch: u64,
+    /// First levels of the messages written in this epoch.
+    pub(crate) writes: Levels,
+    /// First levels of the last values on its disk.
+    pub(crate) keeps: Levels,
+    /// First levels of the messages and last values that it holds of lost writers.
+    pub(crate) holds: Levels,
+    /// First levels of the questions that it answers.
+    pub(crate) answers: Levels,
+}
+
+impl Advert {
+    /// The first levels for which a reader has reason to ask.
+    pub(crate) fn offers(&self) -> Levels {
+        self.writes.with(self.keeps).with(self.holds)
+    }
+
+    /// At most 142 bytes.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.epoch.put(&mut out, 0);
+        [self.writes, self.keeps, self.holds, self.answers].iter().for_each(|levels| levels.put(&mut out, 0));
+        out
+    }
+
+    pub(crate) fn decode(mut input: &[u8]) -> Option<Self> {
+        let epoch = u64::take(&mut input, 0)?;
+        let mut levels = || Levels::take(&mut input, 0);
+        Some(Self { epoch, writes: levels()?, keeps: levels()?, holds: levels()?, answers: levels()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advert_reads_as_it_was_written_and_fits_a_row() {
+        let mut levels = Levels::NONE;
+        for number in 0..400 {
+            let advert = Advert { epoch: u64::MAX, writes: levels, keeps: levels, holds: levels, answers: levels };
+            assert!(advert.encode().len() <= banyan_gossip::unstable::TOPICS_BYTES_MAX);
+            assert_eq!(Advert::decode(&advert.encode()), Some(advert));
+            levels = levels.with(Levels::hashed(&format!("level{number}")));
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! What waits for the listeners of this node. All queues share one bound, in which a message counts once.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use banyan_gossip::PeerId;
+
+use crate::{Handle, Message, Micros, Topic};
+
+/// Memory of one entry of a queue, with the queue's spare room.
+const ENTRY_BYTES: usize = 96;
+
+/// What a listener gets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Item {
+    /// A message. Each comes once, and those of one writer come in order.
+    Message(Arc<Message>),
+    /// The last value of a topic: at the beginning, and whenever the messages alone would leave the listener with another
+    /// value than the mesh has. An empty payload says that the value was removed.
+    Value(Arc<Message>),
+    /// The last values, and the messages that were asked for from the past, are complete. Comes once.
+    Synced {
+        /// Nodes that may have more, but could not be reached.
+        unreached: Vec<PeerId>,
+    },
+    /// Messages are missing for good.
+    Gap(Gap),
+    /// A writer is not read for now, because it has too many readers, or this node too many writers.
+    Refused(PeerId),
+}
+
+/// Messages of one writer that a listener will not get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The node on which they were written.
+    pub writer: PeerId,
+    /// How many of them match the listener's filters. `None`: that is unknown, and may be 0.
+    pub count: Option<u64>,
+    /// Why.
+    pub reason: GapReason,
+}
+
+/// Why messages are missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum GapReason {
+    /// They had left the log before this node could read them.
+    Expired,
+    /// The listener did not take them in time.
+    Slow,
+    /// The writer has crashed or stays away, and no other node has all of its messages.
+    WriterLost,
+    /// This node has no room for more last values.
+    Full,
+}
+
+impl GapReason {
+    /// The reason's name in JSON.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::Slow => "slow",
+            Self::WriterLost => "writer_lost",
+            Self::Full => "full",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Entry {
+    /// The outer `Arc` is shared by the queues alone: its last owner releases the message's bytes. The flag: see
+    /// [`Queue::broken`].
+    Message(Arc<Arc<Message>>, bool),
+    /// The last value of a topic, if it still has this stamp and number when the entry's turn comes.
+    Value(Topic, (u64, u64)),
+    Gap(Box<Gap>),
+    Note(Box<Item>),
+}
+
+/// One listener.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    pub(crate) entries: VecDeque<Entry>,
+    bytes: usize,
+    /// What was dropped from the front, and is told before the entries.
+    gaps: BTreeMap<(PeerId, GapReason), Option<u64>>,
+    notes: VecDeque<Item>,
+    pub(crate) subscriptions: BTreeSet<u64>,
+    /// Subscriptions that wait for their last values. Until they have them, the listener gets nothing.
+    pub(crate) holding: usize,
+    /// Topics whose last value the listener may lack, and from when it is sent.
+    pub(crate) owed: BTreeMap<Topic, Micros>,
+    /// A last value was dropped: all are sent again when the queue is empty.
+    pub(crate) stale: bool,
+    /// Subscriptions whose last values are queued when the listener next reads, each with whether removals are too.
+    pub(crate) unlisted: BTreeMap<u64, bool>,
+    /// Its client is disconnected: only messages for reliable subscriptions are queued.
+    pub(crate) away: bool,
+    /// A message for a reliable subscription was lost.
+    pub(crate) broken: bool,
+}
+
+/// All listeners.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    pub(crate) queues: BTreeMap<Handle, Queue>,
+    pub(crate) bytes: usize,
+    /// Gaps that listeners were told, and the messages in those with a count.
+    pub(crate) gaps: u64,
+    pub(crate) missed: u64,
+}
+
+impl Inbox {
+    /// Queues a message for listeners, each with whether it must not lose it.
+    pub(crate) fn push_message(&mut self, message: &Arc<Message>, listeners: &[(Handle, bool)]) {
+        let shared = Arc::new(Arc::clone(message));
+        for (listener, reliable) in listeners {
+            if self.queues.get(listener).is_some_and(|queue| *reliable || !queue.away) {
+                self.push(*listener, Entry::Message(Arc::clone(&shared), *reliable), false);
+            }
+        }
+        if Arc::strong_count(&shared) > 1 {
+            self.bytes += message.weight();
+        }
+    }
+
+    pub(crate) fn push_gap(&mut self, listener: Handle, gap: Gap) {
+        match self.queues.get_mut(&listener).and_then(|queue| queue.entries.back_mut()) {
+            Some(Entry::Gap(last)) if (last.writer, last.reason) == (gap.writer, gap.reason) => {
+                last.count = sum(last.count, gap.count);
+            }
+            _ => self.push(listener, Entry::Gap(Box::new(gap)), false),
+        }
+    }
+
+    pub(crate) fn push(&mut self, listener: Handle, entry: Entry, in_front: bool) {
+        let Some(queue) = self.queues.get_mut(&listener) else { return };
+        queue.bytes += entry.weight();
+        self.bytes += ENTRY_BYTES;
+        if in_front { queue.entries.push_front(entry) } else { queue.entries.push_back(entry) }
+    }
+
+    /// The next entry of a listener.
+    pub(crate) fn pop(&mut self, listener: Handle) -> Option<Entry> {
+        let queue = self.queues.get_mut(&listener)?;
+        let entry = if let Some(((writer, reason), count)) = queue.gaps.pop_first() {
+            Entry::Gap(Box::new(Gap { writer, count, reason }))
+        } else if let Some(note) = queue.notes.pop_front() {
+            Entry::Note(Box::new(note))
+        } else {
+            queue.pop(&mut self.bytes)?
+        };
+        if let Entry::Gap(gap) = &entry {
+            self.gaps += 1;
+            self.missed = self.missed.saturating_add(gap.count.unwrap_or(0));
+        }
+        Some(entry)
+    }
+
+    pub(crate) fn remove(&mut self, listener: Handle) {
+        if let Some(mut queue) = self.queues.remove(&listener) {
+            while queue.pop(&mut self.bytes).is_some() {}
+        }
+    }
+
+    /// Drops the oldest entries of the longest queues until all fit into `bytes_max`.
+    pub(crate) fn trim(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max {
+            let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.bytes) else { return };
+            // An eighth at a time, so that the search for the longest queue is rare.
+            let goal = queue.bytes - queue.bytes.div_ceil(8);
+            while queue.bytes > goal {
+                let Some(entry) = queue.pop(&mut self.bytes) else { return };
+                queue.drop_entry(entry);
+            }
+        }
+    }
+}
+
+impl Queue {
+    fn pop(&mut self, total_bytes: &mut usize) -> Option<Entry> {
+        let entry = self.entries.pop_front()?;
+        if self.entries.is_empty() {
+            self.entries.shrink_to(64);
+        }
+        self.bytes -= entry.weight();
+        *total_bytes -= match &entry {
+            Entry::Message(shared, _) if Arc::strong_count(shared) == 1 => entry.weight(),
+            _ => ENTRY_BYTES,
+        };
+        Some(entry)
+    }
+
+    fn drop_entry(&mut self, entry: Entry) {
+        let gap = match entry {
+            Entry::Message(message, reliable) => {
+                self.stale |= message.is_retained();
+                self.broken |= reliable;
+                Gap { writer: message.id.writer, count: Some(1), reason: GapReason::Slow }
+            }
+            Entry::Gap(gap) => *gap,
+            Entry::Value(..) => {
+                self.stale = true;
+                return;
+            }
+            Entry::Note(note) => {
+                if !self.notes.contains(&note) {
+                    self.notes.push_back(*note);
+                }
+                return;
+            }
+        };
+        let count = self.gaps.entry((gap.writer, gap.reason)).or_insert(Some(0));
+        *count = sum(*count, gap.count);
+    }
+}
+
+impl Entry {
+    pub(crate) fn value(message: &Message) -> Self {
+        Self::Value(message.topic().clone(), (message.stamp, message.id.number))
+    }
+
+    fn weight(&self) -> usize {
+        ENTRY_BYTES + if let Self::Message(message, _) = self { message.weight() } else { 0 }
+    }
+}
+
+fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    Some(one?.saturating_add(other?))
+}

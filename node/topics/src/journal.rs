@@ -1,0 +1,125 @@
+//! The format of the file of last values: a header with the version, then records that are only ever appended.
+//!
+//! A record is a length (4 bytes, big-endian), a message as on the wire, and the first 8 bytes of the BLAKE3 hash of both. A crash
+//! can only cut the last record short. Of several records of a topic the last one counts.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{Message, wire::Field};
+
+/// The beginning of a file of this version.
+pub const HEADER: &[u8] = b"banyan-values 1\n";
+const CHECKSUM_BYTES: usize = 8;
+
+/// The file has another header: a newer version has written it, or it is no file of last values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it is not a file of last values in version 1; a newer version of Banyan may have written it")]
+pub struct UnknownFormat;
+
+/// What a file holds.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// The last value of each topic.
+    pub values: Vec<Arc<Message>>,
+    /// Whether some bytes were no record, and no cut-off last record either. The records around them are in `values`.
+    pub damaged: bool,
+}
+
+/// Appends a record.
+pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
+    let at = out.len();
+    out.extend([0; 4]);
+    // The age is not stored: it follows from the time of day when the file is read.
+    message.put(out, message.born);
+    let length = (out.len() - at - 4) as u32;
+    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+    let hash = blake3::hash(&out[at..]);
+    out.extend(&hash.as_bytes()[..CHECKSUM_BYTES]);
+}
+
+/// Reads a file.
+///
+/// # Errors
+/// [`UnknownFormat`].
+pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
+    let Some(mut rest) = file.strip_prefix(HEADER) else {
+        return if HEADER.starts_with(file) { Ok(Loaded::default()) } else { Err(UnknownFormat) };
+    };
+    let (mut values, mut damaged, mut skipping) = (BTreeMap::new(), false, false);
+    while !rest.is_empty() {
+        if let Some((message, after)) = record(rest) {
+            values.insert(message.topic().clone(), message);
+            (rest, damaged, skipping) = (after, damaged || skipping, false);
+            continue;
+        }
+        if !skipping && is_cut_off(rest) {
+            break;
+        }
+        (rest, skipping) = (&rest[1..], true);
+    }
+    Ok(Loaded { values: values.into_values().collect(), damaged: damaged || skipping })
+}
+
+fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
+    let length = u32::from_be_bytes(*bytes.first_chunk()?) as usize;
+    let (hashed, rest) = bytes.split_at_checked(length.checked_add(4)?)?;
+    let (checksum, rest) = rest.split_at_checked(CHECKSUM_BYTES)?;
+    let mut body = &hashed[4..];
+    let message = Arc::<Message>::take(&mut body, 0).filter(|_| body.is_empty())?;
+    blake3::hash(hashed).as_bytes().starts_with(checksum).then_some((message, rest))
+}
+
+/// Whether the file ends within a record. A damaged length is told from that by a message that ends elsewhere.
+fn is_cut_off(bytes: &[u8]) -> bool {
+    let Some((length, body)) = bytes.split_first_chunk() else { return true };
+    let (length, mut rest) = (u32::from_be_bytes(*length) as usize, body);
+    length <= crate::wire::FRAME_BYTES_MAX
+        && body.len() < length + CHECKSUM_BYTES
+        && (Arc::<Message>::take(&mut rest, 0).is_none() || body.len() - rest.len() == length)
+}
+
+#[cfg(test)]
+mod tests {
+    use banyan_gossip::PeerId;
+
+    use super::*;
+    use crate::{Draft, MessageId};
+
+    /// A file of ten topics, and where each record ends.
+    fn file() -> (Vec<u8>, Vec<usize>) {
+        let mut file = HEADER.to_vec();
+        let ends = (0..10).map(|number| {
+            let id = MessageId { writer: PeerId::from_key_bytes([1; 32]), epoch: 2, number };
+            let draft = Draft::new(format!("t/{number}").parse().expect("valid"), vec![7; number as usize * 9].into());
+            append(&Arc::new(Message { id, draft, stamp: 3, born: 4 }), &mut file);
+            file.len()
+        });
+        let ends = ends.collect();
+        (file, ends)
+    }
+
+    #[test]
+    fn a_file_that_is_cut_anywhere_gives_every_whole_record() {
+        let (file, ends) = file();
+        for cut in 0..=file.len() {
+            let loaded = load(&file[..cut]).expect("it has the header");
+            assert_eq!((loaded.values.len(), loaded.damaged), (ends.iter().filter(|end| **end <= cut).count(), false));
+        }
+    }
+
+    #[test]
+    fn a_changed_byte_costs_one_record_and_is_reported() {
+        let (file, _) = file();
+        for at in HEADER.len()..file.len() {
+            let mut changed = file.clone();
+            changed[at] ^= 0x10;
+            let loaded = load(&changed).expect("it has the header");
+            assert_eq!((loaded.values.len(), loaded.damaged), (9, true), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn another_version_is_refused() {
+        assert_eq!(load(b"banyan-values 2\n").map(drop), Err(UnknownFormat));
+    }
+}

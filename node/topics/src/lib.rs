@@ -1,0 +1,41 @@
+//! Topics and questions without IO: small messages from any node to any node.
+//!
+//! Each node logs what is written there. A node with listeners opens one stream to each peer whose row advertises a matching
+//! first level, and sends its filters and positions. [`Topics`] is the state machine of one node; `docs/TOPICS.md` describes
+//! the behaviour, and `docs/PROTOCOL.md` the frames.
+//!
+//! This crate is an inner part of `banyan-node`, which re-exports what programs need. Its other items may change.
+
+mod advert;
+mod config;
+mod error;
+mod inbox;
+pub mod journal;
+mod log;
+mod machine;
+mod message;
+mod name;
+mod trie;
+mod values;
+mod wire;
+
+pub use config::*;
+pub use error::TopicError;
+pub use inbox::{Gap, GapReason, Item};
+pub use machine::{
+    Answer, Handle, Now, Outcome, Output, PeerRow, Presence, Question, Stats, StreamId, Subscription, Tags, Topics,
+};
+pub use message::{Draft, Message, MessageId};
+pub use name::{Filter, Topic, is_plain_text};
+
+/// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.
+type Micros = i64;
+
+fn micros(duration: std::time::Duration) -> Micros {
+    Micros::try_from(duration.as_micros()).unwrap_or(Micros::MAX).min(TIME_MAX)
+}
+
+/// Bound of all times and ages, about 1,100 years: sums of a few cannot overflow.
+const TIME_MAX: Micros = 1 << 55;
+const MILLISECOND: Micros = 1_000;
+const SECOND: Micros = 1_000_000;

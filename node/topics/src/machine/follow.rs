@@ -1,0 +1,369 @@
+//! Decides where a subscription gets the messages of each writer: from the writer, from a node with copies, or not at all.
+//!
+//! A subscription has a [`Place`] in each epoch of each writer. The epochs of a writer are read one after the other, and a place
+//! has one provider at a time, so that messages come in order and once.
+
+use banyan_gossip::PeerId;
+
+use super::{
+    Presence, Topics,
+    listeners::{Interest, Phase},
+};
+use crate::{
+    Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
+    message::Source,
+    micros,
+    wire::{Frame, Start},
+};
+
+/// Longest time that a new subscription keeps its listener waiting for last values.
+const HOLD: Micros = SECOND;
+/// Time for other nodes to notice that an epoch has ended, and to offer their copies.
+const GRACE: Micros = 3 * SECOND;
+/// Copies with a hole before them are taken after this time, though the writer might come back with everything.
+const HOLE_PATIENCE: Micros = 30 * SECOND;
+/// A measured clock offset is used for this long.
+const OFFSET_LIFE: Micros = SECOND;
+/// Most epochs of one writer that a subscription remembers.
+const EPOCHS_MAX: usize = 16;
+
+/// The position of one subscription in one epoch of one writer.
+#[derive(Debug, Default)]
+pub(super) struct Place {
+    pub(super) state: State,
+    /// `None` until a provider has turned the subscription's time into a number.
+    pub(super) span: Option<Span>,
+    /// Since when the writer has been away, and since when the epoch is known to be over.
+    lost: Option<Micros>,
+    over: Option<Micros>,
+    /// Whether the listener knows that the messages from the position on may be lost.
+    pub(super) told: bool,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    #[default]
+    Idle,
+    /// The writer was asked for its log.
+    Asked,
+    /// The writer sends its log. The position is the greater of the span's end and the stream's cursor.
+    Attached { caught_up: bool },
+    /// A holder sends copies. They are ignored after one that the rules forbid.
+    Recalling { holder: PeerId, spoiled: bool },
+    /// Nothing more comes of this epoch.
+    Closed,
+}
+
+/// The node has every matching message in `start..next`, or a record of its loss.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span {
+    pub(super) start: u64,
+    pub(super) next: u64,
+    /// No matching message before `start` was written at or after this time.
+    pub(super) since: Micros,
+}
+
+/// Copies that a holder has offered; see [`Frame::Offer`]. Times are on the own clock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Offer {
+    pub(super) start: u64,
+    pub(super) end: u64,
+    pub(super) since: Micros,
+    pub(super) newest: Micros,
+    /// The holder's clock minus the own.
+    pub(super) offset: Micros,
+    pub(super) came: Micros,
+}
+
+impl Place {
+    /// `cursor` is that of the stream to the writer.
+    pub(super) fn position(&self, cursor: u64) -> Option<u64> {
+        let is_attached = matches!(self.state, State::Attached { .. });
+        self.span.map(|span| if is_attached { span.next.max(cursor) } else { span.next })
+    }
+}
+
+/// All epochs of a writer.
+pub(super) const fn epochs(writer: PeerId) -> std::ops::RangeInclusive<Source> {
+    Source { writer, epoch: 0 }..=Source { writer, epoch: u64::MAX }
+}
+
+impl Interest {
+    /// The stream to `peer` serves this subscription no longer.
+    pub(super) fn detach(&mut self, peer: PeerId, cursor: u64) {
+        self.offers.retain(|(_, holder), _| *holder != peer);
+        for (source, place) in &mut self.places {
+            let provider = match place.state {
+                State::Asked | State::Attached { .. } => source.writer,
+                State::Recalling { holder, .. } => holder,
+                State::Idle | State::Closed => continue,
+            };
+            if provider == peer {
+                place.span = place.span.zip(place.position(cursor)).map(|(span, next)| Span { next, ..span });
+                place.state = State::Idle;
+            }
+        }
+    }
+
+    /// Whether an epoch of this writer after `source` has been begun, so that messages of `source` would come out of order.
+    fn has_passed(&self, source: Source) -> bool {
+        let mut later = self.places.range(epochs(source.writer)).filter(|(other, _)| **other > source);
+        later.any(|(_, place)| place.span.is_some() || place.state != State::Idle)
+    }
+}
+
+/// What one look at a subscription has found.
+#[derive(Debug, Default)]
+struct Review {
+    /// Something that [`Item::Synced`] waits for is under way.
+    syncing: bool,
+    /// Last values are under way.
+    listing: bool,
+    /// A node with copies has not answered yet.
+    offering: bool,
+    /// A timer must bring the next look.
+    timed: bool,
+    unreached: Vec<PeerId>,
+    refused: Vec<PeerId>,
+}
+
+impl Topics {
+    /// Takes the next steps for a subscription.
+    pub(super) fn tend(&mut self, id: u64) {
+        if self.interests.get(&id).is_none_or(|interest| interest.phase == Phase::Retired) {
+            return;
+        }
+        let mut interest = self.interests.remove(&id).expect("it was just found");
+        let mut review = Review::default();
+        self.register(id, &mut interest, &mut review);
+        self.place_offers(&mut interest);
+        let mut busy = None;
+        for source in interest.places.keys().copied().collect::<Vec<_>>() {
+            if busy != Some(source.writer) && !self.tend_place(id, &mut interest, source, &mut review) {
+                busy = Some(source.writer);
+            }
+        }
+        let (listener, phase) = (interest.listener, interest.phase);
+        let is_released = !(review.listing || review.syncing) || self.now - interest.created >= HOLD;
+        interest.phase = match (is_released, review.listing || review.syncing) {
+            (false, _) => phase,
+            (true, true) => phase.max(Phase::Released),
+            (true, false) => Phase::Synced,
+        };
+        let told = std::mem::replace(&mut interest.refused, review.refused.clone());
+        let (reached, tells_synced) = (interest.phase, interest.asked.synced);
+        self.interests.insert(id, interest);
+        for writer in review.refused.into_iter().filter(|writer| !told.contains(writer)) {
+            self.note(listener, Item::Refused(writer));
+        }
+        if phase == Phase::Holding && reached != phase {
+            self.list_values(id);
+            self.inbox.queues.entry(listener).and_modify(|queue| queue.holding -= 1);
+            self.woken.insert(listener);
+        }
+        if reached == Phase::Synced && phase != reached && tells_synced {
+            self.pay_owed(listener, TIME_MAX);
+            review.unreached.sort_unstable();
+            review.unreached.dedup();
+            self.note(listener, Item::Synced { unreached: review.unreached });
+        }
+        if review.timed || reached != Phase::Synced {
+            self.due.timed.insert(id);
+            self.arm();
+        }
+    }
+
+    /// Sends the subscription to every peer that may have something for it, and gives it a place in each writer's log.
+    fn register(&mut self, id: u64, interest: &mut Interest, review: &mut Review) {
+        let mut fresh = Vec::new();
+        for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.advert.offers().meets(interest.levels)) {
+            let is_writer = peer.advert.writes.with(peer.advert.keeps).meets(interest.levels);
+            if !peer.is_live() {
+                review.unreached.extend((is_writer && peer.presence == Some(Presence::Dead)).then_some(*peer_id));
+                continue;
+            }
+            let source = Source { writer: *peer_id, epoch: peer.advert.epoch };
+            if peer.advert.writes.meets(interest.levels) && self.is_current(source) {
+                interest.places.entry(source).or_default();
+            }
+            if is_writer && (peer.refused || !peer.selected) {
+                review.refused.push(*peer_id);
+                review.unreached.push(*peer_id);
+            }
+            if !peer.selected {
+                continue;
+            }
+            let client = self.clients.get(peer_id).filter(|client| client.epoch.is_some());
+            let asked = match client.map(|client| client.wants.get(&id)) {
+                Some(Some(None)) => continue,
+                Some(Some(Some(asked))) => *asked,
+                Some(None) => {
+                    fresh.push(*peer_id);
+                    self.now
+                }
+                None => interest.created,
+            };
+            if self.is_silent(peer_id, asked) {
+                review.unreached.extend(is_writer.then_some(*peer_id));
+            } else {
+                review.listing = true;
+                review.offering |= peer.advert.holds.meets(interest.levels);
+            }
+        }
+        for peer in fresh {
+            self.clients.entry(peer).and_modify(|client| _ = client.wants.insert(id, Some(self.now)));
+            self.request(
+                peer,
+                Frame::Want { id, filters: interest.asked.filters.clone(), values: interest.asked.values },
+            );
+        }
+    }
+
+    /// Gives the subscription a place in each lost epoch of which it has missed messages.
+    fn place_offers(&mut self, interest: &mut Interest) {
+        let is_news = |source: &Source, offer: &Offer| {
+            // While a writer is there, only its own word counts for a later epoch.
+            let is_doubtful = self.peers.get(&source.writer).is_some_and(|peer| {
+                source.epoch > peer.epoch && self.is_current(Source { epoch: peer.epoch, ..*source })
+            });
+            offer.newest >= interest.since && !interest.places.contains_key(source) && !is_doubtful
+        };
+        let news = interest.offers.iter().filter(|((source, _), offer)| is_news(source, offer));
+        for source in news.map(|((source, _), _)| *source).collect::<Vec<_>>() {
+            if interest.places.contains_key(&source) {
+                continue;
+            }
+            let has_passed = interest.has_passed(source);
+            let state = if has_passed { State::Closed } else { State::Idle };
+            interest.places.insert(source, Place { state, ..Place::default() });
+            if has_passed {
+                self.tell_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
+            }
+        }
+    }
+
+    /// Returns whether the place is closed, so that the writer's next epoch may begin.
+    fn tend_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
+        let is_over = self.peers.get(&source.writer).is_some_and(|peer| source.epoch <= peer.over)
+            || interest.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source);
+        let (now, created) = (self.now, interest.created);
+        let Some(place) = interest.places.get_mut(&source) else { return true };
+        place.lost = (!self.is_current(source)).then(|| place.lost.unwrap_or(now));
+        place.over = is_over.then(|| place.over.unwrap_or(now));
+        let provider = match place.state {
+            State::Closed => return true,
+            State::Attached { caught_up: true } => return false,
+            State::Asked | State::Attached { .. } => source.writer,
+            State::Recalling { holder, .. } => holder,
+            State::Idle => return self.find_provider(id, interest, source, review),
+        };
+        if self.is_silent(&provider, created) {
+            review.unreached.push(source.writer);
+        } else {
+            review.syncing = true;
+        }
+        false
+    }
+
+    /// Returns whether the place was closed.
+    fn find_provider(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
+        let Place { span, lost, over, told, .. } = interest.places[&source];
+        let direct = self.clients.get(&source.writer);
+        if direct.is_some_and(|client| client.epoch == Some(source.epoch) && client.wants.contains_key(&id)) {
+            self.follow(id, interest, source, review);
+            return false;
+        }
+        let end = self.peers.get(&source.writer).and_then(|peer| peer.end).filter(|(epoch, _)| *epoch == source.epoch);
+        if span.zip(end).is_some_and(|(span, (_, end))| span.next >= end) {
+            interest.close(source);
+            return true;
+        }
+        let is_settled = over.is_some_and(|since| self.now - since >= GRACE) && !review.offering;
+        let has_history = span.is_none() && interest.since < interest.created && !review.offering;
+        let offers = interest.offers.iter().filter(|((of, _), offer)| {
+            *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)
+        });
+        let is_whole = |offer: &Offer| span.map_or(offer.since <= interest.since, |span| offer.start <= span.next);
+        let best =
+            offers.max_by_key(|(_, offer)| (is_whole(offer), is_whole(offer).then_some(offer.end), !offer.start));
+        if let Some((&(_, holder), &offer)) = best {
+            if is_whole(&offer) || is_settled || has_history || self.now - offer.came >= HOLE_PATIENCE {
+                interest.offers.remove(&(source, holder));
+                interest.places.entry(source).or_default().state = State::Recalling { holder, spoiled: false };
+                let start = span.map_or(Start::Time(interest.since + offer.offset), |span| Start::Number(span.next));
+                self.request(holder, Frame::Recall { id, source, start });
+                review.syncing = true;
+                return false;
+            }
+            review.timed = true;
+        }
+        let is_late = lost.is_some_and(|since| self.now - since >= micros(self.config.log_age));
+        if (is_settled || is_late) && !told {
+            interest.places.entry(source).or_default().told = true;
+            self.tell_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
+        }
+        if is_settled {
+            interest.close(source);
+        }
+        review.timed |= over.is_some() && !is_settled;
+        review.syncing |= over.is_some() && !is_settled;
+        is_settled
+    }
+
+    /// Asks the writer for its log.
+    fn follow(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) {
+        if self.is_silent(&source.writer, interest.created) && interest.phase != Phase::Synced {
+            review.unreached.push(source.writer);
+        } else {
+            review.syncing = true;
+        }
+        let (Some(client), Some(place)) = (self.clients.get_mut(&source.writer), interest.places.get_mut(&source))
+        else {
+            return;
+        };
+        let (offset, measured) = client.offset;
+        let start = match place.span {
+            Some(span) => Start::Number(span.next),
+            // The subscription is older than this epoch, and copies of the one before may be on their way.
+            None if interest.since + offset < 0 && review.offering => {
+                review.timed = true;
+                return;
+            }
+            None if self.now - measured > OFFSET_LIFE && source != self.me => {
+                review.timed = true;
+                if !std::mem::replace(&mut client.pinged, true) {
+                    self.request(source.writer, Frame::Ping {});
+                }
+                return;
+            }
+            None => Start::Time(interest.since + offset),
+        };
+        (place.state, client.go) = (State::Asked, true);
+        self.request(source.writer, Frame::Follow { id, start });
+    }
+
+    pub(super) fn tell_gap(&mut self, interest: &Interest, gap: Gap) {
+        self.queue_gap(interest.listener, interest.asked.reliable, gap);
+    }
+
+    pub(super) fn queue_gap(&mut self, listener: super::Handle, reliable: bool, gap: Gap) {
+        if reliable && gap.reason == GapReason::Expired {
+            self.inbox.queues.entry(listener).and_modify(|queue| queue.broken = true);
+        }
+        self.inbox.push_gap(listener, gap);
+        self.woken.insert(listener);
+    }
+}
+
+impl Interest {
+    fn close(&mut self, source: Source) {
+        self.places.entry(source).or_default().state = State::Closed;
+        self.offers.retain(|(of, _), _| *of != source);
+        // All epochs before a closed one are closed too.
+        let closed: Vec<Source> =
+            self.places.range(*epochs(source.writer).start()..=source).map(|(of, _)| *of).collect();
+        for old in &closed[..closed.len().saturating_sub(EPOCHS_MAX)] {
+            self.places.remove(old);
+        }
+    }
+}

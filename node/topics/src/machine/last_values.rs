@@ -1,0 +1,264 @@
+//! Last values: storing them, and keeping each listener's view of them equal to the node's.
+//!
+//! A value reaches a node twice over: in its writer's log, and by itself. A listener should get it once. So a change makes the value
+//! *owed* to each listener; the debt ends when the log delivers that very message, and is paid with an [`Item::Value`](crate::Item)
+//! if the log will not. A message that has lost to another value makes the winner owed again.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use banyan_tree::Right;
+
+use super::{
+    Handle, Topics,
+    follow::State,
+    listeners::{Interest, Phase},
+};
+use crate::{
+    Gap, GapReason, MILLISECOND, Message, MessageId, Micros, TIME_MAX, Topic, TopicError,
+    advert::{Advert, Levels},
+    inbox::Entry,
+    message::Source,
+    values::Merged,
+};
+
+/// Delay before changed values go to nodes that do not get them from the log. Changes of one topic within it are merged.
+const PUSH_DELAY: Micros = 250 * MILLISECOND;
+/// Delay before a message that has lost is corrected: more of them often follow.
+const CORRECTION_DELAY: Micros = 250 * MILLISECOND;
+
+impl Topics {
+    pub(super) fn restore(&mut self, stored: Vec<Arc<Message>>) {
+        let mut keeps = Levels::NONE;
+        for message in stored {
+            let age = self.unix_us.saturating_sub(message.stamp).min(TIME_MAX.unsigned_abs()) as Micros;
+            keeps = keeps.with(Levels::of(message.topic()));
+            self.values.remove(message.topic());
+            self.values.insert(Arc::new(Message { born: -age, ..Arc::unwrap_or_clone(message) }), true);
+        }
+        self.advertise(Advert { keeps, ..self.advert });
+        self.review_orphans();
+    }
+
+    /// The number of changes of last values so far. A value is on disk once a save with at least this mark is done.
+    #[must_use]
+    pub const fn value_mark(&self) -> u64 {
+        self.values.changes
+    }
+
+    /// Whether the file of last values is out of date.
+    #[must_use]
+    pub fn has_unsaved(&self) -> bool {
+        self.values.needs_rewrite || !self.values.unsaved.is_empty()
+    }
+
+    /// The values to append to the file. If the flag in the result is set, they are all values and replace the file; `all` asks for that.
+    pub fn take_unsaved(&mut self, all: bool) -> (Vec<Arc<Message>>, bool) {
+        let all = std::mem::take(&mut self.values.needs_rewrite) || all;
+        let unsaved = std::mem::take(&mut self.values.unsaved);
+        let entries: Vec<_> = if all {
+            self.values.below("", None).filter(|entry| entry.durable).collect()
+        } else {
+            unsaved.iter().filter_map(|topic| self.values.get(topic)).collect()
+        };
+        (entries.into_iter().map(|entry| Arc::clone(&entry.message)).collect(), all)
+    }
+
+    pub(super) fn store_own(&mut self, message: &Arc<Message>) -> Result<(), TopicError> {
+        if !self.values.has_room(message, true, &self.config) {
+            // Remembering a removal matters less than storing a value.
+            self.values.sweep_void(self.now);
+        }
+        if !self.values.has_room(message, true, &self.config) {
+            return Err(TopicError::Full("last values"));
+        }
+        self.merge_value(message, self.me.epoch);
+        Ok(())
+    }
+
+    /// A peer, which runs as `sender`, has sent a last value by itself.
+    pub(super) fn on_value(&mut self, sender: Source, message: &Arc<Message>) {
+        let (topic, writer) = (message.topic(), message.id.writer);
+        let is_wanted = self.advert.keeps.meets(Levels::of(topic)) || !self.trie.covering(topic.as_str()).is_empty();
+        // Values are not signed: the sender itself must have the right to write the topic.
+        let is_trusted =
+            self.allows(Right::Publish, topic, &sender.writer) && self.allows(Right::Publish, topic, &writer);
+        if !(is_wanted && is_trusted && message.is_retained()) {
+            return;
+        }
+        if self.merge_value(message, if writer == sender.writer { sender.epoch } else { 0 }) {
+            return self.acknowledge(message);
+        }
+        for listener in self.value_listeners(topic, Phase::Holding) {
+            self.queue_gap(listener, false, Gap { writer, count: Some(1), reason: GapReason::Full });
+        }
+    }
+
+    /// `vouched` is the epoch of the writer if it has sent the value itself, else 0. Returns `false` if there was no room.
+    pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
+        let (topic, writer) = (message.topic(), message.id.writer);
+        let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
+        let merged = self.values.merge(message, writer == self.me.writer, &self.config);
+        let vouched = self.values.get(topic).map_or(vouched, |entry| entry.vouched.max(vouched));
+        let orphan = writer != self.me.writer && !self.is_current(Source { writer, epoch: vouched });
+        let Some(entry) = self.values.get_mut(topic).filter(|entry| entry.message.id == message.id) else {
+            return !matches!(merged, Merged::Dropped);
+        };
+        let (durable, is_won) = (entry.durable, matches!(merged, Merged::Won(_)));
+        // A known value becomes an orphan only in `review_orphans`, which also has it sent on.
+        (entry.vouched, entry.orphan) = (vouched, orphan && (is_won || was_orphan));
+        if entry.orphan != was_orphan || (is_won && orphan) {
+            self.due.orphans = true;
+            self.arm();
+        }
+        let Merged::Won(old) = merged else { return true };
+        if durable {
+            self.advertise(Advert { keeps: self.advert.keeps.with(Levels::of(topic)), ..self.advert });
+        }
+        if writer == self.me.writer || orphan {
+            self.due.push_values.get_or_insert(self.now + PUSH_DELAY);
+        }
+        if !message.is_void(self.now) || old.is_some_and(|old| !old.is_void(self.now)) {
+            self.value_listeners(topic, Phase::Released).into_iter().for_each(|to| self.owe(to, topic, self.now));
+        }
+        true
+    }
+
+    /// The listeners with a matching subscription that wants values and has reached `phase`.
+    fn value_listeners(&self, topic: &Topic, phase: Phase) -> Vec<Handle> {
+        let interests = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.interests.get(&id));
+        interests
+            .filter(|interest| interest.asked.values && interest.phase >= phase)
+            .map(|interest| interest.listener)
+            .collect()
+    }
+
+    fn owe(&mut self, listener: Handle, topic: &Topic, due: Micros) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+            queue.owed.insert(topic.clone(), due);
+            self.due.owed.insert(listener);
+            self.arm();
+        }
+    }
+
+    /// The log has brought a listener a retained message.
+    pub(super) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
+        if self.values.get(message.topic()).is_some_and(|entry| entry.message.id != message.id) {
+            self.owe(listener, message.topic(), self.now + CORRECTION_DELAY);
+        } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+            queue.owed.remove(message.topic());
+        }
+    }
+
+    /// Whether a subscription will still get this message from a log.
+    fn expects(&self, interest: &Interest, message: &Message) -> bool {
+        let source = message.id.source();
+        let Some(place) = interest.places.get(&source) else { return false };
+        let is_served = match place.state {
+            State::Idle => self.is_current(source) && !self.is_silent(&source.writer, interest.created),
+            State::Asked | State::Attached { .. } | State::Recalling { .. } => true,
+            State::Closed => false,
+        };
+        is_served
+            && place.position(self.cursor(source)).map_or(message.born >= interest.since, |at| message.id.number >= at)
+    }
+
+    /// Queues the values that are owed to a listener by the time `due` and that no log will bring.
+    pub(super) fn pay_owed(&mut self, listener: Handle, due: Micros) {
+        let Some(queue) = self.inbox.queues.get_mut(&listener) else { return };
+        let mut owed = std::mem::take(&mut queue.owed);
+        owed.retain(|topic, at| {
+            let Some(value) = self.values.get(topic).map(|entry| &entry.message) else { return false };
+            let interests = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.interests.get(&id));
+            let mut own = interests.filter(|interest| interest.listener == listener);
+            if *at > due || own.any(|interest| self.expects(interest, value)) {
+                return true;
+            }
+            self.inbox.push(listener, Entry::value(value), false);
+            self.woken.insert(listener);
+            false
+        });
+        if !owed.is_empty() {
+            self.due.owed.insert(listener);
+            self.arm();
+        }
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.owed = owed);
+    }
+
+    /// Gives a subscription its last values. Unless [`Item::Synced`](crate::Item) must follow them, that work waits until the listener
+    /// reads, so that a client cannot cause more of it than it takes.
+    pub(super) fn list_values(&mut self, id: u64) {
+        let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
+        if interest.asked.synced {
+            self.queue_values(id, false);
+        } else if let Some(queue) = self.inbox.queues.get_mut(&interest.listener) {
+            queue.unlisted.entry(id).or_default();
+            self.woken.insert(interest.listener);
+        }
+    }
+
+    /// Puts the last values that a subscription matches before everything that waits for its listener.
+    pub(super) fn queue_values(&mut self, id: u64, with_removals: bool) {
+        let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
+        let Some(queue) = self.inbox.queues.get(&interest.listener) else { return };
+        let queued = queue.entries.iter().filter_map(|entry| match entry {
+            Entry::Message(message, _) if message.is_retained() => Some((message.topic(), message.id)),
+            _ => None,
+        });
+        let queued: BTreeMap<&Topic, MessageId> = queued.collect();
+        let (mut now, mut later) = (BTreeMap::new(), Vec::new());
+        for filter in &interest.asked.filters {
+            let values = self.values.below(filter.prefix(), None).map(|entry| &entry.message);
+            for value in values.filter(|value| filter.matches(value.topic())) {
+                match queued.get(value.topic()) {
+                    Some(last) if *last == value.id => {}
+                    Some(_) => later.push(value.topic().clone()),
+                    None if value.is_void(self.now) && !with_removals => {}
+                    None if self.expects(interest, value) => later.push(value.topic().clone()),
+                    None => drop(now.insert(value.topic(), Entry::value(value))),
+                }
+            }
+        }
+        let listener = interest.listener;
+        for (topic, entry) in now.into_iter().rev() {
+            self.inbox.queues.entry(listener).and_modify(|queue| _ = queue.owed.remove(topic));
+            self.inbox.push(listener, entry, true);
+        }
+        later.iter().for_each(|topic| self.owe(listener, topic, self.now));
+        self.woken.insert(listener);
+    }
+
+    /// Finds the values whose writers no longer serve them, and advertises everything that is held for lost writers.
+    pub(super) fn review_orphans(&mut self) {
+        let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
+        for entry in self.values.below("", None).filter(|entry| entry.message.id.writer != self.me.writer) {
+            let orphan = !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.vouched });
+            if orphan {
+                holds = holds.with(Levels::of(entry.message.topic()));
+            }
+            changed.extend((orphan != entry.orphan).then(|| (entry.message.topic().clone(), orphan)));
+        }
+        for (topic, orphan) in changed {
+            self.values.get_mut(&topic).into_iter().for_each(|entry| entry.orphan = orphan);
+            if orphan {
+                self.values.touch(&topic);
+                self.due.push_values = Some(self.now);
+            }
+        }
+        self.advertise(Advert { holds, ..self.advert });
+    }
+
+    /// Forgets old removals, and values that nothing keeps up to date.
+    pub(super) fn sweep_values(&mut self) {
+        let removal_us = u64::try_from(self.config.removal_age.as_micros()).unwrap_or(u64::MAX);
+        let before = self.values.cached.count + self.values.durable.count;
+        self.values.sweep(|entry| {
+            let topic = entry.message.topic();
+            let is_old =
+                entry.message.is_void(self.now) && self.unix_us.saturating_sub(entry.message.stamp) > removal_us;
+            let is_read =
+                || [&self.trie, &self.retired_trie].iter().any(|trie| !trie.covering(topic.as_str()).is_empty());
+            is_old || !(entry.durable || self.advert.keeps.meets(Levels::of(topic)) || is_read())
+        });
+        self.due.orphans |= self.values.cached.count + self.values.durable.count < before;
+    }
+}

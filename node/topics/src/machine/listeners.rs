@@ -1,0 +1,284 @@
+//! Listeners and their subscriptions.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+
+use super::{
+    Handle, Now, Topics,
+    follow::{Offer, Place},
+};
+use crate::{
+    Filter, Item, Message, Micros, SUBSCRIPTION_FILTERS_MAX, Topic, TopicError,
+    advert::Levels,
+    inbox::{Entry, Queue},
+    message::Source,
+    micros,
+    wire::Frame,
+};
+
+/// Most filters of ended subscriptions that are remembered.
+const RETIRED_FILTERS_MAX: usize = 4096;
+
+/// What a listener subscribes to.
+#[derive(Debug, Clone)]
+pub struct Subscription {
+    /// A message that matches any of them comes once.
+    pub filters: Vec<Filter>,
+    /// How far into the past the messages begin.
+    pub since: Duration,
+    /// Whether [`Item::Value`] comes.
+    pub values: bool,
+    /// Whether [`Item::Synced`] comes.
+    pub synced: bool,
+    /// Whether messages with a quality of service above 0 are queued while the listener is away.
+    pub reliable: bool,
+}
+
+impl Subscription {
+    /// Last values, then messages from now on.
+    #[must_use]
+    pub const fn new(filters: Vec<Filter>) -> Self {
+        Self { filters, since: Duration::ZERO, values: true, synced: true, reliable: false }
+    }
+}
+
+/// A subscription with its state.
+#[derive(Debug)]
+pub(super) struct Interest {
+    pub(super) listener: Handle,
+    pub(super) asked: Subscription,
+    pub(super) levels: Levels,
+    pub(super) created: Micros,
+    /// It gets the messages written from this time on.
+    pub(super) since: Micros,
+    pub(super) phase: Phase,
+    pub(super) places: BTreeMap<Source, Place>,
+    /// Copies that other nodes offer, by holder.
+    pub(super) offers: BTreeMap<(Source, PeerId), Offer>,
+    /// Writers of which the listener was told that they are refused.
+    pub(super) refused: Vec<PeerId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    /// Last values are being collected, and the listener gets nothing yet.
+    Holding,
+    /// The listener has the values that came in time.
+    Released,
+    Synced,
+    Retired,
+}
+
+impl Topics {
+    /// A new listener without subscriptions.
+    pub fn add_listener(&mut self) -> Handle {
+        let listener = self.handle();
+        self.inbox.queues.insert(listener, Queue::default());
+        listener
+    }
+
+    /// Ends a listener and its subscriptions.
+    pub fn remove_listener(&mut self, now: Now, listener: Handle) {
+        self.advance(now);
+        let ids = self.inbox.queues.get(&listener).map(|queue| queue.subscriptions.clone()).unwrap_or_default();
+        ids.into_iter().for_each(|id| self.retire(id));
+        self.inbox.remove(listener);
+        self.settle();
+    }
+
+    /// Adds a subscription to a listener.
+    ///
+    /// # Errors
+    /// [`TopicError`]: the rules forbid a filter without wildcards, or a bound is reached.
+    pub fn subscribe(&mut self, now: Now, listener: Handle, asked: Subscription) -> Result<Handle, TopicError> {
+        self.advance(now);
+        if asked.filters.is_empty() {
+            return Filter::new("").map(|_| listener);
+        }
+        for topic in asked.filters.iter().filter_map(|filter| Topic::new(filter.as_str()).ok()) {
+            self.check(Right::Subscribe, "read", &topic)?;
+        }
+        if asked.filters.len() > SUBSCRIPTION_FILTERS_MAX || self.filters + asked.filters.len() > self.config.filters {
+            return Err(TopicError::Full("filters"));
+        }
+        let levels = asked.filters.iter().map(Levels::matching).fold(Levels::NONE, Levels::with);
+        let is_read = |id: &PeerId| self.peers[id].advert.writes.with(self.peers[id].advert.keeps).meets(levels);
+        let nodes = self.writers_of(levels).filter(is_read).count();
+        if nodes > self.config.peers {
+            return Err(TopicError::TooManyNodes { nodes, limit: self.config.peers });
+        }
+        let id = self.handle();
+        let queue = self.inbox.queues.get_mut(&listener).ok_or(TopicError::Shutdown)?;
+        queue.subscriptions.insert(id);
+        queue.holding += 1;
+        asked.filters.iter().for_each(|filter| self.trie.insert(filter, id));
+        self.filters += asked.filters.len();
+        self.due.streams |= self.wanted.with(levels) != self.wanted;
+        self.wanted = self.wanted.with(levels);
+        // A message that was written here a moment ago is older than the subscription, however coarse the clock is.
+        self.now += 1;
+        let interest = Interest {
+            listener,
+            levels,
+            created: self.now,
+            since: self.now - micros(asked.since),
+            asked,
+            phase: Phase::Holding,
+            places: BTreeMap::new(),
+            offers: BTreeMap::new(),
+            refused: Vec::new(),
+        };
+        self.interests.insert(id, interest);
+        self.due.interests.insert(id);
+        self.settle();
+        Ok(id)
+    }
+
+    /// Changes [`Subscription::reliable`] without interrupting the subscription. With `values` the last values come again.
+    pub fn resubscribe(&mut self, now: Now, subscription: Handle, reliable: bool, values: bool) {
+        self.advance(now);
+        let Some(interest) = self.interests.get_mut(&subscription) else { return };
+        interest.asked.reliable = reliable;
+        if values && !interest.asked.values {
+            // The peers have not listed their values for it. Those that differ from the known ones follow as they come.
+            interest.asked.values = true;
+            let filters = interest.asked.filters.clone();
+            let peers: Vec<PeerId> = self
+                .clients
+                .iter()
+                .filter(|(_, client)| client.wants.contains_key(&subscription))
+                .map(|(id, _)| *id)
+                .collect();
+            for peer in peers {
+                self.request(peer, Frame::Want { id: subscription, filters: filters.clone(), values });
+            }
+        }
+        if values && self.interests[&subscription].phase != Phase::Holding {
+            self.list_values(subscription);
+        }
+        self.settle();
+    }
+
+    /// Ends a subscription. What is queued for its listener stays.
+    pub fn unsubscribe(&mut self, now: Now, subscription: Handle) {
+        self.advance(now);
+        self.retire(subscription);
+        self.settle();
+    }
+
+    fn retire(&mut self, id: u64) {
+        let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.phase != Phase::Retired) else {
+            return;
+        };
+        if let Some(queue) = self.inbox.queues.get_mut(&interest.listener) {
+            queue.subscriptions.remove(&id);
+            queue.unlisted.remove(&id);
+            queue.holding -= usize::from(interest.phase == Phase::Holding);
+            self.woken.insert(interest.listener);
+        }
+        interest.phase = Phase::Retired;
+        interest.offers.clear();
+        for (peer, client) in &mut self.clients {
+            if client.wants.remove(&id).is_some() {
+                interest.detach(*peer, client.cursor);
+                client.out.push(Frame::Unwant { id });
+                self.woken.insert(client.stream.handle);
+            }
+        }
+        for filter in &interest.asked.filters {
+            self.trie.remove(filter, id);
+            self.retired_trie.insert(filter, id);
+        }
+        self.filters -= interest.asked.filters.len();
+        self.retired_filters += interest.asked.filters.len();
+        self.retired.push_back((self.now, id));
+        while self.retired_filters > RETIRED_FILTERS_MAX {
+            self.forget_retired();
+        }
+    }
+
+    /// Forgets the oldest ended subscription.
+    pub(super) fn forget_retired(&mut self) {
+        let Some((_, id)) = self.retired.pop_front() else { return };
+        let Some(interest) = self.interests.remove(&id) else { return };
+        interest.asked.filters.iter().for_each(|filter| self.retired_trie.remove(filter, id));
+        self.retired_filters -= interest.asked.filters.len();
+    }
+
+    /// Whether a listener waits for the last values of a new subscription, which takes 1 s at most.
+    #[must_use]
+    pub fn is_holding(&self, listener: Handle) -> bool {
+        self.inbox.queues.get(&listener).is_some_and(|queue| queue.holding > 0)
+    }
+
+    /// Whether a reliable subscription of this listener has certainly lost a message.
+    #[must_use]
+    pub fn is_broken(&self, listener: Handle) -> bool {
+        self.inbox.queues.get(&listener).is_some_and(|queue| queue.broken)
+    }
+
+    /// Says whether the client of a listener is disconnected; see [`Subscription::reliable`].
+    pub fn set_away(&mut self, listener: Handle, away: bool) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+            queue.away = away;
+        }
+    }
+
+    /// The next item of a listener. Its handle is woken when there may be more.
+    pub fn poll_item(&mut self, now: Now, listener: Handle) -> Option<Item> {
+        self.advance(now);
+        let mut has_listed = false;
+        while !self.is_holding(listener) {
+            let queue = self.inbox.queues.get_mut(&listener)?;
+            if !queue.unlisted.is_empty() && !matches!(queue.entries.front(), Some(Entry::Value(..))) {
+                // A pass over all values takes milliseconds: others get their turn between two.
+                if std::mem::replace(&mut has_listed, true) {
+                    self.woken.insert(listener);
+                    return None;
+                }
+                let (id, with_removals) = queue.unlisted.pop_first()?;
+                self.queue_values(id, with_removals);
+                continue;
+            }
+            let item = match self.inbox.pop(listener) {
+                Some(Entry::Message(message, _)) => Item::Message(Arc::unwrap_or_clone(message)),
+                Some(Entry::Value(topic, version)) => {
+                    let value = self.values.get(&topic).map(|entry| &entry.message);
+                    let is_wanted = |value: &&Arc<Message>| {
+                        (value.stamp, value.id.number) == version
+                            && self.allows(Right::Subscribe, &topic, &self.me.writer)
+                    };
+                    let Some(value) = value.filter(is_wanted) else { continue };
+                    Item::Value(Arc::clone(value))
+                }
+                Some(Entry::Gap(gap)) => Item::Gap(*gap),
+                Some(Entry::Note(item)) => *item,
+                None => {
+                    let queue = self.inbox.queues.get_mut(&listener)?;
+                    if !std::mem::take(&mut queue.stale) {
+                        return None;
+                    }
+                    queue.unlisted.extend(queue.subscriptions.iter().map(|id| (*id, true)));
+                    continue;
+                }
+            };
+            if !matches!(&item, Item::Message(message) | Item::Value(message) if message.is_expired(self.now)) {
+                return Some(item);
+            }
+        }
+        None
+    }
+
+    /// Whole seconds since a message was written.
+    #[must_use]
+    pub fn age_s(&self, message: &Message) -> u32 {
+        u32::try_from((self.now - message.born) / crate::SECOND).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn note(&mut self, listener: Handle, item: Item) {
+        self.inbox.push(listener, Entry::Note(Box::new(item)), false);
+        self.woken.insert(listener);
+    }
+}

@@ -1,0 +1,424 @@
+//! The state machine of one node.
+//!
+//! A node has two roles on separate streams. As a *client* it opens a stream to a peer, subscribes and asks (`peers.rs`,
+//! `follow.rs`, `receive.rs`); as a *server* it sends its log, last values, copies and answers (`serve.rs`, `offers.rs`). It is
+//! also its own client, over a stream without bytes, so that local and remote messages take the same path.
+
+mod follow;
+mod io;
+mod last_values;
+mod listeners;
+mod offers;
+mod peers;
+mod questions;
+mod receive;
+mod serve;
+mod upkeep;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use banyan_tree::{Right, Rules};
+
+pub use self::{
+    io::{Handle, Now, Output, PeerRow, Presence, Stats, StreamId, Tags},
+    listeners::Subscription,
+    questions::{Answer, Outcome, Question},
+};
+use self::{
+    listeners::Interest,
+    offers::Copies,
+    peers::{Client, Peer},
+    questions::Questions,
+    serve::Served,
+};
+use crate::{
+    Config, Draft, MILLISECOND, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX, SECOND, TIME_MAX,
+    Topic, TopicError,
+    advert::{Advert, Levels},
+    inbox::Inbox,
+    log::Log,
+    message::Source,
+    micros,
+    trie::Trie,
+    values::Values,
+    wire::{Frame, Malformed},
+};
+
+/// Interval of the timer while something waits.
+const TICK: Micros = 100 * MILLISECOND;
+/// Time for a new first level to reach the readers, and for them to subscribe. A leaving writer waits for it.
+const ADVERT_TRAVEL: Micros = SECOND;
+
+/// Topics and questions of one node.
+///
+/// To drive it: call a method that takes `&mut self`, then take outputs from [`Topics::poll_output`] until there are none, and
+/// call [`Topics::handle_timeout`] at [`Topics::poll_timeout`]. Streams are pulled: after [`Output::Wake`] with a stream's handle,
+/// call [`Topics::poll_bytes`] whenever the stream has room, until it gives nothing. A slow peer therefore costs only a position.
+#[derive(Debug)]
+pub struct Topics {
+    config: Config,
+    /// This node, and its epoch.
+    me: Source,
+    rules: Arc<Rules>,
+    started: Instant,
+    now: Micros,
+    unix_us: u64,
+    next_handle: Handle,
+    outputs: VecDeque<Output>,
+    woken: BTreeSet<Handle>,
+    stats: Stats,
+
+    log: Log,
+    /// The number of the next own message.
+    head: u64,
+    /// By the number of a message: who waits for its receipts, and the nodes that have it.
+    receipts: BTreeMap<u64, (Handle, Vec<PeerId>)>,
+    values: Values,
+    copies: Copies,
+    advert: Advert,
+    /// When the advert last got a new first level of own messages.
+    advert_grew: Micros,
+    leaving: bool,
+
+    /// Includes this node, as do `clients` and `served`.
+    peers: BTreeMap<PeerId, Peer>,
+    clients: BTreeMap<PeerId, Client>,
+    served: BTreeMap<PeerId, Served>,
+
+    inbox: Inbox,
+    interests: BTreeMap<u64, Interest>,
+    trie: Trie,
+    /// First levels that the listeners may match, and the number of their filters.
+    wanted: Levels,
+    filters: usize,
+    /// Subscriptions that have ended, oldest first. They still say which copies and values this node has.
+    retired: VecDeque<(Micros, u64)>,
+    retired_trie: Trie,
+    retired_filters: usize,
+    questions: Questions,
+    due: Due,
+}
+
+/// Work that is pending.
+#[derive(Debug, Default)]
+struct Due {
+    /// Subscriptions to look at now, and at the next tick.
+    interests: BTreeSet<u64>,
+    timed: BTreeSet<u64>,
+    /// Listeners that are owed last values.
+    owed: BTreeSet<Handle>,
+    streams: bool,
+    /// Whether a writer may have been lost or found.
+    losses: bool,
+    /// Whether the set of orphaned values may have changed.
+    orphans: bool,
+    tick: Option<Micros>,
+    push_values: Option<Micros>,
+    sweep: Option<Micros>,
+    sweeps: u64,
+}
+
+impl Topics {
+    /// A node whose `epoch` is greater than at any earlier start, with the last values from its disk.
+    #[must_use]
+    pub fn new(me: PeerId, epoch: u64, config: Config, stored: Vec<Arc<Message>>, now: Now) -> Self {
+        let mut topics = Self {
+            config,
+            me: Source { writer: me, epoch },
+            rules: Arc::default(),
+            started: now.at,
+            now: 0,
+            unix_us: now.unix_us,
+            // Ids of questions reach programs, which may outlive the node. JSON has exact numbers up to 2^53.
+            next_handle: epoch.wrapping_mul(1024) % (1 << 52),
+            outputs: VecDeque::new(),
+            woken: BTreeSet::new(),
+            stats: Stats::default(),
+            log: Log::default(),
+            head: 0,
+            receipts: BTreeMap::new(),
+            values: Values::default(),
+            copies: Copies::default(),
+            advert: Advert { epoch, ..Advert::default() },
+            advert_grew: -TIME_MAX,
+            leaving: false,
+            peers: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            served: BTreeMap::new(),
+            inbox: Inbox::default(),
+            interests: BTreeMap::new(),
+            trie: Trie::default(),
+            wanted: Levels::NONE,
+            filters: 0,
+            retired: VecDeque::new(),
+            retired_trie: Trie::default(),
+            retired_filters: 0,
+            questions: Questions::default(),
+            due: Due::default(),
+        };
+        topics.open_loopback();
+        topics.restore(stored);
+        topics.settle();
+        topics
+    }
+
+    /// Applies these rules to every message, value and question from now on.
+    pub fn set_rules(&mut self, rules: Arc<Rules>) {
+        self.rules = rules;
+    }
+
+    /// Writes a message. It never waits for a reader. If the draft asks for receipts, [`Topics::receipts`] collects them.
+    ///
+    /// # Errors
+    /// [`TopicError`]: nothing was written.
+    pub fn put(&mut self, now: Now, draft: Draft) -> Result<MessageId, TopicError> {
+        self.advance(now);
+        self.check(Right::Publish, "write", &draft.topic)?;
+        if draft.payload.len() > PAYLOAD_BYTES_MAX || draft.properties.len() > PROPERTIES_BYTES_MAX {
+            return Err(TopicError::TooLarge);
+        }
+        if draft.receipt && self.receipts.len() >= self.config.questions {
+            return Err(TopicError::Full("writers that wait for receipts"));
+        }
+        let id = MessageId { writer: self.me.writer, epoch: self.me.epoch, number: self.head };
+        let replaced = self.values.get(&draft.topic).filter(|_| draft.retain);
+        let stamp = self.unix_us.max(replaced.map_or(0, |entry| entry.message.stamp.saturating_add(1)));
+        let message = Arc::new(Message { id, draft, stamp, born: self.now });
+        if message.is_retained() {
+            self.store_own(&message)?;
+        }
+        if message.draft.receipt {
+            let handle = self.handle();
+            self.receipts.insert(id.number, (handle, Vec::new()));
+        }
+        self.head += 1;
+        self.log.insert(&message);
+        self.stats.written += 1;
+        self.stats.written_bytes += message.payload().len() as u64;
+        self.advertise(Advert { writes: self.log.levels, ..self.advert });
+        self.wake_readers(&message);
+        self.settle();
+        self.trim_log();
+        Ok(id)
+    }
+
+    /// The handle that is woken by receipts of an own message, and the other nodes that have it.
+    #[must_use]
+    pub fn receipts(&self, number: u64) -> Option<(Handle, &[PeerId])> {
+        self.receipts.get(&number).map(|(handle, nodes)| (*handle, &nodes[..]))
+    }
+
+    /// Stops collecting the receipts of a message.
+    pub fn forget_receipts(&mut self, number: u64) {
+        self.receipts.remove(&number);
+    }
+
+    /// Takes bytes that have arrived on a stream. A peer that breaks the protocol loses the stream.
+    pub fn handle_bytes(&mut self, now: Now, stream: StreamId, bytes: &[u8]) {
+        self.advance(now);
+        if self.read_frames(stream, bytes).is_err() {
+            self.stats.broken_streams += 1;
+            self.close(stream);
+        }
+        self.settle();
+    }
+
+    fn read_frames(&mut self, stream: StreamId, mut bytes: &[u8]) -> Result<(), Malformed> {
+        while self.is_open(stream) {
+            let decoder = if stream.serving {
+                self.served.get_mut(&stream.peer).map(|served| &mut served.decoder)
+            } else {
+                self.clients.get_mut(&stream.peer).map(|client| client.hear(self.now))
+            };
+            let Some(decoder) = decoder else { break };
+            decoder.push(std::mem::take(&mut bytes));
+            let Some(frame) = decoder.next(self.now)? else { break };
+            if stream.serving { self.on_request(stream.peer, frame)? } else { self.on_reply(stream.peer, frame)? }
+        }
+        Ok(())
+    }
+
+    /// Appends whole frames for a stream to `out`, until that has `enough` bytes or nothing is left to send.
+    pub fn poll_bytes(&mut self, now: Now, stream: StreamId, out: &mut Vec<u8>, enough: usize) {
+        self.advance(now);
+        let before = out.len();
+        while self.is_open(stream) && out.len() < enough {
+            let Some(frame) = self.next_frame(stream.peer, stream.serving) else { break };
+            frame.encode(out, self.now);
+        }
+        self.stats.sent_bytes += (out.len() - before) as u64;
+    }
+
+    fn next_frame(&mut self, peer: PeerId, serving: bool) -> Option<Frame> {
+        if serving { self.next_reply(peer) } else { self.clients.get_mut(&peer)?.out.pop() }
+    }
+
+    /// A stream has ended, or could not be opened.
+    pub fn handle_closed(&mut self, now: Now, stream: StreamId) {
+        self.advance(now);
+        self.close(stream);
+        self.settle();
+    }
+
+    fn is_open(&self, stream: StreamId) -> bool {
+        let open = if stream.serving {
+            self.served.get(&stream.peer).map(|served| served.stream)
+        } else {
+            self.clients.get(&stream.peer).map(|client| client.stream)
+        };
+        open == Some(stream)
+    }
+
+    fn close(&mut self, stream: StreamId) {
+        if !self.is_open(stream) {
+            return;
+        }
+        self.outputs.push_back(Output::Close(stream));
+        if stream.serving {
+            self.served.remove(&stream.peer);
+            self.drop_questions_of(stream.peer);
+        } else {
+            self.on_client_closed(stream.peer);
+        }
+    }
+
+    /// Takes no more messages, and tells the readers where the log ends.
+    pub fn leave(&mut self, now: Now) {
+        self.advance(now);
+        self.leaving = true;
+        self.arm();
+        self.push_values();
+        self.woken.extend(self.served.values().map(|served| served.stream.handle));
+    }
+
+    /// After [`Topics::leave`]: whether every connected reader has confirmed the end of the log.
+    #[must_use]
+    pub fn is_handed_over(&self) -> bool {
+        let others = || self.served.values().filter(|served| served.stream.peer != self.me.writer);
+        self.head == 0 || (self.may_end() && others().all(Served::has_ended))
+    }
+
+    const fn may_end(&self) -> bool {
+        self.leaving && self.now >= self.advert_grew + ADVERT_TRAVEL
+    }
+
+    /// The next thing to do.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front().or_else(|| self.woken.pop_first().map(Output::Wake))
+    }
+
+    /// When [`Topics::handle_timeout`] is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        let timers = [self.due.tick, self.due.push_values, self.due.sweep, self.questions.deadline()];
+        let at = timers.into_iter().flatten().min()?;
+        Some(self.started + Duration::from_micros(at.unsigned_abs()))
+    }
+
+    /// Counters, and what the node holds now.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let followed = self.served.values().filter(|served| served.has_subscriptions());
+        let read = self.clients.values().filter(|client| !client.wants.is_empty());
+        let me = self.me.writer;
+        Stats {
+            gaps: self.inbox.gaps,
+            missed: self.inbox.missed,
+            listeners: self.inbox.queues.len(),
+            filters: self.filters,
+            queued_bytes: self.inbox.bytes,
+            readers: followed.filter(|served| served.stream.peer != me).count(),
+            writers: read.filter(|client| client.stream.peer != me).count(),
+            log_messages: self.log.len(),
+            log_bytes: self.log.bytes,
+            copies_bytes: self.copies.bytes,
+            stored_values: self.values.durable.count,
+            cached_values: self.values.cached.count,
+            responders: self.questions.responders.len(),
+            ..self.stats
+        }
+    }
+
+    fn advance(&mut self, now: Now) {
+        self.now = self.now.max(micros(now.at.saturating_duration_since(self.started)));
+        self.unix_us = now.unix_us;
+    }
+
+    const fn handle(&mut self) -> Handle {
+        self.next_handle += 1;
+        self.next_handle
+    }
+
+    fn arm(&mut self) {
+        self.due.tick.get_or_insert(self.now + TICK);
+    }
+
+    fn allows(&self, right: Right, topic: &Topic, peer: &PeerId) -> bool {
+        self.rules.allow_name(right, topic.as_str(), peer, self.peers.get(peer).map(|peer| &peer.tags))
+    }
+
+    /// Whether a program on this node may begin something.
+    fn check(&self, right: Right, action: &'static str, topic: &Topic) -> Result<(), TopicError> {
+        if self.leaving {
+            return Err(TopicError::Shutdown);
+        }
+        let forbidden = || TopicError::Forbidden { action, name: topic.to_string() };
+        self.allows(right, topic, &self.me.writer).then_some(()).ok_or_else(forbidden)
+    }
+
+    fn advertise(&mut self, advert: Advert) {
+        if advert == self.advert {
+            return;
+        }
+        if advert.writes != self.advert.writes {
+            self.advert_grew = self.now;
+        }
+        self.advert = advert;
+        self.peers.entry(self.me.writer).or_default().advert = advert;
+        self.outputs.retain(|output| !matches!(output, Output::Advert(_)));
+        self.outputs.push_back(Output::Advert(advert.encode()));
+        self.due.streams = true;
+        self.review_interests();
+    }
+
+    fn review_interests(&mut self) {
+        self.due.interests.extend(self.interests.keys());
+    }
+
+    /// Does the pending work, and runs the stream of this node to itself, until all is quiet.
+    fn settle(&mut self) {
+        let me = self.me.writer;
+        loop {
+            if std::mem::take(&mut self.due.losses) {
+                self.review_losses();
+            }
+            if std::mem::take(&mut self.due.streams) {
+                self.review_streams();
+            }
+            while let Some(id) = self.due.interests.pop_first() {
+                self.tend(id);
+            }
+            self.send_go();
+            // Neither side can break the protocol here.
+            while let Some(frame) = self.next_frame(me, false) {
+                let _ = self.on_request(me, frame);
+            }
+            while let Some(frame) = self.next_frame(me, true) {
+                let _ = self.on_reply(me, frame);
+            }
+            let is_quiet = self.clients.get(&me).is_none_or(|own| own.out.is_empty());
+            if is_quiet && !self.due.losses && !self.due.streams && self.due.interests.is_empty() {
+                break;
+            }
+        }
+        self.inbox.trim(self.config.queue_bytes);
+        if self.head > 0 || self.values.changes > 0 || self.clients.len() > 1 || !self.interests.is_empty() {
+            self.due.sweep.get_or_insert(self.now + micros(self.config.log_age) / upkeep::SWEEPS);
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Copies of other writers' messages, and serving them while their writer is lost.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+
+use super::{
+    Topics,
+    follow::{Span, epochs},
+    serve::Served,
+};
+use crate::{
+    Config, Filter, Micros,
+    advert::Levels,
+    log::{Log, Step},
+    message::Source,
+    micros,
+    wire::{Frame, Malformed, Start},
+};
+
+/// Most offers that are remembered for one stream, and most recalls that wait on it.
+const LOANS_MAX: usize = 65_536;
+/// Most epochs of writers of which copies are kept.
+const SOURCES_MAX: usize = 4096;
+
+/// The messages that this node has received, by writer and epoch.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    all: BTreeMap<Source, Copied>,
+    pub(super) bytes: usize,
+    index_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Copied {
+    log: Log,
+    /// Since when the writer has not served this epoch.
+    lost: Option<Micros>,
+    /// The rules have kept messages from this node, so it cannot stand in for the writer.
+    censored: bool,
+}
+
+impl Copies {
+    /// Changes the log of a source, and keeps the bounds of all at the cost of the largest.
+    pub(super) fn change(&mut self, source: Source, config: &Config, change: impl FnOnce(&mut Log)) {
+        self.account(source, change);
+        while self.bytes > config.copies_bytes {
+            self.shrink(|log| log.bytes, Log::evict);
+        }
+        while self.index_bytes > config.index_bytes {
+            self.shrink(|log| log.index_bytes, Log::forget);
+        }
+    }
+
+    fn account(&mut self, source: Source, change: impl FnOnce(&mut Log)) {
+        let log = &mut self.all.entry(source).or_default().log;
+        let (bytes, index_bytes) = (self.bytes - log.bytes, self.index_bytes - log.index_bytes);
+        change(log);
+        (self.bytes, self.index_bytes) = (bytes + log.bytes, index_bytes + log.index_bytes);
+    }
+
+    fn shrink(&mut self, size: fn(&Log) -> usize, step: fn(&mut Log)) {
+        let Some((&source, _)) = self.all.iter().max_by_key(|(_, copied)| size(&copied.log)) else { return };
+        self.account(source, |log| {
+            let goal = size(log) - size(log).div_ceil(32);
+            while size(log) > goal {
+                step(log);
+            }
+        });
+    }
+
+    pub(super) fn censor(&mut self, source: Source) {
+        self.all.entry(source).and_modify(|copied| copied.censored = true);
+    }
+
+    pub(super) fn has_any(&self, writer: PeerId) -> bool {
+        self.all.range(epochs(writer)).next().is_some()
+    }
+
+    pub(super) fn lost_levels(&self) -> Levels {
+        self.lost().map(|(_, log)| log.levels).fold(Levels::NONE, Levels::with)
+    }
+
+    fn lost(&self) -> impl Iterator<Item = (Source, &Log)> {
+        let lost = self.all.iter().filter(|(_, copied)| copied.lost.is_some() && !copied.censored);
+        lost.map(|(source, copied)| (*source, &copied.log))
+    }
+}
+
+/// The offers and recalls of one stream.
+#[derive(Debug, Default)]
+pub(super) struct Lending {
+    /// Subscriptions whose offers may be out of date.
+    due: BTreeSet<u64>,
+    /// The end of the last offer to each subscription.
+    offered: BTreeMap<(u64, Source), u64>,
+    recalls: VecDeque<Recall>,
+}
+
+#[derive(Debug)]
+struct Recall {
+    id: u64,
+    source: Source,
+    next: u64,
+    end: u64,
+}
+
+impl Lending {
+    pub(super) fn want(&mut self, id: u64) {
+        self.due.insert(id);
+    }
+
+    pub(super) fn forget(&mut self, id: u64) {
+        self.due.remove(&id);
+        self.offered.retain(|(of, _), _| *of != id);
+        self.recalls.retain(|recall| recall.id != id);
+    }
+}
+
+impl Topics {
+    /// Notes which writers are lost, and has their copies and values offered.
+    pub(super) fn review_losses(&mut self) {
+        let sources: Vec<(Source, bool)> =
+            self.copies.all.keys().map(|source| (*source, self.is_current(*source))).collect();
+        let mut is_news = false;
+        for (source, is_current) in sources {
+            let copied = self.copies.all.entry(source).or_default();
+            is_news |= !is_current && copied.lost.is_none();
+            copied.lost = (!is_current).then(|| copied.lost.unwrap_or(self.now));
+        }
+        if is_news {
+            self.offer_again();
+        }
+        if !self.copies.all.is_empty() || self.values.changes > 0 {
+            self.due.orphans = true;
+            self.arm();
+        }
+    }
+
+    pub(super) fn offer_again(&mut self) {
+        for served in self.served.values_mut().filter(|served| served.has_subscriptions()) {
+            served.lending.due.extend(served.wants.keys());
+            self.woken.insert(served.stream.handle);
+        }
+    }
+
+    /// The latest range in which this node has every message that the filters match.
+    fn coverage(&self, source: Source, filters: &[Filter]) -> Option<Span> {
+        let copied = self.copies.all.get(&source).filter(|copied| !copied.censored)?;
+        let (start, since) = copied.log.horizon();
+        let mut covered = Span { start, next: u64::MAX, since };
+        for filter in filters {
+            let ids = [&self.trie, &self.retired_trie].into_iter().flat_map(|trie| trie.covering(filter.as_str()));
+            let places = ids.filter_map(|id| self.interests.get(&id)?.places.get(&source));
+            let mut spans: Vec<Span> = places
+                .filter_map(|place| Some(Span { next: place.position(self.cursor(source))?, ..place.span? }))
+                .collect();
+            spans.sort_by_key(|span| (span.start, span.since));
+            let join = |joined: Span, span: Span| {
+                if span.start <= joined.next { Span { next: joined.next.max(span.next), ..joined } } else { span }
+            };
+            let span = spans.into_iter().filter(|span| span.start < span.next).reduce(join)?;
+            covered = Span {
+                start: covered.start.max(span.start),
+                next: covered.next.min(span.next),
+                since: covered.since.max(span.since),
+            };
+        }
+        (covered.start < covered.next).then_some(covered)
+    }
+
+    pub(super) fn next_offer(&self, served: &mut Served) -> Option<Frame> {
+        while let Some(id) = served.lending.due.pop_first() {
+            let Some(want) = served.wants.get(&id) else { continue };
+            for (source, log) in self.copies.lost() {
+                let Some(Span { start, next: end, since }) = self.coverage(source, &want.filters) else { continue };
+                let offered = &mut served.lending.offered;
+                if offered.len() < LOANS_MAX && offered.insert((id, source), end) != Some(end) {
+                    served.out.push(Frame::Offer {
+                        id,
+                        source,
+                        start,
+                        end,
+                        since,
+                        newest: log.newest,
+                        clock: self.now,
+                    });
+                }
+            }
+            if let Some(frame) = served.out.pop() {
+                return Some(frame);
+            }
+        }
+        None
+    }
+
+    pub(super) fn on_recall(&mut self, peer: PeerId, id: u64, source: Source, start: Start) -> Result<(), Malformed> {
+        let want = self.served.get(&peer).and_then(|served| served.wants.get(&id));
+        let covered = want.and_then(|want| self.coverage(source, &want.filters));
+        let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
+        let Some((covered, copied)) = covered.zip(self.copies.all.get(&source)) else {
+            served.out.push(Frame::Recalled { id, source, end: 0, last: false });
+            return Ok(());
+        };
+        if served.lending.recalls.len() >= LOANS_MAX {
+            return Err(Malformed);
+        }
+        let (from, unsure) = copied.log.resolve(start, covered.next);
+        let is_cut = from < covered.start && !matches!(start, Start::Time(time) if covered.since <= time);
+        let next = from.max(covered.start);
+        served.out.push(Frame::Resumed { id, source, from: next, unsure: unsure || is_cut });
+        served.lending.recalls.push_back(Recall { id, source, next, end: covered.next });
+        Ok(())
+    }
+
+    pub(super) fn next_copy(&self, served: &mut Served) -> Option<Frame> {
+        let recall = served.lending.recalls.front_mut()?;
+        let (id, source) = (recall.id, recall.source);
+        let filters = served.wants.get(&id).map_or(&[][..], |want| &want.filters);
+        let log = self.copies.all.get(&source).map(|copied| &copied.log);
+        while let Some(log) = log.filter(|_| recall.next < recall.end) {
+            let (end, topic, frame) = match log.step(recall.next) {
+                Some(Step::Message(message)) if message.id.number < recall.end => {
+                    (message.id.number + 1, message.topic(), Frame::Copy { id, message: Arc::clone(message) })
+                }
+                Some(Step::Lost { first, end, topic }) if first < recall.end => {
+                    let end = end.min(recall.end);
+                    (end, topic, Frame::CopyLost { id, source, first, end, topic: topic.clone() })
+                }
+                Some(Step::Forgotten { .. }) => break,
+                _ => {
+                    recall.next = recall.end;
+                    break;
+                }
+            };
+            recall.next = end;
+            if filters.iter().any(|filter| filter.matches(topic)) {
+                let is_allowed = self.allows(Right::Subscribe, topic, &served.stream.peer);
+                return Some(if is_allowed { frame } else { Frame::Withheld { source } });
+            }
+        }
+        let end = recall.next;
+        served.lending.recalls.pop_front();
+        let last = self.peers.get(&source.writer).is_some_and(|peer| peer.end == Some((source.epoch, end)));
+        Some(Frame::Recalled { id, source, end, last })
+    }
+
+    /// Evicts old copies, and drops all of writers that have been lost for long.
+    pub(super) fn sweep_copies(&mut self) {
+        let (now, age) = (self.now, micros(self.config.log_age));
+        let mut surplus = self.copies.all.len().saturating_sub(SOURCES_MAX);
+        for (source, lost) in self.copies.all.iter().map(|(source, copied)| (*source, copied.lost)).collect::<Vec<_>>()
+        {
+            self.copies.change(source, &self.config, |log| {
+                while log.oldest().is_some_and(|born| now - born > age) {
+                    log.evict();
+                }
+            });
+            if lost.is_none_or(|since| now - since <= 2 * age && surplus == 0) {
+                continue;
+            }
+            surplus = surplus.saturating_sub(1);
+            self.copies.account(source, |log| *log = Log::default());
+            self.copies.all.remove(&source);
+            // The writer may still come back with this epoch.
+            let places = self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source));
+            places.filter_map(|place| place.span.as_mut()).for_each(|span| (span.start, span.since) = (span.next, now));
+            self.served.values_mut().for_each(|served| served.lending.offered.retain(|(_, of), _| *of != source));
+            self.interests.values_mut().for_each(|interest| interest.offers.retain(|(of, _), _| *of != source));
+            self.due.orphans = true;
+        }
+    }
+}

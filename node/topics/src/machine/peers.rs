@@ -1,0 +1,296 @@
+//! What is known of other nodes, and to which of them this node opens streams.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use banyan_gossip::PeerId;
+
+use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
+use crate::{
+    MILLISECOND, Micros, SECOND,
+    advert::{Advert, Levels},
+    message::Source,
+    wire::{Decoder, Frame, Outbox},
+};
+
+/// Most nodes that are remembered, including lost writers.
+pub(super) const PEERS_MAX: usize = 8192;
+/// First and longest pause before a stream is opened again.
+const RETRY: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
+/// A stream that nothing needs is kept this long, for the next short-lived listener or question.
+const LINGER: Micros = 30 * SECOND;
+/// A peer that has not answered for this long counts as unreached.
+const PATIENCE: Micros = 3 * SECOND;
+
+#[derive(Debug, Default)]
+pub(super) struct Peer {
+    /// `None`: the peer table has no row.
+    pub(super) presence: Option<Presence>,
+    pub(super) tags: Tags,
+    /// The last one seen; it outlives the row.
+    pub(super) advert: Advert,
+    /// The latest epoch, by the peer's own word.
+    pub(super) epoch: u64,
+    /// Epochs up to this one have ended for sure.
+    pub(super) over: u64,
+    /// An epoch that has ended in order, and the number of its messages.
+    pub(super) end: Option<(u64, u64)>,
+    /// Whether it is among the peers that this node reads.
+    pub(super) selected: bool,
+    pub(super) refused: bool,
+    /// Streams in a row that ended early.
+    failures: u32,
+    retry_at: Micros,
+    /// The latest receipts with their epochs, which are repeated on a new stream.
+    pub(super) acks: VecDeque<(u64, u64)>,
+}
+
+/// A stream that this node has opened.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) stream: StreamId,
+    decoder: Decoder,
+    pub(super) out: Outbox,
+    opened: Micros,
+    heard: Micros,
+    /// When something last needed the stream.
+    pub(super) needed: Micros,
+    /// The peer's epoch, once it has answered.
+    pub(super) epoch: Option<u64>,
+    /// The peer's clock minus the own, and when that was measured. It is too small by the time in transit, so that a
+    /// subscription begins rather too early than too late.
+    pub(super) offset: (Micros, Micros),
+    pub(super) pinged: bool,
+    /// How far the peer's log has been read.
+    pub(super) cursor: u64,
+    /// Registered subscriptions; with the time of the request until the last values are complete.
+    pub(super) wants: BTreeMap<u64, Option<Micros>>,
+    keep: Levels,
+    /// Whether a [`Frame::Follow`] waits for its [`Frame::Go`].
+    pub(super) go: bool,
+}
+
+impl Client {
+    pub(super) const fn hear(&mut self, now: Micros) -> &mut Decoder {
+        self.heard = now;
+        &mut self.decoder
+    }
+}
+
+impl Peer {
+    pub(super) fn is_live(&self) -> bool {
+        self.presence == Some(Presence::Live)
+    }
+
+    pub(super) fn note_epoch(&mut self, epoch: u64) {
+        self.epoch = self.epoch.max(epoch);
+        self.over = self.over.max(self.epoch.saturating_sub(1));
+    }
+
+    /// Takes a row, and returns whether more than the tags changed.
+    fn update(&mut self, row: &PeerRow<'_>) -> bool {
+        let before = (self.presence, self.advert, self.over);
+        if self.tags != *row.tags {
+            self.tags = row.tags.clone();
+        }
+        self.presence = Some(row.presence);
+        match (row.presence, row.advert.and_then(Advert::decode)) {
+            (Presence::Dead, _) => {}
+            (Presence::Live, Some(advert)) => {
+                self.advert = advert;
+                self.note_epoch(advert.epoch);
+            }
+            // An advert is never withdrawn, so a live row without one is that of a restart.
+            (Presence::Live, None) | (Presence::Left, _) => {
+                self.over = self.over.max(self.advert.epoch);
+                self.advert = Advert::default();
+            }
+        }
+        let changed = before != (self.presence, self.advert, self.over);
+        if before.0 != self.presence || before.1.epoch != self.advert.epoch {
+            (self.failures, self.retry_at, self.refused) = (0, 0, false);
+        }
+        changed
+    }
+}
+
+impl Topics {
+    /// Takes the whole peer table, and this node's own tags.
+    pub fn set_peers<'a>(&mut self, now: Now, tags: &Tags, rows: impl Iterator<Item = PeerRow<'a>>) {
+        self.advance(now);
+        let me = self.me.writer;
+        self.peers.entry(me).or_default().tags.clone_from(tags);
+        let (mut listed, mut changed) = (BTreeSet::from([me]), false);
+        for row in rows.filter(|row| row.peer != me) {
+            if self.peers.contains_key(&row.peer) || (row.advert.is_some() && self.peers.len() < PEERS_MAX) {
+                listed.insert(row.peer);
+                changed |= self.peers.entry(row.peer).or_default().update(&row);
+            }
+        }
+        for (_, peer) in self.peers.iter_mut().filter(|(id, _)| !listed.contains(id)) {
+            changed |= peer.presence.take().is_some();
+        }
+        if changed {
+            self.on_peers_changed();
+            self.settle();
+        }
+    }
+
+    pub(super) fn on_peers_changed(&mut self) {
+        (self.due.streams, self.due.losses) = (true, true);
+        self.review_interests();
+    }
+
+    /// Whether the writer of these messages is there to serve them.
+    pub(super) fn is_current(&self, source: Source) -> bool {
+        let serves = |peer: &Peer| peer.is_live() && peer.epoch == source.epoch && peer.over < source.epoch;
+        source == self.me || self.peers.get(&source.writer).is_some_and(serves)
+    }
+
+    /// Whether an answer to a request of time `asked` is no longer waited for.
+    pub(super) fn is_silent(&self, id: &PeerId, asked: Micros) -> bool {
+        let has_failed = self.peers.get(id).is_none_or(|peer| peer.failures >= 2 || peer.refused);
+        match self.clients.get(id) {
+            Some(client) if client.epoch.is_some() || !has_failed => self.now - client.heard.max(asked) > PATIENCE,
+            _ => has_failed,
+        }
+    }
+
+    /// The live peers that write or keep what a listener with these first levels reads.
+    pub(super) fn writers_of(&self, levels: Levels) -> impl Iterator<Item = PeerId> {
+        let (me, keeps) = (self.me.writer, self.advert.keeps);
+        let is_writer = move |advert: &Advert| advert.writes.meets(levels) || advert.keeps.meets(levels.with(keeps));
+        let writers =
+            self.peers.iter().filter(move |(id, peer)| **id != me && peer.is_live() && is_writer(&peer.advert));
+        writers.map(|(id, _)| *id)
+    }
+
+    /// The peers to read: writers up to their bound, those with a stream first; and some that hold copies of lost writers.
+    fn select(&self) -> BTreeSet<PeerId> {
+        let me = self.me.writer;
+        let mut writers: Vec<PeerId> = self.writers_of(self.wanted).collect();
+        writers.sort_by_key(|id| (!self.peers[id].advert.writes.meets(self.wanted), !self.clients.contains_key(id)));
+        let mut selected: BTreeSet<PeerId> = writers.into_iter().take(self.config.peers).chain([me]).collect();
+        // Each node begins after its own id, which spreads the readers over the holders.
+        let ring = self.peers.range(me..).chain(self.peers.range(..me));
+        let levels = self.wanted.with(self.advert.keeps);
+        let holders =
+            ring.filter(|(id, peer)| peer.is_live() && peer.advert.holds.meets(levels) && !selected.contains(id));
+        let holders: Vec<PeerId> = holders.map(|(id, _)| *id).take(self.config.holders).collect();
+        selected.extend(holders);
+        selected
+    }
+
+    /// Opens and closes streams.
+    pub(super) fn review_streams(&mut self) {
+        let (selected, me, now) = (self.select(), self.me.writer, self.now);
+        let (mut open, mut close, mut changed) = (Vec::new(), Vec::new(), false);
+        for (id, peer) in self.peers.iter_mut().filter(|(id, _)| **id != me) {
+            let was_selected = std::mem::replace(&mut peer.selected, selected.contains(id));
+            changed |= was_selected != peer.selected;
+            let Some(client) = self.clients.get_mut(id) else {
+                open.extend(peer.selected.then_some((*id, peer.retry_at)));
+                continue;
+            };
+            if peer.selected || was_selected || self.questions.waits_for(id) {
+                client.needed = now;
+            }
+            if !peer.is_live() || client.epoch.is_some_and(|epoch| epoch < peer.epoch) || now - client.needed > LINGER {
+                close.push(client.stream);
+            } else if client.keep != self.advert.keeps
+                && peer.advert.keeps.with(peer.advert.holds).meets(self.advert.keeps)
+            {
+                client.keep = self.advert.keeps;
+                client.out.push(Frame::Keep { levels: client.keep });
+                self.woken.insert(client.stream.handle);
+            }
+        }
+        close.into_iter().for_each(|stream| self.close(stream));
+        for (peer, at) in open {
+            if at <= now { self.open(peer) } else { self.arm() }
+        }
+        if changed {
+            self.review_interests();
+        }
+    }
+
+    pub(super) fn open(&mut self, peer: PeerId) {
+        let stream = StreamId { peer, serving: false, handle: self.handle() };
+        let client = Client {
+            stream,
+            decoder: Decoder::default(),
+            out: Outbox::default(),
+            opened: self.now,
+            heard: self.now,
+            needed: self.now,
+            epoch: None,
+            offset: (0, 0),
+            pinged: true,
+            cursor: 0,
+            wants: BTreeMap::new(),
+            keep: Levels::NONE,
+            go: false,
+        };
+        self.clients.insert(peer, client);
+        if peer != self.me.writer {
+            self.outputs.push_back(Output::Open(stream));
+            self.due.streams = true;
+        }
+    }
+
+    pub(super) fn open_loopback(&mut self) {
+        let Source { writer, epoch } = self.me;
+        let own = Peer { presence: Some(Presence::Live), selected: true, advert: self.advert, ..Peer::default() };
+        self.peers.entry(writer).or_insert(own).note_epoch(epoch);
+        self.open(writer);
+        self.serve(writer);
+    }
+
+    /// Queues a request, and closes a stream that no longer takes any.
+    pub(super) fn request(&mut self, peer: PeerId, frame: Frame) {
+        let Some(client) = self.clients.get_mut(&peer) else { return };
+        client.out.push(frame);
+        self.woken.insert(client.stream.handle);
+        if client.out.is_overfull() {
+            self.arm();
+        }
+    }
+
+    /// Commits the new positions on each stream together, so that their subscriptions catch up in one pass.
+    pub(super) fn send_go(&mut self) {
+        for client in self.clients.values_mut().filter(|client| client.go) {
+            client.go = false;
+            client.out.push(Frame::Go {});
+        }
+    }
+
+    pub(super) fn on_clock(&mut self, id: PeerId, epoch: u64, clock: Micros) {
+        let (Some(client), Some(peer)) = (self.clients.get_mut(&id), self.peers.get_mut(&id)) else { return };
+        (client.offset, client.pinged) = ((clock - self.now, self.now), false);
+        if client.epoch.is_some() {
+            self.due.interests.extend(&self.due.timed);
+            return;
+        }
+        client.epoch = Some(epoch);
+        peer.refused = false;
+        peer.note_epoch(epoch);
+        let acks: Vec<u64> = peer.acks.iter().filter(|(of, _)| *of == epoch).map(|(_, number)| *number).collect();
+        acks.into_iter().for_each(|number| self.request(id, Frame::Ack { number }));
+        self.send_questions(id);
+        self.on_peers_changed();
+    }
+
+    pub(super) fn on_client_closed(&mut self, id: PeerId) {
+        let Some(client) = self.clients.remove(&id) else { return };
+        for interest in self.interests.values_mut() {
+            interest.detach(id, client.cursor);
+        }
+        if let Some(peer) = self.peers.get_mut(&id) {
+            let has_lasted = client.epoch.is_some() && self.now - client.opened > RETRY.1;
+            peer.failures = if has_lasted { 0 } else { peer.failures.saturating_add(1) };
+            peer.retry_at = self.now + if has_lasted { 0 } else { (RETRY.0 << peer.failures.min(8)).min(RETRY.1) };
+        }
+        self.on_asked_peer_lost(id);
+        self.due.streams = true;
+        self.review_interests();
+    }
+}

@@ -1,0 +1,390 @@
+//! Questions to other nodes, and the programs on this node that answer.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+use bytes::Bytes;
+
+use super::{Handle, Now, Topics, peers::Peer};
+use crate::{
+    ASK_TIMEOUT_MAX, Micros, PAYLOAD_BYTES_MAX, Topic, TopicError,
+    advert::{Advert, Levels},
+    micros,
+    wire::Frame,
+};
+
+/// Longest reason of a failure, in bytes.
+const REASON_BYTES_MAX: usize = 1024;
+/// The values of `outcome` in [`Frame::Answer`].
+const ANSWERED: u64 = 0;
+const NO_RESPONDER: u64 = 1;
+const FAILED: u64 = 2;
+
+/// How a question ended at one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// A program has answered this.
+    Answered(Bytes),
+    /// No program on the node answers questions of this name.
+    NoResponder,
+    /// The program has failed or gone, or the node has refused the question, for this reason.
+    Failed(String),
+    /// The node is dead, or the connection to it failed. The question may have arrived all the same.
+    Unreachable,
+    /// No answer came in time.
+    Timeout,
+}
+
+impl Outcome {
+    /// The outcome's name in JSON.
+    #[must_use]
+    pub const fn as_str(&self) -> &'static str {
+        match self {
+            Self::Answered(_) => "answered",
+            Self::NoResponder => "no_responder",
+            Self::Failed(_) => "failed",
+            Self::Unreachable => "unreachable",
+            Self::Timeout => "timeout",
+        }
+    }
+
+    fn weight(&self) -> usize {
+        if let Self::Answered(payload) = self { payload.len() } else { 0 }
+    }
+}
+
+/// The result of a question at one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The node.
+    pub peer: PeerId,
+    /// The result.
+    pub outcome: Outcome,
+}
+
+/// A question for a responder on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Question {
+    /// Names the question in the reply.
+    pub id: u64,
+    /// The node that asks.
+    pub from: PeerId,
+    /// The content.
+    pub payload: Bytes,
+    /// How much longer the asker waits.
+    pub timeout: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Questions {
+    asks: BTreeMap<Handle, Ask>,
+    /// Payloads of the own questions and of their answers.
+    asks_bytes: usize,
+    pub(super) responders: BTreeMap<Handle, Responder>,
+    open: BTreeMap<Handle, Open>,
+    open_bytes: usize,
+    /// Of `asks` and `open`.
+    deadlines: BTreeSet<(Micros, Handle)>,
+}
+
+/// An own question.
+#[derive(Debug)]
+struct Ask {
+    name: Topic,
+    payload: Bytes,
+    deadline: Micros,
+    pending: BTreeMap<PeerId, Pending>,
+    answers: VecDeque<Answer>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pending {
+    /// Waits for a stream. One stream may fail: when two nodes dial each other, one of the connections is closed.
+    Unsent {
+        retried: bool,
+    },
+    Sent,
+}
+
+#[derive(Debug)]
+pub(super) struct Responder {
+    name: Topic,
+    /// Its open questions that it has not taken yet, and the number of all.
+    waiting: BTreeSet<Handle>,
+    load: usize,
+}
+
+/// A question to this node.
+#[derive(Debug)]
+struct Open {
+    from: PeerId,
+    /// The asker's id of it.
+    id: u64,
+    responder: Handle,
+    payload: Bytes,
+    deadline: Micros,
+}
+
+impl Questions {
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        self.deadlines.first().map(|(at, _)| *at)
+    }
+
+    pub(super) fn waits_for(&self, peer: &PeerId) -> bool {
+        self.asks.values().any(|ask| ask.pending.contains_key(peer))
+    }
+
+    fn take_open(&mut self, handle: Handle) -> Option<Open> {
+        let open = self.open.remove(&handle)?;
+        self.open_bytes -= open.payload.len();
+        self.deadlines.remove(&(open.deadline, handle));
+        if let Some(responder) = self.responders.get_mut(&open.responder) {
+            responder.waiting.remove(&handle);
+            responder.load -= 1;
+        }
+        Some(open)
+    }
+}
+
+impl Topics {
+    /// Asks `targets`, each given with whether it is live. Each gets one result from [`Topics::poll_answer`].
+    ///
+    /// # Errors
+    /// [`TopicError`]: nobody was asked.
+    pub fn ask(
+        &mut self,
+        now: Now,
+        (name, payload): (Topic, Bytes),
+        timeout: Duration,
+        targets: &[(PeerId, bool)],
+    ) -> Result<Handle, TopicError> {
+        self.advance(now);
+        self.check(Right::Publish, "ask", &name)?;
+        if payload.len() > PAYLOAD_BYTES_MAX {
+            return Err(TopicError::TooLarge);
+        }
+        let Questions { asks, asks_bytes, .. } = &self.questions;
+        if asks.len() >= self.config.questions || asks_bytes + payload.len() > self.config.questions_bytes {
+            return Err(TopicError::Full("open questions"));
+        }
+        let (mut pending, mut answers) = (BTreeMap::new(), VecDeque::new());
+        for &(peer, is_live) in targets {
+            // An open stream knows better than a row that may still be on its way.
+            let may_answer = self.clients.get(&peer).is_some_and(|client| client.epoch.is_some())
+                || self.peers.get(&peer).is_some_and(|peer| peer.advert.answers.meets(Levels::of(&name)));
+            match (is_live, may_answer) {
+                (false, _) => answers.push_back(Answer { peer, outcome: Outcome::Unreachable }),
+                (true, false) => answers.push_back(Answer { peer, outcome: Outcome::NoResponder }),
+                (true, true) => drop(pending.insert(peer, Pending::Unsent { retried: false })),
+            }
+        }
+        let peers: Vec<PeerId> = pending.keys().copied().collect();
+        let nodes = peers.iter().filter(|peer| **peer != self.me.writer).count();
+        if nodes > self.config.peers {
+            return Err(TopicError::TooManyNodes { nodes, limit: self.config.peers });
+        }
+        let (handle, deadline) = (self.handle(), self.now + micros(timeout.min(ASK_TIMEOUT_MAX)));
+        self.stats.asked += 1;
+        self.questions.asks_bytes += payload.len();
+        self.questions.deadlines.insert((deadline, handle));
+        self.questions.asks.insert(handle, Ask { name, payload, deadline, pending, answers });
+        for peer in peers {
+            match self.clients.get_mut(&peer) {
+                Some(client) => client.needed = self.now,
+                None => self.open(peer),
+            }
+            self.send_question(handle, peer);
+        }
+        self.settle();
+        Ok(handle)
+    }
+
+    fn send_question(&mut self, id: Handle, peer: PeerId) {
+        let is_open = self.clients.get(&peer).is_some_and(|client| client.epoch.is_some());
+        let Some(ask) = self.questions.asks.get_mut(&id).filter(|_| is_open) else { return };
+        let Some(pending) = ask.pending.get_mut(&peer).filter(|pending| **pending != Pending::Sent) else { return };
+        *pending = Pending::Sent;
+        let frame =
+            Frame::Ask { id, name: ask.name.clone(), payload: ask.payload.clone(), timeout: ask.deadline - self.now };
+        self.request(peer, frame);
+    }
+
+    /// The stream to a peer is ready.
+    pub(super) fn send_questions(&mut self, peer: PeerId) {
+        self.questions.asks.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.send_question(id, peer));
+    }
+
+    /// The stream to a peer has ended. A question that was sent is never repeated.
+    pub(super) fn on_asked_peer_lost(&mut self, peer: PeerId) {
+        let is_live = self.peers.get(&peer).is_some_and(Peer::is_live);
+        let (mut failed, mut retries) = (Vec::new(), false);
+        for (id, ask) in &mut self.questions.asks {
+            match ask.pending.get_mut(&peer) {
+                Some(Pending::Unsent { retried }) if is_live && !*retried => (*retried, retries) = (true, true),
+                Some(_) => failed.push(*id),
+                None => {}
+            }
+        }
+        failed.into_iter().for_each(|id| self.conclude(id, peer, Outcome::Unreachable));
+        if retries {
+            self.open(peer);
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, peer: PeerId, id: Handle, outcome: u64, payload: Bytes) {
+        let outcome = match outcome {
+            ANSWERED if self.questions.asks_bytes + payload.len() > self.config.questions_bytes => {
+                Outcome::Failed("too many answers wait on the asking node".to_owned())
+            }
+            ANSWERED => Outcome::Answered(payload),
+            NO_RESPONDER => Outcome::NoResponder,
+            _ => Outcome::Failed(String::from_utf8_lossy(&payload[..payload.len().min(REASON_BYTES_MAX)]).into_owned()),
+        };
+        self.conclude(id, peer, outcome);
+    }
+
+    fn conclude(&mut self, id: Handle, peer: PeerId, outcome: Outcome) {
+        if let Some(ask) = self.questions.asks.get_mut(&id)
+            && ask.pending.remove(&peer).is_some()
+        {
+            self.questions.asks_bytes += outcome.weight();
+            ask.answers.push_back(Answer { peer, outcome });
+            self.woken.insert(id);
+        }
+    }
+
+    /// The next result of an own question, in the order of arrival. Its handle is woken when there is one.
+    pub fn poll_answer(&mut self, ask: Handle) -> Option<Answer> {
+        let answer = self.questions.asks.get_mut(&ask)?.answers.pop_front()?;
+        self.questions.asks_bytes -= answer.outcome.weight();
+        Some(answer)
+    }
+
+    /// Drops an own question with its results.
+    pub fn forget_ask(&mut self, handle: Handle) {
+        while self.poll_answer(handle).is_some() {}
+        if let Some(ask) = self.questions.asks.remove(&handle) {
+            self.questions.asks_bytes -= ask.payload.len();
+            self.questions.deadlines.remove(&(ask.deadline, handle));
+        }
+    }
+
+    pub(super) fn expire_questions(&mut self) {
+        while let Some((_, id)) = self.questions.deadlines.first().copied().filter(|(at, _)| *at <= self.now) {
+            self.questions.deadlines.pop_first();
+            self.questions.take_open(id);
+            let late: Vec<PeerId> =
+                self.questions.asks.get(&id).iter().flat_map(|ask| ask.pending.keys().copied()).collect();
+            late.into_iter().for_each(|peer| self.conclude(id, peer, Outcome::Timeout));
+        }
+    }
+
+    /// Registers a program that answers questions of this name. Of several, each question goes to the least busy one.
+    ///
+    /// # Errors
+    /// [`TopicError`].
+    pub fn add_responder(&mut self, now: Now, name: Topic) -> Result<Handle, TopicError> {
+        self.advance(now);
+        self.check(Right::Subscribe, "answer", &name)?;
+        if self.questions.responders.len() >= self.config.questions {
+            return Err(TopicError::Full("responders"));
+        }
+        let handle = self.handle();
+        self.advertise(Advert { answers: self.advert.answers.with(Levels::of(&name)), ..self.advert });
+        self.questions.responders.insert(handle, Responder { name, waiting: BTreeSet::new(), load: 0 });
+        self.settle();
+        Ok(handle)
+    }
+
+    /// Whether a program on this node answers questions of this name.
+    #[must_use]
+    pub fn answers(&self, name: &Topic) -> bool {
+        self.questions.responders.values().any(|responder| responder.name == *name)
+    }
+
+    /// Ends a responder; its open questions fail. The advert keeps its name, so that short-lived responders cause no gossip.
+    pub fn remove_responder(&mut self, now: Now, responder: Handle) {
+        let open = self.questions.open.iter().filter(|(_, open)| open.responder == responder).map(|(id, _)| *id);
+        for id in open.collect::<Vec<_>>() {
+            let _ = self.reply(now, id, Err("the responder has ended"));
+        }
+        self.questions.responders.remove(&responder);
+    }
+
+    pub(super) fn on_ask(&mut self, from: PeerId, id: u64, name: Topic, payload: Bytes, timeout: Micros) {
+        let responders = self.questions.responders.iter().filter(|(_, responder)| responder.name == name);
+        let Some((&responder, _)) = responders.min_by_key(|(_, responder)| responder.load) else {
+            return self.send_answer(from, id, NO_RESPONDER, Bytes::new());
+        };
+        let Questions { open, open_bytes, .. } = &self.questions;
+        if !self.allows(Right::Publish, &name, &from) {
+            return self.send_answer(
+                from,
+                id,
+                FAILED,
+                Bytes::from_static(b"the rules of the node forbid this question"),
+            );
+        } else if open.len() >= self.config.questions || open_bytes + payload.len() > self.config.questions_bytes {
+            return self.send_answer(from, id, FAILED, Bytes::from_static(b"the node has too many open questions"));
+        }
+        let (handle, deadline) = (self.handle(), self.now + timeout.clamp(0, micros(ASK_TIMEOUT_MAX)));
+        self.questions.open_bytes += payload.len();
+        self.questions.deadlines.insert((deadline, handle));
+        self.questions.open.insert(handle, Open { from, id, responder, payload, deadline });
+        self.questions.responders.entry(responder).and_modify(|responder| {
+            responder.waiting.insert(handle);
+            responder.load += 1;
+        });
+        self.woken.insert(responder);
+    }
+
+    /// The next question for a responder. Its handle is woken when there is one.
+    pub fn poll_question(&mut self, now: Now, responder: Handle) -> Option<Question> {
+        self.advance(now);
+        let id = self.questions.responders.get_mut(&responder)?.waiting.pop_first()?;
+        let open = self.questions.open.get(&id)?;
+        let timeout = Duration::from_micros((open.deadline - self.now).max(0).unsigned_abs());
+        Some(Question { id, from: open.from, payload: open.payload.clone(), timeout })
+    }
+
+    /// Answers a question, or lets it fail with a reason.
+    ///
+    /// # Errors
+    /// [`TopicError::UnknownQuestion`]; [`TopicError::TooLarge`], which also lets the question fail.
+    pub fn reply(&mut self, now: Now, question: u64, reply: Result<Bytes, &str>) -> Result<(), TopicError> {
+        self.advance(now);
+        let open = self.questions.take_open(question).ok_or(TopicError::UnknownQuestion)?;
+        let is_too_large = reply.as_ref().is_ok_and(|payload| payload.len() > PAYLOAD_BYTES_MAX);
+        let (outcome, payload) = match reply {
+            Ok(_) if is_too_large => (FAILED, Bytes::from_static(b"the answer has more than 1 MiB")),
+            Ok(payload) => (ANSWERED, payload),
+            Err(reason) => (FAILED, Bytes::copy_from_slice(&reason.as_bytes()[..reason.len().min(REASON_BYTES_MAX)])),
+        };
+        self.stats.answered += u64::from(outcome == ANSWERED);
+        self.send_answer(open.from, open.id, outcome, payload);
+        self.settle();
+        if is_too_large { Err(TopicError::TooLarge) } else { Ok(()) }
+    }
+
+    fn send_answer(&mut self, to: PeerId, id: u64, outcome: u64, payload: Bytes) {
+        if let Some(served) = self.served.get_mut(&to).filter(|served| !served.out.is_overfull()) {
+            served.out.push(Frame::Answer { id, outcome, payload });
+            self.woken.insert(served.stream.handle);
+        }
+    }
+
+    /// The stream of an asker has ended.
+    pub(super) fn drop_questions_of(&mut self, peer: PeerId) {
+        let open = self.questions.open.iter().filter(|(_, open)| open.from == peer).map(|(id, _)| *id);
+        for id in open.collect::<Vec<_>>() {
+            self.questions.take_open(id);
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! Frames that arrive on the streams which this node has opened: messages, copies, and what is said about them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+
+use super::{
+    Handle, Topics,
+    follow::{Offer, Place, Span, State},
+    listeners::Phase,
+    peers::PEERS_MAX,
+};
+use crate::{
+    Gap, GapReason, Message, Micros, TIME_MAX, Topic,
+    message::Source,
+    wire::{Frame, Malformed},
+};
+
+/// Most offers that one subscription keeps.
+const OFFERS_MAX: usize = 16_384;
+/// Most receipts for one writer that are repeated on a new stream.
+const ACKS_MAX: usize = 1024;
+
+/// The subscriptions for which a message or a loss has come.
+#[derive(Debug, Clone, Copy)]
+enum Via {
+    /// All that follow the writer's log.
+    Log,
+    /// The one that has asked a holder.
+    Recall(u64),
+}
+
+impl Topics {
+    pub(super) fn on_reply(&mut self, peer: PeerId, frame: Frame) -> Result<(), Malformed> {
+        let Some(client) = self.clients.get_mut(&peer) else { return Ok(()) };
+        let source = match (&frame, client.epoch) {
+            (Frame::Clock { epoch, .. }, known) => Source { writer: peer, epoch: known.unwrap_or(*epoch) },
+            (Frame::Refused {}, _) => {
+                let stream = client.stream;
+                self.peers.entry(peer).or_default().refused = true;
+                self.close(stream);
+                return Ok(());
+            }
+            (_, Some(epoch)) => Source { writer: peer, epoch },
+            (_, None) => return Err(Malformed),
+        };
+        let cursor = client.cursor;
+        let end = match &frame {
+            Frame::Message { message } if message.id.source() != source => return Err(Malformed),
+            Frame::Message { message } => Some((message.id.number, message.id.number + 1)),
+            Frame::Lost { first, end, .. } => Some((*first, *end)),
+            Frame::Forgotten { end } | Frame::Progress { end } | Frame::End { end } => Some((*end, *end)),
+            Frame::Seek { was, to } => Some((*was, *to)),
+            _ => None,
+        };
+        if end.is_some_and(|(first, end)| first < cursor || (end < first && !matches!(frame, Frame::Seek { .. }))) {
+            return Err(Malformed);
+        }
+        match frame {
+            Frame::Clock { clock, .. } => self.on_clock(peer, source.epoch, clock),
+            Frame::Seek { was, to } if to < was => self.on_rewind(source, was),
+            Frame::Started { id, from, unsure } => self.on_started(id, source, State::Asked, from, unsure),
+            Frame::Message { message } => self.on_message(peer, &message, Via::Log),
+            Frame::Lost { first, end, topic } => self.on_lost(source, first..end, &topic, Via::Log),
+            Frame::Forgotten { end } => self.on_forgotten(source, cursor, end),
+            Frame::CaughtUp { id } => {
+                if let Some(place) =
+                    self.place(id, source).filter(|place| matches!(place.state, State::Attached { .. }))
+                {
+                    place.state = State::Attached { caught_up: true };
+                    self.due.interests.insert(id);
+                }
+            }
+            Frame::End { end } => {
+                self.on_end(source, end);
+                self.request(peer, Frame::EndSeen {});
+            }
+            Frame::Value { message } => self.on_value(source, &message),
+            Frame::Listed { id } => {
+                client.wants.entry(id).and_modify(|asked| *asked = None);
+                self.due.interests.insert(id);
+            }
+            Frame::Withheld { source } => self.copies.censor(source),
+            Frame::Answer { id, outcome, payload } => self.on_answer(peer, id, outcome, payload),
+            other => self.on_holder_reply(peer, other),
+        }
+        if let (Some((_, end)), Some(client)) = (end, self.clients.get_mut(&peer)) {
+            client.cursor = end;
+        }
+        Ok(())
+    }
+
+    fn on_holder_reply(&mut self, holder: PeerId, frame: Frame) {
+        let recalling = State::Recalling { holder, spoiled: false };
+        match frame {
+            Frame::Offer { id, source, start, end, since, newest, clock } => {
+                let offset = clock - self.now;
+                let since = if start == 0 { Micros::MIN } else { since - offset };
+                let offer = Offer { start, end, since, newest: newest - offset, offset, came: self.now };
+                let is_known = self.peers.contains_key(&source.writer) || self.peers.len() < PEERS_MAX;
+                let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.phase != Phase::Retired)
+                else {
+                    return;
+                };
+                let is_closed = interest.places.get(&source).is_some_and(|place| place.state == State::Closed);
+                if is_known && !is_closed && interest.offers.len() < OFFERS_MAX {
+                    self.peers.entry(source.writer).or_default();
+                    interest.offers.insert((source, holder), offer);
+                    self.due.interests.insert(id);
+                }
+            }
+            Frame::Resumed { id, source, from, unsure } => self.on_started(id, source, recalling, from, unsure),
+            Frame::Copy { id, message } => {
+                // Copies are not signed: the holder itself must have the right to write the topic.
+                let is_trusted = holder == self.me.writer || self.allows(Right::Publish, message.topic(), &holder);
+                let Some(place) = self.place(id, message.id.source()).filter(|place| place.state == recalling) else {
+                    return;
+                };
+                if !is_trusted {
+                    place.state = State::Recalling { holder, spoiled: true };
+                } else if place.span.is_some_and(|span| span.next <= message.id.number) {
+                    self.on_message(holder, &message, Via::Recall(id));
+                    self.recalled_to(id, message.id.source(), message.id.number + 1);
+                }
+            }
+            Frame::CopyLost { id, source, first, end, topic } => {
+                if self.place(id, source).is_some_and(|place| place.state == recalling) {
+                    self.on_lost(source, first..end, &topic, Via::Recall(id));
+                    self.recalled_to(id, source, end);
+                }
+            }
+            Frame::Recalled { id, source, end, last } => {
+                let Some(place) = self.place(id, source) else { return };
+                let State::Recalling { holder: asked, spoiled } = place.state else { return };
+                if asked != holder {
+                    return;
+                }
+                place.state = State::Idle;
+                if !spoiled {
+                    self.recalled_to(id, source, end);
+                    if last && !self.is_current(source) {
+                        self.on_end(source, end);
+                    }
+                }
+                self.due.interests.insert(id);
+                self.due.losses = true;
+                self.offer_again();
+            }
+            _ => {}
+        }
+    }
+
+    fn place(&mut self, id: u64, source: Source) -> Option<&mut Place> {
+        self.interests.get_mut(&id)?.places.get_mut(&source)
+    }
+
+    fn recalled_to(&mut self, id: u64, source: Source, end: u64) {
+        if let Some(Place { span: Some(span), told, .. }) = self.place(id, source).filter(|place| place.span.is_some())
+        {
+            *told &= end <= span.next;
+            span.next = span.next.max(end);
+        }
+    }
+
+    /// The writer goes back in its log for a new subscription. Those that are attached keep their positions.
+    fn on_rewind(&mut self, source: Source, was: u64) {
+        for place in self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source)) {
+            place.span = place.span.zip(place.position(was)).map(|(span, next)| Span { next, ..span });
+        }
+    }
+
+    /// A provider, which was asked in state `asked`, begins at `from`.
+    fn on_started(&mut self, id: u64, source: Source, asked: State, from: u64, unsure: bool) {
+        let now = self.now;
+        let Some(interest) = self.interests.get_mut(&id) else { return };
+        let Some(place) = interest.places.get_mut(&source).filter(|place| place.state == asked) else { return };
+        let has_hole = place.span.map_or(unsure, |span| from > span.next);
+        if has_hole || place.span.is_none() {
+            let since = if has_hole { now } else { interest.since };
+            place.span = Some(Span { start: from, next: from, since: if from == 0 { -TIME_MAX } else { since } });
+        }
+        let reason = if asked == State::Asked {
+            (place.state, place.told) = (State::Attached { caught_up: false }, false);
+            GapReason::Expired
+        } else {
+            GapReason::WriterLost
+        };
+        if has_hole {
+            let (listener, reliable) = (interest.listener, interest.asked.reliable);
+            self.queue_gap(listener, reliable, Gap { writer: source.writer, count: None, reason });
+        }
+        if source != self.me {
+            self.copies.change(source, &self.config, |_| ());
+        }
+    }
+
+    fn on_end(&mut self, source: Source, end: u64) {
+        let peer = self.peers.entry(source.writer).or_default();
+        if source != self.me && peer.end.is_none_or(|(epoch, _)| epoch < source.epoch) {
+            (peer.end, peer.over) = (Some((source.epoch, end)), peer.over.max(source.epoch));
+            self.on_peers_changed();
+        }
+    }
+
+    pub(super) fn cursor(&self, source: Source) -> u64 {
+        self.clients.get(&source.writer).map_or(0, |client| client.cursor)
+    }
+
+    /// The listeners that lack some of the messages `numbers` of a topic.
+    fn route(&self, source: Source, numbers: &std::ops::Range<u64>, topic: &Topic, via: Via) -> Vec<Route> {
+        let cursor = self.cursor(source);
+        let mut routes: BTreeMap<Handle, (Route, u64)> = BTreeMap::new();
+        for id in self.trie.covering(topic.as_str()) {
+            let Some(interest) = self.interests.get(&id) else { continue };
+            let Some(place) = interest.places.get(&source) else { continue };
+            let (Some(span), Some(position)) = (place.span, place.position(cursor)) else { continue };
+            let listener = interest.listener;
+            let (route, had) = routes.entry(listener).or_insert((Route { listener, ..Route::default() }, 0));
+            // Another subscription of the listener may have brought them already.
+            *had = (*had).max(position.min(numbers.end).saturating_sub(span.start.max(numbers.start)));
+            let is_meant = match via {
+                Via::Log => matches!(place.state, State::Attached { .. }),
+                Via::Recall(recalled) => recalled == id,
+            };
+            if is_meant && position < numbers.end {
+                route.count = route.count.max(numbers.end - position.max(numbers.start));
+                route.reliable |= interest.asked.reliable;
+                route.values |= interest.asked.values;
+            }
+        }
+        let length = numbers.end.saturating_sub(numbers.start);
+        let routes = routes.into_values().map(|(route, had)| Route { count: route.count.min(length - had), ..route });
+        routes.filter(|route| route.count > 0).collect()
+    }
+
+    fn on_message(&mut self, from: PeerId, message: &Arc<Message>, via: Via) {
+        let (source, number) = (message.id.source(), message.id.number);
+        if source != self.me && !self.allows(Right::Publish, message.topic(), &source.writer) {
+            return self.copies.censor(source);
+        }
+        if from != self.me.writer {
+            self.stats.received += 1;
+            self.stats.received_bytes += message.payload().len() as u64;
+            self.stats.recovered += u64::from(matches!(via, Via::Recall(_)));
+            self.copies.change(source, &self.config, |log| log.insert(message));
+            if message.is_retained() {
+                self.merge_value(message, if matches!(via, Via::Log) { source.epoch } else { 0 });
+            }
+        }
+        let routes = self.route(source, &(number..number + 1), message.topic(), via);
+        let listeners: Vec<_> =
+            routes.iter().map(|route| (route.listener, route.reliable && message.draft.qos > 0)).collect();
+        self.inbox.push_message(message, &listeners);
+        for route in &routes {
+            self.woken.insert(route.listener);
+            if route.values && message.is_retained() {
+                self.on_value_delivered(route.listener, message);
+            }
+        }
+        if !routes.is_empty() {
+            self.acknowledge(message);
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, message: &Message) {
+        let crate::MessageId { writer, epoch, number } = message.id;
+        let Some(peer) = self.peers.get_mut(&writer).filter(|_| message.draft.receipt && writer != self.me.writer)
+        else {
+            return;
+        };
+        if peer.acks.len() == ACKS_MAX {
+            peer.acks.pop_front();
+        }
+        peer.acks.push_back((epoch, number));
+        if self.clients.get(&writer).is_some_and(|client| client.epoch == Some(epoch)) {
+            self.request(writer, Frame::Ack { number });
+        }
+    }
+
+    fn on_lost(&mut self, source: Source, numbers: std::ops::Range<u64>, topic: &Topic, via: Via) {
+        if source != self.me {
+            self.copies
+                .change(source, &self.config, |log| log.insert_lost(numbers.start, numbers.end, topic, self.now));
+        }
+        for route in self.route(source, &numbers, topic, via) {
+            let gap = Gap { writer: source.writer, count: Some(route.count), reason: GapReason::Expired };
+            self.queue_gap(route.listener, route.reliable, gap);
+        }
+    }
+
+    fn on_forgotten(&mut self, source: Source, cursor: u64, end: u64) {
+        let mut listeners = Vec::new();
+        for interest in self.interests.values_mut() {
+            let Some(place) = interest.places.get_mut(&source) else { continue };
+            if matches!(place.state, State::Attached { .. }) && place.position(cursor).is_some_and(|at| at < end) {
+                place.span = Some(Span { start: end, next: end, since: self.now });
+                listeners.push((interest.listener, interest.asked.reliable));
+            }
+        }
+        for (listener, reliable) in listeners {
+            self.queue_gap(listener, reliable, Gap { writer: source.writer, count: None, reason: GapReason::Expired });
+        }
+    }
+}
+
+/// A listener that lacks messages which have come.
+#[derive(Debug, Default, Clone, Copy)]
+struct Route {
+    listener: Handle,
+    count: u64,
+    /// Whether a subscription for which they have come is reliable, and whether one wants last values.
+    reliable: bool,
+    values: bool,
+}

@@ -1,0 +1,378 @@
+//! Streams that peers have opened: their subscriptions, and what they are sent of the log and of the last values.
+//!
+//! A stream has one cursor into the log, so a message crosses once however many subscriptions match it. A subscription that begins
+//! before the cursor moves it back; the others skip what they have had.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+
+use super::{Now, Presence, StreamId, Tags, Topics, offers::Lending, peers::PEERS_MAX};
+use crate::{
+    Filter, Message, Topic,
+    advert::Levels,
+    log::Step,
+    message::Source,
+    trie::Trie,
+    values::Entry,
+    wire::{Decoder, Frame, Malformed, Outbox, Start},
+};
+
+/// Most values that are looked at for one frame. Then the stream is woken again, so that others get their turn.
+const SCAN_STEPS_MAX: usize = 4096;
+
+/// A stream that a peer has opened.
+#[derive(Debug)]
+pub(super) struct Served {
+    pub(super) stream: StreamId,
+    pub(super) decoder: Decoder,
+    pub(super) out: Outbox,
+    refused: bool,
+    pub(super) wants: BTreeMap<u64, Want>,
+    trie: Trie,
+    filters: usize,
+    /// Positions that wait for [`Frame::Go`].
+    staged: BTreeMap<u64, Start>,
+    /// The next message of the log to look at, and that number as the peer knows it.
+    cursor: u64,
+    told: u64,
+    pub(super) progress_due: bool,
+    /// Messages before this number may have been evicted before they were sent.
+    lost_before: u64,
+    /// Subscriptions with the number at which they have caught up, ascending.
+    catching_up: VecDeque<(u64, u64)>,
+    keep: Levels,
+    scans: VecDeque<Scan>,
+    /// Values that the scans have looked at for the next frame.
+    scanned: usize,
+    /// The next change of last values to look at, and the first that is not due yet.
+    changes: std::ops::Range<u64>,
+    /// Subscriptions whose values are complete with the scans and a change, ascending.
+    listing: VecDeque<(u64, u64)>,
+    pub(super) lending: Lending,
+    withheld: bool,
+    /// `Some(true)` once the peer has confirmed the end of the log.
+    ended: Option<bool>,
+}
+
+#[derive(Debug)]
+pub(super) struct Want {
+    pub(super) filters: Vec<Filter>,
+    /// Whether the peer gets, or has got, every last value that matches.
+    has_values: bool,
+    /// If it follows the log: the number at which it began, and the first that it has not had before the cursor went back.
+    follows: Option<(u64, u64)>,
+}
+
+/// A pass over the last values.
+#[derive(Debug)]
+struct Scan {
+    of: Scope,
+    after: Option<Topic>,
+}
+
+#[derive(Debug)]
+enum Scope {
+    Filter(u64, Filter),
+    /// The first levels in the one set and not in the other.
+    Levels(Levels, Levels),
+}
+
+impl Served {
+    pub(super) fn has_subscriptions(&self) -> bool {
+        !self.wants.is_empty()
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.refused || self.ended == Some(true)
+    }
+
+    /// Whether a subscription that follows the log matches the topic, and is such.
+    fn follows(&self, topic: &Topic, is_such: impl Fn(u64, u64) -> bool) -> bool {
+        let mut wants = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.wants.get(&id));
+        wants.any(|want| want.follows.is_some_and(|(start, from)| is_such(start, from)))
+    }
+
+    /// Whether the peer must hear once that the rules have kept a message from it.
+    fn withhold(&mut self, source: Source) -> Option<Frame> {
+        (!std::mem::replace(&mut self.withheld, true)).then_some(Frame::Withheld { source })
+    }
+
+    fn unwant(&mut self, id: u64) {
+        let Some(want) = self.wants.remove(&id) else { return };
+        want.filters.iter().for_each(|filter| self.trie.remove(filter, id));
+        self.filters -= want.filters.len();
+        self.staged.remove(&id);
+        self.catching_up.retain(|(_, of)| *of != id);
+        self.listing.retain(|(_, of)| *of != id);
+        self.scans.retain(|scan| !matches!(scan.of, Scope::Filter(of, _) if of == id));
+        self.lending.forget(id);
+    }
+}
+
+impl Topics {
+    /// A peer with these tags has opened a stream. It replaces an earlier one of that peer.
+    pub fn accept(&mut self, now: Now, peer: PeerId, tags: Option<&Tags>) -> StreamId {
+        self.advance(now);
+        if let Some(old) = self.served.get(&peer).map(|served| served.stream) {
+            self.close(old);
+        }
+        if let Some(tags) = tags.filter(|_| !self.peers.contains_key(&peer) && self.peers.len() < PEERS_MAX) {
+            let known = self.peers.entry(peer).or_default();
+            (known.tags, known.presence) = (tags.clone(), Some(Presence::Live));
+        }
+        self.serve(peer)
+    }
+
+    pub(super) fn serve(&mut self, peer: PeerId) -> StreamId {
+        let stream = StreamId { peer, serving: true, handle: self.handle() };
+        // The stream of this node to itself is one of them.
+        let refused = self.served.values().filter(|served| !served.refused).count() > self.config.peers;
+        self.stats.refused_streams += u64::from(refused);
+        let mut out = Outbox::default();
+        out.push(if refused { Frame::Refused {} } else { Frame::Clock { epoch: self.me.epoch, clock: self.now } });
+        let served = Served {
+            stream,
+            decoder: Decoder::default(),
+            out,
+            refused,
+            wants: BTreeMap::new(),
+            trie: Trie::default(),
+            filters: 0,
+            staged: BTreeMap::new(),
+            cursor: self.head,
+            told: self.head,
+            progress_due: false,
+            lost_before: 0,
+            catching_up: VecDeque::new(),
+            keep: Levels::NONE,
+            scans: VecDeque::new(),
+            scanned: 0,
+            changes: self.values.changes..self.values.changes,
+            listing: VecDeque::new(),
+            lending: Lending::default(),
+            withheld: false,
+            ended: None,
+        };
+        self.served.insert(peer, served);
+        self.woken.insert(stream.handle);
+        stream
+    }
+
+    pub(super) fn on_request(&mut self, peer: PeerId, frame: Frame) -> Result<(), Malformed> {
+        let Some(served) = self.served.get_mut(&peer).filter(|served| !served.refused) else { return Ok(()) };
+        if served.out.is_overfull() {
+            return Err(Malformed);
+        }
+        self.woken.insert(served.stream.handle);
+        match frame {
+            Frame::Ping {} => served.out.push(Frame::Clock { epoch: self.me.epoch, clock: self.now }),
+            Frame::Want { id, filters, values } => return self.on_want(peer, id, filters, values),
+            Frame::Unwant { id } => served.unwant(id),
+            Frame::Follow { id, start } if served.wants.get(&id).is_some_and(|want| want.follows.is_none()) => {
+                served.staged.insert(id, start);
+            }
+            Frame::Go {} => self.on_go(peer),
+            Frame::Keep { levels } if served.keep.with(levels) != served.keep => {
+                served.scans.push_back(Scan { of: Scope::Levels(levels, served.keep), after: None });
+                served.keep = served.keep.with(levels);
+            }
+            Frame::Recall { id, source, start } => return self.on_recall(peer, id, source, start),
+            Frame::Ack { number } => {
+                if let Some((handle, nodes)) =
+                    self.receipts.get_mut(&number).filter(|(_, nodes)| !nodes.contains(&peer))
+                {
+                    nodes.push(peer);
+                    self.woken.insert(*handle);
+                }
+            }
+            Frame::EndSeen {} => served.ended = served.ended.map(|_| true),
+            Frame::Ask { id, name, payload, timeout } => self.on_ask(peer, id, name, payload, timeout),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A known id may come again to ask for values.
+    fn on_want(&mut self, peer: PeerId, id: u64, filters: Vec<Filter>, values: bool) -> Result<(), Malformed> {
+        let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
+        if !served.wants.contains_key(&id) {
+            served.filters += filters.len();
+            if served.filters > self.config.filters {
+                return Err(Malformed);
+            }
+            filters.iter().for_each(|filter| served.trie.insert(filter, id));
+            served.wants.insert(id, Want { filters, has_values: false, follows: None });
+            served.listing.push_back((self.values.changes, id));
+            served.lending.want(id);
+        }
+        served.changes.end = self.values.changes;
+        if !values || served.wants[&id].has_values || peer == self.me.writer {
+            return Ok(());
+        }
+        for filter in &served.wants[&id].filters {
+            // The peer has the values of a wider subscription already, unless that one is still being listed.
+            let is_listed = |other: &u64| served.wants.get(other).is_some_and(|want| want.has_values);
+            if !served.scans.is_empty() || !served.trie.covering(filter.as_str()).iter().any(is_listed) {
+                served.scans.push_back(Scan { of: Scope::Filter(id, filter.clone()), after: None });
+            }
+        }
+        served.wants.entry(id).and_modify(|want| want.has_values = true);
+        Ok(())
+    }
+
+    fn on_go(&mut self, peer: PeerId) {
+        let Some(served) = self.served.get_mut(&peer) else { return };
+        let staged = std::mem::take(&mut served.staged).into_iter();
+        let starts: Vec<_> = staged.map(|(id, start)| (id, self.log.resolve(start, self.head))).collect();
+        let was = served.cursor;
+        served.cursor = starts.iter().map(|(_, (from, _))| *from).fold(was, u64::min);
+        served.told = served.cursor;
+        served.out.push(Frame::Seek { was, to: served.cursor });
+        if served.cursor < was {
+            served
+                .wants
+                .values_mut()
+                .filter_map(|want| want.follows.as_mut())
+                .for_each(|(_, from)| *from = was.max(*from));
+        }
+        for (id, (from, unsure)) in starts {
+            served.wants.entry(id).and_modify(|want| want.follows = Some((from, from)));
+            served.out.push(Frame::Started { id, from, unsure });
+            served.catching_up.push_back((self.head, id));
+        }
+    }
+
+    /// Wakes the streams that get a new message. The others pass it at once, if they had reached it.
+    pub(super) fn wake_readers(&mut self, message: &Message) {
+        for served in self.served.values_mut().filter(|served| served.cursor == message.id.number) {
+            if served.follows(message.topic(), |_, _| true) {
+                self.woken.insert(served.stream.handle);
+            } else {
+                served.cursor += 1;
+            }
+        }
+    }
+
+    /// Lets every stream send the last values that have changed.
+    pub(super) fn push_values(&mut self) {
+        for served in self.served.values_mut().filter(|served| served.changes.start < self.values.changes) {
+            served.changes.end = self.values.changes;
+            self.woken.insert(served.stream.handle);
+        }
+    }
+
+    /// The next frame for a peer.
+    pub(super) fn next_reply(&mut self, peer: PeerId) -> Option<Frame> {
+        let mut all = std::mem::take(&mut self.served);
+        let frame = all.get_mut(&peer).and_then(|served| {
+            (served.out.pop())
+                .or_else(|| self.next_offer(served))
+                .or_else(|| self.next_value(served))
+                .or_else(|| self.next_copy(served))
+                .or_else(|| self.next_of_log(served))
+        });
+        if let Some(served) = all.get_mut(&peer)
+            && std::mem::take(&mut served.scanned) >= SCAN_STEPS_MAX
+        {
+            self.woken.insert(served.stream.handle);
+        }
+        self.served = all;
+        frame
+    }
+
+    fn next_value(&self, served: &mut Served) -> Option<Frame> {
+        let peer = served.stream.peer;
+        let is_served = |entry: &Entry| {
+            (entry.orphan || entry.message.id.writer == self.me.writer)
+                && self.allows(Right::Subscribe, entry.message.topic(), &peer)
+        };
+        while let Some(scan) = served.scans.front_mut() {
+            let (prefix, wants): (&str, &dyn Fn(&Topic) -> bool) = match &scan.of {
+                Scope::Filter(_, filter) => (filter.prefix(), &|topic| filter.matches(topic)),
+                Scope::Levels(new, old) => ("", &|topic| new.meets(Levels::of(topic)) && !old.meets(Levels::of(topic))),
+            };
+            for entry in self.values.below(prefix, scan.after.as_ref()) {
+                let is_found = wants(entry.message.topic()) && is_served(entry);
+                served.scanned += 1;
+                if is_found || served.scanned >= SCAN_STEPS_MAX {
+                    scan.after = Some(entry.message.topic().clone());
+                    return is_found.then(|| Frame::Value { message: Arc::clone(&entry.message) });
+                }
+            }
+            served.scans.pop_front();
+        }
+        while !served.changes.is_empty() {
+            let entry =
+                self.values.changed_from(served.changes.start).filter(|entry| entry.change < served.changes.end);
+            let Some(entry) = entry.filter(|_| peer != self.me.writer) else {
+                served.changes.start = served.changes.end;
+                break;
+            };
+            let (topic, id) = (entry.message.topic(), entry.message.id);
+            let is_in_log = id.source() == self.me && served.follows(topic, |start, _| start <= id.number);
+            if is_in_log && id.number >= served.cursor {
+                // The log sends it, unless it is evicted first: that shows when the cursor has passed it.
+                served.changes.start = entry.change;
+                break;
+            }
+            served.changes.start = entry.change + 1;
+            let is_wanted = served.keep.meets(Levels::of(topic)) || !served.trie.covering(topic.as_str()).is_empty();
+            if is_wanted && is_served(entry) && !(is_in_log && id.number >= served.lost_before) {
+                return Some(Frame::Value { message: Arc::clone(&entry.message) });
+            }
+        }
+        let (_, id) = served.listing.front().copied().filter(|(change, _)| *change <= served.changes.start)?;
+        served.listing.pop_front();
+        Some(Frame::Listed { id })
+    }
+
+    fn next_of_log(&self, served: &mut Served) -> Option<Frame> {
+        let before = served.cursor;
+        loop {
+            if let Some((_, id)) = served.catching_up.front().copied().filter(|(at, _)| *at <= served.cursor) {
+                served.catching_up.pop_front();
+                return Some(Frame::CaughtUp { id });
+            }
+            let Some(step) = self.log.step(served.cursor) else { break };
+            let (end, topic, frame) = match step {
+                Step::Message(message) => {
+                    (message.id.number + 1, Some(message.topic()), Frame::Message { message: Arc::clone(message) })
+                }
+                Step::Lost { first, end, topic } => {
+                    (end, Some(topic), Frame::Lost { first, end, topic: topic.clone() })
+                }
+                Step::Forgotten { end } => (end, None, Frame::Forgotten { end }),
+            };
+            served.cursor = end;
+            if !matches!(frame, Frame::Message { .. }) {
+                served.lost_before = served.lost_before.max(end);
+            }
+            if topic.is_some_and(|topic| !served.follows(topic, |_, from| from < end)) {
+                continue;
+            }
+            if topic.is_none_or(|topic| self.allows(Right::Subscribe, topic, &served.stream.peer)) {
+                served.told = end;
+                return Some(frame);
+            }
+            if let Some(frame) = served.withhold(self.me) {
+                return Some(frame);
+            }
+        }
+        // Changed values may have waited for the cursor.
+        if let Some(frame) = (served.cursor > before).then(|| self.next_value(served)).flatten() {
+            return Some(frame);
+        }
+        if self.may_end() && served.ended.is_none() && !served.refused {
+            (served.ended, served.told) = (Some(false), self.head);
+            return Some(Frame::End { end: self.head });
+        }
+        let is_news = std::mem::take(&mut served.progress_due) && served.has_subscriptions();
+        (is_news && std::mem::replace(&mut served.told, served.cursor) < served.cursor)
+            .then_some(Frame::Progress { end: served.cursor })
+    }
+}

@@ -1,0 +1,91 @@
+//! Timers.
+
+use super::{Now, StreamId, Topics, follow::epochs, listeners::Phase};
+use crate::{Micros, advert::Levels, micros};
+
+/// Sweeps within the age of the log: one in 10 s.
+pub(super) const SWEEPS: Micros = 60;
+/// Every sweep of this many also looks at all last values and subscriptions.
+const THOROUGH: u64 = 6;
+/// Beyond this many known nodes, those are forgotten that have no row and no stream.
+const PEERS_KEPT: usize = 1024;
+
+impl Topics {
+    /// Does what is due.
+    pub fn handle_timeout(&mut self, now: Now) {
+        self.advance(now);
+        let now = self.now;
+        let is_due = |at: &mut Micros| *at <= now;
+        self.expire_questions();
+        if self.due.sweep.take_if(is_due).is_some() {
+            self.sweep();
+        }
+        if self.due.tick.take_if(is_due).is_some() {
+            self.tick();
+        }
+        if self.due.push_values.take_if(is_due).is_some() {
+            self.push_values();
+        }
+        self.settle();
+    }
+
+    fn tick(&mut self) {
+        self.due.interests.append(&mut self.due.timed);
+        self.due.streams = true;
+        if std::mem::take(&mut self.due.orphans) {
+            self.review_orphans();
+        }
+        for listener in std::mem::take(&mut self.due.owed) {
+            self.pay_owed(listener, self.now);
+        }
+        let stalled = self.clients.values().filter(|client| client.out.is_overfull()).map(|client| client.stream);
+        stalled.collect::<Vec<StreamId>>().into_iter().for_each(|stream| self.close(stream));
+        if self.leaving && !self.is_handed_over() {
+            self.woken.extend(self.served.values().map(|served| served.stream.handle));
+            self.arm();
+        }
+    }
+
+    pub(super) fn trim_log(&mut self) {
+        let age = micros(self.config.log_age);
+        while self.log.bytes > self.config.log_bytes || self.log.oldest().is_some_and(|born| self.now - born > age) {
+            self.log.evict();
+        }
+        while self.log.index_bytes > self.config.index_bytes {
+            self.log.forget();
+        }
+    }
+
+    fn sweep(&mut self) {
+        self.trim_log();
+        self.sweep_copies();
+        for served in self.served.values_mut() {
+            served.progress_due = true;
+            self.woken.insert(served.stream.handle);
+        }
+        while self.retired.front().is_some_and(|(at, _)| self.now - at > 2 * micros(self.config.log_age)) {
+            self.forget_retired();
+        }
+        let active = self.interests.values().filter(|interest| interest.phase != Phase::Retired);
+        self.wanted = active.map(|interest| interest.levels).fold(Levels::NONE, Levels::with);
+        self.due.sweeps += 1;
+        if self.due.sweeps.is_multiple_of(THOROUGH) {
+            self.sweep_values();
+            self.sweep_peers();
+            self.review_interests();
+        }
+        self.tick();
+    }
+
+    fn sweep_peers(&mut self) {
+        let unlisted = self.peers.iter().filter(|(id, peer)| peer.presence.is_none() && !self.served.contains_key(id));
+        let surplus = self.peers.len().saturating_sub(PEERS_KEPT);
+        let gone: Vec<_> = unlisted.map(|(id, _)| *id).filter(|id| !self.copies.has_any(*id)).take(surplus).collect();
+        for id in gone {
+            self.peers.remove(&id);
+            for interest in self.interests.values_mut() {
+                interest.places.retain(|source, _| !epochs(id).contains(source));
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The last value of each topic, as far as this node knows. Merging is commutative, so all nodes end with the same values.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
+
+use crate::{Config, Message, Micros, SECOND, Topic};
+
+/// Last values, and the order in which they changed.
+#[derive(Debug, Default)]
+pub(crate) struct Values {
+    entries: BTreeMap<Topic, Entry>,
+    by_change: BTreeMap<u64, Topic>,
+    /// The number of the next change.
+    pub(crate) changes: u64,
+    pub(crate) durable: Usage,
+    pub(crate) cached: Usage,
+    /// Durable topics that have changed since they were last handed to the disk.
+    pub(crate) unsaved: BTreeSet<Topic>,
+    /// Whether the file has an entry that it must lose.
+    pub(crate) needs_rewrite: bool,
+    next_sweep: Micros,
+}
+
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) message: Arc<Message>,
+    /// The number of the change by which peers get it.
+    pub(crate) change: u64,
+    /// Whether the topic was written on this node. Its value is then stored, whoever wrote it last.
+    pub(crate) durable: bool,
+    /// The epoch in which the writer itself last sent this value; 0 if it never did.
+    pub(crate) vouched: u64,
+    /// Whether the writer may be unable to serve this value, so that this node does.
+    pub(crate) orphan: bool,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Usage {
+    pub(crate) count: usize,
+    pub(crate) bytes: usize,
+}
+
+/// The result of a merge.
+#[derive(Debug)]
+pub(crate) enum Merged {
+    /// The message is the last value now, in place of this one.
+    Won(Option<Arc<Message>>),
+    /// It is the known value, or an older one.
+    Known,
+    /// There is no room for it; an older value of its topic is gone.
+    Dropped,
+}
+
+impl Values {
+    pub(crate) fn get(&self, topic: &Topic) -> Option<&Entry> {
+        self.entries.get(topic)
+    }
+
+    pub(crate) fn get_mut(&mut self, topic: &Topic) -> Option<&mut Entry> {
+        self.entries.get_mut(topic)
+    }
+
+    /// The entries whose topics begin with `prefix`, in order, after the topic `after`.
+    pub(crate) fn below<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&Topic>,
+    ) -> impl Iterator<Item = &'a Entry> + use<'a> {
+        let from = after.map_or(Bound::Included(prefix), |topic| Bound::Excluded(topic.as_str()));
+        let entries = self.entries.range::<str, _>((from, Bound::Unbounded));
+        entries.take_while(move |(topic, _)| topic.as_str().starts_with(prefix)).map(|(_, entry)| entry)
+    }
+
+    /// The entry with the first change at or after `change`.
+    pub(crate) fn changed_from(&self, change: u64) -> Option<&Entry> {
+        self.by_change.range(change..).next().and_then(|(_, topic)| self.entries.get(topic))
+    }
+
+    /// Whether the bounds of its class have room for a message in place of the topic's present value.
+    pub(crate) fn has_room(&self, message: &Message, durable: bool, config: &Config) -> bool {
+        let (usage, count_max, bytes_max) = if durable {
+            (self.durable, config.values, config.values_bytes)
+        } else {
+            (self.cached, config.cached_values, config.cached_values_bytes)
+        };
+        let old =
+            self.get(message.topic()).filter(|entry| entry.durable == durable).map(|entry| entry.message.weight());
+        old.is_some_and(|old| old >= message.weight())
+            || (usage.count + usize::from(old.is_none()) <= count_max
+                && usage.bytes + message.weight() - old.unwrap_or(0) <= bytes_max)
+    }
+
+    /// `own`: the message was written on this node.
+    pub(crate) fn merge(&mut self, message: &Arc<Message>, own: bool, config: &Config) -> Merged {
+        let old = self.get(message.topic());
+        if old.is_some_and(|old| old.message.rank() >= message.rank()) {
+            return Merged::Known;
+        }
+        let was_durable = old.is_some_and(|old| old.durable);
+        let durable = (own || was_durable) && self.has_room(message, true, config);
+        let fits = durable || self.has_room(message, false, config);
+        self.needs_rewrite |= was_durable && !durable;
+        let old = self.remove(message.topic());
+        if !fits {
+            return Merged::Dropped;
+        }
+        self.insert(Arc::clone(message), durable);
+        if durable && message.payload().is_empty() {
+            self.next_sweep = 0;
+        }
+        if durable {
+            self.unsaved.insert(message.topic().clone());
+        }
+        Merged::Won(old)
+    }
+
+    /// Inserts the value of a topic that has none, whatever the bounds.
+    pub(crate) fn insert(&mut self, message: Arc<Message>, durable: bool) {
+        let usage = if durable { &mut self.durable } else { &mut self.cached };
+        (usage.count, usage.bytes) = (usage.count + 1, usage.bytes + message.weight());
+        let (topic, change) = (message.topic().clone(), self.changes);
+        self.changes += 1;
+        self.by_change.insert(change, topic.clone());
+        self.entries.insert(topic, Entry { message, change, durable, vouched: 0, orphan: false });
+    }
+
+    /// Has peers get a value again.
+    pub(crate) fn touch(&mut self, topic: &Topic) {
+        let Some(entry) = self.entries.get_mut(topic) else { return };
+        self.by_change.remove(&entry.change);
+        entry.change = self.changes;
+        self.by_change.insert(entry.change, topic.clone());
+        self.changes += 1;
+    }
+
+    pub(crate) fn remove(&mut self, topic: &Topic) -> Option<Arc<Message>> {
+        let entry = self.entries.remove(topic)?;
+        self.by_change.remove(&entry.change);
+        self.unsaved.remove(topic);
+        let usage = if entry.durable { &mut self.durable } else { &mut self.cached };
+        (usage.count, usage.bytes) = (usage.count - 1, usage.bytes - entry.message.weight());
+        Some(entry.message)
+    }
+
+    /// Removes all durable removals and expired values. Without a new removal, a full store is searched at most once a second.
+    pub(crate) fn sweep_void(&mut self, now: Micros) {
+        if self.next_sweep <= now {
+            self.next_sweep = now + SECOND;
+            self.sweep(|entry| entry.durable && entry.message.is_void(now));
+        }
+    }
+
+    /// Removes the entries for which `goes` holds.
+    pub(crate) fn sweep(&mut self, goes: impl Fn(&Entry) -> bool) {
+        let gone = self.entries.values().filter(|entry| goes(entry));
+        for (topic, durable) in gone.map(|entry| (entry.message.topic().clone(), entry.durable)).collect::<Vec<_>>() {
+            self.remove(&topic);
+            self.needs_rewrite |= durable;
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! The frames of a topics stream. A frame is a length (4 bytes, big-endian), a type byte, and its fields. Unknown types and
+//! bytes after the last known field are skipped.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use banyan_gossip::PeerId;
+use bytes::{Buf, Bytes, BytesMut};
+
+use crate::{
+    Draft, Filter, MIB, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX, SUBSCRIPTION_FILTERS_MAX,
+    TIME_MAX, Topic, advert::Levels, message::Source,
+};
+
+/// Largest frame, in bytes.
+pub(crate) const FRAME_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + PROPERTIES_BYTES_MAX + 4096;
+/// Most bytes of frames that wait for one stream; messages and values are not queued. Beyond it the stream is closed.
+const OUTBOX_BYTES_MAX: usize = 160 * MIB;
+
+/// A part of a frame. `now` is this node's clock, by which the time of a message travels as its age.
+pub(crate) trait Field: Sized {
+    fn put(&self, out: &mut Vec<u8>, now: Micros);
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self>;
+}
+
+macro_rules! frames {
+    ($($(#[$doc:meta])* $tag:literal $name:ident { $($field:ident: $kind:ty),* })*) => {
+        /// One frame; `id` is that of a subscription or of a question, chosen by the node that opened the stream.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub(crate) enum Frame {
+            $($(#[$doc])* $name { $($field: $kind),* },)*
+        }
+
+        impl Frame {
+            pub(crate) fn encode(&self, out: &mut Vec<u8>, now: Micros) {
+                let at = out.len();
+                out.extend([0; 4]);
+                match self {
+                    $(Self::$name { $($field),* } => {
+                        out.push($tag);
+                        $($field.put(out, now);)*
+                    })*
+                }
+                let length = (out.len() - at - 4) as u32;
+                out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+            }
+
+            /// `Ok(None)`: an empty frame, or one of an unknown type.
+            fn decode(mut input: &[u8], now: Micros) -> Result<Option<Self>, Malformed> {
+                Ok(match input.split_off_first() {
+                    $(Some(&$tag) => Some(Self::$name { $($field: Field::take(&mut input, now).ok_or(Malformed)?),* }),)*
+                    _ => None,
+                })
+            }
+        }
+    };
+}
+
+frames! {
+    /// Asks for [`Frame::Clock`].
+    1 Ping {}
+    /// Registers a subscription. With `values` the last values are listed.
+    2 Want { id: u64, filters: Vec<Filter>, values: bool }
+    3 Unwant { id: u64 }
+    /// Asks for the log; takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
+    4 Follow { id: u64, start: Start }
+    5 Go {}
+    /// Asks for all last values below these first levels, now and when they change.
+    6 Keep { levels: Levels }
+    /// Asks for copies that were offered.
+    7 Recall { id: u64, source: Source, start: Start }
+    /// The receipt of a message.
+    8 Ack { number: u64 }
+    /// Confirms [`Frame::End`].
+    9 EndSeen {}
+    10 Ask { id: u64, name: Topic, payload: Bytes, timeout: Micros }
+
+    /// The first frame of the serving side, and its answer to [`Frame::Ping`].
+    32 Clock { epoch: u64, clock: Micros }
+    /// Instead of the first clock: the node serves as many readers as it may.
+    33 Refused {}
+    /// The log had been read up to `was`, and is now read from `to`.
+    34 Seek { was: u64, to: u64 }
+    /// A subscription follows the log from `from`. With `unsure`, earlier messages that it asked for may be missing.
+    35 Started { id: u64, from: u64, unsure: bool }
+    36 Message { message: Arc<Message> }
+    /// The messages `first..end` had this topic, and have left the log.
+    37 Lost { first: u64, end: u64, topic: Topic }
+    /// Nothing is known any more of the messages before `end`.
+    38 Forgotten { end: u64 }
+    /// The log has nothing more for this reader before `end`.
+    39 Progress { end: u64 }
+    /// The subscription has what the log held when it started.
+    40 CaughtUp { id: u64 }
+    /// The writer leaves, and has written `end` messages.
+    41 End { end: u64 }
+    42 Value { message: Arc<Message> }
+    /// The last values and offers for a subscription are complete.
+    43 Listed { id: u64 }
+    /// The rules have kept a message from this reader, so that its copies are incomplete.
+    44 Withheld { source: Source }
+    /// The node has every message in `start..end` that the subscription matches. They include all that were written from `since` on,
+    /// and the newest was written at `newest`.
+    45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros }
+    /// Copies follow, as after [`Frame::Started`].
+    46 Resumed { id: u64, source: Source, from: u64, unsure: bool }
+    47 Copy { id: u64, message: Arc<Message> }
+    48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic }
+    /// All copies before `end` were sent. With `last`, the writer wrote no more.
+    49 Recalled { id: u64, source: Source, end: u64, last: bool }
+    /// `outcome` is 0 for an answer, 1 if there is no responder, 2 for a failure with its reason as the payload.
+    50 Answer { id: u64, outcome: u64, payload: Bytes }
+}
+
+/// Where a subscription begins in a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    Number(u64),
+    /// At the first message written at or after this time of the serving node's clock.
+    Time(Micros),
+}
+
+/// The peer broke the protocol, or a bound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Malformed;
+
+/// Cuts a byte stream into frames.
+#[derive(Debug, Default)]
+pub(crate) struct Decoder(BytesMut);
+
+impl Decoder {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    pub(crate) fn next(&mut self, now: Micros) -> Result<Option<Frame>, Malformed> {
+        while let Some(length) = self.0.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
+            if length > FRAME_BYTES_MAX {
+                return Err(Malformed);
+            }
+            let Some(body) = self.0.get(4..4 + length) else { return Ok(None) };
+            let frame = Frame::decode(body, now)?;
+            self.0.advance(4 + length);
+            if frame.is_some() {
+                return Ok(frame);
+            }
+        }
+        if self.0.is_empty() {
+            self.0 = BytesMut::new();
+        }
+        Ok(None)
+    }
+}
+
+/// Frames that wait for their stream.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    frames: VecDeque<Frame>,
+    bytes: usize,
+}
+
+impl Outbox {
+    pub(crate) fn push(&mut self, frame: Frame) {
+        self.bytes += Self::weight(&frame);
+        self.frames.push_back(frame);
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Frame> {
+        self.frames.pop_front().inspect(|frame| self.bytes -= Self::weight(frame))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.frames.is_empty()
+    }
+
+    pub(crate) const fn is_overfull(&self) -> bool {
+        self.bytes > OUTBOX_BYTES_MAX
+    }
+
+    fn weight(frame: &Frame) -> usize {
+        256 + match frame {
+            Frame::Ask { name, payload, .. } => name.as_str().len() + payload.len(),
+            Frame::Answer { payload, .. } => payload.len(),
+            Frame::Want { filters, .. } => filters.iter().map(|filter| 32 + filter.as_str().len()).sum(),
+            _ => 0,
+        }
+    }
+}
+
+/// LEB128.
+impl Field for u64 {
+    fn put(&self, out: &mut Vec<u8>, _: Micros) {
+        let mut rest = *self;
+        while rest >= 0x80 {
+            out.push(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        out.push(rest as u8);
+    }
+
+    fn take(input: &mut &[u8], _: Micros) -> Option<Self> {
+        let mut value = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = *input.split_off_first()?;
+            value |= Self::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(value);
+            }
+        }
+        None
+    }
+}
+
+/// Zigzag.
+impl Field for Micros {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        (((self << 1) ^ (self >> 63)) as u64).put(out, now);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        let zigzag = u64::take(input, now)?;
+        Some(((zigzag >> 1) as Self ^ -((zigzag & 1) as Self)).clamp(-TIME_MAX, TIME_MAX))
+    }
+}
+
+impl Field for bool {
+    fn put(&self, out: &mut Vec<u8>, _: Micros) {
+        out.push(u8::from(*self));
+    }
+
+    fn take(input: &mut &[u8], _: Micros) -> Option<Self> {
+        Some(*input.split_off_first()? != 0)
+    }
+}
+
+fn put_slice(bytes: &[u8], out: &mut Vec<u8>) {
+    (bytes.len() as u64).put(out, 0);
+    out.extend_from_slice(bytes);
+}
+
+fn take_slice<'a>(input: &mut &'a [u8], bytes_max: usize) -> Option<&'a [u8]> {
+    let length = usize::try_from(u64::take(input, 0)?).ok().filter(|length| *length <= bytes_max)?;
+    input.split_off(..length)
+}
+
+fn take_text<T: std::str::FromStr>(input: &mut &[u8]) -> Option<T> {
+    str::from_utf8(take_slice(input, usize::MAX)?).ok()?.parse().ok()
+}
+
+impl Field for Bytes {
+    fn put(&self, out: &mut Vec<u8>, _: Micros) {
+        put_slice(self, out);
+    }
+
+    /// A copy, so that a small payload does not keep a large buffer alive.
+    fn take(input: &mut &[u8], _: Micros) -> Option<Self> {
+        take_slice(input, PAYLOAD_BYTES_MAX).map(Self::copy_from_slice)
+    }
+}
+
+impl Field for Topic {
+    fn put(&self, out: &mut Vec<u8>, _: Micros) {
+        put_slice(self.as_str().as_bytes(), out);
+    }
+
+    fn take(input: &mut &[u8], _: Micros) -> Option<Self> {
+        take_text(input)
+    }
+}
+
+impl Field for Vec<Filter> {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        (self.len() as u64).put(out, now);
+        self.iter().for_each(|filter| put_slice(filter.as_str().as_bytes(), out));
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        let count = u64::take(input, now).filter(|count| (1..=SUBSCRIPTION_FILTERS_MAX as u64).contains(count))?;
+        (0..count).map(|_| take_text(input)).collect()
+    }
+}
+
+impl Field for Source {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        out.extend(self.writer.key_bytes());
+        self.epoch.put(out, now);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        let writer = PeerId::from_key_bytes(input.split_off(..32)?.try_into().ok()?);
+        Some(Self { writer, epoch: u64::take(input, now)? })
+    }
+}
+
+impl Field for Start {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        matches!(self, Self::Time(_)).put(out, now);
+        match self {
+            Self::Number(number) => number.put(out, now),
+            Self::Time(time) => time.put(out, now),
+        }
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        if bool::take(input, now)? {
+            Field::take(input, now).map(Self::Time)
+        } else {
+            Field::take(input, now).map(Self::Number)
+        }
+    }
+}
+
+impl Field for Arc<Message> {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        let Message { id, draft, stamp, born } = &**self;
+        id.source().put(out, now);
+        id.number.put(out, now);
+        stamp.put(out, now);
+        (now - born).put(out, now);
+        out.push(draft.qos | u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3);
+        draft.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1).put(out, now);
+        draft.topic.put(out, now);
+        draft.properties.put(out, now);
+        draft.payload.put(out, now);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        let Source { writer, epoch } = Source::take(input, now)?;
+        let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
+        let (stamp, age, flags) = (u64::take(input, now)?, Micros::take(input, now)?, *input.split_off_first()?);
+        let draft = Draft {
+            qos: (flags & 3).min(2),
+            retain: flags & 4 != 0,
+            receipt: flags & 8 != 0,
+            expiry_s: u64::take(input, now)?.checked_sub(1).map(u32::try_from).transpose().ok()?,
+            topic: Topic::take(input, now)?,
+            properties: Bytes::copy_from_slice(take_slice(input, PROPERTIES_BYTES_MAX)?),
+            payload: Field::take(input, now)?,
+            client: None,
+        };
+        Some(Self::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0) }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::TOPIC_BYTES_MAX;
+
+    #[test]
+    fn the_largest_frames_pass_in_any_pieces_and_unknown_ones_are_skipped() {
+        let topic = Topic::new(&"t".repeat(TOPIC_BYTES_MAX)).expect("valid");
+        let filters = vec![Filter::new(topic.as_str()).expect("valid"); SUBSCRIPTION_FILTERS_MAX];
+        let mut draft = Draft::new(topic, vec![1; PAYLOAD_BYTES_MAX].into());
+        (draft.properties, draft.expiry_s) = (vec![2; PROPERTIES_BYTES_MAX].into(), Some(u32::MAX));
+        let id = MessageId { writer: PeerId::from_key_bytes([3; 32]), epoch: u64::MAX, number: u64::MAX - 1 };
+        let frames = [
+            Frame::Copy { id: u64::MAX, message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5 }) },
+            Frame::Want { id: 1, filters, values: true },
+            Frame::Follow { id: 1, start: Start::Time(-TIME_MAX) },
+        ];
+        let mut bytes = vec![0, 0, 0, 0, 0, 0, 0, 2, 200, 7];
+        frames.iter().for_each(|frame| frame.encode(&mut bytes, 9));
+        let (mut decoder, mut read) = (Decoder::default(), Vec::new());
+        for piece in bytes.chunks(999) {
+            decoder.push(piece);
+            read.extend(std::iter::from_fn(|| decoder.next(9).expect("well formed")));
+        }
+        assert!(read == frames);
+        decoder.push(&(FRAME_BYTES_MAX as u32 + 1).to_be_bytes());
+        assert_eq!(decoder.next(9), Err(Malformed));
+    }
+}

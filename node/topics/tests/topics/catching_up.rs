@@ -1,0 +1,160 @@
+//! Absences, lost writers, history and receipts.
+
+use std::time::Duration;
+
+use banyan_topics::{Config, Draft, GapReason, Item, Subscription};
+
+use crate::world::{MS, S, World, draft, filters, peer};
+
+/// Node 0 writes `count` messages on `a/x`, and as many on `a/other`.
+fn write(world: &mut World, count: usize) {
+    for number in 0..count {
+        for topic in ["a/x", "a/other"] {
+            world.put(0, draft(topic, &number.to_string(), false)).expect("it is written");
+        }
+        world.run(100 * MS);
+    }
+}
+
+/// Node 1 listens to everything; node 2 listens to `a/x`, and is away while 100 of 110 messages are written.
+fn absence(seed: u64, config: Config) -> (World, usize) {
+    let mut world = World::new(seed, 4, config);
+    world.listen(1, filters(&["#"]));
+    let away = world.listen(2, filters(&["a/x"]));
+    write(&mut world, 10);
+    world.run(S);
+    world.isolate(2, 1);
+    write(&mut world, 100);
+    world.run(S);
+    (world, away)
+}
+
+#[test]
+fn a_node_that_returns_gets_everything_from_the_writer_or_from_another_reader() {
+    for seed in 0..60 {
+        let (mut world, away) = absence(seed, Config::default());
+        let fate = seed % 5;
+        match fate {
+            0 => {}
+            1 => world.leave(0),
+            _ => world.kill(0),
+        }
+        if fate == 3 {
+            world.unlisten(0);
+        }
+        if fate == 4 {
+            world.start(0);
+            write(&mut world, 5);
+        }
+        let pause = world.rng.u64(..20 * S);
+        world.run(pause);
+        world.isolate(2, 0);
+        world.run(10 * S);
+        let listener = &world.listeners[away];
+        assert_eq!(listener.messages().len(), if fate == 4 { 115 } else { 110 }, "seed {seed}");
+        assert_eq!(listener.gaps().iter().map(|gap| gap.count).collect::<Vec<_>>(), [None][..usize::from(fate == 4)]);
+        world.run(700 * S);
+        world.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        assert_eq!(
+            world.listeners[away].gaps().len(),
+            usize::from(fate >= 2),
+            "only a crash leaves doubt; seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn beyond_the_log_a_gap_counts_exactly_the_matching_messages() {
+    for seed in 0..20 {
+        let small = Config { log_bytes: 20_000, copies_bytes: 20_000, ..Config::default() };
+        let (mut world, away) = absence(seed, if seed % 4 < 2 { small } else { Config::default() });
+        world.run(if seed % 4 < 2 { 0 } else { 620 * S });
+        if seed % 2 == 0 {
+            world.kill(0);
+        }
+        world.isolate(2, 0);
+        world.run(10 * S);
+        let (had, mut gaps) = (world.listeners[away].messages().len() as u64, world.listeners[away].gaps());
+        if seed % 4 >= 2 {
+            assert_eq!(gaps.remove(0).reason, GapReason::WriterLost, "it was told while the node was away");
+        }
+        assert!(had < 110 && gaps.iter().all(|gap| gap.reason == GapReason::Expired), "seed {seed}");
+        assert_eq!(gaps.iter().map(|gap| gap.count).sum::<Option<u64>>(), Some(110 - had), "seed {seed}");
+    }
+}
+
+#[test]
+fn history_comes_before_synced_also_from_a_dead_writer_and_disturbs_no_other_listener() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, 3, Config::default());
+        let old = world.listen(1, filters(&["a/#"]));
+        write(&mut world, 10);
+        world.run(60 * S);
+        write(&mut world, 20);
+        world.run(S);
+        if seed % 2 == 0 {
+            world.kill(0);
+            world.run(6 * S);
+        }
+        let late =
+            [1, 2].map(|node| world.listen(node, Subscription { since: Duration::from_secs(30), ..filters(&["a/x"]) }));
+        world.run(5 * S);
+        for listener in late.map(|listener| &world.listeners[listener]) {
+            assert_eq!((listener.messages().len(), listener.items.len()), (20, 21), "seed {seed}");
+            assert!(matches!(listener.items.last(), Some(Item::Synced { .. })), "seed {seed}");
+        }
+        assert_eq!(world.listeners[old].messages().len(), 60, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_message_crosses_once_for_all_listeners_of_a_node_and_not_for_other_filters() {
+    let mut world = World::new(1, 3, Config::default());
+    let listeners = ["#", "a/#", "a/x", "+/x"].map(|filter| world.listen(1, filters(&[filter, "a/x"])));
+    world.listen(2, filters(&["a/y"]));
+    world.put(0, draft("a/x", &"x".repeat(100_000), true)).expect("it is written");
+    world.run(2 * S);
+    let (sent, adverts) = (world.nodes[0].sent, world.nodes[0].adverts);
+    world.put(0, draft("a/x", &"y".repeat(100_000), true)).expect("it is written");
+    world.put(0, draft("a/new", "", false)).expect("it is written");
+    world.run(30 * S);
+    assert!((100_000..100_300).contains(&(world.nodes[0].sent - sent)), "{}", world.nodes[0].sent - sent);
+    assert_eq!(world.nodes[0].adverts, adverts, "a known first level changes no row");
+    assert_eq!(listeners.map(|listener| world.listeners[listener].items.len()), [4, 4, 3, 3]);
+    let sent = world.nodes[0].sent;
+    world.run(100 * S);
+    assert_eq!(world.nodes[0].sent, sent, "an idle writer sends nothing");
+}
+
+#[test]
+fn receipts_name_the_other_nodes_that_have_the_message() {
+    let mut world = World::new(2, 5, Config::default());
+    for (node, filter) in [(0, "a"), (1, "a"), (2, "#"), (3, "b")] {
+        world.listen(node, filters(&[filter]));
+    }
+    world.isolate(2, 1);
+    let id = world.put(0, Draft { receipt: true, ..draft("a", "x", false) }).expect("it is written");
+    let receipts = |world: &mut World| {
+        world.run(10 * S);
+        world.with(0, |topics, _| topics.receipts(id.number).expect("they are collected").1.to_vec())
+    };
+    assert_eq!(receipts(&mut world), [peer(1)]);
+    world.isolate(2, 0);
+    assert_eq!(receipts(&mut world), [peer(1), peer(2)]);
+}
+
+#[test]
+fn a_writer_that_leaves_at_once_hands_its_first_message_over() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, 3, Config::default());
+        let listener = world.listen(1, filters(&["a"]));
+        world.put(0, draft("a", "x", false)).expect("it is written");
+        world.leave(0);
+        world.run(700 * S);
+        assert_eq!(
+            (world.listeners[listener].messages().len(), world.listeners[listener].gaps()),
+            (1, vec![]),
+            "seed {seed}"
+        );
+    }
+}

@@ -1,0 +1,81 @@
+//! Last values and rules.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use banyan_topics::{Config, Item, TopicError};
+use banyan_tree::Rules;
+
+use crate::world::{S, World, draft, filters, peer};
+
+/// What a new listener on a node shows.
+fn fresh(world: &mut World, node: usize) -> BTreeMap<String, String> {
+    let listener = world.listen(node, filters(&["#"]));
+    world.run(5 * S);
+    world.unlisten(listener);
+    world.listeners[listener].dashboard()
+}
+
+fn retain(world: &mut World, node: usize, topic: &str, payload: &str) {
+    world.put(node, draft(topic, payload, true)).expect("it is written");
+    world.run(2 * S);
+    (0..world.nodes.len())
+        .filter(|node| world.is_up(*node))
+        .collect::<Vec<_>>()
+        .into_iter()
+        .for_each(|node| world.save(node));
+}
+
+#[test]
+fn a_replaced_or_removed_value_stays_so_when_its_last_writer_is_gone_and_the_first_restarts() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, 3, Config::default());
+        for (node, topic, payload) in [(0, "a/1", "old"), (0, "a/2", "old"), (1, "a/1", "new"), (1, "a/2", "")] {
+            retain(&mut world, node, topic, payload);
+        }
+        [0, 1].into_iter().for_each(|node| world.kill(node));
+        world.start(0);
+        world.run(6 * S);
+        assert_eq!(fresh(&mut world, 2), [("a/1".to_owned(), "new".to_owned())].into(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_reader_serves_the_values_of_a_dead_writer_which_is_named() {
+    let mut world = World::new(1, 3, Config::default());
+    world.listen(1, filters(&["a/#"]));
+    retain(&mut world, 0, "a/1", "x");
+    world.kill(0);
+    world.run(3600 * S);
+    assert_eq!(fresh(&mut world, 2).len(), 1);
+    assert_eq!(world.listeners[1].items.last(), Some(&Item::Synced { unreached: vec![peer(0)] }));
+}
+
+#[test]
+fn removals_are_forgotten_after_their_time() {
+    let mut world = World::new(1, 1, Config { removal_age: std::time::Duration::from_secs(100), ..Config::default() });
+    retain(&mut world, 0, "a/1", "x");
+    retain(&mut world, 0, "a/2", "");
+    for (after, stored) in [(70 * S, 2), (100 * S, 1)] {
+        world.run(after);
+        assert_eq!(world.with(0, |topics, _| topics.stats().stored_values), stored);
+    }
+}
+
+#[test]
+fn rules_hold_against_a_node_that_has_none() {
+    let mut world = World::new(3, 4, Config::default());
+    let lines = [format!("a/secret: subscribe={}", peer(1)), format!("a/*: publish={}", peer(0))];
+    let rules = Arc::new(Rules::new(lines.iter().map(|line| line.parse().expect("a rule")).collect()).expect("few"));
+    (0..3).for_each(|node| world.with(node, |topics, _| topics.set_rules(Arc::clone(&rules))));
+    let listeners = [1, 2, 3].map(|node| world.listen(node, filters(&["a/#"])));
+    assert!(matches!(world.put(1, draft("a/x", "x", true)), Err(TopicError::Forbidden { .. })));
+    for (node, topic) in [(0, "a/open"), (0, "a/secret"), (3, "a/forged")] {
+        retain(&mut world, node, topic, "x");
+    }
+    world.kill(0);
+    world.run(10 * S);
+    let topics = |shown: BTreeMap<String, String>| shown.into_keys().collect::<Vec<_>>().join(" ");
+    let shown = listeners.map(|listener| topics(world.listeners[listener].dashboard()));
+    assert_eq!(shown, ["a/open a/secret", "a/open", "a/forged a/open"]);
+    assert_eq!(topics(fresh(&mut world, 3)), "a/forged a/open");
+}

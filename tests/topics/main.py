@@ -1,0 +1,26 @@
+"""Runs the cases of tests/topics.sh."""
+import sys, traceback
+
+import faults, figures, partners
+from lab import Lab, Skipped
+
+CASES = [figures.sensors, figures.many, figures.everybody, figures.questions, faults.cable, faults.killed, faults.show, faults.old,
+         partners.user, partners.clients, partners.short, partners.rate, partners.conformance]
+
+banyan, work, *names = sys.argv[1:]
+known = {case.__name__: case for case in CASES}
+if set(names) - set(known):
+    sys.exit("the cases are: " + " ".join(known))
+failed = []
+for name in names or known:
+    print(f"\n== {name}: {known[name].__doc__}", flush=True)
+    with Lab(banyan, f"{work}/{name}") as lab:
+        try:
+            known[name](lab)
+        except Skipped as missing:
+            print(f"skipped: needs {missing}")
+        except Exception:
+            traceback.print_exc()
+            lab.print_logs()
+            failed.append(name)
+sys.exit("FAILED: " + " ".join(failed) if failed else 0)
