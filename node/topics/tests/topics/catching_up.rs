@@ -68,7 +68,7 @@ fn beyond_the_log_a_gap_counts_exactly_the_matching_messages() {
     for seed in 0..20 {
         let small = Config { log_bytes: 20_000, copies_bytes: 20_000, ..Config::default() };
         let (mut world, away) = absence(seed, if seed % 4 < 2 { small } else { Config::default() });
-        world.run(if seed % 4 < 2 { 0 } else { 620 * S });
+        world.run(if seed % 4 < 2 { 0 } else { 700 * S });
         if seed % 2 == 0 {
             world.kill(0);
         }
@@ -77,6 +77,9 @@ fn beyond_the_log_a_gap_counts_exactly_the_matching_messages() {
         let (had, mut gaps) = (world.listeners[away].messages().len() as u64, world.listeners[away].gaps());
         if seed % 4 >= 2 {
             assert_eq!(gaps.remove(0).reason, GapReason::WriterLost, "it was told while the node was away");
+        }
+        if seed % 4 == 2 {
+            assert_eq!(gaps.pop().map(|gap| gap.reason), Some(GapReason::WriterLost), "the copies may not be all");
         }
         assert!(had < 110 && gaps.iter().all(|gap| gap.reason == GapReason::Expired), "seed {seed}");
         assert_eq!(gaps.iter().map(|gap| gap.count).sum::<Option<u64>>(), Some(110 - had), "seed {seed}");
