@@ -75,6 +75,7 @@ impl GapReason {
 pub(crate) enum Entry {
     /// The outer `Arc` is shared by the queues alone: its last owner releases the message's bytes. The flag: see
     /// [`Queue::broken`].
+    #[expect(clippy::redundant_allocation, reason = "the two counts mean different things")]
     Message(Arc<Arc<Message>>, bool),
     /// The last value of a topic, if it still has this stamp and number when the entry's turn comes.
     Value(Topic, (u64, u64)),

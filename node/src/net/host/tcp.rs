@@ -117,7 +117,7 @@ mod tests {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let never = || async { panic!("it is begun") }.boxed();
         assert_eq!(first_established(ready(Ok(1)).boxed(), never()).await.expect("it stands"), 1);
-        assert!(sooner::<u8>(ready(Err(refused())).boxed(), never()).await.is_err());
+        assert!(first_established::<u8>(ready(Err(refused())).boxed(), never()).await.is_err());
         assert_eq!(first_established(pending().boxed(), ready(Ok(2)).boxed()).await.expect("it stands"), 2);
         // The first may still be the one that answers.
         let late = sleep(2 * SECOND_CONNECT_DELAY).map(|()| Ok(1)).boxed();

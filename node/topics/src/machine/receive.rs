@@ -124,11 +124,11 @@ impl Topics {
                     self.recalled_to(id, message.id.source(), message.id.number + 1);
                 }
             }
-            Frame::CopyLost { id, source, first, end, topic } => {
-                if self.place(id, source).is_some_and(|place| place.state == recalling) {
-                    self.on_lost(source, first..end, &topic, Via::Recall(id));
-                    self.recalled_to(id, source, end);
-                }
+            Frame::CopyLost { id, source, first, end, topic }
+                if self.place(id, source).is_some_and(|place| place.state == recalling) =>
+            {
+                self.on_lost(source, first..end, &topic, Via::Recall(id));
+                self.recalled_to(id, source, end);
             }
             Frame::Recalled { id, source, end, last } => {
                 let Some(place) = self.place(id, source) else { return };

@@ -46,7 +46,11 @@ fn stir(seed: u64, noise: f64) -> World {
         let node = if rng.bool() { node % writers } else { node };
         match rng.u8(..100) {
             kind if kind < faults => fault(&mut world, node, &mut rng),
-            _ if !world.is_up(node) => (rng.u8(..3) == 0).then(|| world.start(node)).unwrap_or_default(),
+            _ if !world.is_up(node) => {
+                if rng.u8(..3) == 0 {
+                    world.start(node);
+                }
+            }
             20..26 => listen(&mut world, node, &mut rng),
             26..28 => world.unlisten(listener),
             28..32 => world.pause(listener, rng.bool()),

@@ -181,11 +181,11 @@ impl World {
     }
 
     pub(crate) fn listen(&mut self, node: usize, asked: Subscription) -> usize {
-        let handle = Some(self.with(node, |topics, _| topics.add_listener()));
+        let added = self.with(node, |topics, _| topics.add_listener());
+        let handle = Some(added);
         let (created, items, advertised) = (self.now, Vec::new(), BTreeMap::new());
         self.listeners.push(Listener { node, handle, asked: asked.clone(), created, items, paused: false, advertised });
-        self.with(node, |topics, now| topics.subscribe(now, handle.expect("it was set"), asked))
-            .expect("it subscribes");
+        self.with(node, |topics, now| topics.subscribe(now, added, asked)).expect("it subscribes");
         self.note_rows(node);
         self.listeners.len() - 1
     }
