@@ -57,6 +57,8 @@ impl World {
             return;
         };
         let key = (other, ticket);
+        let link = self.process(host).and_then(|process| process.links.get(&other).copied());
+        let levels = self.mesh(host).and_then(|mesh| mesh.tree(track)).map_or(0, banyan_tree::Tree::delay_levels);
         let Some(local) = self.track(host, track) else {
             return;
         };
@@ -65,6 +67,10 @@ impl World {
         let matching = waiting.as_ref().zip(line).filter(|((_, opening), line)| opening.epoch == line.epoch);
         if let Some(((conn, opening), line)) = matching {
             let (conn, feed) = (*conn, Feed::answer(now, &mut line.lock(), opening));
+            line.lock().set_way(true, levels);
+            if let Some(link) = link {
+                line.lock().set_owner(feed.reader(), (*child, link.session.instance));
+            }
             local.feeds.insert(key, Feeding { conn, line, feed, given: 0, sent: Volume::default() });
             return self.pump(host, conn);
         }

@@ -229,6 +229,7 @@ impl Tree {
             deferred: false,
             slow_until: None,
             instead_of,
+            lost: join.lost.or_else(|| self.listed_parent(cx, &from).filter(|_| join.repair)),
             leased,
             told: None,
         };
@@ -247,6 +248,11 @@ impl Tree {
             // The child may be asked as soon as it is fed, and must know by then how many children fit.
             self.send(from, self.pulse_message(now, &from));
         }
+    }
+
+    /// The parent of `peer`, by its row.
+    pub(super) fn listed_parent(&self, cx: &Context<'_>, peer: &PeerId) -> Option<PeerId> {
+        cx.peers.live(peer)?.tracks.get(&self.track)?.parent
     }
 
     /// Other peers that `from` may ask: attached children, those with free slots first. A leaving node names its parent

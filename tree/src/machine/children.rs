@@ -24,6 +24,8 @@ pub(super) struct Child {
     pub(super) slow_until: Option<Instant>,
     /// The leaf that this child replaces. The leaf is shed once this child is fed.
     pub(super) instead_of: Option<PeerId>,
+    /// The parent that this child had lost when it came.
+    pub(super) lost: Option<PeerId>,
     /// Whether the child takes pulses as leases, and the content of its last one.
     pub(super) leased: bool,
     pub(super) told: Option<Told>,
@@ -69,6 +71,13 @@ impl Tree {
     #[must_use]
     pub fn height(&self) -> u8 {
         self.children.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
+    }
+
+    /// Whether an orphan of `lost` is fed here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn feeds_orphan_of(&self, lost: &PeerId) -> bool {
+        self.children.values().any(|child| child.is_open() && child.lost == Some(*lost))
     }
 
     /// Whether a peer is a child that was not told to go.

@@ -178,7 +178,7 @@ impl Tree {
         if !cx.peers.is_far(&self.me, &asker) || self.calls.awaits(&asker) {
             return None;
         }
-        let former = cx.peers.live(&asker).and_then(|row| row.tracks.get(&self.track)?.parent).filter(|_| join.repair);
+        let former = self.listed_parent(cx, &asker).filter(|_| join.repair);
         let is_entry = |child: &PeerId| {
             let is_failing = join.lost == Some(*child) || former == Some(*child);
             cx.peers.is_near(child, &asker) && !is_failing && self.is_relay(now, cx, child)

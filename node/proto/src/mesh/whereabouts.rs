@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, TrackName};
+use banyan_gossip::{PeerId, Role, Row, TrackName};
 use banyan_tree::{Right, State, Tree};
 
 use super::Mesh;
@@ -57,6 +57,13 @@ impl Whereabouts {
             let sends_on = tree.children().count() > usize::from(tree.staying());
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
+        // The children of a dead child have come here, with claims of their own. A chain would stand still until its claim lapsed.
+        news |= track.release_claims_if(|lost, _| {
+            let is_below = |row: &&Row| row.tracks.get(name).is_some_and(|entry| entry.parent == Some(*lost));
+            let has_come = |row: &Row| tree.children().any(|(child, _)| child == row.peer);
+            let is_dead = mesh.links().link(lost).is_none() && tree.feeds_orphan_of(lost);
+            is_dead && mesh.table().iter_live().filter(is_below).all(has_come)
+        });
         // Only while all move at once and rings are still filling: a row may be stale.
         if age < YOUNG {
             news |= track.release_claims(now, |peer| {

@@ -68,6 +68,8 @@ pub struct Window {
     /// Whether the publisher had to wait, or nearly, in this round and in the former one.
     limited: bool,
     was_limited: bool,
+    /// Whether the publisher has ever got through a round without waiting, and so has a pace of its own to keep.
+    has_pace: bool,
     phase: Phase,
     /// The least delays of this and the former period, and when this one began.
     least: (Duration, Duration),
@@ -94,6 +96,7 @@ impl Window {
             stable: 0,
             limited: false,
             was_limited: false,
+            has_pace: false,
             phase: Phase::SlowStart,
             least: (Duration::MAX, Duration::MAX),
             since: None,
@@ -113,7 +116,7 @@ impl Window {
     /// The same at this time: more if nothing has been consumed for long.
     #[must_use]
     pub fn bytes_at(&self, now: Instant) -> usize {
-        let Some(usual) = self.usual else { return self.bytes() };
+        let Some(usual) = self.usual.filter(|_| self.has_pace) else { return self.bytes() };
         let still = self.moved.map_or(Duration::ZERO, |moved| now.saturating_duration_since(moved));
         if still < STILL.max(usual * STILL_DELAYS) {
             return self.bytes();
@@ -158,6 +161,7 @@ impl Window {
         if let Some((_, begun)) = self.round.take_if(|(id, _)| *id < stable) {
             let limited = std::mem::take(&mut self.limited);
             self.was_limited = limited && self.links;
+            self.has_pace |= !limited;
             self.end_round(now, now.saturating_duration_since(begun));
         }
     }
@@ -240,6 +244,13 @@ mod tests {
         // After a pause of the publisher the time begins anew.
         window.on_published(at(9_000), 3, OBJECT, OBJECT);
         assert_eq!(window.bytes_at(at(9_010)), window.bytes());
+    }
+
+    #[test]
+    fn a_publisher_without_a_pace_gets_no_larger_window_while_nothing_is_consumed() {
+        let (mut window, start) = (Window::new(MOST), Instant::now());
+        run(&mut window, start, 2, 2.5e6, Duration::from_millis(50));
+        assert_eq!(window.bytes_at(start + Duration::from_secs(10)), window.bytes());
     }
 
     /// Publishes as fast as the window allows over a path that carries so many bytes a second and takes `way` for each.

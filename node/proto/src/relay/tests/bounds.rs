@@ -54,21 +54,24 @@ fn a_publisher_goes_on_while_the_claim_of_a_lost_child_stands() {
     let at = |ms| start + Duration::from_millis(ms);
     let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
     let [lost, stays] = [(); 2].map(|()| track.open_reader(start, ReaderKind::Child, Start::Oldest).0);
-    track.publish(start, &object(0, OBJECT_BYTES));
-    for reader in [lost, stays] {
-        while let Read::Frame(_) = track.read(reader) {}
-        track.ack(at(5), reader, 1);
+    // The first object opens the window. The second leaves half of it empty, which shows a pace.
+    for id in 0..2 {
+        track.publish(at(10 * id), &object(id, OBJECT_BYTES));
+        for reader in [lost, stays] {
+            while let Read::Frame(_) = track.read(reader) {}
+            track.ack(at(10 * id + 5), reader, id + 1);
+        }
     }
-    track.close_reader(at(10), lost, true);
-    let mut published = 1;
-    while track.may_publish_at(at(10), OBJECT_BYTES) {
-        track.publish(at(10), &object(published, OBJECT_BYTES));
+    track.close_reader(at(20), lost, true);
+    let mut published = 2;
+    while track.may_publish_at(at(20), OBJECT_BYTES) {
+        track.publish(at(20), &object(published, OBJECT_BYTES));
         published += 1;
         assert!(published < 1_000, "no limit");
     }
     while let Read::Frame(_) = track.read(stays) {}
-    track.ack(at(15), stays, published);
-    assert!(!track.may_publish_at(at(15), OBJECT_BYTES), "so far it may be a queue");
+    track.ack(at(25), stays, published);
+    assert!(!track.may_publish_at(at(25), OBJECT_BYTES), "so far it may be a queue");
     assert!(track.may_publish_at(at(500), OBJECT_BYTES));
 }
 

@@ -306,11 +306,16 @@ impl Track {
 
     /// Ends the claims of lost children that have a place elsewhere, if the publisher waits for them. Returns whether there were any.
     pub fn release_claims(&mut self, now: Instant, is_placed: impl Fn(&PeerId) -> bool) -> bool {
+        self.release_claims_if(|peer, since| now >= since + NEWS && is_placed(peer))
+    }
+
+    /// The same for the claims that `is_over` selects by their owners and their starts.
+    pub(crate) fn release_claims_if(&mut self, is_over: impl Fn(&PeerId, Instant) -> bool) -> bool {
         if !self.hurried || self.is_origin_alone() {
             return false;
         }
         let before = self.holds.len();
-        self.holds.retain(|hold| now < hold.since + NEWS || !hold.owner.is_some_and(|(peer, _)| is_placed(&peer)));
+        self.holds.retain(|hold| !hold.owner.is_some_and(|(peer, _)| is_over(&peer, hold.since)));
         self.follow_acks();
         self.holds.len() < before
     }
