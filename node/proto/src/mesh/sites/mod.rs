@@ -16,7 +16,7 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{State, Tree};
-use survey::{Distance, Finding, MARGIN, Survey};
+use survey::{Distance, Finding, MARGIN, Survey, stands_out};
 use vote::Ballot;
 
 use super::{Mesh, Output, backoff::Backoff, connector::Dial, extension::Extension};
@@ -25,8 +25,8 @@ use super::{Mesh, Output, backoff::Backoff, connector::Dial, extension::Extensio
 const HOPS: u8 = 2;
 /// First and longest pause between surveys that this node begins while nothing changes.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
-/// Longest pause before this node joins another node's survey.
-const JOIN_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Least pause before this node joins another node's survey. A survey that the peers do not join finds nothing.
+const JOIN_PAUSE: Duration = Duration::from_millis(200);
 /// After this time without a reason for a survey, the next reason is a new one.
 const CALM: Duration = Duration::from_secs(5);
 /// Duration of the vote after a survey, and the mean interval of its steps: time for a few changed rows to arrive.
@@ -60,15 +60,27 @@ pub enum Notice {
     },
 }
 
+/// How far a survey spreads. A survey of the whole mesh is dear, so it spreads only from nodes that see signs of a full link.
+#[derive(Debug, Clone, Copy)]
+enum Reach {
+    /// This node only looks for signs. If there are any, it begins a survey that spreads.
+    Screening,
+    /// This node has seen signs, and its peers are to survey too.
+    Begun,
+    /// This node has joined a peer's survey, which may spread by this many more links.
+    Joined(u8),
+}
+
 /// The own site, and the evidence for it.
 #[derive(Debug)]
 pub(super) struct Sites {
     declared: Option<String>,
     learned: Option<String>,
-    /// The survey in progress, and the hops that its echoes carry.
-    survey: Option<(Survey, u8)>,
+    survey: Option<(Survey, Reach)>,
     /// The end, this node's floor and the findings of the last survey.
     last: Option<(Instant, Duration, BTreeMap<PeerId, Finding>)>,
+    /// The end of the last screening that found no signs.
+    screened_at: Option<Instant>,
     /// Peers that were found far. A link is full only until the trees avoid it, so later surveys do not show them as far.
     far: BTreeSet<PeerId>,
     /// The next step of the vote, and its end.
@@ -86,6 +98,7 @@ impl Default for Sites {
             learned: None,
             survey: None,
             last: None,
+            screened_at: None,
             far: BTreeSet::new(),
             vote: None,
             pause: Backoff::new(PAUSE),
@@ -127,11 +140,6 @@ impl Sites {
     }
 }
 
-/// Whether a floor holds a queue that the `usual` floor does not.
-fn stands_out(floor: Duration, usual: Duration) -> bool {
-    floor > 4 * usual + MARGIN
-}
-
 #[doc(hidden)]
 impl Mesh {
     /// Declares this node's site: a name or a subnet. Another declaration ends what was learned.
@@ -152,13 +160,16 @@ impl Mesh {
     /// Looks for full links, because heavy traffic flows. Call it as often as that is so: surveys back off by themselves.
     pub fn survey_sites(&mut self, now: Instant) {
         let situation = self.situation();
-        if self.sites.wanted.replace((now, situation)).is_none_or(|(at, before)| now > at + CALM || before != situation)
-        {
+        let before = self.sites.wanted.replace((now, situation));
+        // The peers' surveys have answered a new reason already.
+        let is_new = before.is_none_or(|(at, _)| now > at + CALM) && self.sites.has_rested(now, CALM);
+        if is_new || before.is_some_and(|(_, before)| before != situation) {
             self.sites.pause.reset();
         }
-        if self.sites.has_rested(now, self.sites.pause.wait()) {
+        let pause = self.sites.pause.wait();
+        if self.sites.has_rested(now, pause) && self.sites.screened_at.is_none_or(|at| now >= at + pause) {
             self.sites.pause.fail();
-            self.begin_survey(now, HOPS);
+            self.begin_survey(now, Reach::Screening);
         }
     }
 
@@ -166,7 +177,8 @@ impl Mesh {
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
         let (finding, least) = self.sites.finding(peer).zip(self.links.link(peer)?.least_rtt())?;
-        Some(finding.distance == Distance::Far && finding.rtt > least + MARGIN)
+        let is_gone = self.sites.last.as_ref().is_some_and(|(ended, ..)| self.sites.screened_at > Some(*ended));
+        Some(!is_gone && finding.distance == Distance::Far && finding.delay > least + MARGIN)
     }
 
     /// The next notice. Poll it along with [`Mesh::poll_output`].
@@ -193,13 +205,13 @@ impl Mesh {
         self.is_far(peer) || self.sites.survey.as_ref().is_some_and(|(survey, _)| survey.is_late(peer))
     }
 
-    fn begin_survey(&mut self, now: Instant, hops: u8) {
+    fn begin_survey(&mut self, now: Instant, reach: Reach) {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| self.speaks_extensions(peer));
         self.rng.shuffle(&mut peers);
         // Two sites of two nodes are the least that a survey can tell apart.
         if peers.len() >= 3 {
-            self.sites.survey = Some((Survey::new(self.rng.u32(..), peers), hops));
+            self.sites.survey = Some((Survey::new(self.rng.u32(..), peers), reach));
             self.step_survey(now);
         }
     }
@@ -209,10 +221,12 @@ impl Mesh {
         let recent = self.sites.last.as_ref().filter(|(ended, ..)| now < *ended + PAUSE.0).map(|(_, floor, _)| *floor);
         let floor = current.or(recent).map(|floor| u32::try_from(floor.as_micros()).unwrap_or(u32::MAX));
         self.send_extension(from, Extension::Echoed(round, floor));
-        let found_far = self.sites.vote.is_some();
-        let pause = if found_far { PAUSE.0 } else { JOIN_PAUSE_MAX };
-        if hops > 0 && self.sites.has_rested(now, pause) {
-            self.begin_survey(now, hops.min(HOPS) - 1);
+        let Some(hops) = hops.min(HOPS).checked_sub(1) else { return };
+        if let Some((_, reach @ Reach::Screening)) = &mut self.sites.survey {
+            *reach = Reach::Joined(hops);
+        } else if self.sites.has_rested(now, JOIN_PAUSE) {
+            self.sites.pause.fail();
+            self.begin_survey(now, Reach::Joined(hops));
         }
     }
 
@@ -227,21 +241,33 @@ impl Mesh {
             self.step_survey(now);
         }
         if let Some((_, until)) = self.sites.vote.take_if(|(at, _)| *at <= now) {
-            self.vote();
             // Jitter, so that neighbours do not swap their sites in step.
             let next = now + VOTE_INTERVAL.mul_f64(0.5 + self.rng.f64());
             self.sites.vote = (next < until).then_some((next, until));
+            self.vote(now + VOTE_FOR / 2 >= until);
         }
     }
 
     /// Sends the next round of echoes, or ends the survey.
     fn step_survey(&mut self, now: Instant) {
-        let Some((mut survey, hops)) = self.sites.survey.take() else { return };
+        let Some((mut survey, reach)) = self.sites.survey.take() else { return };
+        // One late peer may have a slow link of its own. That matters only if the peer is far, where a trunk could be blamed.
+        let is_sign = |late: Vec<PeerId>| late.len() >= 2 || late.iter().any(|peer| self.is_far(peer));
+        let hops = match (reach, survey.signs(now).map(is_sign)) {
+            (Reach::Screening, Some(true)) => return self.begin_survey(now, Reach::Begun),
+            (Reach::Screening, Some(false)) => {
+                self.sites.screened_at = Some(now);
+                return;
+            }
+            (Reach::Begun, _) => HOPS,
+            (Reach::Joined(hops), Some(true)) => hops,
+            _ => 0,
+        };
         let Some((round, mut peers)) = survey.next_round(now) else { return self.end_survey(now, &survey) };
         // On a busy machine the peer that is asked last answers last.
         self.rng.shuffle(&mut peers);
         peers.into_iter().for_each(|peer| self.send_extension(peer, Extension::Echo(round, hops)));
-        self.sites.survey = Some((survey, hops));
+        self.sites.survey = Some((survey, reach));
     }
 
     fn end_survey(&mut self, now: Instant, survey: &Survey) {
@@ -272,7 +298,8 @@ impl Mesh {
         }
     }
 
-    fn vote(&mut self) {
+    /// One step of the vote. In its second half a node that has founded a site alone gives that site up.
+    fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
         let Some((.., findings)) = &sites.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
@@ -282,7 +309,11 @@ impl Mesh {
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
         };
         let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
-        if let Some(site) = vote::choose(self.me, sites.own(), &ballots) {
+        let is_alone =
+            sites.learned.is_some() && table.site_members(&self.me).is_some_and(|members| members.len() == 1);
+        let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
+        let chosen = chosen.or_else(|| vote::choose(self.me, sites.own(), &ballots, !is_late));
+        if let Some(site) = chosen.filter(|site| sites.own() != Some(site)) {
             self.sites.notify(Notice::SiteLearned(site.clone()));
             (self.sites.learned, self.row_changed) = (Some(site), true);
             self.uplink.on_site_learned();

@@ -2,7 +2,7 @@
 //!
 //! The round-trip time between two nodes is the sum of the queues at their own links and those in between. A node's *floor*, its
 //! least round-trip time to any peer, holds the queues of its own link, and the delay of a busy processor or of Wi-Fi. Answers
-//! carry the floor. A peer is *far* if its round-trip time is much longer than both floors together.
+//! carry the floor. A peer is *far* if the two floors do not explain its round-trip time.
 
 use std::{
     collections::BTreeMap,
@@ -14,15 +14,20 @@ use banyan_gossip::PeerId;
 /// Rounds of a survey, and their interval. Together they outlast the 200 ms for which BBR drains a queue.
 const ROUNDS: usize = 6;
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Rounds after which a peer that was late in each counts as a sign of a full link.
+const ROUNDS_FOR_SIGN: usize = 3;
 /// Timeout for the answers to the last round.
 const LAST_ANSWERS: Duration = Duration::from_millis(150);
 /// Most peers in a survey.
 pub(super) const PEERS_MAX: usize = 16;
-/// A far peer's round-trip time exceeds this factor times both floors, plus the margin: queues vary by about their own length,
-/// and a scheduler delays a process by a few milliseconds.
+/// A far peer answers later than the quickest one by this factor times its floor, plus half of the own floor, plus the margin.
+/// Queues vary by about their own length, the own one less within a round, and a scheduler adds a few milliseconds.
 const FAR_FACTOR: u32 = 2;
 pub(super) const MARGIN: Duration = Duration::from_millis(3);
-/// A near peer answers this many times sooner than the median far one.
+/// A far peer's delay also exceeds this many times the median floor of all peers. High floors everywhere mean busy processors or
+/// a crowded radio cell: 60 nodes on two saturated cores rarely exceed this factor.
+const NOISE_FACTOR: u32 = 6;
+/// A near peer's delay behind the quickest one is this many times less than that of the median far peer.
 const NEAR_FACTOR: u32 = 3;
 
 /// A survey in progress.
@@ -56,8 +61,8 @@ pub(super) enum Distance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) distance: Distance,
-    /// The lower quartile of the round-trip times: noise only adds delay.
-    pub(super) rtt: Duration,
+    /// The peer's delay behind the quickest peer of each round. It is the lower quartile, since noise only adds delay.
+    pub(super) delay: Duration,
     /// The peer's floor.
     pub(super) floor: Duration,
 }
@@ -94,44 +99,65 @@ impl Survey {
         }
     }
 
-    /// This node's floor: the median, over the rounds so far, of the least round-trip time.
+    /// This node's floor: the lower quartile, over the rounds so far, of the least round-trip time.
     pub(super) fn floor(&self) -> Option<Duration> {
-        let least = |round: usize| self.peers.values().filter_map(|answers| answers.rtts[round]).min();
-        quantile((0..ROUNDS).filter_map(least).collect(), 2)
+        quantile((0..ROUNDS).filter_map(|round| self.least(round)).collect(), 4)
     }
 
-    /// The lower quartile of a peer's round-trip times. An echo without an answer has taken until `now` at least.
-    fn rtt(&self, now: Instant, answers: &Answers) -> Option<Duration> {
-        let rtt = |(rtt, sent): (&Option<Duration>, &Instant)| rtt.unwrap_or(now.saturating_duration_since(*sent));
-        quantile(answers.rtts.iter().zip(&self.sent).map(rtt).collect(), 4)
+    fn least(&self, round: usize) -> Option<Duration> {
+        self.peers.values().filter_map(|answers| answers.rtts[round]).min()
+    }
+
+    /// A peer's delay behind the quickest peer in each round. An echo without an answer has taken until `now` at least.
+    fn delays(&self, now: Instant, answers: &Answers) -> Vec<Duration> {
+        let delay = |(round, sent): (usize, &Instant)| {
+            let rtt = answers.rtts[round].unwrap_or(now.saturating_duration_since(*sent));
+            Some(rtt.saturating_sub(self.least(round)?))
+        };
+        self.sent.iter().enumerate().filter_map(delay).collect()
     }
 
     /// Whether a peer answers clearly later than the quickest one, by the rounds so far.
     pub(super) fn is_late(&self, peer: &PeerId) -> bool {
         let least = self.peers.get(peer).map(|answers| answers.rtts.iter().flatten().min());
-        let limit = self.floor().map(|floor| 2 * FAR_FACTOR * floor + MARGIN);
-        least.zip(limit).is_some_and(|(least, limit)| least.is_none_or(|least| *least > limit))
+        least.zip(self.floor()).is_some_and(|(least, floor)| least.is_none_or(|least| stands_out(*least, floor)))
+    }
+
+    /// The peers that have answered each round clearly later than the quickest peer; `None` while there are too few rounds.
+    /// A queue at this node's own link delays all answers alike, and makes no peer late.
+    pub(super) fn signs(&self, now: Instant) -> Option<Vec<PeerId>> {
+        let floor = self.floor().unwrap_or_default();
+        let least = |answers: &Answers| self.delays(now, answers).into_iter().min();
+        let is_late = |answers: &Answers| least(answers).is_some_and(|delay| stands_out(delay, floor));
+        let late = self.peers.iter().filter(|(_, answers)| is_late(answers)).map(|(peer, _)| *peer);
+        (self.sent.len() >= ROUNDS_FOR_SIGN).then(|| late.collect())
     }
 
     /// The result for each peer that has told its floor.
     pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
         let own = self.floor().unwrap_or_default();
+        let usual = quantile(self.peers.values().filter_map(|answers| answers.floor).collect(), 2).unwrap_or_default();
         let finding = |answers: &Answers| {
-            let (rtt, floor) = self.rtt(now, answers).zip(answers.floor)?;
-            let is_far = rtt > FAR_FACTOR * (own + floor) + MARGIN;
-            Some(Finding { distance: if is_far { Distance::Far } else { Distance::Unclear }, rtt, floor })
+            let (delay, floor) = quantile(self.delays(now, answers), 4).zip(answers.floor)?;
+            let is_far = delay > FAR_FACTOR * floor + own / 2 + MARGIN && delay > NOISE_FACTOR * usual;
+            Some(Finding { distance: if is_far { Distance::Far } else { Distance::Unclear }, delay, floor })
         };
         let mut findings: BTreeMap<PeerId, Finding> =
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();
         let far = findings.values().filter(|finding| finding.distance == Distance::Far);
-        let far = quantile(far.map(|finding| finding.rtt).collect(), 2).unwrap_or_default();
+        let far = quantile(far.map(|finding| finding.delay).collect(), 2).unwrap_or_default();
         for finding in findings.values_mut().filter(|finding| finding.distance == Distance::Unclear) {
-            if finding.rtt * NEAR_FACTOR < far {
+            if finding.delay * NEAR_FACTOR < far {
                 finding.distance = Distance::Near;
             }
         }
         findings
     }
+}
+
+/// Whether a `delay` holds a queue that the `usual` one does not.
+pub(super) fn stands_out(delay: Duration, usual: Duration) -> bool {
+    delay > 4 * usual + MARGIN
 }
 
 /// The value below which one part in `parts` of `values` lies.

@@ -59,7 +59,8 @@ impl Network {
                 site: sites[other].as_deref(),
                 distance: findings[&peer(other)].distance,
             };
-            let chosen = choose(peer(host), sites[host].as_deref(), &others(host).map(ballot).collect::<Vec<_>>());
+            let chosen =
+                choose(peer(host), sites[host].as_deref(), &others(host).map(ballot).collect::<Vec<_>>(), true);
             sites[host] = chosen.or(sites[host].take());
         }
         sites
@@ -97,13 +98,22 @@ fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
 #[test]
 fn a_name_is_kept_until_its_other_bearers_are_far() {
     let wide = ballots(&[("north", Distance::Near, 1), ("south", Distance::Near, 8), ("west", Distance::Far, 4)]);
-    assert_eq!(choose(peer(0), Some("north"), &wide), None);
+    assert_eq!(choose(peer(0), Some("north"), &wide, true), None);
     let wrong = ballots(&[("north", Distance::Far, 4), ("south", Distance::Near, 3)]);
-    assert_eq!(choose(peer(0), Some("north"), &wrong).as_deref(), Some("south"));
+    assert_eq!(choose(peer(0), Some("north"), &wrong, true).as_deref(), Some("south"));
 }
 
 #[test]
 fn a_newcomer_joins_the_learned_site_of_its_near_peers() {
     let found = ballots(&[("10.0.0.0/16~aaaaaa", Distance::Far, 6), ("10.0.0.0/16~bbbbbb", Distance::Near, 3)]);
-    assert_eq!(choose(peer(0), Some(SUBNET), &found).as_deref(), Some("10.0.0.0/16~bbbbbb"));
+    assert_eq!(choose(peer(0), Some(SUBNET), &found, true).as_deref(), Some("10.0.0.0/16~bbbbbb"));
+}
+
+#[test]
+fn surveys_and_notices_are_bounded() {
+    let mut survey = Survey::new(0, (0..100).map(peer));
+    assert_eq!(survey.next_round(Instant::now()).map(|(_, peers)| peers.len()), Some(super::survey::PEERS_MAX));
+    let mut sites = super::Sites::default();
+    (0..100).for_each(|number| sites.notify(super::Notice::SiteLearned(number.to_string())));
+    assert_eq!(sites.notices.len(), super::NOTICES_MAX);
 }

@@ -32,8 +32,8 @@ fn base(site: &str) -> &str {
     site.split_once('~').map_or(site, |(base, _)| base)
 }
 
-/// The site to which node `me` moves from `own`; `None` if it stays.
-pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>]) -> Option<String> {
+/// The site to which node `me` moves from `own`; `None` if it stays. A new site needs `may_found`.
+pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_found: bool) -> Option<String> {
     let mut scores: BTreeMap<&str, i32> = own.map(|own| (own, FOR)).into_iter().collect();
     for (ballot, site) in ballots.iter().filter_map(|ballot| Some((ballot, ballot.site?))) {
         *scores.entry(site).or_default() += match ballot.distance {
@@ -46,15 +46,23 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>]) -> O
     let at = |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).map(|ballot| ballot.peer);
     let near: BTreeSet<PeerId> = at(Distance::Near).collect();
     let is_refuted = own.is_none_or(|own| scores[own] <= 0) && at(Distance::Far).count() >= FAR_MIN;
-    // Names and subnets also mark links that are dear without being full, so only a refuted one is left for another.
-    let is_open = |site: &str| is_refuted || base(site) == own.map_or("", base);
-    let open = scores.iter().filter(|(site, score)| **score > 0 && is_open(site));
+    // Names and subnets also mark links that are dear without being full, so only a refuted one is left for another, and
+    // only on the word of two peers.
+    let is_open =
+        |site: &str, score| if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > FOR };
+    let open = scores.iter().filter(|(site, score)| is_open(site, **score));
     let chosen = match open.min_by_key(|(site, score)| (-**score, **site)) {
         Some((site, _)) => (*site).to_owned(),
-        None if is_refuted => founded(own.unwrap_or_default(), me.min(*near.first()?)),
+        None if is_refuted && may_found => founded(own.unwrap_or_default(), me.min(*near.first()?)),
         None => return None,
     };
     (own != Some(&chosen)).then_some(chosen)
+}
+
+/// The site with the most near peers, for a node whose findings no other node shares.
+pub(super) fn rejoin(ballots: &[Ballot<'_>]) -> Option<String> {
+    let near = || ballots.iter().filter(|ballot| ballot.distance == Distance::Near).filter_map(|ballot| ballot.site);
+    near().max_by_key(|site| near().filter(|other| other == site).count()).map(str::to_owned)
 }
 
 /// A new site for a part of `former`. Nodes with the same `least` near peer found the same one.

@@ -135,6 +135,8 @@ impl Prior {
 pub(super) struct Gauge {
     sampled: Instant,
     out: Out,
+    /// The part of the last second's traffic that belongs to unpaced tracks.
+    unpaced: Recent<u64, 1_000>,
     lags: BTreeMap<(TrackName, PeerId), Lag>,
     paces: BTreeMap<TrackName, Pace>,
     /// Time since which most near children lag.
@@ -147,8 +149,8 @@ pub(super) struct Gauge {
 
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
-        let (out, lags, paces) = Default::default();
-        Self { sampled: now, out, lags, paces, full_since: None, lagged_at: now, cut_at: None }
+        let (out, unpaced, lags, paces) = Default::default();
+        Self { sampled: now, out, unpaced, lags, paces, full_since: None, lagged_at: now, cut_at: None }
     }
 
     pub(super) fn pace(&self, track: &TrackName) -> Option<&Pace> {
@@ -165,6 +167,7 @@ impl Gauge {
     ) {
         let since = std::mem::replace(&mut self.sampled, now);
         let (mut paces, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
+        let mut unpaced = 0;
         for carried in &traffic.tracks {
             let (track, mut pace) =
                 self.paces.remove_entry(&carried.track).unwrap_or_else(|| (carried.track.clone(), Pace::default()));
@@ -173,7 +176,7 @@ impl Gauge {
             bytes += carried.lent;
             for flow in &carried.flows {
                 let Some(need) = need(&carried.track) else {
-                    bytes += flow.bytes;
+                    unpaced += flow.bytes;
                     continue;
                 };
                 let key = (carried.track.clone(), flow.child);
@@ -184,7 +187,8 @@ impl Gauge {
             }
         }
         (self.paces, self.lags) = (paces, lags);
-        self.out.push(now, since, bytes);
+        self.out.push(now, since, bytes + unpaced);
+        self.unpaced.push(now, now, unpaced);
         if self.lags.values().any(|lag| lag.since.is_some()) {
             self.lagged_at = now;
         }
@@ -219,7 +223,7 @@ impl Gauge {
     /// The traffic beside a probe that got `rate`. A near child that lags took as much as the probe, and no child took more.
     pub(super) fn beside_probe(&self, rate: u64) -> u64 {
         let takes = |lag: &Lag| if lag.since.is_some() && !lag.is_far { rate } else { rate.min(lag.rate()) };
-        self.lags.values().map(takes).sum()
+        self.lags.values().map(takes).sum::<u64>() + rate.min(self.unpaced.sum())
     }
 
     /// Bytes a second that went out in the last `time`.
@@ -257,7 +261,10 @@ impl Gauge {
     fn judge_full(&self, now: Instant, lasted: Duration, prior: &Prior) -> Verdict {
         // The uplink was full already while the children became late.
         let time = lasted + LATE;
-        let rate = prior.refine(time, self.rate_out(now, time.min(Out::SPAN)));
+        let span = time.min(Out::SPAN);
+        // Many children on a narrow uplink may take no bytes for the whole span.
+        let unseen = self.lags.values().map(Lag::unseen).sum::<u64>() as f64 / span.as_secs_f64();
+        let rate = prior.refine(time, self.rate_out(now, span).max(unseen as u64));
         let is_settling = self.was_cut_within(now, SETTLING) && prior.own.is_some_and(|own| rate <= own);
         let may_be_gossip = prior.may_be_gossip(rate) && time < prior.gossip_time();
         // Without any traffic the children wait for their first bytes.

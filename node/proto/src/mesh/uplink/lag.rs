@@ -57,6 +57,11 @@ impl Lag {
         self.since.is_some_and(|since| now >= since + time)
     }
 
+    /// Bytes that may have left unseen. A full connection takes more only after half of its buffer has gone.
+    pub(super) const fn unseen(&self) -> u64 {
+        if self.since.is_some() && self.buffered >= BUFFER_BYTES / 2 { BUFFER_BYTES / 4 } else { 0 }
+    }
+
     /// Bytes that the child was sent in the last second.
     pub(super) fn rate(&self) -> u64 {
         self.sent.sum()

@@ -168,7 +168,7 @@ impl Mesh {
             Verdict::Ambiguous(_) => {}
             Verdict::SlowPaths(paths) => paths.into_iter().for_each(|path| self.on_slow_path(now, path)),
         }
-        self.probe_if_due(now);
+        self.probe_if_due(now, share::crowd_out_unpaced(&self.uses(now, &tracks)));
         self.compare_estimate(now);
         for track in &tracks {
             self.shape_tree(now, track);
@@ -338,6 +338,7 @@ impl Mesh {
         let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },
+            unpaced: if load.takes_all() { seen().saturating_mul(tree.staying().into()) } else { 0 },
             // Lenders carry most of the second child of a fork.
             staying: tree.staying() - u16::from(tree.is_narrow() && tree.staying() > 1),
             least: u16::from(tree.state() == State::Origin),

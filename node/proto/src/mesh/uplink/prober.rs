@@ -95,12 +95,11 @@ pub(super) struct Prober {
     pause: Backoff,
     /// The end of the pause after a capacity probe.
     measures_from: Option<Instant>,
-    messages: Vec<(PeerId, Control)>,
 }
 
 impl Default for Prober {
     fn default() -> Self {
-        Self { probe: None, room: None, pause: Backoff::new(PAUSE), measures_from: None, messages: Vec::new() }
+        Self { probe: None, room: None, pause: Backoff::new(PAUSE), measures_from: None }
     }
 }
 
@@ -133,7 +132,7 @@ impl Prober {
         peers.reverse();
         match peers.pop() {
             Some(peer) => {
-                let train = self.send(now, peer, &purpose, rng);
+                let train = Train::new(now, peer, purpose.expected(), rng);
                 self.probe = Some(Probe { purpose, train, untried: peers, best: 0 });
             }
             None if matches!(purpose, Purpose::Headroom(_)) => self.note(now, Outcome::Room),
@@ -141,15 +140,9 @@ impl Prober {
         }
     }
 
-    fn send(&mut self, now: Instant, peer: PeerId, purpose: &Purpose, rng: &mut fastrand::Rng) -> Train {
-        let train = Train::new(now, peer, purpose.expected(), rng);
-        self.messages.extend(train.probes());
-        train
-    }
-
     /// The messages to send.
     pub(super) fn take_messages(&mut self) -> Vec<(PeerId, Control)> {
-        std::mem::take(&mut self.messages)
+        self.probe.iter_mut().flat_map(|probe| probe.train.take_probes()).collect()
     }
 
     /// Notes that no child is late: a headroom probe has lost its question.
@@ -172,7 +165,7 @@ impl Prober {
         probe.best = probe.best.max(probe.train.rate());
         let is_met = probe.purpose.is_met_by(&probe.train);
         if let Some(peer) = probe.untried.pop().filter(|_| !is_met) {
-            probe.train = self.send(now, peer, &probe.purpose, rng);
+            probe.train = Train::new(now, peer, probe.purpose.expected(), rng);
             self.probe = Some(probe);
             return None;
         }
@@ -199,6 +192,8 @@ impl Prober {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::{
         super::{SAMPLE_EVERY, tests::peer},
         *,
@@ -220,28 +215,25 @@ mod tests {
     /// the uplink is found full.
     fn check(laggards: &Laggards, queue: Duration, parts: &[f64]) -> (usize, Option<u64>) {
         let (mut prober, mut rng, start) = (Prober::default(), fastrand::Rng::with_seed(1), Instant::now());
-        let (mut trains, mut answers) = (0, Vec::<(Instant, PeerId, Probed)>::new());
+        let mut trains = 0;
         for now in (0..1_200).map(|sample| start + SAMPLE_EVERY * sample) {
-            for (at, from, answer) in answers.extract_if(.., |(at, ..)| *at <= now) {
-                prober.on_answer(at, from, &answer);
-            }
-            if let Some(Outcome::Full(carries)) = prober.step(now, &mut rng) {
-                return (trains, Some(carries));
-            }
             if prober.room(now) == Room::Unknown {
                 prober.begin(now, Purpose::Headroom(laggards.clone()), (0..20).map(peer).collect(), &mut rng);
             }
-            let (rate, mut at) = (parts[trains % parts.len()] * OUT as f64, now + queue);
-            let messages = prober.take_messages();
-            trains += usize::from(!messages.is_empty());
-            for (to, message) in messages {
-                let Control::Probe(probe) = message else { panic!("{message:?}") };
-                at += Duration::from_secs_f64(probe.padding.len() as f64 / rate);
-                answers.push((
-                    at,
-                    to,
-                    Probed { nonce: probe.nonce, unix_ms: 0, version: String::new(), reached: Vec::new() },
-                ));
+            let mut at = now;
+            while !prober.is_idle() {
+                let (rate, mut probes) =
+                    (parts[trains % parts.len()] * OUT as f64, VecDeque::from(prober.take_messages()));
+                (trains, at) = (trains + 1, at + queue);
+                while let Some((to, Control::Probe(probe))) = probes.pop_front() {
+                    at += Duration::from_secs_f64(probe.padding.len() as f64 / rate);
+                    let answer = Probed { nonce: probe.nonce, unix_ms: 0, version: String::new(), reached: Vec::new() };
+                    prober.on_answer(at, to, &answer);
+                    probes.extend(prober.take_messages());
+                }
+                if let Some(Outcome::Full(carries)) = prober.step(at, &mut rng) {
+                    return (trains, Some(carries));
+                }
             }
         }
         (trains, None)

@@ -23,13 +23,14 @@ const COMPARED_FOR: Duration = Duration::from_secs(10);
 const CLOSING_AFTER: Duration = Duration::from_millis(1_500);
 
 impl Mesh {
-    /// Probes the capacity if a track needs the estimate, and there is none or a doubtful one.
-    pub(super) fn probe_if_due(&mut self, now: Instant) {
+    /// Probes the capacity if a track needs the estimate, and there is none or a doubtful one. All paced tracks need it
+    /// if they are `crowding` an unpaced one.
+    pub(super) fn probe_if_due(&mut self, now: Instant, crowding: bool) {
         let own = self.uplink();
         // The origin's children show what its uplink carries, so it probes only to try an estimate again.
-        let trees = self.trees.values().filter(|tree| tree.state() != State::Origin || own.is_some());
+        let trees = self.trees.values().filter(|tree| tree.state() != State::Origin || own.is_some() || crowding);
         let loads = trees.map(Tree::load).filter(|load| load.rate > 0 && !load.takes_all() && !load.is_light());
-        let needy = loads.filter(|load| strains(load) || strains(&Load { uplink: own, ..*load }));
+        let needy = loads.filter(|load| crowding || strains(load) || strains(&Load { uplink: own, ..*load }));
         let Some((rate, inherited)) = needy.map(|load| (load.rate, load.uplink)).max() else { return };
         let Self { uplink, rng, slots, .. } = self;
         let wait = *uplink.closing_wait.get_or_insert_with(|| CLOSING_AFTER.mul_f64(1.0 + rng.f64()));

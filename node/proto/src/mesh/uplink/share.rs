@@ -2,6 +2,8 @@
 //!
 //! A track may take what the others leave, and its equal part in any case. Live tracks divide the uplink as if there were no
 //! reliable ones. If that adds up to more than the uplink carries, the track with more than its part sheds children.
+//!
+//! An unpaced track goes at the rate of the busiest uplink on its way. So paced tracks make room for it: their trees become deeper.
 
 use std::time::{Duration, Instant};
 
@@ -21,11 +23,17 @@ const HEAVY: f64 = 0.01;
 /// Such a track may always take this part.
 const SPARE: f64 = 0.02;
 
+/// Paced tracks leave an unpaced one room to grow by this factor, but may always take this share of the uplink.
+const UNPACED_GROWTH: f64 = 1.5;
+const BESIDE_UNPACED: f64 = 0.2;
+
 /// One track of those that share an uplink.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Use {
     /// Bytes a second that a child takes; 0 if that is unknown, or the track is unpaced.
     pub(super) rate: u64,
+    /// Bytes a second that all children of an unpaced track get now.
+    pub(super) unpaced: u64,
     pub(super) staying: u16,
     /// Children that stay in any case.
     pub(super) least: u16,
@@ -41,6 +49,13 @@ impl Use {
     pub(super) fn takes(&self) -> u64 {
         self.rate.saturating_mul(self.staying.into())
     }
+}
+
+/// Whether paced tracks with several children take so much beside an unpaced one that they may slow it down.
+pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
+    let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
+    let further: f64 = uses.iter().map(|of| of.rate as f64 * f64::from(of.staying.saturating_sub(1))).sum();
+    unpaced > 0.0 && further > BESIDE_UNPACED * unpaced
 }
 
 /// The bytes a second of some tracks together, and the number of [`HEAVY`] ones.
@@ -126,16 +141,18 @@ impl Shares {
         let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
             return vec![u16::MAX; uses.len()];
         };
+        let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
+        let room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
         let mut uses = uses.to_vec();
         let fed = Rivals::of(uses.iter().filter(|of| of.staying > 0), carries);
-        let is_overbooked = fed.heavy > 1 && fed.take > SHARE_ALONE * carries;
+        let is_overbooked = (fed.heavy > 1 || unpaced > 0.0) && fed.take > room * SHARE_ALONE / SHARE;
         if is_cut || is_overbooked && estimate.is_some() && self.bonus == 0 {
-            cut(&mut uses, carries);
+            cut(&mut uses, carries, room);
         }
         let all = Rivals::of(uses.iter(), carries);
         let live = Rivals::of(uses.iter().filter(|of| !of.reliable), carries);
         let fit = |of: &Use| {
-            let (rivals, room) = (if of.reliable { all } else { live }, SHARE * carries);
+            let rivals = if of.reliable { all } else { live };
             let others = rivals.take - of.takes() as f64;
             let part = match (of.rate as f64 >= HEAVY * carries, of.reliable) {
                 (false, _) => SPARE * carries,
@@ -150,14 +167,16 @@ impl Shares {
 }
 
 /// Leaves as many children as fit. Those of live tracks stay longest, and the track that takes the most loses one first.
-fn cut(uses: &mut [Use], carries: f64) {
+fn cut(uses: &mut [Use], carries: f64, room: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > SPARE * carries);
-        let room = if has_several { SHARE } else { SHARE_ALONE } * carries;
+        let room = if has_several { room } else { SHARE_ALONE * carries };
         if Rivals::of(uses.iter(), carries).take <= room {
             return;
         }
-        let may_lose = uses.iter_mut().filter(|of| of.rate > 0 && of.staying > of.least);
+        // A track's only child goes only if the uplink cannot carry it.
+        let is_over = Rivals::of(uses.iter(), carries).take > SHARE * carries;
+        let may_lose = uses.iter_mut().filter(|of| of.rate > 0 && of.staying > of.least.max((!is_over).into()));
         let Some(of) = may_lose.max_by_key(|of| (of.takes() as f64 > SPARE * carries, of.reliable, of.takes())) else {
             return;
         };

@@ -69,7 +69,7 @@ impl Star {
 }
 
 const fn uses(mbit: u64, staying: u16) -> Use {
-    Use { rate: mbit * MBIT, staying, least: 0, reliable: false, inherited: None, wanted: false }
+    Use { rate: mbit * MBIT, unpaced: 0, staying, least: 0, reliable: false, inherited: None, wanted: false }
 }
 
 fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
@@ -162,7 +162,7 @@ fn saturated(now: Instant, carried: u64, mbit: u64) -> Capacity {
 #[test]
 fn an_estimate_without_a_reason_for_doubt_is_never_probed() {
     let now = Instant::now();
-    assert_eq!(probes(&mut saturated(now, 60, 95), now, 3_600, Some(100), 100), []);
+    assert_eq!(probes(&mut saturated(now, 60, 95), now, 3_600, Some(100), 100), [0_u64; 0]);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_fallen_estimate_is_probed_until_it_recovers_or_proves_right() {
 fn a_slow_host_probes_once_for_each_rise_of_the_uplinks_above() {
     let now = Instant::now();
     let mut capacity = saturated(now, 0, 3);
-    assert_eq!(probes(&mut capacity, now, 60, Some(3), 3), []);
+    assert_eq!(probes(&mut capacity, now, 60, Some(3), 3), [0_u64; 0]);
     assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, Some(100), 3), [0]);
 }
 
@@ -214,6 +214,14 @@ fn tracks_share_an_uplink_and_reliable_ones_give_way_first() {
     assert_eq!(fitting(&[uses(20, 3), Use { reliable: true, ..uses(10, 6) }], Some(100), true), [3, 1]);
     // An unpaced track has no rate to fit.
     assert_eq!(fitting(&[uses(20, 2), uses(0, 1)], Some(100), true), [3, u16::MAX]);
+}
+
+#[test]
+fn paced_tracks_make_room_for_an_unpaced_one_that_this_uplink_limits() {
+    let beside =
+        |mbit: u64, uplink| fitting(&[uses(15, 5), Use { unpaced: mbit * MBIT, ..uses(0, 1) }], Some(uplink), false)[0];
+    assert_eq!([beside(20, 100), beside(60, 100), beside(95, 100)], [2, 1, 1]);
+    assert!(beside(20, 1_000) > 32, "another link limits it");
 }
 
 #[test]

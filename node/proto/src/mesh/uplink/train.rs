@@ -13,6 +13,9 @@ use crate::mesh::{
 const PIECE: usize = 32 * 1024;
 /// Probes at the start of a train that are not timed, because they fill buffers.
 const UNTIMED: u32 = 2;
+/// Probes that are sent at once. Two more follow each answer within [`QUICK`], so a slow path gets a short train.
+const FIRST: u32 = 4;
+const QUICK: Duration = Duration::from_millis(125);
 /// The duration of the timed probes at the expected rate.
 const TIMED: Duration = Duration::from_millis(30);
 /// Least and most timed probes.
@@ -32,6 +35,9 @@ pub(super) struct Train {
     nonce: u64,
     sent: Instant,
     pieces: u32,
+    /// The number of probes that may be sent, that were sent, and that were answered.
+    allowed: u32,
+    issued: u32,
     answered: u32,
     /// The answer to the last untimed probe, and the last answer so far.
     begun: Option<Heard>,
@@ -59,12 +65,23 @@ impl Train {
         let timed = (expected as f64 * TIMED.as_secs_f64() / PIECE as f64) as u32;
         let pieces = UNTIMED + timed.clamp(TIMED_MIN, TIMED_MAX);
         let nonce = MARK | (u64::from(rng.u32(..)) << 16);
-        Self { to, nonce, sent: now, pieces, answered: 0, begun: None, last: Heard { here: now, there: 0 } }
+        Self {
+            to,
+            nonce,
+            sent: now,
+            pieces,
+            allowed: FIRST,
+            issued: 0,
+            answered: 0,
+            begun: None,
+            last: Heard { here: now, there: 0 },
+        }
     }
 
-    /// The messages to send, all at once.
-    pub(super) fn probes(&self) -> impl Iterator<Item = (PeerId, Control)> + use<> {
-        let (to, nonces) = (self.to, self.nonce..self.nonce + u64::from(self.pieces));
+    /// The messages to send now.
+    pub(super) fn take_probes(&mut self) -> impl Iterator<Item = (PeerId, Control)> + use<> {
+        let first = std::mem::replace(&mut self.issued, self.allowed);
+        let (to, nonces) = (self.to, self.nonce + u64::from(first)..self.nonce + u64::from(self.allowed));
         nonces.map(move |nonce| (to, Control::Probe(Probe { nonce, reach: false, padding: vec![0; PIECE] })))
     }
 
@@ -72,6 +89,9 @@ impl Train {
         // A stream keeps the order.
         if from == self.to && answer.nonce == self.nonce + u64::from(self.answered) {
             self.answered += 1;
+            if now < self.sent + QUICK {
+                self.allowed = self.pieces.min(self.allowed + 2);
+            }
             self.last = Heard { here: now, there: answer.unix_ms };
             if self.answered == UNTIMED {
                 self.begun = Some(self.last);
@@ -85,7 +105,7 @@ impl Train {
     }
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
-        self.answered == self.pieces || now >= self.deadline()
+        self.answered == self.allowed || now >= self.deadline()
     }
 
     /// The time that the first probes spent in queues: their delay beyond what their bytes explain.
@@ -112,7 +132,8 @@ mod tests {
     fn train(carries: f64, heard: impl Fn(Duration) -> Duration) -> Train {
         let (sent, to) = (Instant::now(), peer(1));
         let last = Heard { here: sent, there: 0 };
-        let mut train = Train { to, nonce: MARK, sent, pieces: 12, answered: 0, begun: None, last };
+        let mut train =
+            Train { to, nonce: MARK, sent, pieces: 12, allowed: 12, issued: 12, answered: 0, begun: None, last };
         for piece in 0..12_u32 {
             let came = Duration::from_secs_f64(f64::from(piece + 1) * PIECE as f64 / carries);
             let (nonce, unix_ms) = (MARK + u64::from(piece), 1_000_000 + came.as_millis() as u64);
@@ -132,6 +153,23 @@ mod tests {
                 assert!((train.rate() as f64 / carries - 1.0).abs() < 0.1, "{mbit}: {}", train.rate());
             }
         }
+    }
+
+    #[test]
+    fn a_slow_path_gets_a_short_train() {
+        let sent = |each: Duration| {
+            let (start, mut rng) = (Instant::now(), fastrand::Rng::with_seed(1));
+            let mut train = Train::new(start, peer(1), u64::from(u32::MAX), &mut rng);
+            let mut count = train.take_probes().count();
+            while train.answered < train.issued {
+                let nonce = train.nonce + u64::from(train.answered);
+                let answer = Probed { nonce, unix_ms: 0, version: String::new(), reached: Vec::new() };
+                train.on_answer(start + each * (train.answered + 1), peer(1), &answer);
+                count += train.take_probes().count();
+            }
+            count as u32
+        };
+        assert_eq!([2, 200].map(Duration::from_millis).map(sent), [UNTIMED + TIMED_MAX, FIRST]);
     }
 
     #[test]
