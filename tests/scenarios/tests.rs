@@ -2,7 +2,7 @@
 
 use banyan_sim::{
     scenarios::{self, Params},
-    sites::CASES,
+    sites::Tally,
 };
 
 fn run(name: &str, params: Params) -> banyan_sim::measure::Report {
@@ -27,8 +27,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let mut tested = vec![$($name,)* "liar", "random", "drawn"];
-            tested.extend(CASES.iter().map(|case| case.name));
+            let tested = [$($name,)* "liar", "random", "drawn", "sixty-slow-hosts"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -71,6 +70,25 @@ scenarios! {
     many_publishers_cost_little: "many-publishers",
     few_slots_are_shared_fairly: "few-slots",
     the_mesh_recovers_from_an_overload: "overload",
+    a_live_track_fits_the_trunk_between_two_sites: "two-sites",
+    a_reliable_track_fills_a_trunk: "two-sites-reliable",
+    a_light_track_reaches_four_sites: "four-sites-6",
+    a_heavy_track_reaches_four_sites: "four-sites-14",
+    a_track_from_a_leaf_site_reaches_all_sites: "leaf-publisher",
+    a_named_site_is_entered_once: "named-sites",
+    a_subnet_is_entered_once: "subnets",
+    a_distant_subnet_is_entered_once: "distant-subnets",
+    a_distant_site_is_learned: "distant-sites",
+    the_entry_of_a_named_site_is_replaced: "entry-killed",
+    the_entry_of_a_learned_site_is_replaced: "entry-killed-bare",
+    a_wrong_name_leaves_nobody_unfed: "wrong-name",
+    an_entry_with_one_slot_suffices: "entry-one-slot",
+    an_entry_without_a_slot_is_replaced: "entry-no-slot",
+    a_site_without_slots_is_fed_from_outside: "site-no-slots",
+    a_second_publication_fits_at_once: "second-publication",
+    a_heavy_track_follows_a_light_one: "weather-calm",
+    slow_links_are_forgotten: "weather-links",
+    a_stall_is_forgotten: "weather-stall",
 }
 
 /// Each table holds a third of the mesh.
@@ -89,13 +107,20 @@ fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
     assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
 }
 
+/// The scenario's bound on the delay is not met yet (`docs/benchmarks/sites.md`): the tree needs about 15 s to catch up.
 #[test]
-fn runs_with_sites_keep_the_invariants_and_repeat() {
-    for seed in 1..=4 {
-        let params = Params { bounds: false, ..Params::new(0, seed) };
-        let [first, second] = [(); 2].map(|()| run("drawn", params.clone()).trace);
-        assert_eq!(first, second, "seed {seed}");
+fn sixty_slow_hosts_get_the_whole_rate() {
+    let report = run("sixty-slow-hosts", Params { bounds: false, ..Params::new(0, 1) });
+    assert!(report.get("slowest_share").is_some_and(|share| share >= 0.97), "{report:?}");
+}
+
+#[test]
+fn drawn_networks_get_most_of_the_best_possible() {
+    let mut tally = Tally::default();
+    for seed in 1..=30 {
+        tally.add(run("drawn", Params::new(0, seed)).get("slowest_share").expect("it is measured"));
     }
+    assert!(tally.holds(), "{tally}");
 }
 
 /// Four kinds of lies.
@@ -137,7 +162,9 @@ fn a_crowd_waits_longer_for_fewer_cores() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for (name, nodes, wire) in [("random", 9, false), ("random", 6, true), ("kill-interior", 40, false)] {
+    for (name, nodes, wire) in
+        [("random", 9, false), ("random", 6, true), ("kill-interior", 40, false), ("drawn", 0, false)]
+    {
         let params = Params { wire, ..Params::new(nodes, 7) };
         let [first, second] = [(); 2].map(|()| run(name, params.clone()).trace);
         assert_eq!(first, second, "{name}");

@@ -12,6 +12,7 @@ use banyan_gossip::{
     table::PeerTable,
 };
 use banyan_tree::{Config, Context, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source, Tree};
+use ciborium::Value;
 
 /// Linked with everyone but these.
 #[derive(Default)]
@@ -64,6 +65,8 @@ pub(crate) struct Solo {
     versions: u64,
     /// Uplinks that peers have measured.
     pub(crate) uplinks: BTreeMap<PeerId, u64>,
+    /// The sites that the peers' next rows name.
+    pub(crate) sites: BTreeMap<PeerId, &'static str>,
     last_request: Option<u64>,
     used_before: u16,
 }
@@ -81,6 +84,7 @@ impl Solo {
             links: Linked::default(),
             versions: 0,
             uplinks: BTreeMap::new(),
+            sites: BTreeMap::new(),
             last_request: None,
             used_before: 0,
         }
@@ -158,7 +162,11 @@ impl Solo {
             uplink: self.uplinks.get(&peer).copied(),
             more: Some(banyan_gossip::TrackDigest::default()),
         };
-        self.table.merge_row(self.now, SignedOp::new(Op::Row(row), [0; 64]));
+        let op = match self.sites.get(&peer) {
+            Some(site) => in_site(&row, site),
+            None => SignedOp::new(Op::Row(row), [0; 64]),
+        };
+        self.table.merge_row(self.now, op);
     }
 
     pub(crate) fn unlink(&mut self, peer: PeerId) {
@@ -286,6 +294,17 @@ impl Solo {
         let request = self.asked(from).expect("it was asked").0;
         self.message(from, Message::Refuse { request, reason, try_instead: try_instead.to_vec() });
     }
+}
+
+/// The op of a row whose extension names a site, as it comes from the wire.
+fn in_site(row: &Row, site: &str) -> SignedOp {
+    let mut fields = Value::serialized(row).expect("a row has fields");
+    fields.as_map_mut().expect("a map").push(("x".into(), Value::Map(vec![("l".into(), site.into())])));
+    let mut bytes = Vec::new();
+    ciborium::into_writer(&Value::Map(vec![("r".into(), fields)]), &mut bytes).expect("written to memory");
+    let mut wire = Vec::new();
+    ciborium::into_writer(&(Value::Bytes(bytes), Value::Bytes(vec![0; 64])), &mut wire).expect("written to memory");
+    ciborium::from_reader(&wire[..]).expect("an op and its signature")
 }
 
 pub(crate) fn accept(request: u64, path: &[PeerId], ticket: u64) -> Message {

@@ -6,6 +6,7 @@ mod chains;
 mod hostile;
 mod kit;
 mod rules;
+mod sites;
 mod stripes;
 mod volunteers;
 mod withheld;

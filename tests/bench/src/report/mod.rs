@@ -95,7 +95,7 @@ const INTRODUCTION: &str = "\
 # Benchmarks
 
 Banyan beside what else one could use, on the same work and in one run: [on links that have a rate](#links), and
-[on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md) and [the library](benchmarks/library.md) have pages of their own.
+[on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md) and [the library](benchmarks/library.md) have pages of their own.
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner

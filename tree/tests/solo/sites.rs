@@ -1,0 +1,84 @@
+//! The rules that give each site one entry, one machine at a time.
+
+use banyan_gossip::{PeerId, RelayPolicy};
+use banyan_tree::{Config, Input, Message, Output, RefuseReason};
+
+use crate::kit::{SOURCE, Solo, join, ms, peer};
+
+/// Puts peers without a part in the track into a site.
+fn settle(solo: &mut Solo, site: &'static str, numbers: &[u8]) {
+    for peer in numbers.iter().copied().map(peer) {
+        solo.sites.insert(peer, site);
+        solo.bystander(peer, 5, RelayPolicy::default());
+    }
+}
+
+/// An origin in the north that feeds peer 10, the entry of the south.
+fn origin_with_an_entry() -> Solo {
+    let mut solo = Solo::origin(8, Config::default());
+    settle(&mut solo, "north", &[1, 2]);
+    settle(&mut solo, "south", &[10, 11]);
+    settle(&mut solo, "west", &[20]);
+    solo.take(peer(10));
+    solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
+    solo
+}
+
+fn referral(solo: &Solo) -> Option<&[PeerId]> {
+    solo.outputs.iter().find_map(|output| match output {
+        Output::Send { message: Message::Refuse { try_instead, .. }, .. } => Some(&try_instead[..]),
+        _ => None,
+    })
+}
+
+/// Peer 50 in the south, where peer 10 is fed by the origin in the north.
+fn follower_beside_an_entry() -> Solo {
+    let mut solo = Solo::new(50, 5, Config::default());
+    settle(&mut solo, "north", &[1]);
+    settle(&mut solo, "south", &[10, 50]);
+    solo.row(SOURCE.origin, Some(0), None, 5);
+    solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
+    solo.input(Input::Subscribe);
+    solo
+}
+
+#[test]
+fn a_second_asker_of_a_site_is_referred_to_its_entry_once() {
+    let mut solo = origin_with_an_entry();
+    assert_eq!(solo.ask(peer(11), join(1)), Err(RefuseReason::Full));
+    assert_eq!(referral(&solo), Some(&[peer(10)][..]));
+    assert!(solo.ask(peer(11), join(2)).is_ok(), "it has found no place in its site");
+}
+
+#[test]
+fn askers_of_other_sites_or_of_none_are_not_referred() {
+    let mut solo = origin_with_an_entry();
+    for asker in [2, 20, 99] {
+        assert!(solo.ask(peer(asker), join(1)).is_ok(), "peer {asker}");
+    }
+}
+
+#[test]
+fn an_orphan_is_not_referred_to_the_entry_that_it_has_lost() {
+    let mut solo = origin_with_an_entry();
+    let lost = Some(peer(10));
+    let repair = Message::Join { request: 1, source: Some(SOURCE), height: 0, need: None, repair: true, lost };
+    assert!(solo.ask(peer(11), repair).is_ok());
+}
+
+#[test]
+fn a_follower_prefers_its_site_to_a_shallower_parent() {
+    assert_eq!(follower_beside_an_entry().all_asked(), [peer(10)]);
+}
+
+#[test]
+fn a_follower_leaves_a_site_that_has_no_place_for_it() {
+    let mut solo = follower_beside_an_entry();
+    for _ in 0..100 {
+        if solo.all_asked().last() == Some(&peer(10)) {
+            solo.refused_by(peer(10), RefuseReason::Full, &[]);
+        }
+        solo.pass(ms(20));
+    }
+    assert!(solo.asked(SOURCE.origin).is_some(), "asked: {:?}", solo.all_asked());
+}
