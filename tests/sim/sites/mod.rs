@@ -1,6 +1,6 @@
 //! Networks of several sites: what happens in them, and what must come of it.
 //!
-//! The simulator and `e2e sites` share this module. A rig takes a [`Plan`], from [`CASES`] or from [`draw`], carries out
+//! The simulator and `e2e sites` share this module. A rig takes a [`Plan`], from [`CASES`] or from [`draw()`], carries out
 //! its [script](Plan::script), fills a [`Record`], and has it [judged](Figures). Rates are in Mbit/s, times in seconds
 //! since the first object. Hosts and sites are counted from 0.
 
