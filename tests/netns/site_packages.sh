@@ -38,7 +38,8 @@ once() {
     percent=$((($(crossed) - before) * 100 / bytes))
     say "$1: $percent % of its size have crossed the trunk, in $((SECONDS - start)) s"
     for ((host = 2; host <= count; host++)); do cmp "$work/lib1/$1/data" "$work/lib$host/$1/data" || fail "h$host lacks $1"; done
-    ((percent <= 135)) || fail "$1 has crossed the trunk too often"
+    # Nodes that ignore sites send more than two copies. `e2e sites` has the tight bound.
+    ((percent <= 160)) || fail "$1 has crossed the trunk too often"
 }
 
 add_bridge annex
