@@ -9,6 +9,7 @@
 //! Feed [`Gossip`] with [`Gossip::handle_input`], or with [`Gossip::handle_timeout`] when
 //! [`Gossip::poll_timeout`] is due; then take every [`Output`] from [`Gossip::poll_output`].
 
+mod backoff;
 mod deed;
 mod digest;
 mod extension;
@@ -44,5 +45,9 @@ pub use suspicion::{Suspected, SuspicionConfig};
 /// Items for the other crates of Banyan. They may change in any version.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::extension::{RowExtension, SITE_BYTES_MAX, TOPICS_BYTES_MAX};
+    pub use crate::{
+        backoff::{Backoff, backoff},
+        extension::{RowExtension, SITE_BYTES_MAX, TOPICS_BYTES_MAX},
+        mix::mix_peer,
+    };
 }

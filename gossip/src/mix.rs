@@ -14,7 +14,8 @@ pub(crate) fn mix(seed: u64, words: impl IntoIterator<Item = u64>) -> u64 {
 }
 
 /// Hashes a peer id.
-pub(crate) fn mix_peer(seed: u64, peer: &PeerId) -> u64 {
+#[must_use]
+pub fn mix_peer(seed: u64, peer: &PeerId) -> u64 {
     let (words, _) = peer.key_bytes().as_chunks::<8>();
     mix(seed, words.iter().map(|word| u64::from_be_bytes(*word)))
 }

@@ -21,6 +21,7 @@ use crate::{
 };
 
 mod double;
+mod feeds;
 mod liveness;
 mod ops;
 mod push;
@@ -52,6 +53,8 @@ pub struct Gossip {
     table: PeerTable,
     own: OwnRow,
     push: Push,
+    /// Whether the table had several sites when the feeds were chosen.
+    had_sites: bool,
     suspicions: Suspicions,
     health: Health,
     sync_at: Instant,
@@ -106,6 +109,7 @@ impl Gossip {
             table: PeerTable::new(salt),
             own: OwnRow::new(),
             push: Push::new(),
+            had_sites: false,
             suspicions: Suspicions::default(),
             health: Health::new(now),
             sync_at,
@@ -146,10 +150,11 @@ impl Gossip {
         match input {
             Input::LinkUp { peer } => {
                 self.on_link_up(now, peer);
+                self.on_row_changed(now, &peer);
             }
             Input::LinkDown { peer, graceful } => {
                 if self.push.remove_link(&peer) {
-                    self.find_feeds();
+                    self.find_feeds(now);
                     self.stop_sparing(now, peer);
                     if !graceful {
                         self.lose_touch(now, peer);
@@ -278,7 +283,8 @@ impl Gossip {
     }
 
     fn on_link_up(&mut self, now: Instant, peer: PeerId) {
-        let fed = self.push.feeding() >= self.feeds() && self.table.status(&peer) == Some(Status::Alive);
+        let has_feeds = self.push.keeps_any() || self.push.feeding() >= self.feeds();
+        let fed = has_feeds && self.table.status(&peer) == Some(Status::Alive);
         self.push.add_link(peer);
         self.clear_suspicion(now, peer);
         self.tell_accusation(peer);
@@ -323,24 +329,6 @@ impl Gossip {
         }
     }
 
-    /// Links that are to feed this node: one less in a mesh so large that each copy counts.
-    fn feeds(&self) -> usize {
-        let large = self.table.live_len() > self.config.table_rows_max / 2;
-        if large { self.config.feeds.saturating_sub(1).max(1) } else { self.config.feeds }
-    }
-
-    /// Sees to it that enough links feed this node, if there are as many.
-    fn find_feeds(&mut self) {
-        while let Some(peer) = self.push.lacks_feed(self.feeds(), &mut self.rng) {
-            self.graft(peer);
-        }
-    }
-
-    fn graft(&mut self, peer: PeerId) {
-        self.push.graft(&peer);
-        self.send(peer, Message::Graft);
-    }
-
     // --- Publishing --------------------------------------------------------------------------
 
     fn next_id(&mut self) -> OpId {
@@ -357,6 +345,7 @@ impl Gossip {
         match signed.op() {
             Some(Op::Row(_)) => {
                 self.table.merge_row(now, signed.clone());
+                self.on_row_changed(now, &{ self.me });
                 self.push_later(now, &signed);
             }
             Some(Op::Suspicion(claim)) => drop(self.take_suspicion(now, claim, &signed)),
@@ -390,7 +379,11 @@ impl Gossip {
     }
 
     fn push_if_due(&mut self, now: Instant) {
-        for (peer, news) in self.push.take_due(now, &self.me) {
+        let (table, me) = (&self.table, &self.me);
+        // A node that leaves tells every link itself, before it closes that link.
+        let far_site =
+            |peer: &PeerId| table.site(peer).filter(|_| self.presence == Presence::Alive && table.is_far(me, peer));
+        for (peer, news) in self.push.take_due(now, me, far_site) {
             for message in ops_messages(news) {
                 self.send(peer, message);
             }

@@ -191,6 +191,7 @@ impl Gossip {
         if reborn {
             self.suspicions.forget(&peer);
         }
+        self.on_row_changed(now, &peer);
         let live_before = before.is_some_and(Status::is_live);
         match after {
             Some(Status::Left) if live_before => {

@@ -38,6 +38,8 @@ struct Link {
     silenced: bool,
     /// Time at which this node pruned the peer.
     pruned: Option<Instant>,
+    /// The link is a [chosen feed](super::feeds), which is not pruned.
+    kept: bool,
     /// The peer gets news without the delay of the other links.
     prompt: bool,
 }
@@ -57,6 +59,7 @@ pub(super) struct Push {
     links: BTreeMap<PeerId, Link>,
     /// The seats of the links that are not pruned.
     feeding: u64,
+    keeps_any: bool,
     pending: VecDeque<News>,
     /// News that the delayed links have not got yet.
     held: VecDeque<News>,
@@ -73,6 +76,7 @@ impl Push {
         Self {
             links: BTreeMap::new(),
             feeding: 0,
+            keeps_any: false,
             pending: VecDeque::new(),
             held: VecDeque::new(),
             held_until: None,
@@ -153,11 +157,36 @@ impl Push {
             return false;
         };
         let before = self.heard.bring(mark, link.seat) & self.feeding & !link.seat;
-        let prune = link.pruned.is_none() && before.count_ones() as usize >= feeds;
+        let prune = link.pruned.is_none() && !link.kept && before.count_ones() as usize >= feeds;
         if prune {
             self.prune(now, from);
         }
         prune
+    }
+
+    /// Whether the feeds are chosen, rather than the winners of a race.
+    pub(super) const fn keeps_any(&self) -> bool {
+        self.keeps_any
+    }
+
+    /// Makes `peers` the chosen feeds. Returns those that must be grafted.
+    pub(super) fn keep(&mut self, peers: &BTreeSet<PeerId>) -> Vec<PeerId> {
+        self.keeps_any = !peers.is_empty();
+        self.links.iter_mut().for_each(|(peer, link)| link.kept = peers.contains(peer));
+        self.links.iter().filter(|(_, link)| link.kept && link.pruned.is_some()).map(|(peer, _)| *peer).collect()
+    }
+
+    /// The links that feed this node beside the chosen ones, if any are chosen.
+    pub(super) fn surplus_feeds(&self) -> Vec<PeerId> {
+        let surplus = self.links.iter().filter(|(_, link)| self.keeps_any && !link.kept && link.pruned.is_none());
+        surplus.map(|(peer, _)| *peer).collect()
+    }
+
+    /// All links: the chosen feeds, the other feeds, then the rest, each in an order that `salt` draws.
+    pub(super) fn links_by_merit(&self, salt: u64) -> Vec<PeerId> {
+        let mut links: Vec<_> = self.links.iter().collect();
+        links.sort_by_cached_key(|(peer, link)| (!link.kept, link.pruned.is_some(), mix_peer(salt, peer)));
+        links.into_iter().map(|(peer, _)| *peer).collect()
     }
 
     /// Links that feed this node.
@@ -209,15 +238,20 @@ impl Push {
         self.due.into_iter().chain(self.held_until).min()
     }
 
-    /// The ops to send now, for each link. Own ops go to every link, so that they cannot get stuck. Ops of others go to the
-    /// links that have neither pruned this node nor sent them.
-    pub(super) fn take_due(&mut self, now: Instant, me: &PeerId) -> Vec<(PeerId, Vec<SignedOp>)> {
+    /// The ops to send now, for each link. Ops go to the links that have neither pruned this node nor sent them. So that own
+    /// ops cannot get stuck, they also go to the other links; but only once to each site that `far_site` names.
+    pub(super) fn take_due<'a>(
+        &mut self,
+        now: Instant,
+        me: &PeerId,
+        far_site: impl Fn(&PeerId) -> Option<&'a str>,
+    ) -> Vec<(PeerId, Vec<SignedOp>)> {
         let mut batches = Vec::new();
         let held_is_due = self.held_until.is_some_and(|at| at <= now);
         if held_is_due || self.due.is_some_and(|at| at <= now) {
             (self.due, self.last) = (None, Some(now));
             let pending = std::mem::take(&mut self.pending);
-            batches = self.batches(&pending, me, true);
+            batches = self.batches(&pending, me, true, &far_site);
             if self.links.values().any(|link| !link.prompt) {
                 self.held.extend(pending);
                 self.held_until.get_or_insert(now + LATER);
@@ -228,14 +262,20 @@ impl Push {
         if held_is_due {
             self.held_until = None;
             let held = newest(std::mem::take(&mut self.held));
-            batches.extend(self.batches(&held, me, false));
+            batches.extend(self.batches(&held, me, false, &far_site));
             self.choose_prompt();
         }
         batches
     }
 
     /// The part of `news` for each prompt link, or for each delayed link.
-    fn batches(&self, news: &VecDeque<News>, me: &PeerId, prompt: bool) -> Vec<(PeerId, Vec<SignedOp>)> {
+    fn batches<'a>(
+        &self,
+        news: &VecDeque<News>,
+        me: &PeerId,
+        prompt: bool,
+        far_site: &impl Fn(&PeerId) -> Option<&'a str>,
+    ) -> Vec<(PeerId, Vec<SignedOp>)> {
         let brought: Vec<u64> = news.iter().map(|news| self.heard.by(news.mark).unwrap_or(0)).collect();
         let own = news.iter().any(|news| news.author == *me);
         let batch = |(peer, link): (&PeerId, &Link)| {
@@ -246,7 +286,11 @@ impl Push {
                 news.iter().zip(&brought).filter(wants).map(|(news, _)| news.op.clone()).collect();
             (!batch.is_empty()).then_some((*peer, batch))
         };
-        let links = self.links.iter().filter(|(_, link)| link.prompt == prompt && (own || !link.silenced));
+        let sure = self.links.iter().filter(|(_, link)| own && (!link.silenced || link.prompt && !prompt));
+        let mut reached: BTreeSet<&str> = sure.filter_map(|(peer, _)| far_site(peer)).collect();
+        let mut needs_own = |peer: &PeerId| own && far_site(peer).is_none_or(|site| reached.insert(site));
+        let links =
+            self.links.iter().filter(|(peer, link)| link.prompt == prompt && (!link.silenced || needs_own(peer)));
         links.filter_map(batch).collect()
     }
 
@@ -347,18 +391,18 @@ mod tests {
         for version in [1, 2] {
             let at = now + Duration::from_millis(version);
             push.queue(at, Duration::ZERO, row(version));
-            let sent = versions(push.take_due(at, &me));
+            let sent = versions(push.take_due(at, &me, |_| None));
             assert_eq!(sent.len(), PROMPT_MAX - 3);
             assert!(sent.iter().all(|(to, sent)| *to < peer(16) && *sent == [version]));
         }
         assert!(push.due() > Some(now));
-        let sent = versions(push.take_due(now + 2 * LATER, &me));
+        let sent = versions(push.take_due(now + 2 * LATER, &me, |_| None));
         assert_eq!(sent.len(), 40 - PROMPT_MAX);
         assert!(sent.iter().all(|(to, sent)| *to >= peer(16) && *sent == [2]));
         assert_eq!(push.due(), None);
         // From now on those are first that want everything.
         push.queue(now + 3 * LATER, Duration::ZERO, row(3));
-        assert_eq!(push.take_due(now + 3 * LATER, &me).len(), PROMPT_MAX);
+        assert_eq!(push.take_due(now + 3 * LATER, &me, |_| None).len(), PROMPT_MAX);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::Gossip;
 use crate::{
     PeerId, Role, Row, TrackName,
+    backoff::backoff,
     message::{Message, WANTED_MAX},
     op::SignedOp,
     sync::ops_messages,
@@ -56,7 +57,7 @@ impl Gossip {
     }
 
     fn wait_to_ask(&mut self, now: Instant) {
-        let wait = PATIENCE.0.saturating_mul(1 << self.wanted.asked.min(8)).min(PATIENCE.1);
+        let wait = backoff(PATIENCE, self.wanted.asked);
         self.wanted.at = Some(now + wait.mul_f64(1.0 + self.rng.f64() / 4.0));
     }
 

@@ -128,3 +128,47 @@ fn those_who_reach_nobody_but_a_hub_hear_of_everybody_soon() {
     world.run(Duration::from_secs(1));
     assert_eq!(has_seen(&world, 59, free).len(), 60);
 }
+
+/// A mesh in which each node has a few random links, and as many to its own site as a tree adds.
+fn campus(sites: usize, each: usize, is_named: bool, seed: u64) -> World {
+    let (mut world, mut rng) = (World::random(sites * each, &config(), seed), fastrand::Rng::with_seed(seed));
+    world.sites = sites;
+    if is_named {
+        world.name_sites();
+    }
+    for index in (0..sites * each).flat_map(|index| [index; 2]) {
+        world.link(index, index % sites + sites * rng.usize(..each));
+    }
+    world.run(Duration::from_secs(4));
+    world
+}
+
+#[test]
+fn sites_spare_their_trunks_most_copies_of_an_op() {
+    for (seed, (sites, each)) in (0..).zip([(2, 6), (4, 8), (3, 20), (25, 8)]) {
+        let [unnamed, named] = [false, true].map(|is_named| {
+            let mut world = campus(sites, each, is_named, seed);
+            let before = world.crossings;
+            for author in 0..10 {
+                let free = change(&mut world, author);
+                world.run(Duration::from_millis(500));
+                assert_eq!(has_seen(&world, author, free).len(), sites * each, "{sites} × {each}, author {author}");
+            }
+            world.crossings - before
+        });
+        assert!(2 * named < unnamed, "{sites} × {each}: {named} crossings instead of {unnamed}");
+    }
+}
+
+#[test]
+fn every_site_is_reached_when_its_gateways_crash() {
+    for seed in 0..20 {
+        let mut world = campus(4, 8, true, seed);
+        (0..8).for_each(|lowest| world.crash(lowest));
+        for author in [8, 17, 31] {
+            let free = change(&mut world, author);
+            world.run(Duration::from_millis(700));
+            assert_eq!(has_seen(&world, author, free), reachable(&world, author), "seed {seed}, author {author}");
+        }
+    }
+}

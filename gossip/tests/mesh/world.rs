@@ -10,6 +10,7 @@ use banyan_gossip::{
     Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, RowBody,
     op::UserEvent,
     table::{PeerTable, Status},
+    unstable::RowExtension,
 };
 
 use crate::keys::TestKeys;
@@ -53,6 +54,10 @@ pub(crate) struct World {
     pub(crate) sent: usize,
     /// Ops that came in anywhere.
     pub(crate) copies: usize,
+    /// The number of sites. A node's site is its index modulo that.
+    pub(crate) sites: usize,
+    /// Ops that came in from another site.
+    pub(crate) crossings: usize,
     /// When each machine wants to be called, in both directions.
     timers: BTreeSet<(Instant, usize)>,
     timer_of: BTreeMap<usize, Instant>,
@@ -78,6 +83,8 @@ impl World {
             persisted: BTreeMap::new(),
             sent: 0,
             copies: 0,
+            sites: 1,
+            crossings: 0,
             timers: BTreeSet::new(),
             timer_of: BTreeMap::new(),
         };
@@ -105,6 +112,15 @@ impl World {
             }
         }
         world
+    }
+
+    /// Lets the nodes name their sites.
+    pub(crate) fn name_sites(&mut self) {
+        for (index, node) in &mut self.nodes {
+            let site = RowExtension::new(false, std::iter::empty()).with_site(Some(&(index % self.sites).to_string()));
+            node.update_extended(self.now, body(1), site, false);
+        }
+        self.collect();
     }
 
     fn key(a: usize, b: usize) -> (usize, usize) {
@@ -206,6 +222,7 @@ impl World {
         if self.links.contains(&Self::key(from, to)) && self.nodes.contains_key(&to) {
             if let Message::Ops(ops) = &message {
                 self.copies += ops.len();
+                self.crossings += if from % self.sites == to % self.sites { 0 } else { ops.len() };
             }
             self.input(to, Input::Message { from: peer(from), message });
         }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row};
+use banyan_gossip::{PeerId, Role, Row, unstable::backoff};
 
 use super::{Tree, children::Shed, sites};
 use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
@@ -143,7 +143,7 @@ impl Tree {
         }
         let ((tries, sites_before), sites) = (self.regrouping.tries, cx.peers.sites().count());
         let tries = if sites == sites_before { tries } else { 0 };
-        let wait = REGROUP_AFTER.0.saturating_mul(1 << tries.min(10)).min(REGROUP_AFTER.1);
+        let wait = backoff(REGROUP_AFTER, tries);
         if now < *self.regrouping.since.get_or_insert(now) + wait {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, Role, Row, TrackEntry};
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, unstable::backoff};
 
 use super::{
     Tree,
@@ -118,7 +118,7 @@ impl Tree {
         if attempt.reason == MoveReason::Withheld {
             return self.end_doubt(now, cx);
         }
-        let full = first.saturating_mul(1 << self.upstream.failures.min(10)).min(longest);
+        let full = backoff((first, longest), self.upstream.failures);
         // Table changes end a wait early, so a young search may have failed many times.
         let full = full.min(first + now.saturating_duration_since(attempt.started));
         // Jitter, so that nodes which failed together do not retry together.

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, TrackEntry, table::PeerTable};
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, table::PeerTable, unstable::backoff};
 
 use super::{Tree, admission::Join, attempt::Attempt, choose::Constraints, upstream::NotAsked};
 use crate::{
@@ -152,7 +152,7 @@ impl Tree {
         let delay = if self.is_chain() { MERGE_DELAY_IN_CHAIN } else { Duration::ZERO };
         let (mut due, tries) = *self.sites.merge.get_or_insert((now + delay, 0));
         if due <= now && self.upstream.attempt.is_none() {
-            due = now + MERGE_PAUSE.0.saturating_mul(1 << tries.min(10)).min(MERGE_PAUSE.1);
+            due = now + backoff(MERGE_PAUSE, tries);
             self.sites.merge = Some((due, tries + 1));
             self.seek(now, cx, MoveReason::MovedUp);
         }

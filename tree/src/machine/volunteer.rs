@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, RelayPolicy, Row};
+use banyan_gossip::{PeerId, RelayPolicy, Row, unstable::backoff};
 
 use super::{Part, Tree, upstream::NotAsked};
 use crate::{
@@ -47,8 +47,7 @@ impl Tree {
 
     /// The backoff with jitter, so that seekers do not summon together.
     fn summon_wait(&mut self, count: u32) -> Duration {
-        let (first, longest) = self.config.summon_backoff;
-        let full = first.saturating_mul(1 << count.min(10)).min(longest);
+        let full = backoff(self.config.summon_backoff, count);
         full / 4 + full.mul_f64(self.rng.f64()) * 3 / 4
     }
 

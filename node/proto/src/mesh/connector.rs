@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, table::PeerTable};
+use banyan_gossip::{PeerId, table::PeerTable, unstable::backoff};
 
 use super::{AddressBook, Link, Links};
 
@@ -355,8 +355,7 @@ impl Connector {
     }
 
     fn next_backoff(&mut self, now: Instant, failures: u32) -> Backoff {
-        let (first, longest) = self.config.backoff;
-        let full = first.saturating_mul(1 << failures.min(10)).min(longest);
+        let full = backoff(self.config.backoff, failures);
         // Half fixed, half drawn, so that nodes that failed together do not come back together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
         Backoff { failures: failures + 1, until: now + wait }
@@ -498,7 +497,7 @@ impl Connector {
             return;
         }
         let (calm, alarmed) = self.config.probe;
-        let interval = if now < self.alarmed_until { (alarmed * (1 << self.answered.min(8))).min(calm) } else { calm };
+        let interval = if now < self.alarmed_until { backoff((alarmed, calm), self.answered) } else { calm };
         self.probe_at = now + interval / 2 + interval.mul_f64(self.rng.f64());
         if let Some(peer) = (0..DRAWS).find_map(|_| self.draw(peers, links)) {
             let before = dials.len();

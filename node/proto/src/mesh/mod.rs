@@ -12,7 +12,6 @@
 //! what they cause comes out as outputs too. Everything else only looks.
 
 mod address_book;
-mod backoff;
 mod budget;
 mod census;
 mod connector;

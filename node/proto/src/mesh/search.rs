@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName};
+use banyan_gossip::{PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName, unstable::backoff};
 use banyan_tree::{State, Tree, unstable::DOUBLING};
 
 use super::{Mesh, TRACKS_MAX};
@@ -178,7 +178,7 @@ impl Mesh {
                 dialled.entry(peer).or_insert_with(|| track.clone());
             }
             if !origin {
-                let at = now + SEARCH.saturating_mul(1 << search.times.min(8)).min(SEARCH_LONGEST);
+                let at = now + backoff((SEARCH, SEARCH_LONGEST), search.times);
                 (search.times, search.next) = (search.times + 1, Some(at));
                 next = Some(next.map_or(at, |next| next.min(at)));
             }

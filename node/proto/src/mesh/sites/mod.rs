@@ -14,12 +14,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{State, Tree};
 use survey::{Distance, Finding, MARGIN, Survey, stands_out};
 use vote::Ballot;
 
-use super::{Mesh, Output, backoff::Backoff, connector::Dial, extension::Extension};
+use super::{Mesh, Output, connector::Dial, extension::Extension};
 
 /// A survey spreads over this many links from the node that begins it. The nodes at its edge only tell their floors.
 const HOPS: u8 = 2;
@@ -71,14 +71,22 @@ enum Reach {
     Joined(u8),
 }
 
+/// The result of a survey.
+#[derive(Debug)]
+struct Surveyed {
+    ended: Instant,
+    /// This node's floor.
+    floor: Duration,
+    findings: BTreeMap<PeerId, Finding>,
+}
+
 /// The own site, and the evidence for it.
 #[derive(Debug)]
 pub(super) struct Sites {
     declared: Option<String>,
     learned: Option<String>,
     survey: Option<(Survey, Reach)>,
-    /// The end, this node's floor and the findings of the last survey.
-    last: Option<(Instant, Duration, BTreeMap<PeerId, Finding>)>,
+    last: Option<Surveyed>,
     /// The end of the last screening that found no signs.
     screened_at: Option<Instant>,
     /// Peers that were found far. A link is full only until the trees avoid it, so later surveys do not show them as far.
@@ -119,17 +127,17 @@ impl Sites {
     }
 
     fn finding(&self, peer: &PeerId) -> Option<Finding> {
-        self.last.as_ref()?.2.get(peer).copied()
+        self.last.as_ref()?.findings.get(peer).copied()
     }
 
     /// Whether the last survey has found a queue at a peer's own link, and none at this node's.
     pub(super) fn is_congested(&self, peer: &PeerId) -> bool {
-        let floors = self.last.as_ref().map(|(_, own, _)| *own).zip(self.finding(peer));
+        let floors = self.last.as_ref().map(|last| last.floor).zip(self.finding(peer));
         floors.is_some_and(|(own, finding)| stands_out(finding.floor, own))
     }
 
     fn has_rested(&self, now: Instant, pause: Duration) -> bool {
-        self.survey.is_none() && self.last.as_ref().is_none_or(|(ended, ..)| now >= *ended + pause)
+        self.survey.is_none() && self.last.as_ref().is_none_or(|last| now >= last.ended + pause)
     }
 
     pub(super) fn notify(&mut self, notice: Notice) {
@@ -173,11 +181,13 @@ impl Mesh {
         }
     }
 
-    /// Whether the last survey has found a queue between this node's link and that of `peer`.
+    /// Whether the last survey has found a queue between this node's link and that of `peer`, or of another node in its site.
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
-        let (finding, least) = self.sites.finding(peer).zip(self.links.link(peer)?.least_rtt())?;
-        let is_gone = self.sites.last.as_ref().is_some_and(|(ended, ..)| self.sites.screened_at > Some(*ended));
+        let last = self.sites.last.as_ref()?;
+        let beside = || last.findings.iter().find(|(other, _)| self.table().is_near(peer, other));
+        let (peer, finding) = last.findings.get_key_value(peer).or_else(beside)?;
+        let (least, is_gone) = (self.links.link(peer)?.least_rtt()?, self.sites.screened_at > Some(last.ended));
         Some(!is_gone && finding.distance == Distance::Far && finding.delay > least + MARGIN)
     }
 
@@ -209,8 +219,14 @@ impl Mesh {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| self.speaks_extensions(peer));
         self.rng.shuffle(&mut peers);
+        // Peers that are known to be far vote without being asked, so one of each site is enough, beside this node's children.
+        let (table, mut sampled) = (self.gossip.table(), BTreeSet::new());
+        let is_known = |peer: &PeerId| self.sites.far.contains(peer) && table.is_far(&self.me, peer);
+        let is_child = |peer: &PeerId| self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer));
+        let count = peers.len();
+        peers.retain(|peer| !is_known(peer) || sampled.insert(table.site(peer)) || is_child(peer));
         // Two sites of two nodes are the least that a survey can tell apart.
-        if peers.len() >= 3 {
+        if count >= 3 {
             self.sites.survey = Some((Survey::new(self.rng.u32(..), peers), reach));
             self.step_survey(now);
         }
@@ -218,7 +234,7 @@ impl Mesh {
 
     pub(super) fn on_echo(&mut self, now: Instant, from: PeerId, round: u32, hops: u8) {
         let current = self.sites.survey.as_ref().and_then(|(survey, _)| survey.floor());
-        let recent = self.sites.last.as_ref().filter(|(ended, ..)| now < *ended + PAUSE.0).map(|(_, floor, _)| *floor);
+        let recent = self.sites.last.as_ref().filter(|last| now < last.ended + PAUSE.0).map(|last| last.floor);
         let floor = current.or(recent).map(|floor| u32::try_from(floor.as_micros()).unwrap_or(u32::MAX));
         self.send_extension(from, Extension::Echoed(round, floor));
         let Some(hops) = hops.min(HOPS).checked_sub(1) else { return };
@@ -284,15 +300,14 @@ impl Mesh {
         let room = FAR_MAX.saturating_sub(sites.far.len());
         sites.far.extend(at(Distance::Far).take(room));
         let has_far = at(Distance::Far).next().is_some();
-        let usual = survey::quantile(findings.values().map(|finding| finding.floor).collect(), 2);
         // A node whose links all cross a full link has that link's queue in its floor.
         let lacks_near = if has_far {
             at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN
         } else {
-            usual.is_some_and(|usual| stands_out(floor, usual)) && self.slots.used() == 0
+            survey.usual_floor().is_some_and(|usual| stands_out(floor, usual)) && self.slots.used() == 0
         };
         sites.vote = has_far.then_some((now, now + VOTE_FOR));
-        sites.last = Some((now, floor, findings));
+        sites.last = Some(Surveyed { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(now);
         }
@@ -301,7 +316,7 @@ impl Mesh {
     /// One step of the vote. In its second half a node that has founded a site alone gives that site up.
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
-        let Some((.., findings)) = &sites.last else { return };
+        let Some(Surveyed { findings, .. }) = &sites.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
         let ballot = |peer: &PeerId| Ballot {
             peer: *peer,

@@ -104,6 +104,11 @@ impl Survey {
         quantile((0..ROUNDS).filter_map(|round| self.least(round)).collect(), 4)
     }
 
+    /// The median of the peers' floors.
+    pub(super) fn usual_floor(&self) -> Option<Duration> {
+        quantile(self.peers.values().filter_map(|answers| answers.floor).collect(), 2)
+    }
+
     fn least(&self, round: usize) -> Option<Duration> {
         self.peers.values().filter_map(|answers| answers.rtts[round]).min()
     }
@@ -136,7 +141,7 @@ impl Survey {
     /// The result for each peer that has told its floor.
     pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
         let own = self.floor().unwrap_or_default();
-        let usual = quantile(self.peers.values().filter_map(|answers| answers.floor).collect(), 2).unwrap_or_default();
+        let usual = self.usual_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
             let (delay, floor) = quantile(self.delays(now, answers), 4).zip(answers.floor)?;
             let is_far = delay > FAR_FACTOR * floor + own / 2 + MARGIN && delay > NOISE_FACTOR * usual;
@@ -161,7 +166,7 @@ pub(super) fn stands_out(delay: Duration, usual: Duration) -> bool {
 }
 
 /// The value below which one part in `parts` of `values` lies.
-pub(super) fn quantile(mut values: Vec<Duration>, parts: usize) -> Option<Duration> {
+fn quantile(mut values: Vec<Duration>, parts: usize) -> Option<Duration> {
     values.sort_unstable();
     values.get(values.len() / parts).copied()
 }

@@ -117,3 +117,35 @@ fn surveys_and_notices_are_bounded() {
     (0..100).for_each(|number| sites.notify(super::Notice::SiteLearned(number.to_string())));
     assert_eq!(sites.notices.len(), super::NOTICES_MAX);
 }
+
+/// A survey of eight peers that all tell `floor`, of which the first `late` answer `delay` after the others.
+fn surveyed(rounds: usize, floor: Duration, late: usize, delay: Duration) -> (Survey, Instant) {
+    let (mut survey, mut now) = (Survey::new(0, (0..8).map(peer)), Instant::now());
+    for _ in 0..rounds {
+        let (round, _) = survey.next_round(now).expect("a survey has that many rounds");
+        for host in 0..8 {
+            let rtt = Duration::from_micros(100) + if host < late { delay } else { Duration::ZERO };
+            survey.on_answer(now + rtt, &peer(host), round, Some(floor));
+        }
+        now += Duration::from_millis(50);
+    }
+    (survey, now)
+}
+
+#[test]
+fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
+    let far = |floor_ms| {
+        let (survey, now) = surveyed(6, Duration::from_millis(floor_ms), 4, Duration::from_millis(40));
+        survey.findings(now).values().filter(|finding| finding.distance == Distance::Far).count()
+    };
+    assert_eq!([1, 10].map(far), [4, 0]);
+}
+
+#[test]
+fn a_screening_finds_signs_only_in_peers_that_are_late_round_after_round() {
+    let signs = |rounds, delay_ms| {
+        let (survey, now) = surveyed(rounds, Duration::ZERO, 2, Duration::from_millis(delay_ms));
+        survey.signs(now).map(|late| late.len())
+    };
+    assert_eq!([signs(2, 20), signs(3, 20), signs(3, 2)], [None, Some(2), Some(0)]);
+}

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::mesh::backoff::Backoff;
+use banyan_gossip::unstable::Backoff;
 
 /// Traffic raises the estimate if it exceeds the estimate by this factor, and a probe if by that. Probes are rougher.
 const CARRIED_MORE: f64 = 1.25;

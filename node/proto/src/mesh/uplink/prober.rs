@@ -10,13 +10,13 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::Backoff};
 
 use super::{
     gauge::{Laggards, Room},
     train::Train,
 };
-use crate::mesh::{Control, backoff::Backoff, message::Probed};
+use crate::mesh::{Control, message::Probed};
 
 /// Most peers of one probe.
 pub(super) const PEERS_MAX: usize = 2;

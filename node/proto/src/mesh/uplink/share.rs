@@ -7,9 +7,8 @@
 
 use std::time::{Duration, Instant};
 
+use banyan_gossip::unstable::Backoff;
 use banyan_tree::{Load, SHARE, SHARE_ALONE};
-
-use crate::mesh::backoff::Backoff;
 
 /// A refusal for lack of a place counts for this long.
 pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);

@@ -1,0 +1,74 @@
+//! The choice of the links that feed this node.
+//!
+//! In one site the links race, and the slow ones are [pruned](super::push). With several sites a race would leave most nodes with
+//! far feeds, and each op would cross each trunk dozens of times. There a node *keeps* chosen feeds, and prunes all others:
+//!
+//! - Its feeds are near links, and one of them leads to a lower id.
+//! - A node without a near link to a lower id is a *gateway*, and also keeps far feeds. So each path of falling ids ends at a
+//!   gateway, and no group of near nodes feeds only itself.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use super::Gossip;
+use crate::{PeerId, message::Message};
+
+/// Far feeds of a gateway, if possible from different sites: one may hang.
+const FAR_FEEDS: usize = 2;
+
+impl Gossip {
+    /// Links that are to feed this node: one less in a mesh so large that each copy counts.
+    pub(super) fn feeds(&self) -> usize {
+        let large = self.table.live_len() > self.config.table_rows_max / 2;
+        if large { self.config.feeds.saturating_sub(1).max(1) } else { self.config.feeds }
+    }
+
+    /// Grafts and prunes links until the right ones feed this node.
+    pub(super) fn find_feeds(&mut self, now: Instant) {
+        let kept = self.feeds_by_site();
+        for peer in self.push.keep(&kept) {
+            self.graft(peer);
+        }
+        for peer in self.push.surplus_feeds() {
+            self.push.prune(now, &peer);
+            self.send(peer, Message::Prune);
+        }
+        while let Some(peer) = kept.is_empty().then(|| self.push.lacks_feed(self.feeds(), &mut self.rng)).flatten() {
+            self.graft(peer);
+        }
+    }
+
+    /// Chooses the feeds anew if the row of `peer` may have changed which links are near.
+    pub(super) fn on_row_changed(&mut self, now: Instant, peer: &PeerId) {
+        let has_sites = self.table.has_sites();
+        let is_linked = *peer == self.me || self.push.is_linked(peer);
+        if std::mem::replace(&mut self.had_sites, has_sites) != has_sites || has_sites && is_linked {
+            self.find_feeds(now);
+        }
+    }
+
+    pub(super) fn graft(&mut self, peer: PeerId) {
+        self.push.graft(&peer);
+        self.send(peer, Message::Graft);
+    }
+
+    /// The feeds to keep; none if this node has no near link.
+    fn feeds_by_site(&self) -> BTreeSet<PeerId> {
+        let (table, me) = (&self.table, &self.me);
+        if !table.has_sites() {
+            return BTreeSet::new();
+        }
+        let (near, mut far): (Vec<_>, Vec<_>) =
+            self.push.links_by_merit(self.salt).into_iter().partition(|peer| table.is_near(me, peer));
+        let lower = near.iter().find(|peer| *peer < me);
+        let others = near.iter().filter(|peer| Some(*peer) != lower);
+        let far_feeds = match (near.len(), lower) {
+            (0, _) => 0,
+            (_, None) => FAR_FEEDS,
+            (near, Some(_)) => FAR_FEEDS.saturating_sub(near),
+        };
+        let mut sites = BTreeSet::new();
+        let repeats: BTreeSet<PeerId> = far.iter().copied().filter(|peer| !sites.insert(table.site(peer))).collect();
+        far.sort_by_key(|peer| repeats.contains(peer));
+        lower.into_iter().chain(others).take(self.feeds()).chain(far.iter().take(far_feeds)).copied().collect()
+    }
+}
