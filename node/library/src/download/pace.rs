@@ -38,7 +38,7 @@ impl Pace {
         (self.bytes > 0).then(|| self.bytes as f64 / self.time.max(SAMPLE).as_secs_f64())
     }
 
-    /// The rate if two more pieces have nearly arrived, one on each connection.
+    /// The rate if two more pieces have nearly arrived.
     pub(super) fn rate_at_most(&self) -> f64 {
         (self.bytes + 2 * u64::from(PIECE_BYTES)) as f64 / self.time.max(SAMPLE).as_secs_f64()
     }

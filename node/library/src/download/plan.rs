@@ -138,7 +138,9 @@ impl Download {
         };
         let Some(overdue) = self.slowest(second, REPEAT, overdue) else { return false };
         let bytes = u64::from(self.pieces.size(overdue.piece));
-        if self.in_flight_bytes() + bytes > self.config.window_bytes || !self.affords_duplicate(bytes) {
+        // All nodes of a site wait for the last pieces of a slow neighbour, whatever they have spent on duplicates.
+        let affords = self.is_slow_neighbour(&overdue.source) || self.affords_duplicate(bytes);
+        if self.in_flight_bytes() + bytes > self.config.window_bytes || !affords {
             return false;
         }
         self.request(now, second, overdue.piece..overdue.piece + 1);

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::mix_peer};
 
 use super::{
     Download,
@@ -37,11 +37,11 @@ const GRACE: Duration = Duration::from_secs(1);
 const STARVED: Duration = Duration::from_secs(3);
 /// Near sources that together need longer than this for a piece do not keep this node from faster ones outside.
 const NEAR_SLOW: Duration = Duration::from_secs(1);
-/// Connections over which all owners together fetch, and the least number for each owner. More connections through one
+/// Connections over which all owners together fetch; each owner has one at least. More connections through one
 /// narrow link only lose packets, and finish all their pieces late.
-const FLOWS: (usize, usize) = (12, 2);
+const FLOWS: usize = 6;
 /// The interval at which a source outside whose rate is unknown is tried.
-const EXPLORE_EVERY: Duration = Duration::from_secs(1);
+const EXPLORE_EVERY: Duration = Duration::from_secs(4);
 /// Near nodes that are presumed to start the same download, at most.
 const PRESUMED_MAX: usize = 32;
 
@@ -110,6 +110,11 @@ impl Download {
         self.site.as_ref().is_some_and(|site| !site.around.is_near(peer))
     }
 
+    /// Whether `peer` is near, and too slow or unsound for its pieces to count as being in the site.
+    pub(super) fn is_slow_neighbour(&self, peer: &PeerId) -> bool {
+        self.site.as_ref().is_some_and(|site| site.around.is_near(peer) && !site.covering.contains(peer))
+    }
+
     /// The time of the next review.
     pub(super) fn review_at(&self) -> Option<Instant> {
         let site = self.site.as_ref().filter(|_| !self.paused && !self.sources.is_empty())?;
@@ -150,7 +155,7 @@ impl Download {
         let is_due = self.review_at().is_some_and(|at| at <= now);
         let Some(mut site) = self.site.take_if(|site| is_due || site.changed) else { return };
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut site.reviewed, now));
-        site.changed = false;
+        let has_changed = std::mem::take(&mut site.changed);
         let is_asked = |near| {
             self.sources.iter().any(|(peer, source)| source.outstanding > 0 && site.around.is_near(peer) == near)
         };
@@ -176,7 +181,7 @@ impl Download {
         }
         site.paces.iter_mut().filter(|(peer, _)| working.contains(peer)).for_each(|(_, pace)| pace.work(elapsed));
         self.site = Some(site);
-        self.withdraw_misplaced(now);
+        self.withdraw_misplaced(now, has_changed);
     }
 
     fn covering(&self, site: &Site) -> Vec<PeerId> {
@@ -238,15 +243,17 @@ impl Download {
         working
     }
 
-    /// Gives up requests outside for pieces that a near source has, and for those of other owners that have hardly begun.
-    fn withdraw_misplaced(&mut self, now: Instant) {
+    /// Gives up requests outside for pieces that a near source has. If the owners `have_changed`, also those for pieces of other
+    /// owners that are not half here: nodes that did not know of each other have often asked for the same piece.
+    fn withdraw_misplaced(&mut self, now: Instant, have_changed: bool) {
         let Some(site) = &self.site else { return };
         let mut misplaced = Vec::new();
         let mut share = None;
         for (peer, source) in self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)) {
             for (request, piece, got) in source.waited_for() {
                 let share: &BTreeSet<u32> = share.get_or_insert_with(|| site.share.iter().copied().collect());
-                if self.covers(site, piece) || (got == 0 && !share.contains(&piece)) {
+                let is_foreign = have_changed && got < self.pieces.size(piece) / 2 && !share.contains(&piece);
+                if is_foreign || self.covers(site, piece) {
                     misplaced.push((*peer, request, piece));
                 }
             }
@@ -308,7 +315,7 @@ impl Download {
                 || source.outstanding > 0 || (source.is_ready() && self.wanted_of(site, **other).any(|_| true));
             !site.around.is_near(other) && source.is_sound() && rank(other, source) < own && is_useful()
         });
-        ahead.count() < (FLOWS.0 / site.owner_count).max(FLOWS.1)
+        ahead.count() < (FLOWS / site.owner_count).max(1)
     }
 }
 
@@ -317,11 +324,7 @@ fn winner(nodes: &[PeerId], lot: u64) -> (u64, PeerId) {
     nodes.iter().map(|node| (score(node, lot), *node)).max().expect("the list has this node or others")
 }
 
-/// The rendezvous score. All versions must agree on it: the finalizer of `SplitMix64` over the key's first eight bytes.
+/// The rendezvous score. All versions must agree on it.
 fn score(node: &PeerId, lot: u64) -> u64 {
-    let key = u64::from_be_bytes(*node.key_bytes().first_chunk().expect("a key has 32 bytes"));
-    let mixed = key.wrapping_add(lot.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+    mix_peer(lot, node)
 }

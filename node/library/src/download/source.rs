@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::backoff;
+
 use super::{CORRUPT_MAX, Config, Fault, RequestId, goodput::Goodput};
 use crate::bitfield::PieceSet;
 
@@ -16,6 +18,8 @@ const STALL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_
 /// The same of a source from which nothing came yet. It is twice as long after each stall in a row, so that a
 /// source slower than that comes to its turn.
 const STALL_NEW: Duration = Duration::from_secs(1);
+/// The least for a source outside of the site.
+const STALL_OUTSIDE: Duration = Duration::from_secs(2);
 /// A source that stalled or was busy is left alone for this long, twice as long each time in a row.
 pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 
@@ -166,8 +170,7 @@ impl Source {
 
     /// It is left alone for a while, at least as long as it asks for.
     pub(super) fn back_off(&mut self, now: Instant, why: Backoff, after: Duration, rng: &mut fastrand::Rng) {
-        let (least, most) = BACKOFF;
-        let wait = least.saturating_mul(1 << self.failures.min(10)).max(after).min(most);
+        let wait = backoff(BACKOFF, self.failures).max(after).min(BACKOFF.1);
         self.failures = self.failures.saturating_add(1);
         self.backoff = Some(now + wait.mul_f64(1.0 + rng.f64() / 4.0));
         self.failing = Some(why);
@@ -186,7 +189,7 @@ impl Source {
     /// Whether it owes something and nothing came for too long. A source `outside` of the site gets more time: a full
     /// link loses packets, and a piece that is given up has crossed that link in vain.
     pub(super) fn is_stalled(&self, now: Instant, outside: bool) -> bool {
-        let patience = if outside { self.patience.max(STALL_NEW) } else { self.patience };
+        let patience = if outside { self.patience.max(STALL_OUTSIDE) } else { self.patience };
         let patience = patience.saturating_mul(1 << self.failures.min(5));
         self.outstanding > 0 && now.saturating_duration_since(self.heard) >= patience
     }

@@ -155,7 +155,7 @@ fn sites_help_each_other_if_the_only_copy_lies_behind_a_narrow_link() {
 
 #[test]
 fn slow_and_idle_neighbours_hold_nobody_up() {
-    for seed in 0..4 {
+    for seed in 0..8 {
         let mut campus = Campus::new(&[2, 6], 50.0 * MBIT, 80, seed);
         let members = campus.members(1);
         for slow in &members[..2] {
@@ -165,7 +165,7 @@ fn slow_and_idle_neighbours_hold_nobody_up() {
         campus.sim.nodes[members[2]].download = None;
         campus.run();
         let times = campus.seconds_of(&members[3..]) / campus.one_copy(50.0 * MBIT);
-        assert!(times <= 1.5, "seed {seed}: {times:.2} × one copy");
+        assert!(times <= 1.4, "seed {seed}: {times:.2} × one copy");
     }
 }
 
