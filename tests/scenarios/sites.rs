@@ -213,6 +213,11 @@ impl Run<'_> {
         self.collect();
         if self.params.timeline && second > 0 {
             eprintln!("{}", self.record.timeline(self.plan, second, &self.beliefs()));
+            let crossed = self.world.take_crossed().into_iter().map(|(kind, bytes)| (kind, bytes / 1_000));
+            let crossed: BTreeMap<_, _> = crossed.filter(|(_, kb)| *kb > 0).collect();
+            if !crossed.is_empty() {
+                eprintln!("         kB between sites {crossed:?}");
+            }
             let mut moves: BTreeMap<String, Vec<u32>> = BTreeMap::new();
             for change in self.world.measure.moves_since(self.world.now() - SECOND) {
                 moves.entry(change.reason.to_string()).or_default().push(change.host);

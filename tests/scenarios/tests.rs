@@ -27,7 +27,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random", "drawn", "sixty-slow-hosts"];
+            let tested = [$($name,)* "liar", "random", "drawn"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -37,6 +37,7 @@ macro_rules! scenarios {
 
 scenarios! {
     a_crowd_is_attached_within_a_second: "flash-crowd",
+    sixty_slow_hosts_get_a_live_track_in_time: "sixty-slow-hosts",
     processes_that_all_start_at_once_find_together: "cold-crowd",
     the_death_of_relays_is_repaired_without_loss: "kill-interior",
     a_rolling_restart_is_clean: "rolling-restart",
@@ -105,13 +106,6 @@ fn a_mesh_larger_than_the_tables_is_repaired_without_loss() {
 #[test]
 fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
     assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
-}
-
-/// The scenario's bound on the delay is not met yet (`docs/benchmarks/sites.md`): the tree needs about 15 s to catch up.
-#[test]
-fn sixty_slow_hosts_get_the_whole_rate() {
-    let report = run("sixty-slow-hosts", Params { bounds: false, ..Params::new(0, 1) });
-    assert!(report.get("slowest_share").is_some_and(|share| share >= 0.97), "{report:?}");
 }
 
 #[test]

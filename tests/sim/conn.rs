@@ -24,6 +24,20 @@ pub(crate) enum Packet {
     Fin,
 }
 
+impl Packet {
+    /// A word for the kind of traffic.
+    pub(crate) const fn kind(&self) -> &'static str {
+        match self {
+            Self::Control(Control::Gossip(_)) => "gossip",
+            Self::Control(Control::Probe(_)) => "probes",
+            Self::Control(Control::Tree { .. }) => "tree",
+            Self::Extension(_) => "extensions",
+            Self::Frames(_) => "objects",
+            _ => "other",
+        }
+    }
+}
+
 /// What a connection is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Use {

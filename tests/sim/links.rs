@@ -204,7 +204,7 @@ impl World {
                 let publication = Publication { epoch, age, ended: false };
                 self.open_pull(host, track, &parent, ticket, publication, terms);
             }
-            Output::Close { track, parent, ticket, .. } => self.close_pull(host, &track, &parent, ticket),
+            Output::Close { track, parent, ticket, owed } => self.close_pull(host, &track, &parent, ticket, owed),
             Output::Serve { track, child, ticket } => self.serve(host, &track, &child, ticket),
             Output::Defer { track, child, ticket, deferred } => {
                 self.defer_child(host, &track, &child, ticket, deferred)

@@ -1,6 +1,8 @@
 //! Links that have a rate: what does not fit waits where its sender sees it.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
+
+use banyan_proto::unstable::Allowance;
 
 use crate::{
     conn::{ConnId, Packet},
@@ -9,7 +11,7 @@ use crate::{
 
 /// Bytes that a connection sends before it is another one's turn.
 pub(crate) const TURN_BYTES: usize = 16 * 1024;
-/// Bytes that wait for their turn, of one connection: a data stream takes no more, and then nothing until half is sent.
+/// Most bytes of one connection that wait for their turn. At its allowance a data stream takes nothing until half is sent.
 const UNSENT_BYTES: usize = 128 * 1024;
 /// Messages that wait for their turn; a sender that has more gives the link up.
 const UNSENT_MAX: usize = 1024;
@@ -86,7 +88,7 @@ impl Downlink {
 }
 
 /// What one direction of a connection has taken and not sent yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Unsent {
     packets: VecDeque<(Packet, usize)>,
     bytes: usize,
@@ -94,8 +96,16 @@ pub(crate) struct Unsent {
     gone: usize,
     /// It waits for its turn, or has it.
     has_turn: bool,
-    /// It takes nothing until half is sent.
-    full: bool,
+    allowance: Allowance,
+    /// The time since which a data stream waits for room.
+    full_since: Option<Nanos>,
+}
+
+impl Default for Unsent {
+    fn default() -> Self {
+        let allowance = Allowance::new(UNSENT_BYTES);
+        Self { packets: VecDeque::new(), bytes: 0, gone: 0, has_turn: false, allowance, full_since: None }
+    }
 }
 
 impl Unsent {
@@ -114,9 +124,14 @@ impl Unsent {
     }
 
     /// Whether a data stream may add to it.
-    pub(crate) fn takes_more(&mut self) -> bool {
-        self.full = self.bytes >= if self.full { UNSENT_BYTES / 2 } else { UNSENT_BYTES };
-        !self.full
+    pub(crate) fn takes_more(&mut self, now: Nanos) -> bool {
+        let allowed = self.allowance.bytes();
+        if let Some(since) = self.full_since.take_if(|_| self.bytes < allowed / 2) {
+            self.allowance.on_full(Duration::from_nanos(now - since));
+        } else if self.bytes >= allowed {
+            self.full_since.get_or_insert(now);
+        }
+        self.full_since.is_none()
     }
 
     /// Whether it has something to send and does not wait for its turn yet; from now on it does.
@@ -138,7 +153,7 @@ impl Unsent {
 
     /// So many bytes were sent. Returns the packets that are complete with them, and whether a data stream that had to wait
     /// may go on.
-    pub(crate) fn pass(&mut self, bytes: usize) -> (Vec<(Packet, usize)>, bool) {
+    pub(crate) fn pass(&mut self, now: Nanos, bytes: usize) -> (Vec<(Packet, usize)>, bool) {
         self.has_turn = false;
         self.gone += bytes;
         let mut done = Vec::new();
@@ -147,7 +162,7 @@ impl Unsent {
             self.bytes -= size;
             done.extend(self.packets.pop_front());
         }
-        (done, self.full && self.takes_more())
+        (done, self.full_since.is_some() && self.takes_more(now))
     }
 }
 

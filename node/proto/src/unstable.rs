@@ -42,3 +42,4 @@ impl<L: SharedLine> Line for Arc<L> {
         L::close(self, now, reader);
     }
 }
+pub use crate::relay::allowance::Allowance;

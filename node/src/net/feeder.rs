@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_proto::unstable::COPY_BELOW_BYTES;
+use banyan_proto::unstable::{Allowance, COPY_BELOW_BYTES};
 use futures::AsyncWrite;
 
 use super::{
@@ -109,6 +109,8 @@ struct Sending<S> {
     filled: Instant,
     /// The size of the last batch. 0 before the first one.
     filled_bytes: usize,
+    /// The limit of a batch, which follows the pace of the connection.
+    allowance: Allowance,
     sent: Arc<Sent>,
     /// Receives the time that each batch of a live track takes to write.
     pace: Option<SharedPace>,
@@ -122,9 +124,19 @@ impl<S> fmt::Debug for Feeder<S> {
 
 impl<S: AsyncWrite + Unpin> Feeder<S> {
     pub(super) fn new(feed: Feed, stream: S, sent: Arc<Sent>, pace: Option<SharedPace>) -> Self {
-        let (batch, parts) = (Batch::default(), Parts::default());
-        let sending =
-            Sending { feed, stream, batch, parts, flushed: true, filled: Instant::now(), filled_bytes: 0, sent, pace };
+        let (batch, parts, allowance) = (Batch::default(), Parts::default(), Allowance::new(BATCH_BYTES));
+        let sending = Sending {
+            feed,
+            stream,
+            batch,
+            parts,
+            flushed: true,
+            filled: Instant::now(),
+            filled_bytes: 0,
+            allowance,
+            sent,
+            pace,
+        };
         Self { sending: Mutex::new(sending), bell: Bell::default() }
     }
 
@@ -142,6 +154,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         if !sending.is_idle() {
             return Fill::Some(0);
         }
+        let budget_bytes = budget_bytes.min(sending.allowance.bytes());
         match sending.fill(Instant::now(), line, budget_bytes) {
             (bytes @ 1.., _) => Fill::Some(bytes),
             (0, filled) if filled.cut_off => Fill::CutOff,
@@ -176,12 +189,13 @@ impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
             {
                 return false;
             }
-            let (bytes, filled) = sending.fill(now, line, OFFER_BYTES);
+            let budget_bytes = OFFER_BYTES.min(sending.allowance.bytes());
+            let (bytes, filled) = sending.fill(now, line, budget_bytes);
             // If not all of it can be sent at once, the task goes on with it.
             let mut cx = Context::from_waker(Waker::noop());
             loop {
                 match sending.poll_send(&mut cx) {
-                    Poll::Ready(Ok(true)) => return bytes < OFFER_BYTES && !filled.cut_off,
+                    Poll::Ready(Ok(true)) => return bytes < budget_bytes && !filled.cut_off,
                     Poll::Ready(Ok(false)) => {}
                     Poll::Ready(Err(_)) | Poll::Pending => return false,
                 }
@@ -238,9 +252,14 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         } else if !self.flushed {
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(WriteError::Io)?;
             self.flushed = true;
-            self.sent.unsent.stop(Instant::now());
+            let now = Instant::now();
+            let took = now.saturating_duration_since(self.filled);
+            self.sent.unsent.stop(now);
+            if 2 * self.filled_bytes >= self.allowance.bytes() {
+                self.allowance.on_full(took);
+            }
             if let Some(pace) = &self.pace {
-                pace.note_live(self.filled.elapsed());
+                pace.note_live(took);
             }
         }
         Poll::Ready(Ok(self.is_idle()))

@@ -109,10 +109,11 @@ impl World {
         if let Some((conn, _)) = waiting {
             self.close_end(conn, host);
         }
-        self.end_feed(host, track, key);
+        self.end_feed(host, track, key, true);
     }
 
-    pub(super) fn end_feed(&mut self, host: u32, track: &TrackName, key: (u32, u64)) -> bool {
+    /// Ends a feed, whose claim stays for a while if the child is `owed` objects. Returns whether there was one.
+    pub(super) fn end_feed(&mut self, host: u32, track: &TrackName, key: (u32, u64), owed: bool) -> bool {
         let now = self.instant();
         let Some(local) = self.track(host, track) else {
             return false;
@@ -120,7 +121,7 @@ impl World {
         let Some(feeding) = local.feeds.remove(&key) else {
             return false;
         };
-        feeding.line.lock().close_reader(now, feeding.feed.reader(), true);
+        feeding.line.lock().close_reader(now, feeding.feed.reader(), owed);
         self.close_end(feeding.conn, host);
         self.poll_acks(host, track);
         true
@@ -136,6 +137,10 @@ impl World {
         };
         let (peer, at) = (self.peer(key.0), self.instant());
         self.input(host, Input::Heard { peer, at, times: 1 });
+        if matches!(frame, Frame::Leave) {
+            self.end_feed(host, &track, key, false);
+            return self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
+        }
         let Some(local) = self.track(host, &track) else {
             return;
         };
@@ -190,7 +195,7 @@ impl World {
                 self.poll_acks(host, &track);
             }
             if frames.is_empty() {
-                if filled.cut_off && self.end_feed(host, &track, key) {
+                if filled.cut_off && self.end_feed(host, &track, key, true) {
                     let peer = self.peer(key.0);
                     self.input(host, Input::ChildClosed { track: track.clone(), peer, ticket: key.1 });
                 }

@@ -4,6 +4,7 @@ mod connections;
 mod feeds;
 mod line;
 mod loans;
+mod partings;
 mod publications;
 mod pulls;
 mod subscriptions;
@@ -35,6 +36,7 @@ pub(crate) struct LocalTrack {
     /// When the own publication began, as long as its first objects are kept for followers that are on their way.
     awaited_since: Option<Nanos>,
     pulls: BTreeMap<(u32, u64), Pulling>,
+    partings: Vec<partings::Parting>,
     feeds: BTreeMap<(u32, u64), Feeding>,
     /// Streams of children that the tree has not judged yet.
     waiting: BTreeMap<(u32, u64), (ConnId, Opening)>,
@@ -109,7 +111,7 @@ impl World {
         if let Some((track, key)) = self.pull_of(host, conn) {
             self.end_pull(host, &track, key);
         } else if let Some((track, key)) = self.feed_of(host, conn) {
-            self.end_feed(host, &track, key);
+            self.end_feed(host, &track, key, true);
             let peer = self.peer(key.0);
             self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
         } else {
@@ -135,6 +137,7 @@ impl World {
             self.tend_awaited(host, &track);
             self.tend(host, &track);
             self.tend_loans(host, &track);
+            self.poll_partings(host, &track);
             if costs {
                 self.report_forwarded(host, track);
             }
@@ -194,7 +197,8 @@ impl World {
                 let _ = process.mesh.subscribe(now, track);
             }
         } else if let Some(local) = self.process(host).and_then(|process| process.tracks.remove(track)) {
-            local.borrowers.into_keys().for_each(|conn| self.close_end(conn, host));
+            let partings = local.partings.into_iter().map(|parting| parting.conn);
+            local.borrowers.into_keys().chain(partings).for_each(|conn| self.close_end(conn, host));
         }
     }
 }

@@ -13,7 +13,7 @@ use banyan_node::{
     },
 };
 
-use super::Line;
+use super::{Line, partings::Parting};
 use crate::{
     conn::{ConnId, Packet, Use},
     host::Arrival,
@@ -30,6 +30,8 @@ pub(super) struct Pulling {
     pub(super) told_lenders: u8,
     /// From the parent's first frame on.
     pull: Option<(Pull, Line)>,
+    /// The parent's newest object at that time.
+    newest: Option<u64>,
     acks: Acks,
     ack_due: Option<Nanos>,
 }
@@ -59,7 +61,8 @@ impl World {
         let conn = self.open_stream(host, other, &opening);
         if let Some(local) = self.track(host, &track) {
             let (merger, loans, acks) = (Merger::new(*parent, terms), BTreeMap::new(), Acks::default());
-            let pulling = Pulling { conn, epoch, merger, loans, told_lenders: 0, pull: None, acks, ack_due: None };
+            let pulling =
+                Pulling { conn, epoch, merger, loans, told_lenders: 0, pull: None, newest: None, acks, ack_due: None };
             local.pulls.insert((other, ticket), pulling);
         }
     }
@@ -87,13 +90,15 @@ impl World {
         pulling.loans.into_values().chain([pulling.conn]).for_each(|conn| self.close_end(conn, host));
     }
 
-    pub(crate) fn close_pull(&mut self, host: u32, track: &TrackName, parent: &PeerId, ticket: u64) {
-        let Some(other) = self.host_of(parent) else {
-            return;
-        };
-        if let Some(pulling) = self.track(host, track).and_then(|local| local.pulls.remove(&(other, ticket))) {
-            self.close_streams(host, pulling);
-        }
+    pub(crate) fn close_pull(&mut self, host: u32, track: &TrackName, parent: &PeerId, ticket: u64, owed: bool) {
+        let (now, other) = (self.now, self.host_of(parent));
+        let Some((local, other)) = self.track(host, track).zip(other) else { return };
+        let Some(mut pulling) = local.pulls.remove(&(other, ticket)) else { return };
+        let Some((_, line)) = pulling.pull.take().filter(|_| !owed) else { return self.close_streams(host, pulling) };
+        let until = local.pulls.values().filter_map(|other| other.newest).max().unwrap_or_else(|| line.lock().newest());
+        local.partings.push(Parting::new(now, pulling.conn, line, pulling.acks, until));
+        pulling.loans.into_values().for_each(|conn| self.close_end(conn, host));
+        self.poll_partings(host, track);
     }
 
     /// A stream from a parent ended by itself.
@@ -179,6 +184,7 @@ impl World {
         let Some(line) = local.epochs.line_of(now, epoch, begin.late(), line) else {
             return false;
         };
+        pulling.newest = Some(begin.newest);
         pulling.pull = Some((Pull::new(key.1), line.clone()));
         self.input(host, Input::ParentOpened { track: track.clone(), peer: self.peer(key.0), ticket: key.1 });
         if self.costs {
@@ -195,6 +201,7 @@ impl World {
         for key in local.pulls.keys().copied().collect::<Vec<_>>() {
             self.poll_ack(host, track, key);
         }
+        self.poll_partings(host, track);
     }
 
     fn poll_ack(&mut self, host: u32, track: &TrackName, key: (u32, u64)) {

@@ -15,6 +15,7 @@ mod transit;
 mod trunks;
 mod uplinks;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
@@ -75,6 +76,8 @@ pub struct World {
     uplinks: Vec<Uplink>,
     /// From the hub to site 1, from site 1 to the hub, and so on.
     trunks: Vec<Trunk>,
+    /// Bytes that have gone from one site to another, by kind, since they were last taken.
+    crossed: BTreeMap<&'static str, usize>,
     machines: Vec<Cores>,
     /// Whether computing costs time.
     pub(crate) costs: bool,
@@ -113,6 +116,7 @@ impl World {
             conns: Conns::default(),
             uplinks: Vec::new(),
             trunks: Vec::new(),
+            crossed: BTreeMap::new(),
             machines: Vec::new(),
             costs: false,
             awaits_followers: false,

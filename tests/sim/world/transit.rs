@@ -89,7 +89,7 @@ impl World {
         };
         let pipe = &mut conn.pipes[to];
         match self.hosts[conn.ends[1 - to] as usize].uplink {
-            Some(_) => pipe.unsent.takes_more(),
+            Some(_) => pipe.unsent.takes_more(self.now),
             None => pipe.in_flight < WINDOW_BYTES && pipe.held.len() < BATCHES_HELD_MAX,
         }
     }

@@ -1,9 +1,12 @@
 //! Sites: site 0 is the hub, and every other site hangs on it by a full-duplex trunk.
 
+use std::collections::BTreeMap;
+
 use super::{Event, World};
 use crate::{
     queue::Nanos,
     trunk::{Crossing, Trunk},
+    uplink::wire_bytes,
 };
 
 impl World {
@@ -24,6 +27,11 @@ impl World {
     #[must_use]
     pub fn trunk_bytes(&self) -> Vec<[u64; 2]> {
         self.trunks.chunks(2).map(|both| [both[0].bytes, both[1].bytes]).collect()
+    }
+
+    /// Bytes that have gone from one site to another since the last call, by the kind of traffic.
+    pub fn take_crossed(&mut self) -> BTreeMap<&'static str, usize> {
+        std::mem::take(&mut self.crossed)
     }
 
     /// The trunks between two hosts, in order.
@@ -56,6 +64,7 @@ impl World {
                 self.schedule_admission(trunk);
             }
         } else {
+            *self.crossed.entry(crossing.packet.kind()).or_default() += wire_bytes(crossing.size);
             passage.waiting -= crossing.size;
             passage.last = passage.last.max(self.now + crossing.time);
             self.queue.push(passage.last, Event::Crossed(crossing));

@@ -83,7 +83,7 @@ impl World {
         };
         if let Some(conn) = self.conns.get_mut(id) {
             let (host, life) = (conn.ends[1 - to], conn.lives[1 - to]);
-            let (done, goes_on) = conn.pipes[to].unsent.pass(bytes);
+            let (done, goes_on) = conn.pipes[to].unsent.pass(self.now, bytes);
             for (packet, size) in done {
                 self.depart(id, to, packet, size, self.now);
             }

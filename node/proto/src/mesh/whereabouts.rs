@@ -57,6 +57,7 @@ impl Whereabouts {
             let sends_on = tree.children().count() > usize::from(tree.staying());
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
+        news |= tree.state() == State::Attached && track.release_ancestors(now, tree.root_path());
         // The children of a dead child have come here, with claims of their own. A chain would stand still until its claim lapsed.
         news |= track.release_claims_if(|lost, _| {
             let is_below = |row: &&Row| row.tracks.get(name).is_some_and(|entry| entry.parent == Some(*lost));

@@ -6,6 +6,7 @@
 //! and readers together; see there for how a reliable track keeps its promise. The two ends of a
 //! data stream are a parent's [`Feed`] and a child's [`Pull`].
 
+pub(crate) mod allowance;
 mod assembler;
 pub mod epochs;
 pub mod feed;

@@ -19,6 +19,8 @@ const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
 /// On busy links, objects and acknowledgements wait a little at each level.
 const DELAY_OF_LEVEL: Duration = Duration::from_millis(6);
+/// A minimum delay still holds if the number of levels has changed by no more than this part. A probe takes seconds on a long chain.
+const LEVELS_PART: u8 = 4;
 /// Least factors by which a steady window grows and shrinks in a round.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
@@ -59,6 +61,8 @@ pub struct Window {
     /// Whether the track crosses links between machines: without any there is no queue that anybody notices.
     links: bool,
     levels: u8,
+    /// The levels for which the least delay was measured.
+    measured_levels: u8,
     /// The object that this round began with, and when.
     round: Option<(u64, Instant)>,
     /// Time of the last consumption, or of a publication while nothing was in flight.
@@ -91,6 +95,7 @@ impl Window {
             largest_since: None,
             links: true,
             levels: 0,
+            measured_levels: 0,
             round: None,
             moved: None,
             stable: 0,
@@ -129,7 +134,9 @@ impl Window {
     /// least delay.
     pub fn set_way(&mut self, links: bool, levels: u8) {
         self.links = links;
-        if std::mem::replace(&mut self.levels, levels) != levels {
+        self.levels = levels;
+        if levels.abs_diff(self.measured_levels) > self.measured_levels / LEVELS_PART {
+            self.measured_levels = levels;
             (self.least, self.since) = ((Duration::MAX, Duration::MAX), None);
             // A queue that stands would pass for the new path's least delay, and the window would grow on top of it.
             if self.was_limited {
@@ -320,6 +327,18 @@ mod tests {
             largest = largest.max(window.bytes());
         }
         assert!(largest < MOST / 8, "{largest}");
+    }
+
+    #[test]
+    fn a_long_chain_keeps_its_rate_while_nodes_come_and_go() {
+        let (mut window, start, way) = (Window::new(MOST), Instant::now(), Duration::from_millis(300));
+        window.set_way(true, 20);
+        run(&mut window, start, 4, 2.5e6, way);
+        let before = window.bytes();
+        [19, 20, 22].into_iter().for_each(|levels| window.set_way(true, levels));
+        assert_eq!(window.bytes(), before);
+        window.set_way(true, 10);
+        assert!(window.bytes() < before, "half of the way has another least delay");
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod listen;
 mod mdns;
 mod moving;
 mod neighbours;
+mod outflow;
 mod redeem;
 mod resolve;
 mod stream;

@@ -34,11 +34,11 @@ use super::{
     door::{self, Door},
     ids::{self, Libp2pId},
     intake::Intake,
+    outflow::Outflow,
     tcp::Tcp,
     tls::Tls,
     yamux::Yamux,
 };
-use crate::platform::network::limit_unsent;
 
 /// Longest time from the first packet to an authenticated, multiplexed connection. Ends slow-loris
 /// clients.
@@ -47,9 +47,6 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// because TCP itself tries a silent host at 0, 1, 3 and 7 s only, and a host that comes back is noticed by the next dial.
 /// A host that has answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
-
-/// The limit on a TCP connection's unsent bytes in the kernel: one frame.
-const UNSENT_BYTES: u32 = 128 * 1024;
 
 /// QUIC: silence after which a connection is dead. Longer than the scheduling gaps of a busy machine
 /// (measured: 0.4 s); what must be noticed sooner, the control stream's heartbeats notice.
@@ -100,10 +97,7 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     let tls = Tls::new(identity).map_err(|error| HostError::Transport(error.to_string()))?;
     let tcp = Tcp::new()
         .map_err(Carrier)
-        .map(|socket, endpoint| {
-            limit_kernel_queue(&socket.0);
-            Intake::new(socket, endpoint.is_dialer().then_some(DIAL_TIMEOUT))
-        })
+        .map(|socket, endpoint| Intake::new(Outflow::new(socket), endpoint.is_dialer().then_some(DIAL_TIMEOUT)))
         .upgrade(Version::V1)
         .authenticate(tls)
         .multiplex(Yamux)
@@ -129,18 +123,6 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
         Either::Left(output) | Either::Right(output) => output,
     });
     Ok(either.boxed())
-}
-
-/// Limits the socket's unsent bytes to [`UNSENT_BYTES`]. More would queue ahead of urgent data, unseen by this node.
-/// Loopback sockets are not limited.
-fn limit_kernel_queue(socket: &tokio::net::TcpStream) {
-    let ends = socket.peer_addr().and_then(|peer| Ok((peer.ip(), socket.local_addr()?.ip())));
-    if ends.is_ok_and(|(peer, local)| peer == local) {
-        return;
-    }
-    if let Err(error) = limit_unsent(socket, UNSENT_BYTES) {
-        tracing::debug!(%error, "more bytes than usual may wait in the system");
-    }
 }
 
 /// See the module.

@@ -226,6 +226,11 @@ impl Gauge {
         self.lags.values().map(takes).sum::<u64>() + rate.min(self.unpaced.sum())
     }
 
+    /// All traffic, if some of it belongs to an unpaced track; else 0.
+    pub(super) fn beside_unpaced(&self, now: Instant) -> u64 {
+        if self.unpaced.sum() > 0 { self.rate_out(now, Out::SPAN) } else { 0 }
+    }
+
     /// Bytes a second that went out in the last `time`.
     fn rate_out(&self, now: Instant, time: Duration) -> u64 {
         let within = self.out.iter().rev().take_while(|(since, _)| now.saturating_duration_since(*since) <= time);

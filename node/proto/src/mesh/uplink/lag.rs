@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Flow, recent::Recent};
+use crate::relay::allowance::Allowance;
 
 /// A child that is this far behind is late: more than a key frame or a retransmission causes.
 pub(super) const LATE: Duration = Duration::from_millis(200);
@@ -10,8 +11,8 @@ pub(super) const LATE: Duration = Duration::from_millis(200);
 const GAIN: Duration = Duration::from_millis(15);
 /// A child that is behind by this share of what the ring holds is at the ring's end.
 const RING_END: f64 = 0.9;
-/// Bytes that a new connection takes into its buffers. They say nothing about the uplink.
-const BUFFER_BYTES: u64 = 128 * 1024;
+/// Bytes that a new connection takes into its buffers: the socket's, and one batch. They say nothing about the uplink.
+const BUFFER_BYTES: u64 = 2 * Allowance::LEAST_BYTES as u64;
 
 /// The recent history of one child on one track.
 #[derive(Debug, Default)]

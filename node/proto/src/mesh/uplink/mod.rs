@@ -30,7 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
 use estimate::{Capacity, Source};
 use gauge::{Gauge, Prior, SlowPath, Verdict};
@@ -82,6 +82,9 @@ pub struct Flow {
 /// Least interval between two samples.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
+/// First and longest pause after far children were sent to other sites. They come back if they find no place there.
+const CHAINING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
 /// Whether a paced track is so heavy that uplinks, and not slots, may limit the children of a node.
 fn strains(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
@@ -98,6 +101,9 @@ pub(super) struct Uplink {
     /// The time of the probe that follows the last heavy track, and this node's wait before it.
     closing_at: Option<Instant>,
     closing_wait: Option<Duration>,
+    /// The pause after far children were sent to other sites, and its end.
+    chaining: Backoff,
+    chains_from: Instant,
     /// The number of children and the estimate that each tree was last told.
     told: BTreeMap<TrackName, (u16, Option<u64>)>,
 }
@@ -106,7 +112,18 @@ impl Uplink {
     pub(super) fn new(now: Instant) -> Self {
         let (capacity, prober, warnings, told) = Default::default();
         let (gauge, shares) = (Gauge::new(now), Shares::new(now));
-        Self { gauge, capacity, prober, shares, warnings, closing_at: None, closing_wait: None, told }
+        Self {
+            gauge,
+            capacity,
+            prober,
+            shares,
+            warnings,
+            closing_at: None,
+            closing_wait: None,
+            chaining: Backoff::new(CHAINING_PAUSE),
+            chains_from: now,
+            told,
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -170,6 +187,7 @@ impl Mesh {
         }
         self.probe_if_due(now, share::crowd_out_unpaced(&self.uses(now, &tracks)));
         self.compare_estimate(now);
+        self.chain_sites_beside_unpaced(now, &tracks);
         for track in &tracks {
             self.shape_tree(now, track);
         }
@@ -232,6 +250,32 @@ impl Mesh {
             self.outputs.push_back(Output::Event(Event::SlowChild(track.clone(), *child)));
         }
         self.tree_input(now, track, banyan_tree::Input::SlowChild { peer: *child });
+    }
+
+    /// Far children share this site's trunk, where each further copy of a paced track takes its rate from an unpaced one, and
+    /// no child lags to tell. So beside an unpaced track the sites feed each other in a chain.
+    fn chain_sites_beside_unpaced(&mut self, now: Instant, tracks: &[TrackName]) {
+        if !self.table().has_sites() || now < self.uplink.chains_from {
+            return;
+        }
+        let is_unpaced = |tree: &Tree| tree.load().takes_all();
+        if !self.trees.of(tracks).any(|(_, tree)| is_unpaced(tree)) {
+            return self.uplink.chaining.reset();
+        }
+        let mut is_moved = false;
+        for track in tracks {
+            let Some(tree) = self.trees.get(track).filter(|tree| !is_unpaced(tree) && !tree.load().is_light()) else {
+                continue;
+            };
+            let far: Vec<PeerId> = tree.children().map(|(child, _)| child).filter(|child| self.is_far(child)).collect();
+            for child in far.iter().filter(|_| far.len() > 1) {
+                self.with_tree(track, |tree, cx| is_moved |= tree.relieve_narrow_link(now, cx, *child));
+            }
+        }
+        if is_moved {
+            self.uplink.chains_from = now + self.uplink.chaining.wait();
+            self.uplink.chaining.fail();
+        }
     }
 
     /// Tells the tree of a track that this node publishes its load, and lets it put its sites in order.

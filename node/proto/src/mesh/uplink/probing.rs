@@ -88,6 +88,8 @@ impl Mesh {
         match self.uplink.prober.step(now, &mut self.rng) {
             Some(Outcome::Rate(rate)) => {
                 let total = ((rate + self.uplink.gauge.beside_probe(rate)) as f64 * SURE) as u64;
+                // An unpaced track leaves a train so little of a slow uplink that the train may time out.
+                let total = total.max(self.uplink.gauge.beside_unpaced(now));
                 self.update_estimate(now, total, Source::Probed);
             }
             Some(Outcome::Full(rate)) => self.update_estimate(now, rate, Source::Saturated),

@@ -409,6 +409,28 @@ fn nobody_elses_claim_ends_with_a_child_that_is_back() {
     assert_eq!(track.stable(), 1);
 }
 
+#[test]
+fn a_former_child_that_is_an_ancestor_now_claims_nothing() {
+    let (now, [above, below]) = (Instant::now(), [1, 2].map(|byte| PeerId::from_key_bytes([byte; 32])));
+    for is_closed in [false, true] {
+        let mut track = Track::new_origin(small_config(), Mode::Reliable);
+        let [_, child] = [above, below].map(|owner| {
+            let (reader, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
+            track.set_owner(reader, (owner, 1));
+            track.publish(now, &object(0, 10));
+            while let Read::Frame(_) = track.read(reader) {}
+            if is_closed && owner == above {
+                track.close_reader(now, reader, true);
+            }
+            reader
+        });
+        track.ack(now, child, 1);
+        assert!(!track.release_ancestors(now, &[]) && track.acked() == 0);
+        assert!(track.release_ancestors(now, &[above]));
+        assert_eq!(track.acked(), 1, "the true child's claim stays");
+    }
+}
+
 /// A frozen child must not hold up a reliable track until it is declared dead.
 #[test]
 fn a_lapsed_claim_holds_nobody_up_and_its_reader_is_told_what_it_missed() {

@@ -320,6 +320,22 @@ impl Track {
         self.holds.len() < before
     }
 
+    /// Ends the claims of former children that are now among this node's `ancestors`. Such a child waits for its subtree before it
+    /// lets go, and this node, which is part of that subtree, would wait for the child. Returns whether less is claimed now.
+    pub(crate) fn release_ancestors(&mut self, now: Instant, ancestors: &[PeerId]) -> bool {
+        let is_above = |owner: &Option<Owner>| owner.is_some_and(|(peer, _)| ancestors.contains(&peer));
+        let above = self.readers.iter().filter(|(_, reader)| is_above(&reader.owner));
+        let sent: Vec<(ReaderId, u64)> = above.map(|(name, reader)| (*name, reader.cursor.id())).collect();
+        if sent.is_empty() && !self.holds.iter().any(|hold| is_above(&hold.owner)) {
+            return false;
+        }
+        let before = self.acked();
+        sent.into_iter().for_each(|(name, id)| self.ack(now, name, id));
+        self.holds.retain(|hold| !is_above(&hold.owner));
+        self.follow_acks();
+        self.acked() > before
+    }
+
     /// A deferred child of a live track gets nothing while another one is behind: the link does not carry all of them.
     pub fn set_deferred(&mut self, name: ReaderId, deferred: bool) {
         if let Some(reader) = self.readers.get_mut(&name) {

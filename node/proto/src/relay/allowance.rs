@@ -1,0 +1,58 @@
+//! The size of a send buffer, which should hold a short time of its connection rather than a number of bytes.
+//!
+//! Bytes in a buffer cannot be taken back, and hide a full link from the node. With large buffers, thirty children on an uplink of
+//! 10 Mbit/s hold three seconds of it. With small ones a fast connection needs many system calls.
+
+use std::time::Duration;
+
+/// A buffer that makes its writer wait less than the first time is doubled, and one that makes it wait more than the second is halved.
+const WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
+
+/// The bytes that a connection may buffer. They begin at the least.
+#[derive(Debug, Clone, Copy)]
+pub struct Allowance {
+    bytes: usize,
+    most: usize,
+}
+
+impl Allowance {
+    /// The least allowance: one record of TLS.
+    pub const LEAST_BYTES: usize = 16 * 1024;
+
+    /// An allowance that may grow to `most` bytes.
+    #[must_use]
+    pub const fn new(most: usize) -> Self {
+        Self { bytes: Self::LEAST_BYTES, most }
+    }
+
+    /// The present allowance.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Notes that the buffer was full, and that its writer has `waited` for room.
+    pub fn on_full(&mut self, waited: Duration) {
+        if waited < WAIT.0 {
+            self.bytes = self.most.min(2 * self.bytes);
+        } else if waited > WAIT.1 {
+            self.bytes = Self::LEAST_BYTES.max(self.bytes / 2);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOST: usize = 128 * 1024;
+
+    #[test]
+    fn the_allowance_follows_the_rate_up_and_down() {
+        let mut allowance = Allowance::new(MOST);
+        for (rate, bytes) in [(5e4, 16), (2e6, 32), (1e8, 128), (1e6, 32), (5e4, 16)] {
+            (0..10).for_each(|_| allowance.on_full(Duration::from_secs_f64(allowance.bytes() as f64 / rate)));
+            assert_eq!(allowance.bytes(), bytes * 1024, "{rate} bytes a second");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! A TCP socket that holds few unsent bytes in the kernel. More would queue ahead of urgent data, unseen by this node.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use banyan_proto::unstable::Allowance;
+use futures::io::{AsyncRead, AsyncWrite};
+use libp2p::tcp::tokio::TcpStream;
+
+use crate::platform::network::limit_unsent;
+
+/// The limit of a fast connection.
+const UNSENT_BYTES_MAX: usize = 128 * 1024;
+
+/// A socket whose limit follows its pace.
+#[derive(Debug)]
+pub(super) struct Outflow {
+    socket: TcpStream,
+    /// `None` for a loopback socket, which is not limited.
+    allowance: Option<Allowance>,
+    /// The time since which the socket takes no more.
+    full_since: Option<Instant>,
+}
+
+impl Outflow {
+    pub(super) fn new(socket: TcpStream) -> Self {
+        let ends = socket.0.peer_addr().and_then(|peer| Ok((peer.ip(), socket.0.local_addr()?.ip())));
+        let is_loopback = ends.is_ok_and(|(peer, local)| peer == local);
+        let allowance = (!is_loopback).then(|| Allowance::new(UNSENT_BYTES_MAX));
+        let outflow = Self { socket, allowance, full_since: None };
+        outflow.set_limit();
+        outflow
+    }
+
+    fn set_limit(&self) {
+        if let Some(Err(error)) = self.allowance.map(|allowed| limit_unsent(&self.socket.0, allowed.bytes() as u32)) {
+            tracing::debug!(%error, "more bytes than usual may wait in the system");
+        }
+    }
+
+    /// Times the waits for room, by the result of each write.
+    fn note<T>(&mut self, written: Poll<T>) -> Poll<T> {
+        let Some(allowance) = &mut self.allowance else { return written };
+        if written.is_pending() {
+            self.full_since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = self.full_since.take() {
+            let before = allowance.bytes();
+            allowance.on_full(since.elapsed());
+            if allowance.bytes() != before {
+                self.set_limit();
+            }
+        }
+        written
+    }
+}
+
+impl AsyncRead for Outflow {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, target: &mut [u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_read(cx, target)
+    }
+}
+
+impl AsyncWrite for Outflow {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write(cx, bytes);
+        self.note(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
+        self.note(written)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_close(cx)
+    }
+}
