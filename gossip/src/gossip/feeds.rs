@@ -1,13 +1,14 @@
 //! The choice of the links that feed this node.
 //!
 //! In one site the links race, and the slow ones are [pruned](super::push). With several sites a race would leave most nodes with
-//! far feeds, and each op would cross each trunk dozens of times. There a node *keeps* chosen feeds, and prunes all others:
+//! far feeds, and each op would cross each trunk dozens of times. There a node *keeps* chosen feeds:
 //!
 //! - Its feeds are near links, and one of them leads to a lower id.
 //! - A node without a near link to a lower id is a *gateway*, and also keeps far feeds. So each path of falling ids ends at a
 //!   gateway, and no group of near nodes feeds only itself.
+//! - Another far link is pruned as soon as a feed has brought news from that link's site first. The only link between two sites stays.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::collections::BTreeSet;
 
 use super::Gossip;
 use crate::{PeerId, message::Message};
@@ -22,15 +23,11 @@ impl Gossip {
         if large { self.config.feeds.saturating_sub(1).max(1) } else { self.config.feeds }
     }
 
-    /// Grafts and prunes links until the right ones feed this node.
-    pub(super) fn find_feeds(&mut self, now: Instant) {
+    /// Grafts the chosen feeds; without any, links until enough feed this node.
+    pub(super) fn find_feeds(&mut self) {
         let kept = self.feeds_by_site();
         for peer in self.push.keep(&kept) {
             self.graft(peer);
-        }
-        for peer in self.push.surplus_feeds() {
-            self.push.prune(now, &peer);
-            self.send(peer, Message::Prune);
         }
         while let Some(peer) = kept.is_empty().then(|| self.push.lacks_feed(self.feeds(), &mut self.rng)).flatten() {
             self.graft(peer);
@@ -38,12 +35,18 @@ impl Gossip {
     }
 
     /// Chooses the feeds anew if the row of `peer` may have changed which links are near.
-    pub(super) fn on_row_changed(&mut self, now: Instant, peer: &PeerId) {
+    pub(super) fn on_row_changed(&mut self, peer: &PeerId) {
         let has_sites = self.table.has_sites();
         let is_linked = *peer == self.me || self.push.is_linked(peer);
         if std::mem::replace(&mut self.had_sites, has_sites) != has_sites || has_sites && is_linked {
-            self.find_feeds(now);
+            self.find_feeds();
         }
+    }
+
+    /// The number of feeds that must have brought an op of `author` before a copy prunes the link to `from`.
+    pub(super) fn feeds_before_prune(&self, from: &PeerId, author: &PeerId) -> usize {
+        let is_second_way = || self.table.is_far(&self.me, from) && self.table.is_near(from, author);
+        if self.push.keeps_any() && is_second_way() { 1 } else { self.feeds() }
     }
 
     pub(super) fn graft(&mut self, peer: PeerId) {

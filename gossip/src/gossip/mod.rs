@@ -150,11 +150,11 @@ impl Gossip {
         match input {
             Input::LinkUp { peer } => {
                 self.on_link_up(now, peer);
-                self.on_row_changed(now, &peer);
+                self.on_row_changed(&peer);
             }
             Input::LinkDown { peer, graceful } => {
                 if self.push.remove_link(&peer) {
-                    self.find_feeds(now);
+                    self.find_feeds();
                     self.stop_sparing(now, peer);
                     if !graceful {
                         self.lose_touch(now, peer);
@@ -345,7 +345,7 @@ impl Gossip {
         match signed.op() {
             Some(Op::Row(_)) => {
                 self.table.merge_row(now, signed.clone());
-                self.on_row_changed(now, &{ self.me });
+                self.on_row_changed(&{ self.me });
                 self.push_later(now, &signed);
             }
             Some(Op::Suspicion(claim)) => drop(self.take_suspicion(now, claim, &signed)),
@@ -380,9 +380,9 @@ impl Gossip {
 
     fn push_if_due(&mut self, now: Instant) {
         let (table, me) = (&self.table, &self.me);
-        // A node that leaves tells every link itself, before it closes that link.
-        let far_site =
-            |peer: &PeerId| table.site(peer).filter(|_| self.presence == Presence::Alive && table.is_far(me, peer));
+        // A node that leaves, or has no near link to pass its ops on, tells every link itself.
+        let spares = self.presence == Presence::Alive && self.push.keeps_any();
+        let far_site = |peer: &PeerId| table.site(peer).filter(|_| spares && table.is_far(me, peer));
         for (peer, news) in self.push.take_due(now, me, far_site) {
             for message in ops_messages(news) {
                 self.send(peer, message);

@@ -73,8 +73,11 @@ impl Gossip {
     fn judge_feed(&mut self, now: Instant, from: PeerId, author: &PeerId, mark: u64, applied: Applied) {
         match applied {
             Applied::Applied if self.push.on_first(now, &from, author, mark) => self.graft(from),
-            Applied::AlreadySeen | Applied::Stale if self.push.on_copy(now, &from, author, mark, self.feeds()) => {
-                self.send(from, Message::Prune);
+            Applied::AlreadySeen | Applied::Stale => {
+                let feeds = self.feeds_before_prune(&from, author);
+                if self.push.on_copy(now, &from, author, mark, feeds) {
+                    self.send(from, Message::Prune);
+                }
             }
             _ => {}
         }
@@ -191,7 +194,7 @@ impl Gossip {
         if reborn {
             self.suspicions.forget(&peer);
         }
-        self.on_row_changed(now, &peer);
+        self.on_row_changed(&peer);
         let live_before = before.is_some_and(Status::is_live);
         match after {
             Some(Status::Left) if live_before => {

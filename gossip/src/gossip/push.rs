@@ -3,7 +3,7 @@
 //! Flooding brings each op to a node once for each link. So each node lets a few links *feed* it and prunes the rest,
 //! as in Plumtree (Leitão et al. 2007, "Epidemic Broadcast Trees"), but with a few redundant feeds instead of lazy
 //! announcements. A link is pruned when it brings an op that enough others have brought. A pruned peer still sends its
-//! own ops. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
+//! own ops, but only once into each other site. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -34,7 +34,7 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 struct Link {
     /// The bit that stands for it in [`Heard`]; 0 beyond 64 links, and what it brings is not remembered.
     seat: u64,
-    /// The peer has pruned this node, and gets only this node's own ops.
+    /// The peer has pruned this node, and gets at most this node's own ops.
     silenced: bool,
     /// Time at which this node pruned the peer.
     pruned: Option<Instant>,
@@ -176,12 +176,6 @@ impl Push {
         self.links.iter().filter(|(_, link)| link.kept && link.pruned.is_some()).map(|(peer, _)| *peer).collect()
     }
 
-    /// The links that feed this node beside the chosen ones, if any are chosen.
-    pub(super) fn surplus_feeds(&self) -> Vec<PeerId> {
-        let surplus = self.links.iter().filter(|(_, link)| self.keeps_any && !link.kept && link.pruned.is_none());
-        surplus.map(|(peer, _)| *peer).collect()
-    }
-
     /// All links: the chosen feeds, the other feeds, then the rest, each in an order that `salt` draws.
     pub(super) fn links_by_merit(&self, salt: u64) -> Vec<PeerId> {
         let mut links: Vec<_> = self.links.iter().collect();
@@ -286,7 +280,8 @@ impl Push {
                 news.iter().zip(&brought).filter(wants).map(|(news, _)| news.op.clone()).collect();
             (!batch.is_empty()).then_some((*peer, batch))
         };
-        let sure = self.links.iter().filter(|(_, link)| own && (!link.silenced || link.prompt && !prompt));
+        let is_sure = |link: &Link| if prompt { link.prompt && !link.silenced } else { link.prompt || !link.silenced };
+        let sure = self.links.iter().filter(|(_, link)| own && is_sure(link));
         let mut reached: BTreeSet<&str> = sure.filter_map(|(peer, _)| far_site(peer)).collect();
         let mut needs_own = |peer: &PeerId| own && far_site(peer).is_none_or(|site| reached.insert(site));
         let links =

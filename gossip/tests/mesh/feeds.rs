@@ -140,6 +140,12 @@ fn campus(sites: usize, each: usize, is_named: bool, seed: u64) -> World {
         world.link(index, index % sites + sites * rng.usize(..each));
     }
     world.run(Duration::from_secs(4));
+    // Links are pruned by the ops that they bring.
+    for author in (0..sites * each).cycle().take(2 * sites * each) {
+        change(&mut world, author);
+        world.run(Duration::from_millis(20));
+    }
+    world.run(Duration::from_secs(1));
     world
 }
 
@@ -170,5 +176,22 @@ fn every_site_is_reached_when_its_gateways_crash() {
             world.run(Duration::from_millis(700));
             assert_eq!(has_seen(&world, author, free), reachable(&world, author), "seed {seed}, author {author}");
         }
+    }
+}
+
+#[test]
+fn the_only_link_between_two_sites_carries_all_news() {
+    let mut world = World::new(12);
+    world.sites = 2;
+    world.name_sites();
+    world.link(10, 11);
+    for (a, b) in (0..12).flat_map(|a| (0..a).map(move |b| (a, b))).filter(|(a, b)| a % 2 == b % 2) {
+        world.link(a, b);
+    }
+    world.run(Duration::from_secs(4));
+    for author in (0..12).cycle().take(36) {
+        let free = change(&mut world, author);
+        world.run(Duration::from_millis(500));
+        assert_eq!(has_seen(&world, author, free).len(), 12, "author {author}");
     }
 }

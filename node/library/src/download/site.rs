@@ -243,7 +243,7 @@ impl Download {
         working
     }
 
-    /// Gives up requests outside for pieces that a near source has. If the owners `have_changed`, also those for pieces of other
+    /// Gives up requests outside for pieces that a near source has. If the sources or the sites `have_changed`, also those for pieces of other
     /// owners that are not half here: nodes that did not know of each other have often asked for the same piece.
     fn withdraw_misplaced(&mut self, now: Instant, have_changed: bool) {
         let Some(site) = &self.site else { return };

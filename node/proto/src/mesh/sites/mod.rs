@@ -25,8 +25,9 @@ use super::{Mesh, Output, connector::Dial, extension::Extension};
 const HOPS: u8 = 2;
 /// First and longest pause between surveys that this node begins while nothing changes.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
-/// Least pause before this node joins another node's survey. A survey that the peers do not join finds nothing.
-const JOIN_PAUSE: Duration = Duration::from_millis(200);
+/// First and longest pause before this node joins or spreads a survey, while surveys find no far peer. Busy processors look like
+/// a full link at first, and surveys make them busier. The pause stays short: a survey that the peers do not join finds nothing.
+const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 /// After this time without a reason for a survey, the next reason is a new one.
 const CALM: Duration = Duration::from_secs(5);
 /// Duration of the vote after a survey, and the mean interval of its steps: time for a few changed rows to arrive.
@@ -94,6 +95,7 @@ pub(super) struct Sites {
     /// The next step of the vote, and its end.
     vote: Option<(Instant, Instant)>,
     pause: Backoff,
+    join_pause: Backoff,
     /// The time of the last reason for a survey, and the [`Mesh::situation`] then.
     wanted: Option<(Instant, [usize; 2])>,
     notices: VecDeque<Notice>,
@@ -110,6 +112,7 @@ impl Default for Sites {
             far: BTreeSet::new(),
             vote: None,
             pause: Backoff::new(PAUSE),
+            join_pause: Backoff::new(JOIN_PAUSE),
             wanted: None,
             notices: VecDeque::new(),
         }
@@ -138,6 +141,10 @@ impl Sites {
 
     fn has_rested(&self, now: Instant, pause: Duration) -> bool {
         self.survey.is_none() && self.last.as_ref().is_none_or(|last| now >= last.ended + pause)
+    }
+
+    fn may_join(&self, now: Instant) -> bool {
+        self.last.as_ref().is_none_or(|last| now >= last.ended + self.join_pause.wait())
     }
 
     pub(super) fn notify(&mut self, notice: Notice) {
@@ -175,6 +182,7 @@ impl Mesh {
             self.sites.pause.reset();
         }
         let pause = self.sites.pause.wait();
+        let pause = pause.max(self.sites.join_pause.wait());
         if self.sites.has_rested(now, pause) && self.sites.screened_at.is_none_or(|at| now >= at + pause) {
             self.sites.pause.fail();
             self.begin_survey(now, Reach::Screening);
@@ -219,12 +227,13 @@ impl Mesh {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| self.speaks_extensions(peer));
         self.rng.shuffle(&mut peers);
-        // Peers that are known to be far vote without being asked, so one of each site is enough, beside this node's children.
+        // Peers that are known to be far vote without being asked, so a few of each site will do, beside this node's children.
         let (table, mut sampled) = (self.gossip.table(), BTreeSet::new());
         let is_known = |peer: &PeerId| self.sites.far.contains(peer) && table.is_far(&self.me, peer);
         let is_child = |peer: &PeerId| self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer));
         let count = peers.len();
-        peers.retain(|peer| !is_known(peer) || sampled.insert(table.site(peer)) || is_child(peer));
+        let mut is_sampled = |peer: &PeerId| (0..NEAR_MIN).any(|nth| sampled.insert((table.site(peer), nth)));
+        peers.retain(|peer| !is_known(peer) || is_sampled(peer) || is_child(peer));
         // Two sites of two nodes are the least that a survey can tell apart.
         if count >= 3 {
             self.sites.survey = Some((Survey::new(self.rng.u32(..), peers), reach));
@@ -238,9 +247,12 @@ impl Mesh {
         let floor = current.or(recent).map(|floor| u32::try_from(floor.as_micros()).unwrap_or(u32::MAX));
         self.send_extension(from, Extension::Echoed(round, floor));
         let Some(hops) = hops.min(HOPS).checked_sub(1) else { return };
+        if !self.sites.may_join(now) {
+            return;
+        }
         if let Some((_, reach @ Reach::Screening)) = &mut self.sites.survey {
             *reach = Reach::Joined(hops);
-        } else if self.sites.has_rested(now, JOIN_PAUSE) {
+        } else if self.sites.survey.is_none() {
             self.sites.pause.fail();
             self.begin_survey(now, Reach::Joined(hops));
         }
@@ -306,6 +318,12 @@ impl Mesh {
         } else {
             survey.usual_floor().is_some_and(|usual| stands_out(floor, usual)) && self.slots.used() == 0
         };
+        if has_far || sites.has_rested(now, 2 * CALM) {
+            sites.join_pause.reset();
+        }
+        if !has_far {
+            sites.join_pause.fail();
+        }
         sites.vote = has_far.then_some((now, now + VOTE_FOR));
         sites.last = Some(Surveyed { ended: now, floor, findings });
         if lacks_near {
