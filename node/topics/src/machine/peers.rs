@@ -121,7 +121,9 @@ impl Topics {
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         for row in rows.filter(|row| row.peer != me) {
-            if self.peers.contains_key(&row.peer) || (row.advert.is_some() && self.peers.len() < PEERS_MAX) {
+            // A node that is gone has no advert, but rules judge its copies and last values by its tags.
+            let matters = row.advert.is_some() || row.presence != Presence::Live && !row.tags.is_empty();
+            if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
                 changed |= self.peers.entry(row.peer).or_default().update(&row);
             }

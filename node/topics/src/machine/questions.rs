@@ -179,7 +179,7 @@ impl Topics {
             // An open stream knows better than a row that may still be on its way.
             let may_answer = self.clients.get(&peer).is_some_and(|client| client.epoch.is_some())
                 || self.peers.get(&peer).is_some_and(|peer| peer.advert.answers.meets(Levels::of(&name)));
-            match (is_live, may_answer) {
+            match (is_live, may_answer && self.allows(Right::Subscribe, &name, &peer)) {
                 (false, _) => answers.push_back(Answer { peer, outcome: Outcome::Unreachable }),
                 (true, false) => answers.push_back(Answer { peer, outcome: Outcome::NoResponder }),
                 (true, true) => drop(pending.insert(peer, Pending::Unsent { retried: false })),

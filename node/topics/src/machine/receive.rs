@@ -112,8 +112,7 @@ impl Topics {
             }
             Frame::Resumed { id, source, from, unsure } => self.on_started(id, source, recalling, from, unsure),
             Frame::Copy { id, message } => {
-                // Copies are not signed: the holder itself must have the right to write the topic.
-                let is_trusted = holder == self.me.writer || self.allows(Right::Publish, message.topic(), &holder);
+                let is_trusted = self.trusts(&holder, message.topic());
                 let Some(place) = self.place(id, message.id.source()).filter(|place| place.state == recalling) else {
                     return;
                 };
@@ -127,8 +126,12 @@ impl Topics {
             Frame::CopyLost { id, source, first, end, topic }
                 if self.place(id, source).is_some_and(|place| place.state == recalling) =>
             {
-                self.on_lost(source, first..end, &topic, Via::Recall(id));
-                self.recalled_to(id, source, end);
+                if first < end && self.trusts(&holder, &topic) {
+                    self.on_lost(source, first..end, &topic, Via::Recall(id));
+                    self.recalled_to(id, source, end);
+                } else if let Some(place) = self.place(id, source) {
+                    place.state = State::Recalling { holder, spoiled: true };
+                }
             }
             Frame::Recalled { id, source, end, last } => {
                 let Some(place) = self.place(id, source) else { return };
@@ -149,6 +152,11 @@ impl Topics {
             }
             _ => {}
         }
+    }
+
+    /// Whether `holder` is believed about `topic`. Copies are not signed, so the holder itself must have the right to write it.
+    fn trusts(&self, holder: &PeerId, topic: &Topic) -> bool {
+        *holder == self.me.writer || self.allows(Right::Publish, topic, holder)
     }
 
     fn place(&mut self, id: u64, source: Source) -> Option<&mut Place> {

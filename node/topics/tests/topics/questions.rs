@@ -1,8 +1,9 @@
 //! Questions end for every target, and name each.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use banyan_topics::{Config, Handle, Outcome, PAYLOAD_BYTES_MAX, Topic, TopicError};
+use banyan_tree::Rules;
 use bytes::Bytes;
 
 use crate::world::{S, World, index, peer};
@@ -88,4 +89,20 @@ fn questions_and_responders_are_bounded() {
             );
         });
     }
+}
+
+#[test]
+fn a_responder_that_the_rules_of_the_asker_exclude_gets_no_question() {
+    let mut world = World::new(1, 3, Config::default());
+    let rule = format!("disk/*: subscribe={}", peer(1)).parse().expect("a rule");
+    world.with(0, |topics, _| topics.set_rules(Arc::new(Rules::new(vec![rule]).expect("few"))));
+    let responders = [1, 2].map(|node| (node, world.with(node, |topics, now| topics.add_responder(now, name()))));
+    world.run(S);
+    let ask = ask(&mut world, &[1, 2], usize::MAX).expect("it is asked");
+    world.run(S);
+    let is_asked = responders.map(|(node, responder)| {
+        world.with(node, |topics, now| topics.poll_question(now, responder.expect("added")).is_some())
+    });
+    assert_eq!(is_asked, [true, false]);
+    assert_eq!(outcomes(&mut world, ask), [(2, Outcome::NoResponder)]);
 }

@@ -79,3 +79,20 @@ fn rules_hold_against_a_node_that_has_none() {
     assert_eq!(shown, ["a/open a/secret", "a/open", "a/forged a/open"]);
     assert_eq!(topics(fresh(&mut world, 3)), "a/forged a/open");
 }
+
+#[test]
+fn a_node_that_starts_after_a_writer_has_died_judges_its_values_by_its_tags() {
+    let mut world = World::new(3, 3, Config::default());
+    world.tags.insert("role".to_owned(), "control".to_owned());
+    let rules = Arc::new(Rules::new(vec!["a/*: publish=tag:role=control".parse().expect("a rule")]).expect("few"));
+    world.kill(2);
+    world.listen(1, filters(&["a/#"]));
+    world.run(2 * S);
+    retain(&mut world, 0, "a/valve", "open");
+    world.kill(0);
+    world.run(10 * S);
+    world.start(2);
+    world.with(2, |topics, _| topics.set_rules(rules));
+    world.run(5 * S);
+    assert_eq!(fresh(&mut world, 2).into_keys().collect::<Vec<_>>(), ["a/valve"]);
+}

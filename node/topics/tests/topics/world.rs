@@ -21,6 +21,8 @@ const WINDOW: usize = 16 * 1024;
 pub(crate) struct World {
     pub(crate) rng: fastrand::Rng,
     pub(crate) now: Time,
+    /// The tags of every node.
+    pub(crate) tags: Tags,
     pub(crate) nodes: Vec<Node>,
     pub(crate) listeners: Vec<Listener>,
     /// Every message that was written, in order.
@@ -145,6 +147,7 @@ impl World {
             delay: [MS, 5 * MS, 50 * MS][rng.usize(..3)],
             rng,
             now: 0,
+            tags: Tags::new(),
             nodes,
             listeners: Vec::new(),
             written: Vec::new(),
@@ -307,9 +310,10 @@ impl World {
             advert: of.advert.clone().filter(|_| presence == Presence::Live),
             made: (of.epoch, of.head),
         };
-        let (now, own, tags) = (self.clock(observer), &mut self.nodes[observer], Tags::new());
+        let (now, own, tags) = (self.clock(observer), &mut self.nodes[observer], self.tags.clone());
         let Some(topics) = &mut own.topics else { return };
-        let is_blank = row.advert.is_none() && own.table.get(&subject).is_none_or(|old| old.advert.is_none());
+        let is_blank =
+            tags.is_empty() && row.advert.is_none() && own.table.get(&subject).is_none_or(|old| old.advert.is_none());
         let old = own.table.insert(subject, row);
         if !(is_blank && old.is_none_or(|old| old.presence == presence)) {
             let rows = own.table.iter();
@@ -374,7 +378,7 @@ impl World {
             return self.schedule(after, Event::Break(end, stream));
         }
         let now = self.clock(to);
-        let served = self.nodes[to].topics.as_mut().expect("it runs").accept(now, peer(end.0), Some(&Tags::new()));
+        let served = self.nodes[to].topics.as_mut().expect("it runs").accept(now, peer(end.0), Some(&self.tags));
         let other = (to, self.nodes[to].epoch, served.handle);
         let pipe = |stream, to| Pipe { stream, to, in_flight: 0, last_arrival: 0, is_cut: false };
         self.pipes.extend([(end, pipe(stream, other)), (other, pipe(served, end))]);
