@@ -215,7 +215,7 @@ impl SignedOp {
         self.read().ok()
     }
 
-    /// The row, if it is one.
+    /// The row that this op carries; `None` for any other op.
     pub(crate) fn row(&self) -> Option<&Row> {
         match self.op() {
             Some(Op::Row(row)) => Some(row),

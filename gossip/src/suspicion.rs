@@ -82,7 +82,7 @@ pub struct Suspected {
 pub(crate) struct Accused {
     /// The peer is under suspicion and was not before.
     pub(crate) raised: bool,
-    /// The accusation is to be passed on: there were too few before it.
+    /// Whether to forward the accusation: it is new, and the suspect did not have enough accusers yet.
     pub(crate) news: bool,
 }
 

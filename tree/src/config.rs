@@ -1,4 +1,4 @@
-//! The numbers of a tree.
+//! The settings of a tree, such as its limits and timeouts.
 
 use std::{sync::Arc, time::Duration};
 

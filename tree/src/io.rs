@@ -124,7 +124,7 @@ pub enum Input {
     ChildOpened {
         /// The child.
         peer: PeerId,
-        /// The ticket that it shows.
+        /// The ticket that the child presents.
         ticket: u64,
     },
     /// A child's data stream is gone.
@@ -145,7 +145,7 @@ pub enum Input {
     ParentClosed {
         /// The parent.
         peer: PeerId,
-        /// The ticket that it gave.
+        /// The ticket that the parent issued for this stream.
         ticket: u64,
         /// Why, for people.
         reason: String,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use super::Gossip;
 use crate::{PeerId, message::Message};
 
-/// Far feeds of a gateway, if possible from different sites: one may hang.
+/// Number of feeds that a gateway keeps from other sites. If possible each from a different site, as one may stall.
 const FAR_FEEDS: usize = 2;
 
 impl Gossip {

@@ -23,7 +23,7 @@ struct Bucket {
     tokens: Tokens,
 }
 
-/// Tokens that come back with time.
+/// A token bucket: the tokens left, and the time of the last refill.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tokens {
     left: u32,

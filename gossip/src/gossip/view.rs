@@ -90,8 +90,8 @@ impl Gossip {
             && !known().is_some_and(enough)
     }
 
-    /// Whether a newcomer gets a place. If so another has gone, unless the newcomer is linked or asked for
-    /// and nobody could go.
+    /// Tries to make room in the table for a new peer by evicting another; returns whether `row` may be added. If no peer
+    /// can be evicted, a linked peer or the origin of a track that this node looks for may exceed the table's limit.
     fn make_room(&mut self, row: &Row) -> bool {
         let wanted = self.is_wanted(row);
         if row.presence != Presence::Alive || (!wanted && self.rng.u8(..LUCKY) != 0) {

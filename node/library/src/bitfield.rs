@@ -97,8 +97,8 @@ impl PieceSet {
         zeros.take_while(|piece| piece.0 < self.len)
     }
 
-    /// The pieces in both sets, in order from this one on and then from the first. Both are sets of the same
-    /// package.
+    /// The pieces that are in both sets, in ascending order from index `from`, wrapping around to 0. Both sets must belong
+    /// to the same package.
     pub(super) fn both_from(&self, other: &Self, from: u32) -> impl Iterator<Item = Piece> {
         let words = self.words.len().min(other.words.len()) as u32;
         let start = (from / 64).min(words);

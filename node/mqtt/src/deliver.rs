@@ -100,7 +100,8 @@ impl Delivery {
         self.message.as_ref().map_or(0, |message| message.payload().len() + message.draft().properties.len())
     }
 
-    /// Appends the PUBLISH, or the PUBREL that is left of it. Returns `false` if the client takes no packet of that size.
+    /// Appends the PUBLISH packet, or a PUBREL if only the release is outstanding. Returns `false` if the packet exceeds the
+    /// client's maximum packet size.
     fn write(&self, connection: &mut Connection, topics: &Topics, out: &mut Vec<u8>) -> bool {
         let Some(message) = &self.message else {
             let release = v5::Pubrel::new_success(Pid::try_from(self.packet_id).unwrap_or_default());

@@ -187,7 +187,7 @@ async fn library(registry: &mut Registry, node: &Node) {
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
 }
 
-/// Topics are no labels: there may be 100,000 of them.
+/// Registers the metrics of topics and questions. Topic names are not used as metric labels: there may be 100,000 topics.
 fn topics(registry: &mut Registry, node: &Node) {
     let (stats, view) = (node.topics.with(|topics, _| topics.stats()), super::topics::view(node));
     for (name, help, count) in [

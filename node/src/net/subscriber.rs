@@ -106,7 +106,8 @@ impl Subscriber {
         self.account.need_confirmation();
     }
 
-    /// Unsubscribes. The account stays open until it is confirmed or dropped.
+    /// Unsubscribes, and returns the subscriber's entry in the delivery ledger. The entry stays open until it is confirmed
+    /// or dropped.
     pub(crate) fn into_account(self) -> Account {
         self.account.end();
         self.account

@@ -1,4 +1,4 @@
-//! Bounds.
+//! The limits and settings of topics and questions.
 
 use std::time::Duration;
 

@@ -92,7 +92,8 @@ impl Tree {
         }
     }
 
-    /// No peer that may be asked yet has a place: waits `until` more may be. An optional search draws anew later instead.
+    /// Pauses the search when none of the peers that may be asked so far has a free slot. The search resumes at `until`, when
+    /// more peers may be eligible. An optional search is ended instead, and tried again later.
     fn wait_for_scope(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.reason == MoveReason::Withheld => self.end_doubt(now, cx),

@@ -44,7 +44,7 @@ pub(super) struct Sites {
     merge: Option<(Instant, u32)>,
 }
 
-/// Whether a node's site has other nodes, and the mesh other sites.
+/// Whether the mesh has several sites and the site of `peer` has more than one member.
 fn has_site(peers: &PeerTable, peer: &PeerId) -> bool {
     peers.site_members(peer).is_some_and(|members| members.len() > 1)
 }

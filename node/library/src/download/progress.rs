@@ -81,7 +81,7 @@ pub enum Why {
     /// The window: the sources could bring more than is asked of them.
     #[error("the window is full: the sources could bring more than may be on its way")]
     Window,
-    /// The sources, or the network to them.
+    /// The bottleneck is the sources, or the network path to them.
     #[error("the sources bring no more")]
     Sources,
 }

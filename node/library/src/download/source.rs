@@ -110,7 +110,8 @@ impl Source {
         self.fault.is_none() && self.failures < 2
     }
 
-    /// Pieces that it may be asked for. Until one of its pieces was right it gets no further than to be left out.
+    /// The number of further pieces that may be requested from this source. Until one of its pieces has been stored, the
+    /// source's pending, unchecked and wrong pieces together are limited to [`CORRUPT_MAX`].
     pub(super) fn room(&self) -> usize {
         if self.record.stored_bytes > 0 {
             return SLOTS_MAX.saturating_sub(self.slots.len());

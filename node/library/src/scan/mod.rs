@@ -276,8 +276,8 @@ fn hash_file<S: Store>(
     Ok(hashes)
 }
 
-/// The saved manifest of a package that was fetched to a disk without file modes, where all files or none look
-/// executable.
+/// The manifest that was saved with a package on a disk without file modes. On such a disk all files have the same
+/// executable bit, so the result is `None` if the bits of `files` differ.
 fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<Manifest>, ScanError> {
     let is_mixed = files.windows(2).any(|pair| pair[0].metadata.executable != pair[1].metadata.executable);
     if is_mixed {

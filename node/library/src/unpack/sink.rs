@@ -89,8 +89,8 @@ pub trait Target {
     /// # Errors
     /// The disk is full or fails.
     fn set_len(&mut self, bytes: u64) -> Result<(), StoreError>;
-    /// Reads a file that was made before; returns 0 only at its end. A target that cannot read takes no archives with
-    /// links.
+    /// Reads from a file that was created earlier; returns 0 only at the end of the file. Archives with links cannot be
+    /// unpacked into a target that does not implement this method.
     ///
     /// # Errors
     /// The disk fails.

@@ -256,7 +256,7 @@ pub enum Output {
         epoch: u64,
         /// The publisher.
         origin: PeerId,
-        /// How, by the origin's own word.
+        /// The publication's mode and integrity setting, as signed by the origin.
         terms: Terms,
         /// The publication's age; `None` if no parent has reported it.
         age: Option<Duration>,

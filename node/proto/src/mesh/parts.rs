@@ -210,7 +210,7 @@ impl Mesh {
         self.with_tree(track, |tree, _| tree.set_demand(askers, links));
     }
 
-    /// Whether a linked peer asks about a track and has no place yet in this publication of it, as far as this node knows.
+    /// Whether a linked peer has asked about `track` and, as far as this node knows, has not yet joined the tree of `epoch`.
     pub(super) fn is_asked_by_waiting(&self, track: &TrackName, epoch: u64) -> bool {
         let tree = self.trees.get(track);
         // The members of a fast track ask one another for backups. They do not ask the origin, which alone must wait.

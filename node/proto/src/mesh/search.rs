@@ -28,7 +28,8 @@ const CURIOUS: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Searches {
     tracks: BTreeMap<TrackName, Search>,
-    /// Tracks without a tree here that a user asks about, and until when; at most [`TRACKS_MAX`].
+    /// Tracks that a user has asked about and for which this node has no tree, each with its key and its expiry time.
+    /// At most [`TRACKS_MAX`].
     pub(super) curious: BTreeMap<TrackName, (TrackKey, Instant)>,
     rivals_sought: Instant,
 }

@@ -20,8 +20,8 @@ pub enum NotOne {
     Ambiguous(Vec<PeerName>),
 }
 
-/// The peer that is meant. A whole id or a label comes first; then the beginning or the end of an id. Of several peers with
-/// one label the live ones count, because a replaced machine leaves its label behind.
+/// The peer that `text` names. A full id is tried first, then a label, then a prefix or suffix of an id. If several peers
+/// have the label, live peers are preferred, because a replaced machine stays in the table with its label.
 ///
 /// # Errors
 /// [`NotOne`].

@@ -1,8 +1,8 @@
-//! The orphan tracker: the followers that a reliable track waits for, by the table.
+//! The orphan tracker: uses the peer table to decide which followers a reliable track waits for.
 //!
-//! A parent keeps a lost child's claim for a fixed time, since it cannot see the child's fate. But a live child says in
-//! its row whether it has a parent. The origin waits for a child without one, and the claim of a child with a new
-//! parent ends early.
+//! A parent keeps a lost child's claim for a fixed time, since the parent cannot tell whether the child is still alive. But
+//! the row of a live child shows whether that child has a parent. The origin waits for a child that has no parent, and the
+//! claim of a child that has found a new parent ends early.
 
 use std::{
     collections::BTreeMap,

@@ -24,7 +24,7 @@ pub const GROUP_BYTES_MAX: usize = 16 * (CHUNK_BYTES_MAX + HEADER_BYTES);
 /// Bytes that may be on their way, or in a ring, without a seal; beyond it a parent sends nothing, and the origin
 /// publishes nothing. A child takes one chunk more.
 pub const TAIL_BYTES_MAX: usize = 2 * GROUP_BYTES_MAX;
-/// As many times a parent may take something back without a seal between.
+/// Maximum number of retractions that a parent may send between two seals.
 const RETRACTIONS_MAX: u32 = 16;
 
 /// A tail below this is sealed soon after the last seal: the objects of a slow track wait for nothing.

@@ -33,7 +33,7 @@ const SECRETS: [&str; 2] = ["http-password", "mqtt-password"];
 const FLAGS: [&str; 2] = ["exit-with-stdin", "help"];
 /// The prefix of the environment variables.
 const VARIABLES: &str = "BANYAN_";
-/// Most unknown variables that are named.
+/// Maximum number of warnings about unknown environment variables.
 const UNKNOWN_MAX: usize = 16;
 
 /// One setting.

@@ -27,7 +27,7 @@ use crate::{
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between two looks at a job.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Time between two lines where there is no terminal.
+/// Interval between progress lines when the output is not a terminal.
 const LINES: Duration = Duration::from_secs(10);
 /// Time between two lines of JSON.
 const JSON_LINES: Duration = Duration::from_secs(1);

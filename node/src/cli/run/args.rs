@@ -144,7 +144,7 @@ pub(crate) struct Run {
 /// [`banyan_gossip::RelayPolicy`] as the command line knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Relay {
-    /// Only what it follows
+    /// Relay only the tracks that this node follows
     Never,
     /// Also other tracks, if all slots of their subscribers are taken
     WhenAsked,

@@ -112,7 +112,7 @@ pub(crate) enum Request {
     Facts(oneshot::Sender<Facts>),
     Why(String, oneshot::Sender<Result<Why, NodeError>>),
     PeerDetail(String, oneshot::Sender<Result<PeerDetail, NodeError>>),
-    /// For the metrics.
+    /// A request for the current values of the gauges in the metrics.
     Figures(oneshot::Sender<Figures>),
     /// A change to the running node.
     Control(ControlRequest),

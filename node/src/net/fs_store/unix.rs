@@ -40,10 +40,10 @@ pub struct FsFile {
 const DIR_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 impl FsStore {
-    /// Opens a folder that is there, and locks it until the store is dropped, if it can be written.
+    /// Opens an existing folder. A writable folder is locked until the store is dropped.
     ///
     /// # Errors
-    /// It is not there, no folder, or another process holds it ([`io::ErrorKind::WouldBlock`]).
+    /// The path does not exist or is not a folder, or another process holds the lock ([`io::ErrorKind::WouldBlock`]).
     pub fn open(path: &Path) -> io::Result<Self> {
         let root = fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let access = fs::accessat(&root, ".", fs::Access::WRITE_OK | fs::Access::EXEC_OK, AtFlags::empty());

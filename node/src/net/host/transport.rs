@@ -184,7 +184,7 @@ impl Checked {
         .boxed()
     }
 
-    /// Listens to an incoming connection, unless too many of its host have failed.
+    /// Starts the handshake of an incoming connection, unless too many connections from the same host have failed.
     fn accept<F>(&self, connecting: F, from: &Multiaddr) -> BoxFuture<'static, io::Result<Output>>
     where
         F: Future<Output = io::Result<Output>> + Send + 'static,

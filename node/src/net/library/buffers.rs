@@ -22,7 +22,7 @@ impl Buffers {
         buffer
     }
 
-    /// Gives one back.
+    /// Returns a buffer to the pool. The buffer is dropped if it is too small or the pool is full.
     pub(super) fn give(&self, buffer: Vec<u8>) {
         let mut kept = lock(&self.0);
         if buffer.capacity() >= KEPT_BYTES_MIN && kept.len() < KEPT_MAX {

@@ -559,7 +559,7 @@ impl Fetch {
         }
     }
 
-    /// Whoever offers the package with another size than it has is not asked for it.
+    /// Excludes from this download the sources that advertise the package with a size that differs from the manifest's.
     fn leave_out_misstated(&mut self, now: Instant) {
         let liars: Vec<PeerId> = lock(&self.shared.state).merged.misstating(&self.manifest).collect();
         for source in liars {

@@ -1,4 +1,4 @@
-//! What this node has of packages, wherever it lies.
+//! The packages that this node holds in any library folder: complete ones and running downloads.
 
 use std::{
     ops::Range,

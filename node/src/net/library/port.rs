@@ -185,7 +185,7 @@ impl Port {
         self.send(LibraryRequest::Offer(Some(library))).await;
     }
 
-    /// Tells the node's user, unless too much is told already.
+    /// Sends an event to the node's user. The event is dropped if the request queue is full.
     pub(super) fn tell(&self, event: Event) {
         let _ = self.requests.try_send(LibraryRequest::Tell(event));
     }

@@ -29,7 +29,7 @@ pub(super) struct Taken {
 /// A package that is taken.
 #[derive(Debug)]
 enum Bringing {
-    /// It is here.
+    /// No job is needed: this node already has the package.
     Nothing,
     /// Another job on the title is about to end.
     Later,

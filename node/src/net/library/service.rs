@@ -120,8 +120,8 @@ impl Shared {
         self.offer.notify_one();
     }
 
-    /// The catalog when there are too many packages: first those that others may know of, then those that were in it
-    /// before, then by name.
+    /// Builds a truncated catalog when not all packages fit. Packages on the allow list have priority, then packages that
+    /// the previous catalog listed; ties are ordered by title.
     fn fitting(&self, state: &State, revision: u64, mut entries: Vec<Entry>) -> Catalog {
         let all = entries.len();
         entries.sort_by_cached_key(|entry| {

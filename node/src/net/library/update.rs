@@ -1,4 +1,5 @@
-//! Updates: asks peers who made a package, and chooses the newest version by the author of the one that is here.
+//! Package updates: asks peers for the authors of packages, and chooses the newest version that has the same author as the
+//! local copy.
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 

@@ -36,7 +36,7 @@ pub(super) struct Place {
     /// Since when the writer has been away, and since when the epoch is known to be over.
     lost: Option<Micros>,
     over: Option<Micros>,
-    /// Whether the listener knows that the messages from the position on may be lost.
+    /// Whether the listener has been notified that the messages after this position may be lost.
     pub(super) told: bool,
 }
 

@@ -40,7 +40,8 @@ struct Copied {
     log: Log,
     /// Since when the writer has not served this epoch.
     lost: Option<Micros>,
-    /// The rules have kept messages from this node, so it cannot stand in for the writer.
+    /// Whether access rules have kept some of the writer's messages from this node. Such an incomplete copy is not served
+    /// to other nodes.
     censored: bool,
 }
 

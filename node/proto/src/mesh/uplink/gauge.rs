@@ -23,7 +23,8 @@ const GOSSIP_OF_NODE: Duration = Duration::from_millis(15);
 const GOSSIP_MAX: Duration = Duration::from_secs(3);
 /// The span over which the traffic of an uplink that is not full is averaged.
 const AVERAGED_OVER: Duration = Duration::from_millis(500);
-/// After a cut the remaining children catch up. A lower measurement counts only after this time.
+/// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
+/// the current estimate is ignored.
 const SETTLING: Duration = Duration::from_secs(3);
 /// Time for which some children must lag before a probe looks for room. A full uplink starves some of many children at once,
 /// and far ones first; of a few near ones most would lag, so there is time to let a short lag pass.

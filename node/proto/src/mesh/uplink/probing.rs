@@ -100,7 +100,8 @@ impl Mesh {
         }
     }
 
-    /// Corrects a probed estimate that is too rough for a heavy track by the estimates of the other nodes.
+    /// Corrects a recently probed uplink estimate, using the other nodes' estimates. Applies only if a track needs more than
+    /// a quarter of the estimate: a probe is too imprecise for such a track.
     pub(super) fn compare_estimate(&mut self, now: Instant) {
         let estimate = self.uplink.capacity.estimate();
         let Some(own) = estimate.filter(|own| own.source == Source::Probed && now < own.at + COMPARED_FOR) else {

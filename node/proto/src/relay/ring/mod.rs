@@ -31,7 +31,8 @@ mod tests;
 /// The size that a gap counts as, so that gaps alone cannot grow a ring beyond its bounds.
 const GAP_BYTES: usize = HEADER_BYTES + 8;
 
-/// A run is kept in pieces of at most this part of the ring, so that little more than what is over goes with the oldest.
+/// A run of objects is split into chunks of at most `1 / RUN_PART` of the ring's byte limit, so that evicting the oldest
+/// chunk does not remove much more than necessary.
 const RUN_PART: usize = 16;
 
 /// The limits of a ring. A run is evicted as a whole, so a ring may hold up to a run less than `bytes_max`, and up to a

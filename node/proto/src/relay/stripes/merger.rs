@@ -33,7 +33,7 @@ pub struct MergeError;
 #[derive(Debug)]
 pub struct Merger {
     parent: PeerId,
-    /// Whether a chunk that nobody has any more may become a gap.
+    /// Whether a chunk that neither the parent nor a lender can supply may be skipped and reported as a gap.
     skips: bool,
     held: VecDeque<Held>,
     held_bytes: usize,

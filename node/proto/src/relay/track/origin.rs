@@ -127,7 +127,8 @@ impl Track {
         is_news
     }
 
-    /// Whether a publisher with a pace of its own is held up by orphans, if at all. That says nothing of the links.
+    /// Whether any wait of the publisher is due to orphans (nodes that have lost their parent) rather than to slow links.
+    /// Always `false` for a track that is published at full speed.
     #[must_use]
     pub const fn waits_for_orphans(&self) -> bool {
         self.orphans && !self.hurried

@@ -288,7 +288,7 @@ impl Core {
         line.acks.ring();
     }
 
-    /// A child comes last, or not any more.
+    /// Sets whether a child is deferred. On a live track, a deferred child is sent nothing while another child is behind.
     pub(in crate::net::core) fn defer_child(&mut self, track: &TrackName, child: PeerId, ticket: u64, deferred: bool) {
         let feeding = self.tracks.get_mut(track).and_then(|local| local.feeds.get_mut(&(child, ticket)));
         if let Some(feeding) = feeding {

@@ -68,7 +68,7 @@ impl Changes {
         self.folders.contains_key(folder)
     }
 
-    /// Whether the whole root is to be read; says so once.
+    /// Whether changes were lost in an overflow, so that the whole root must be scanned again. Clears the flag.
     pub(super) fn poll_overflow(&mut self) -> bool {
         std::mem::take(&mut self.overflowed)
     }

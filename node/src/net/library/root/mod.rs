@@ -87,7 +87,7 @@ pub(super) struct Root {
     packages: Mutex<BTreeMap<String, Local>>,
     /// By folder; only for those of which there is something to say.
     remarks: Mutex<BTreeMap<String, Remarks>>,
-    /// What else is wrong, as long as it is.
+    /// The root's current faults that concern no single folder, each with its message.
     faults: Mutex<BTreeMap<Fault, String>>,
     hashes: Mutex<Hashes>,
     checks: Mutex<Checks>,
@@ -328,7 +328,8 @@ impl Root {
         Ok(local)
     }
 
-    /// Gives a folder that was fetched without a receipt the manifest of its package. Blocks.
+    /// Writes the missing receipt of a fetched folder from `manifest`, if the folder holds that package, and reads the
+    /// folder again. Blocks.
     pub(super) fn identify(&self, folder: &str, manifest: Arc<Manifest>, go_on: &dyn Fn() -> bool) {
         let package = manifest.id();
         if self.library.owned(folder).is_ok_and(|owned| owned == Some(package)) {

@@ -1,4 +1,4 @@
-//! Asking a peer: one stream to each, shared by all jobs that fetch from it.
+//! Requests to the peers that serve packages. All jobs that fetch from a peer share one stream to that peer.
 
 mod table;
 
@@ -42,7 +42,7 @@ const COMMANDS_MAX: usize = 4096;
 const QUESTIONS_MAX: usize = 64;
 /// What one peer sends may wait for a job in so many messages.
 pub(super) const INBOX_MESSAGES: usize = 256;
-/// Nothing was asked for so long: the stream is closed and the link let go.
+/// Idle timeout: after this time without a request, the stream is closed and the link is released.
 const IDLE: Duration = Duration::from_secs(10);
 /// Between attempts to reach a peer that jobs need.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
