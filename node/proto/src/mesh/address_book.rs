@@ -24,8 +24,8 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Reads what [`AddressBook::to_text`] wrote for the same mesh. Of a damaged text it takes what can be read: a book
-    /// is a help, and never a reason not to start.
+    /// Parses the output of [`AddressBook::to_text`] for the same mesh. Damaged lines are skipped, so that a bad file never
+    /// prevents a start.
     #[must_use]
     pub fn parse(text: &str, mesh: &MeshName) -> Self {
         let mut lines = text.lines();
@@ -56,8 +56,8 @@ impl AddressBook {
         self.contacts.iter().map(|(peer, addresses)| (*peer, &addresses[..]))
     }
 
-    /// Brings the book up to date; `reached` is the address by which a peer was dialled, `sought` says whether one who is
-    /// gone may come back. Returns whether anything has changed.
+    /// Updates the book and returns whether it changed. `reached` gives the address at which a peer was dialled; `sought` says
+    /// whether a peer that is gone may come back.
     pub(super) fn refresh(
         &mut self,
         me: PeerId,
@@ -68,7 +68,7 @@ impl AddressBook {
     ) -> bool {
         let before = std::mem::take(&mut self.contacts);
         let known = before.keys().filter_map(|peer| peers.live(peer));
-        // A small mesh is taken as a whole; of a large one, a few are drawn.
+        // Consider all peers of a small mesh, and a random sample of a large one.
         let small = peers.live_len() <= 2 * CONTACTS_MAX;
         let all = peers.iter_live().take(if small { usize::MAX } else { 0 });
         let drawn: Vec<_> =

@@ -1,4 +1,4 @@
-//! The budget of gossip: which entries of members go into the own row.
+//! The gossip budget: which of this node's track memberships are listed in its row.
 //!
 //! Each change of a row reaches every node, so a mesh in which all members list their places pays the square of its size for
 //! each track. Beyond [`ENTRIES_MAX`] a row is *sparse*: it lists what the node publishes, and a member's entry only if
@@ -9,7 +9,7 @@
 //! - the origin *calls the roll*, because the track fills uplinks and its tree is laid out by the rows;
 //! - a node of version 0.1.0 has a part in the track.
 //!
-//! Of advertisers and orphans a few are enough. Each candidate waits for a random time, and stays silent if others came first.
+//! A few advertisers and orphans are enough. Each candidate waits for a random time, and is not listed if enough others are.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,15 +22,15 @@ use banyan_tree::{Source, State, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
 use super::{CAPACITY_CEILING, Mesh, search::has_digest};
 use crate::relay::Mode;
 
-/// A row lists all its entries while the live peers times the tracks that the node follows are at most this many. It does so
-/// again from three quarters of that down.
+/// A row becomes sparse when live peers times followed tracks exceeds this. It becomes complete again at three quarters of
+/// this.
 pub(super) const ENTRIES_MAX: usize = 24;
-/// Free slots that the table should show of a track whose origin is full, and the most rows that advertise them.
+/// Target number of advertised free slots for a track whose origin is full, and the maximum number of rows that advertise them.
 const ADVERTISED_SLOTS: usize = 16;
 const ADVERTISERS_MAX: usize = 8;
-/// An orphan is listed after this time and up to twice as much: most repairs are done by then, and its claim lasts 1.5 s.
+/// An orphan is listed after one to two times this delay: most repairs are done by then, and its claim lasts 1.5 s.
 const ORPHAN_AFTER: Duration = Duration::from_millis(400);
-/// Orphans of a track that the table should show.
+/// Number of listed orphans of a track at which further orphans stay unlisted.
 const ORPHANS_MAX: usize = 4;
 /// Time for a roll call to reach the members, and for their rows to come back.
 const ROLL_CALL: Duration = Duration::from_millis(400);
@@ -41,7 +41,7 @@ enum Reason {
     Advertised,
     Entry,
     Orphan,
-    /// By a roll call, or by a node of version 0.1.0.
+    /// Required by a roll call, or by a node of version 0.1.0.
     Demanded,
 }
 
@@ -50,11 +50,11 @@ enum Reason {
 pub(super) struct Budget {
     sparse: bool,
     listed: BTreeMap<TrackName, Reason>,
-    /// Entries that the table lacks, and when this node lists its own unless others have by then.
+    /// Entries that are due to be listed, each with its reason and time. Cancelled if other nodes list theirs first.
     pending: BTreeMap<TrackName, (Reason, Instant)>,
-    /// The publications of this node whose roll it calls, and since when.
+    /// This node's publications with a roll call (all members must list their entries), each with the call's start time.
     roll_calls: BTreeMap<TrackName, (Source, Instant)>,
-    /// Free slots as the row says.
+    /// The number of free slots that the row advertises.
     free: u16,
 }
 
@@ -63,7 +63,7 @@ impl Budget {
         self.sparse
     }
 
-    /// Whether others can wait seconds for exact depths and counts.
+    /// Whether row updates that only change depths and counts may be delayed by seconds.
     pub(super) fn is_relaxed(&self) -> bool {
         self.sparse && self.roll_calls.is_empty() && !self.listed.values().any(|reason| *reason == Reason::Demanded)
     }
@@ -72,7 +72,7 @@ impl Budget {
         RowExtension::new(self.sparse, self.roll_calls.keys().map(TrackKey::of))
     }
 
-    /// The entry of a tree for the row, if the row is to have it. That of an orphan names the lost parent.
+    /// The row's entry for `track`; `None` if it is not listed. An orphan's entry names its lost parent.
     pub(super) fn entry(&self, track: &TrackName, tree: &Tree) -> Option<TrackEntry> {
         let entry = tree.entry()?;
         match self.listed.get(track) {
@@ -84,7 +84,8 @@ impl Budget {
         }
     }
 
-    /// The free slots for the row. A sparse row without entries keeps its number, unless that would turn seekers away.
+    /// Returns the free slots to advertise. A sparse row without entries keeps its old number, unless that is so low that peers
+    /// would not ask this node to relay.
     pub(super) fn free(&mut self, free: u16, has_entries: bool) -> u16 {
         if !self.sparse || has_entries || self.free < free.min(VOLUNTEER_SLOTS_MIN) {
             self.free = free;
@@ -107,7 +108,7 @@ impl Mesh {
         self.row_changed |= std::mem::replace(&mut self.budget.sparse, sparse) != sparse;
     }
 
-    /// Decides anew which members' entries are listed. Returns when to call again, besides after each change of the table.
+    /// Recomputes which member entries are listed. Returns when to call again; also call it after each change of the table.
     pub(super) fn review_budget(&mut self, now: Instant) -> Option<Instant> {
         let (trees, calls) = (&self.trees, self.budget.roll_calls.len());
         let is_published = |tree: &Tree, source| tree.state() == State::Origin && tree.source() == Some(source);
@@ -152,7 +153,7 @@ impl Mesh {
         }
         let (source, entry) = tree.source().zip(tree.entry())?;
         if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {
-            // An advertiser gives way to shallower ones only, or all of a depth would withdraw at once.
+            // An advertiser withdraws only in favour of shallower ones; otherwise all at one depth would withdraw at once.
             let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
             return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
         }
@@ -202,7 +203,7 @@ impl Mesh {
         legacy
     }
 
-    /// Asks all members of a track that this node publishes to list their entries. Returns whether the table has them by now.
+    /// Asks all members of `track`, which this node publishes, to list their entries. Returns whether they have had time to.
     pub(super) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
         let Some(source) = self.trees.get(track).and_then(Tree::source).filter(|_| self.table().sparse_len() > 0)
         else {
@@ -213,23 +214,22 @@ impl Mesh {
         now >= since + ROLL_CALL
     }
 
-    /// Whether a track is light as far as is known, in a mesh so large that a connection for each edge, or a report each
-    /// second, would cost more than the track.
+    /// Whether `track` is known to be light and the row is sparse. In so large a mesh, a connection for each tree edge or a
+    /// report each second would cost more than the track itself.
     #[doc(hidden)]
     #[must_use]
     pub fn is_light_in_crowd(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| tree.load().is_light())
     }
 
-    /// Whether a track is light in a crowd and slow besides: nothing on it needs attention within 200 ms.
+    /// Whether the row is sparse and `track` is slow: nothing on it needs attention within 200 ms.
     #[doc(hidden)]
     #[must_use]
     pub fn is_slow_in_crowd(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
     }
 
-    /// The time after a publication's start for which a follower may still be unknown to the origin and to every linked
-    /// peer.
+    /// How long after a publication's start a subscriber may still be unknown to the origin and to every linked peer.
     #[doc(hidden)]
     #[must_use]
     pub fn crowd_delay(&self) -> Duration {
@@ -243,7 +243,7 @@ impl Mesh {
 #[derive(Debug, Default)]
 struct Legacy<'a> {
     listed: BTreeSet<&'a TrackName>,
-    /// Whether such a node has more tracks than its row lists. No digest names the tracks that it waits for.
+    /// Whether such a node has more tracks than its row lists. It may then be waiting for any track: digests omit those.
     has_digest: bool,
 }
 

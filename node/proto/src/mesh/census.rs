@@ -1,8 +1,9 @@
-//! The census: what rows leave out is collected from the whole mesh when a person looks.
+//! The census: a mesh-wide query, started by a user, for the data that rows leave out.
 //!
-//! It is the echo algorithm (Chang, 1982). The question floods over the links that exist, and each node remembers the link that
-//! brought it first. Returns flow back along those links and are merged on the way. A link carries one question and one answer at
-//! most, and nobody is dialled. Returns are hearsay: they are shown to people, and no tree depends on them.
+//! It uses the echo algorithm (Chang, 1982). The question floods over existing links, and each node remembers the link that
+//! delivered it first. Responses (*returns*) flow back along those links and are merged on the way. A link carries at most one
+//! question and one answer, and no peer is dialled. Returns are unverified: they are only shown to users, and no tree uses
+//! them.
 
 use std::{
     borrow::Cow,
@@ -21,25 +22,25 @@ use super::{
     search::has_digest,
 };
 
-/// How long a node gathers returns before it passes them on as they come: a frozen peer must not hold back the others.
+/// How long a node batches returns. Later ones are forwarded as they arrive, so that a frozen peer does not delay the others.
 const GATHER: Duration = Duration::from_millis(300);
-/// How long the asker waits for the last returns, and how long every node remembers a census.
+/// How long the initiator waits for the last returns, and how long every node remembers a census.
 const WAIT: Duration = Duration::from_millis(1_500);
 const REMEMBERED: Duration = Duration::from_secs(3);
 /// Most censuses that a node takes part in at a time, and most results that it keeps.
 pub(super) const CENSUSES_MAX: usize = 64;
-/// Most inquiries beside those.
+/// Maximum number of concurrent inquiries; they do not count as censuses.
 pub(super) const INQUIRIES_MAX: usize = 256;
 /// Most statements in the returns of one inquiry, and in one message. A statement has 2 KiB at most.
 const STATEMENTS_MAX: usize = 4_096;
 const MESSAGE_STATEMENTS: usize = 128;
 /// Most items in the returns of one census: about 12 MiB. Further ones are left out.
 pub(super) const RETURNS_MAX: usize = 65_536;
-/// A result answers the same question again for this long for each live peer, within [`REUSE`], and as long again for
-/// each census of another node that is remembered. So the rate of all censuses together has a bound, as that of RTCP reports has.
+/// A result is cached for this time per live peer, multiplied by one plus the number of other nodes' recent censuses, and
+/// clamped to [`REUSE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
 const REUSE_FOR_PEER: Duration = Duration::from_millis(10);
 const REUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
-/// How long a result is still shown after that.
+/// How long an expired result is still shown.
 const SHOWN: Duration = Duration::from_secs(1);
 
 /// The subject of a census.
@@ -48,13 +49,13 @@ pub enum Question {
     /// The origins of all tracks, and the number of members of each.
     #[serde(rename = "a")]
     Tracks,
-    /// Everybody's place in one track.
+    /// Every node's place in one track.
     #[serde(rename = "t")]
     Track(TrackName),
     /// The places and the free slots of one peer.
     #[serde(rename = "p")]
     Peer(PeerId),
-    /// Everybody's free slots.
+    /// Every node's free slots.
     #[serde(rename = "s")]
     Slots,
     /// A question to the nodes' drivers.
@@ -62,15 +63,15 @@ pub enum Question {
     Inquiry(Inquiry),
 }
 
-/// What a part of the mesh answers.
+/// The merged responses of some nodes to a census.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Returns {
     #[serde(rename = "p")]
     places: Vec<(PeerId, TrackName, TrackEntry)>,
-    /// Members of each track, of the peers whose rows [are partial](is_partial).
+    /// The number of members of each track, counting only peers whose rows [are partial](is_partial).
     #[serde(rename = "m")]
     members: BTreeMap<TrackName, u32>,
-    /// Free slots of the peers whose rows say another number.
+    /// The actual free slots of the peers whose rows are out of date.
     #[serde(rename = "s")]
     slots: BTreeMap<PeerId, u16>,
     #[serde(rename = "i", default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -96,7 +97,7 @@ impl Returns {
         }
     }
 
-    /// Takes as much as fits into a message.
+    /// Removes and returns as many items as fit into one message.
     fn take_message(&mut self) -> Self {
         let places = self.places.split_off(self.places.len().saturating_sub(MESSAGE_TRACKS));
         let members = std::iter::from_fn(|| self.members.pop_first()).take(MESSAGE_TRACKS - places.len()).collect();
@@ -110,10 +111,10 @@ impl Returns {
 #[derive(Debug)]
 struct Wave {
     question: Question,
-    /// The peer that brought the question; `None` at the asker.
+    /// The peer that delivered the question; `None` at the initiator.
     upstream: Option<PeerId>,
     began: Instant,
-    /// Links whose answer is open.
+    /// Peers whose final response is pending.
     awaited: BTreeSet<PeerId>,
     returns: Returns,
     /// Whether [`GATHER`] is over, and whether the last returns were passed on.
@@ -136,7 +137,7 @@ impl Wave {
     }
 }
 
-/// The result of an own census, and until when it answers its question.
+/// The cached result of a census that this node started, with its expiry time.
 #[derive(Debug)]
 struct Count {
     returns: Returns,
@@ -148,12 +149,12 @@ struct Count {
 pub(super) struct Census {
     waves: BTreeMap<u64, Wave>,
     counts: BTreeMap<Question, Count>,
-    /// Results of own inquiries, until the driver takes them.
+    /// Results of this node's inquiries, queued for the driver.
     pub(super) answered: VecDeque<(u64, Statements)>,
 }
 
 impl Census {
-    /// Whether a census is new here, and there is room for one more of its kind.
+    /// Whether census `id` is new to this node, and the limit for its kind of question is not reached.
     pub(super) fn admits(&self, id: u64, question: &Question) -> bool {
         !self.waves.contains_key(&id) && self.has_room(question)
     }
@@ -197,7 +198,7 @@ impl Mesh {
         }
     }
 
-    /// Whether an own census is under way: 1.5 s at most.
+    /// Whether this node's census of `question` is still running. A census takes at most 1.5 s.
     #[doc(hidden)]
     #[must_use]
     pub fn is_counting(&self, question: &Question) -> bool {
@@ -221,10 +222,10 @@ impl Mesh {
         }
     }
 
-    /// `statement` is this node's answer if the question is an inquiry.
+    /// Handles a census request. `statement` is this node's answer if the question is an inquiry.
     pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question, statement: Statement) {
         match self.census.waves.get(&id) {
-            // The two questions have crossed, and each answers the other.
+            // Both ends sent the question at the same time; each takes the other's request as an empty response.
             Some(wave) if wave.awaited.contains(&from) => self.on_returns(now, from, id, Returns::default(), true),
             None if self.census.has_room(&question) => {
                 let mut own = self.own_returns(&question);
@@ -278,7 +279,7 @@ impl Mesh {
         self.census.waves.retain(|_, wave| now < wave.began + REMEMBERED);
     }
 
-    /// Passes the returns on, or keeps them as the result, if it is time for that.
+    /// Once the returns are complete or due, forwards them upstream or, at the initiator, stores them as the result.
     fn advance_wave(&mut self, now: Instant, id: u64) {
         let Some(wave) = self.census.waves.get_mut(&id).filter(|wave| !wave.done) else { return };
         let complete = wave.awaited.is_empty();
@@ -342,7 +343,7 @@ impl Mesh {
 
     // --- Results -----------------------------------------------------------------------------
 
-    /// The table with the places that the last census of `question` has found.
+    /// The peer table, extended with the places that the last census of `question` found.
     pub(super) fn counted_table(&self, question: &Question) -> Cow<'_, PeerTable> {
         let Some(count) = self.census.counts.get(question) else { return Cow::Borrowed(self.table()) };
         let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
@@ -356,7 +357,7 @@ impl Mesh {
         Cow::Owned(table)
     }
 
-    /// The members of each track among the other peers whose rows [are partial](is_partial), if a census has counted them.
+    /// Member counts by track from the last census, if any. They cover only other peers whose rows [are partial](is_partial).
     pub(super) fn counted_members(&self) -> Option<&BTreeMap<TrackName, u32>> {
         self.census.counts.get(&Question::Tracks).map(|count| &count.returns.members)
     }

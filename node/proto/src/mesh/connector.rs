@@ -13,22 +13,22 @@ use banyan_gossip::{PeerId, table::PeerTable, unstable::backoff};
 
 use super::{AddressBook, Link, Links};
 
-/// How links are sought.
+/// Settings for dialling peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectorConfig {
     /// Links kept to random members, in addition to the links of trees; 0 switches them off.
     pub max_links: usize,
-    /// First and longest wait after a failed dial.
+    /// Initial and maximum backoff after a failed dial.
     pub backoff: (Duration, Duration),
-    /// Most dials under way at a time, those for trees not counted.
+    /// Maximum number of concurrent dials; dials for trees are exempt.
     pub dials_max: usize,
     /// Interval between liveness probes of a random unlinked member: the usual one, and the one for `alarm` after many
     /// deaths. Only a probe detects a node that has died together with all its neighbours.
     pub probe: (Duration, Duration),
-    /// See `probe`.
+    /// How long the faster probe interval applies after many deaths.
     pub alarm: Duration,
-    /// Interval between dials of a dead member, and the unit for visits to a bootstrap address. In a large mesh the
-    /// nodes share this work, and each waits longer.
+    /// Interval between dials of dead members, and the unit of the interval for redialling a bootstrap address. In a large mesh
+    /// the nodes share this work, and each waits longer.
     pub revisit: Duration,
 }
 
@@ -45,21 +45,20 @@ impl Default for ConnectorConfig {
     }
 }
 
-/// Most peers remembered from discovery that are not in the table, most backoffs, and most peers
-/// remembered as dead.
+/// Size limit of each of three maps: discovered peers that are not in the table, backoffs, and dead peers.
 const REMEMBERED_MAX: usize = 1024;
-/// Draws from the table for each missing link; a draw may hit a linked peer.
+/// Random samples from the table for each missing link; a sample may be a peer that is already linked.
 const DRAWS: usize = 4;
 /// Time for which a node with other links keeps dialling a gone member.
 const LOST_LIFE: Duration = Duration::from_secs(24 * 3600);
-/// Members that are gone and are dialled at the same time by a node that has just started or is alone. A machine without
-/// power holds each dial up for seconds.
+/// Maximum concurrent dials of gone members by a node that has just started or has no link. Dialling a machine that is switched
+/// off takes seconds.
 const CALLS_MAX: usize = 16;
 /// Duration of the start phase, in which the whole address book is dialled.
 const START: Duration = Duration::from_secs(10);
-/// Up to this many live members each dial gone ones at [`ConnectorConfig::revisit`]; more members share that rate.
+/// Up to this mesh size, each member dials gone peers every [`ConnectorConfig::revisit`]; larger meshes share that total rate.
 const VISITORS: usize = 16;
-/// A node that is alone for longer than this calls at a quarter of the pace.
+/// After this time without any link, a node dials gone members at a quarter of the rate.
 const ALONE_LONG: Duration = Duration::from_secs(60);
 /// Range of the interval between a node's visits to its bootstrap address, in units of [`ConnectorConfig::revisit`].
 /// Within it the interval grows with the mesh, so that the bootstrap node's load does not.
@@ -67,12 +66,13 @@ const VISIT_AFTER: (u32, u32) = (30, 300);
 /// A link that breaks sooner than this counts as a dial that failed. Two nodes with one identity, for example, take each
 /// other's links away.
 const LASTING: Duration = Duration::from_secs(10);
-/// A dial that is not answered within this is forgotten.
+/// A pending dial is forgotten after this time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Deaths raise the alarm when this many members are expected to have died with all their neighbours.
+/// Probing speeds up when the expected number of members that died with all their neighbours reaches this.
 const UNNOTICED: f64 = 0.01;
-/// Mean interval at which a mesh dials one stranger, and at which one node dials many strangers: while the dialler lacks links,
-/// and once it has enough. After the first link gossip brings all other strangers into the table.
+/// Mean interval between dials of discovered peers that are not in the table: while the dialler lacks links, and once it has
+/// enough. It applies to all nodes that dial one such peer, and to one node that dials many. After the first link, gossip
+/// supplies the rest.
 const STRANGER_SPACING: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 #[derive(Debug, Clone, Copy)]
@@ -81,13 +81,12 @@ struct Backoff {
     until: Instant,
 }
 
-/// A member that is gone. The table forgets it when its tombstone's life is over; a partition may
-/// last longer than that.
+/// A member that is gone. Kept here because a partition may outlast the member's tombstone in the table.
 #[derive(Debug)]
 struct Lost {
     addresses: Vec<String>,
     since: Instant,
-    /// The member left in order.
+    /// Whether the member left gracefully.
     left: bool,
 }
 
@@ -96,7 +95,7 @@ struct Lost {
 struct Stranger {
     addresses: Vec<String>,
     since: Instant,
-    /// The random place of this dial in the span of all dials of strangers, from 0 to 1.
+    /// Random fraction from 0 to 1: when this peer is dialled within the period over which such dials are spread.
     rank: f64,
 }
 
@@ -112,7 +111,7 @@ struct Bootstrap {
     dialling: bool,
     backoff: Option<Backoff>,
     next: Instant,
-    /// The node has joined by it, through this peer, and dials it to see whether another part of the mesh is there.
+    /// Set once the node has joined through this address: the peer found there. Redials check for a split-off part of the mesh.
     visit: Option<PeerId>,
 }
 
@@ -141,7 +140,7 @@ pub(crate) struct Connector {
     discovered: BTreeMap<PeerId, Stranger>,
     dialling: BTreeMap<PeerId, Instant>,
     backoffs: BTreeMap<PeerId, Backoff>,
-    /// Members that are dead or have left, or were when they were put here.
+    /// Members that were dead or had left when they were added; some may be back.
     dead: BTreeMap<PeerId, Lost>,
     /// Earliest time of the next dial of a dead member.
     revisit_at: Instant,
@@ -149,15 +148,15 @@ pub(crate) struct Connector {
     started_until: Instant,
     /// Time since which the node has no link.
     alone: Option<Instant>,
-    /// Dials under way to members that are gone; they take nobody else's place.
+    /// Pending dials of gone members; they do not count against the limit for other dials.
     calls: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
-    /// Deaths that came within [`ConnectorConfig::alarm`] of each other, and the time of the last one.
+    /// The number of deaths that came within [`ConnectorConfig::alarm`] of each other, and the time of the last one.
     deaths: (u32, Instant),
-    /// Probes in a row that found their peer since the alarm began. Each doubles the interval: most deaths are single ones.
+    /// Consecutive successful probes since the alarm began. Each doubles the probe interval: most deaths are isolated.
     answered: u32,
-    /// Dials under way that are probes.
+    /// Pending dials that are liveness probes.
     probes: BTreeSet<PeerId>,
     next_pass: Option<Instant>,
 }
@@ -204,7 +203,7 @@ impl Connector {
         self.next_pass = Some(self.next_pass.map_or(now, |at| at.min(now)));
     }
 
-    /// Notes a peer to dial. If `by_all` members have discovered it at once, they take turns.
+    /// Records a peer to dial. `by_all`: all members discovered it at once, so the dial is delayed by a random time.
     pub(crate) fn discovered(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>, by_all: bool) {
         if peer == self.me || (self.discovered.len() >= REMEMBERED_MAX && !self.discovered.contains_key(&peer)) {
             return;
@@ -218,7 +217,7 @@ impl Connector {
         self.wake(now);
     }
 
-    /// A tree wants this link now. `None`: no address is known.
+    /// Starts a dial of `peer` at once, ignoring backoff and limits. Returns `None` if no address is known.
     pub(crate) fn dial_now(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) -> Option<Dial> {
         let addresses = self.addresses(peers, &peer)?;
         self.dialling.insert(peer, now);
@@ -229,19 +228,19 @@ impl Connector {
         self.dialling.contains_key(peer)
     }
 
-    /// Whether this member is gone, and looked for.
+    /// Whether `peer` is a gone member that is still redialled.
     pub(crate) fn seeks(&self, peer: &PeerId) -> bool {
         self.dead.contains_key(peer)
     }
 
-    /// Failed dials of a peer in a row, and how long it is not dialled yet.
+    /// The number of consecutive failed dials of `peer`, and the remaining backoff.
     pub(crate) fn failures(&self, now: Instant, peer: &PeerId) -> (u32, Option<Duration>) {
         let backoff = self.backoffs.get(peer);
         let left = backoff.map(|backoff| backoff.until.saturating_duration_since(now));
         (backoff.map_or(0, |backoff| backoff.failures), left.filter(|left| !left.is_zero()))
     }
 
-    /// A link is up. Says whether it was a mere probe, or a visit to somebody who was `known`.
+    /// Records a new link. Returns whether it was only a liveness probe, or a bootstrap redial that reached a `known` peer.
     pub(crate) fn linked(&mut self, now: Instant, peer: PeerId, bootstrap: Option<usize>, known: bool) -> bool {
         self.dialling.remove(&peer);
         self.discovered.remove(&peer);
@@ -256,7 +255,7 @@ impl Connector {
         probe || visit
     }
 
-    /// Notes that a member has left in order.
+    /// Records that a member has left gracefully.
     pub(crate) fn departed(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.miss(now, peers, peer, true);
     }
@@ -268,7 +267,7 @@ impl Connector {
         }
     }
 
-    /// A member was declared dead. It is dialled now and then; after many deaths, probes look for more.
+    /// Records a member's death. It is redialled at intervals; after many deaths, probes look for further ones.
     pub(crate) fn died(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.miss(now, peers, peer, false);
         self.wake(now);
@@ -285,13 +284,13 @@ impl Connector {
         self.alarmed_until = now + self.config.alarm;
     }
 
-    /// A link is gone.
+    /// Records the loss of the link to `peer`, and starts a backoff.
     pub(crate) fn unlinked(&mut self, now: Instant, peer: PeerId, link: &Link) {
         let lasted = now.saturating_duration_since(link.since) >= LASTING;
         if lasted || link.graceful {
             self.backoffs.remove(&peer);
         } else {
-            // As alone as before: those who are gone are not called again at once.
+            // A short-lived link does not end the time alone, and does not trigger an immediate redial of gone members.
             self.alone.get_or_insert(now);
             self.revisit_at = self.revisit_at.max(now + self.config.revisit / 2);
         }
@@ -300,12 +299,12 @@ impl Connector {
                 if lasted {
                     self.bootstraps[index].backoff = None;
                 } else {
-                    // Also if it said goodbye: it may have no room for anybody else.
+                    // Also after a graceful close: the peer may have reached its link limit.
                     self.bootstrap_failed(now, index);
                 }
             }
         }
-        // Not at once: both ends would dial, and a peer that dies takes a moment to be gone.
+        // Back off: otherwise both ends would redial, and a dying peer takes a moment to disappear.
         self.fail(now, peer);
         self.wake(now);
     }
@@ -336,7 +335,7 @@ impl Connector {
         self.wake(now);
     }
 
-    /// The bootstrap address leads to this node itself: never dial it again.
+    /// Records that bootstrap address `index` leads to this node itself, so that it is never dialled again.
     pub(crate) fn bootstrap_is_me(&mut self, index: usize) {
         if let Some(entry) = self.bootstraps.get_mut(index) {
             (entry.peer, entry.dialling) = (Some(self.me), false);
@@ -356,7 +355,7 @@ impl Connector {
 
     fn next_backoff(&mut self, now: Instant, failures: u32) -> Backoff {
         let full = backoff(self.config.backoff, failures);
-        // Half fixed, half drawn, so that nodes that failed together do not come back together.
+        // Jitter on half of the wait, so that nodes that failed together do not retry together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
         Backoff { failures: failures + 1, until: now + wait }
     }
@@ -368,8 +367,8 @@ impl Connector {
         row.or_else(known).filter(|addresses| !addresses.is_empty())
     }
 
-    /// One idempotent pass over everything: which dials to make now. `random` is the number of links
-    /// that no tree uses. Never looks at all rows.
+    /// Returns the dials that are due now. `random` is the number of links that no tree uses. Idempotent; never scans the whole
+    /// table.
     pub(crate) fn reconcile(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize) -> Vec<Dial> {
         self.dialling.retain(|_, since| now.saturating_duration_since(*since) < DIAL_TIMEOUT);
         self.probes.retain(|peer| self.dialling.contains_key(peer));
@@ -394,7 +393,7 @@ impl Connector {
         let (least, most) = VISIT_AFTER;
         let pause = self.config.revisit * u32::try_from(peers.live_len()).unwrap_or(most).clamp(least, most);
         for (index, entry) in self.bootstraps.iter_mut().enumerate() {
-            // A second connection would take the place of the link, and of the tracks that depend on it.
+            // A second connection would replace the link and interrupt the tracks that depend on it.
             if let Some(peer) = entry.visit.take_if(|peer| !entry.dialling && links.link(peer).is_some()) {
                 (entry.peer, entry.next) = (Some(peer), now);
             }
@@ -402,9 +401,9 @@ impl Connector {
             if there || entry.dialling || entry.next > now {
                 continue;
             }
-            // Once joined, the bootstrap node is one among many; its link is sought now and then only.
+            // After the join, the bootstrap node is an ordinary peer and is redialled only occasionally.
             if entry.peer.is_some() && !links.is_empty() {
-                // Drawn, so that those who joined together do not come back together.
+                // Jitter, so that nodes that joined together do not redial together.
                 entry.next = now + pause / 2 + pause.mul_f64(self.rng.f64());
                 (entry.visit, entry.backoff) = (entry.peer.take(), None);
                 continue;
@@ -414,7 +413,7 @@ impl Connector {
         }
     }
 
-    /// The time over which the dials of strangers are spread: all members have discovered the same ones.
+    /// The period over which dials of discovered peers are spread, because all members discover the same peers.
     fn stranger_span(&self, peers: &PeerTable, links: &Links) -> Duration {
         let (lacking, enough) = STRANGER_SPACING;
         let has_enough = links.len() + self.dialling.len() - self.calls.len() >= self.config.max_links.max(1);
@@ -446,14 +445,13 @@ impl Connector {
         }
     }
 
-    /// A live member without a link; a few draws in vain are no proof that there is none.
+    /// Samples one live member; `None` if it is this node or already linked, even though other members may qualify.
     fn draw(&mut self, peers: &PeerTable, links: &Links) -> Option<PeerId> {
         let peer = peers.sample_live(&mut self.rng)?.peer;
         (peer != self.me && links.link(&peer).is_none()).then_some(peer)
     }
 
-    /// After a partition both sides think the other dead, and after a power cut everybody thinks so of everybody: somebody
-    /// has to knock.
+    /// Redials gone members. After a partition or a power cut, peers consider each other dead, so one of them must dial anyway.
     fn dial_dead(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
         if links.is_empty() && self.alone.is_none() {
             self.revisit_at = now;
@@ -475,8 +473,7 @@ impl Connector {
             let young = now.saturating_duration_since(lost.since) < LOST_LIFE;
             (young || alone) && peers.live(peer).is_none()
         });
-        // Who said goodbye is left alone, but not by a node that has nobody else: it may be back, and
-        // know others.
+        // Peers that left gracefully are dialled only by a node without links: they may be back and know other peers.
         let is_free = |peer: &PeerId| links.link(peer).is_none() && !self.dialling.contains_key(peer);
         let candidates = self.dead.iter().filter(|(peer, lost)| (alone || !lost.left) && is_free(peer));
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();

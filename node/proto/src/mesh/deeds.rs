@@ -1,5 +1,5 @@
-//! The proofs that publications are their origins', and since when there are any: made here, taken from the parent that
-//! accepts, handed down.
+//! Deeds: an origin's signed proof that it began a publication. The origin signs the deed, and each parent passes it to its
+//! children with the publication's age.
 
 use std::{
     collections::BTreeMap,
@@ -12,14 +12,14 @@ use banyan_tree::{Message, Source, Tree};
 use super::{Control, Mesh, Output};
 use crate::relay::Terms;
 
-/// Of the publication that a tree follows, and of the one that it may follow next.
+/// The deeds of a track: for the publication that its tree follows, and for the one that it may follow next.
 pub(super) type Deeds = BTreeMap<Source, Known>;
 
-/// What is known of a publication beside its place in the tree.
+/// The deed and the age of a publication.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Known {
     deed: Deed,
-    /// How old it was, and when that was said. Clocks of two nodes are never compared.
+    /// The publication's age, and the local time at which that age was recorded. Clocks of two nodes are never compared.
     age: Option<(Duration, Instant)>,
 }
 
@@ -30,14 +30,14 @@ impl Known {
 }
 
 impl Mesh {
-    /// This node is about to serve its publication, which began `age` ago.
+    /// Signs and stores the deed for this node's publication, which began `age` ago.
     pub(super) fn sign_deed(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) {
         let deed = Deed::sign(&*self.keys, &self.config.mesh, track, epoch, terms.bits());
         let known = Known { deed, age: Some((age, now)) };
         self.deeds.insert(track.clone(), [(Source { epoch, origin: self.me }, known)].into());
     }
 
-    /// A message with what goes with it.
+    /// Wraps a tree message for sending; an `Accept` gets the publication's deed and age.
     pub(super) fn with_deed(&self, now: Instant, track: TrackName, message: Message) -> Control {
         let known = match &message {
             Message::Accept { source, .. } => self.known(&track, *source),
@@ -57,12 +57,12 @@ impl Mesh {
         self.known(track, source)?.age(now)
     }
 
-    /// How a publication is published, as its origin says.
+    /// The terms in the publication's deed, or the defaults if there is no deed.
     pub(super) fn terms_of(&self, track: &TrackName, source: Source) -> Terms {
         self.known(track, source).and_then(|known| Terms::from_bits(known.deed.terms)).unwrap_or_default()
     }
 
-    /// Checks what comes with a message. Says whether the message may be heard.
+    /// Verifies and stores the deed of an `Accept`. Returns whether the message may be passed to the tree.
     pub(super) fn take_deed(
         &mut self,
         now: Instant,
@@ -88,7 +88,7 @@ impl Mesh {
             self.on_lie(now, track, from);
             return false;
         };
-        // What was said before is older by now. The greater age is nearer to the truth: it was less long on its way.
+        // Keep the greater of the reported and the known age: transit delay only makes an age too low.
         let ages = [age_ms.map(Duration::from_millis), known.and_then(|known| known.age(now))];
         let age = ages.into_iter().flatten().max().map(|age| (age, now));
         let followed = Tree::source(tree);
@@ -98,7 +98,7 @@ impl Mesh {
         true
     }
 
-    /// A peer promised, or passed on, what no origin has signed.
+    /// Reports that `peer` offered or forwarded something that the origin has not signed, and informs all trees.
     pub(super) fn on_lie(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
         self.outputs.push_back(Output::Event(super::Event::Liar(track.clone(), peer)));
         self.all_trees(now, || banyan_tree::Input::Lied { peer });

@@ -14,18 +14,18 @@ use super::{
     message::{self, ControlError},
 };
 
-/// The start of each such message: a CBOR map of one entry whose key is `x`.
+/// The prefix of each extension message: a CBOR map of one entry whose key is `x`.
 const PREFIX: [u8; 3] = [0xA1, 0x61, b'x'];
 /// Most messages that wait for [`Mesh::poll_extension`]. A driver that never calls it loses the oldest.
 const QUEUED_MAX: usize = 16_384;
 
-/// One message.
+/// An extension message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Extension {
-    /// Pass the question of a census on, and answer for all who get it from you first.
+    /// A census request: forward it, and respond for all peers that receive it from you first.
     #[serde(rename = "c")]
     Census(u64, Question),
-    /// Returns of a census, and whether they are the last of the sender.
+    /// A census response: the census id, the returns, and whether this is the sender's last response.
     #[serde(rename = "r")]
     Returns(u64, Returns, bool),
     /// The sender finds every slot of this track taken: ask a child to vacate its slot.
@@ -37,7 +37,7 @@ pub enum Extension {
     /// User events that the sender knows of. The driver compares them with its [`History`](super::history::History).
     #[serde(rename = "h")]
     History(Ages),
-    /// A round of a survey of sites: answer at once, and survey too if the number of hops is above 0.
+    /// An echo request of a site survey: the round, and a hop count. Respond at once; if the count is above 0, survey too.
     #[serde(rename = "e")]
     Echo(u32, u8),
     /// The answer to an echo: its round, and the sender's least round-trip time to any peer, in microseconds.
@@ -65,13 +65,13 @@ impl Extension {
 }
 
 impl Mesh {
-    /// Takes a message that came over the link to `from`.
+    /// Handles an extension message from the linked peer `from`.
     #[doc(hidden)]
     pub fn handle_extension(&mut self, now: Instant, from: PeerId, message: Extension) {
         self.answer_inquiry(now, from, message, Statement::default());
     }
 
-    /// The same for a message with a [new inquiry](Mesh::new_inquiry), to which `own` is this node's answer.
+    /// Handles an extension message. If it holds a [new inquiry](Mesh::new_inquiry), `own` is this node's answer.
     #[doc(hidden)]
     pub fn answer_inquiry(&mut self, now: Instant, from: PeerId, message: Extension, own: Statement) {
         if self.links.link(&from).is_none() {

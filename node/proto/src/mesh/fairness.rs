@@ -11,21 +11,21 @@ use banyan_tree::{State, StuckReason, Tree};
 
 use super::{Mesh, extension::Extension};
 
-/// First and longest interval between two pleas of a starving node.
+/// Initial and maximum interval between the slot requests of a node that finds no free slot.
 const PLEA: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
-/// Least interval between two children that are asked to vacate, and between two parents that are left for it.
+/// Minimum interval between vacate requests that this node sends, and between those that it obeys.
 const VACATE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The timers of this node's pleas for a slot, and of its reactions to others' pleas.
+/// Timers that limit the rate of slot requests and vacate requests.
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
-    /// Time since which a track finds no slot, and the time of the next plea.
+    /// Since when some track has found no slot, and the time of the next slot request.
     starving: Option<(Instant, Instant)>,
     asked_child: Option<Instant>,
     vacated: Option<Instant>,
 }
 
-/// Notes `now` in `last` and returns `true`, unless `last` is less than [`VACATE_PAUSE`] ago.
+/// Rate limiter: sets `last` to `now` and returns `true`, unless `last` is less than [`VACATE_PAUSE`] ago.
 fn take_turn(last: &mut Option<Instant>, now: Instant) -> bool {
     let is_due = last.is_none_or(|last| now >= last + VACATE_PAUSE);
     *last = if is_due { Some(now) } else { *last };
@@ -33,7 +33,7 @@ fn take_turn(last: &mut Option<Instant>, now: Instant) -> bool {
 }
 
 impl Mesh {
-    /// Pleads for one starving track if that is due. Returns when to call again.
+    /// If due, asks a full member to free a slot for one track that has no parent. Returns when to call again.
     pub(super) fn plead(&mut self, now: Instant) -> Option<Instant> {
         let starves = |tree: &Tree| {
             matches!(

@@ -1,4 +1,4 @@
-//! The ids of the last user events, by which a node shows none twice and learns of those that it has missed.
+//! The ids of recent user events, used to suppress duplicates and to detect missed events.
 //!
 //! Gossip keeps an event for 30 s. For a peer that was away for longer there is only this history: the peer compares the ids with
 //! its own. Times are the driver's wall clock in milliseconds, which also counts while a machine sleeps; only ages are sent.
@@ -9,7 +9,7 @@ use banyan_gossip::op::OpId;
 
 /// Most ids in a history and in a message: about 25 KiB.
 const HISTORY_MAX: usize = 256;
-/// Time for an event to arrive after its id.
+/// How long to wait for an event whose id a peer has reported, before it counts as missed.
 const GRACE_MS: u64 = 2_000;
 
 /// Ids of events, each with its age in milliseconds.
@@ -23,7 +23,7 @@ enum State {
     Missed,
 }
 
-/// See the module.
+/// The recent user events, each shown, missed or still awaited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     /// Events before this time are not counted as missed: the node did not exist, or has forgotten which it has shown.
@@ -33,7 +33,7 @@ pub struct History {
 }
 
 impl History {
-    /// Reads [`History::to_text`], as far as the text is sound. An empty text gives a history that begins now.
+    /// Parses the output of [`History::to_text`], skipping damaged lines. An empty text gives a history that begins now.
     #[must_use]
     pub fn parse(text: &str, now_ms: u64) -> Self {
         let mut lines = text.lines();
@@ -85,7 +85,7 @@ impl History {
         settled.map(|(id, (at_ms, _))| (*id, now_ms.saturating_sub(*at_ms))).collect()
     }
 
-    /// Takes the history of a peer.
+    /// Compares a peer's history with this one, and starts waiting for the events that are unknown here.
     pub fn compare(&mut self, now_ms: u64, ages: &[(OpId, u64)]) {
         for (id, age_ms) in ages.iter().take(HISTORY_MAX) {
             let at_ms = now_ms.saturating_sub(*age_ms);
@@ -120,7 +120,7 @@ impl History {
         let oldest = || self.events.iter().map(|(id, (at_ms, _))| (*at_ms, *id)).min();
         if let Some((at_ms, id)) = (self.events.len() > HISTORY_MAX).then(oldest).flatten() {
             self.events.remove(&id);
-            // A peer has heard of the same event a little later.
+            // Add a margin: a peer may have recorded the evicted event slightly later.
             self.since_ms = self.since_ms.max(at_ms + GRACE_MS);
         }
     }

@@ -7,7 +7,7 @@ use banyan_gossip::{PeerId, TrackName};
 use super::{ByeReason, Control, Event, Forwarded, Input, Mesh, Output};
 
 impl Mesh {
-    /// Takes what happened outside.
+    /// Handles one input from the driver.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         match input {
             Input::LinkUp { peer, dialer, bootstrap } => self.on_link_up(now, peer, dialer, bootstrap),
@@ -72,7 +72,7 @@ impl Mesh {
     }
 
     fn on_link_up(&mut self, now: Instant, peer: PeerId, dialer: bool, bootstrap: Option<usize>) {
-        // Somebody new, while there are others, who tells this node nothing new.
+        // A known live peer, newly linked while other links exist: this link reveals no new part of the mesh.
         let known = self.links.link(&peer).is_none() && !self.links.is_empty() && self.table().live(&peer).is_some();
         self.links.up(now, peer, dialer);
         let probe = self.connector.linked(now, peer, bootstrap, known);
@@ -130,7 +130,7 @@ impl Mesh {
             Control::Ping(nonce) => self.send(from, Control::Pong(nonce)),
             Control::Pong(nonce) => self.links.pong(now, &from, nonce),
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
-            // For the outside, which has a clock.
+            // The driver answers probes, because the response needs the wall clock.
             Control::Probe(_) => {}
             Control::Probed(probed) => self.on_probed(now, from, &probed),
             Control::Release if !self.in_use().contains(&from) => {

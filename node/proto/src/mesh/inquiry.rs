@@ -1,7 +1,7 @@
 //! Inquiries: censuses about what only the nodes' drivers know, such as how much their subscribers have got.
 //!
-//! An inquiry floods as [any census](super::census) does, and every node answers with one [`Statement`], also if it has nothing to
-//! say. So the asker can tell a node without a subscriber from a node that was not reached.
+//! An inquiry floods as [any census](super::census) does, and every node answers with one [`Statement`], even an empty one. So
+//! the initiator can distinguish a node without a subscriber from a node that was not reached.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -22,7 +22,7 @@ pub enum Inquiry {
     /// How old is the newest object of each of these tracks that you have published and still hold?
     #[serde(rename = "n")]
     Newest(Vec<TrackName>),
-    /// These peers are to serve those objects again.
+    /// Each listed peer is to serve its last publication of the paired track again.
     #[serde(rename = "s")]
     Serve(Vec<(TrackName, PeerId)>),
 }
@@ -47,13 +47,13 @@ pub struct Subject {
     pub follows_up: bool,
 }
 
-/// The state of a publication at one receiver. Of several subscribers there, the one that has least counts.
+/// The state of a publication at one receiver. With several local subscribers, it describes the one that is furthest behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     /// Whether a subscriber still reads the publication, or waits for it.
     #[serde(rename = "o")]
     pub open: bool,
-    /// Objects consumed from the first on, up to the first hole; `None` if the subscriber has failed or was passed over.
+    /// Objects consumed from the start up to the first gap; `None` if the subscriber has failed or was passed over.
     #[serde(rename = "c")]
     pub consumed: Option<u64>,
     /// Whether the node needs nothing more from its parent.
@@ -67,7 +67,7 @@ pub struct Receipt {
 /// The answer of one node. Subjects are named by their index in the question.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Statement {
-    /// Receipts of the subjects of which this node has or had a subscriber.
+    /// A receipt for each subject for which this node has or had a subscriber.
     #[serde(rename = "r", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub receipts: BTreeMap<u8, Receipt>,
     /// Subjects whose tracks this node publishes too, with an epoch that is no smaller.
@@ -107,13 +107,13 @@ impl Mesh {
         id
     }
 
-    /// The id and the result of an own inquiry that has ended.
+    /// Returns the id and the result of the next finished inquiry that this node started.
     #[doc(hidden)]
     pub fn poll_statements(&mut self) -> Option<(u64, Statements)> {
         self.census.answered.pop_front()
     }
 
-    /// The inquiry in a message, if this node has yet to answer it: by [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
+    /// The inquiry in `message`, if it is unanswered. Then call [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
     #[doc(hidden)]
     #[must_use]
     pub fn new_inquiry<'a>(&self, message: &'a Extension) -> Option<&'a Inquiry> {

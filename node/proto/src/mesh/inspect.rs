@@ -19,7 +19,7 @@ use crate::views::{
     sites::{Site, SiteLink, Sites},
 };
 
-/// The status, without what only the outside knows (`version`, `uptime_s`).
+/// The node's status. The driver fills in `version` and `uptime_s`.
 #[must_use]
 pub fn status(mesh: &Mesh) -> Status {
     let own = mesh.table().row(&mesh.me());
@@ -42,7 +42,7 @@ pub fn status(mesh: &Mesh) -> Status {
     }
 }
 
-/// Most children of a track that fit, if anything limits them but slots.
+/// The tree's limit on children, apart from slots; `None` if there is none.
 pub(super) fn children_max(tree: &Tree) -> Option<u16> {
     Some(tree.children_max()).filter(|most| *most < u16::MAX)
 }
@@ -55,7 +55,7 @@ pub fn name(mesh: &Mesh, peer: &PeerId) -> PeerName {
     PeerName { peer_id: peer.to_string(), label: label.map(ToString::to_string) }
 }
 
-/// Every known peer but oneself.
+/// All known peers except this node.
 #[must_use]
 pub fn peers(mesh: &Mesh) -> Peers {
     let others = mesh.table().iter().filter(|(_, row)| row.peer != mesh.me());
@@ -85,7 +85,7 @@ pub(super) const fn state(status: PeerStatus) -> &'static str {
     }
 }
 
-/// Every track that any live peer publishes or follows; `here` holds what the trees know.
+/// Every track that a live peer publishes or follows; `here` describes this node's own part.
 #[must_use]
 pub fn tracks(mesh: &Mesh) -> Tracks {
     let own: Vec<(&TrackName, TrackEntry)> =
@@ -109,7 +109,7 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
     Tracks { tracks: entries.into_iter().map(view).collect() }
 }
 
-/// `counted`: the members beside those of `entries`.
+/// Builds the view of one track. `counted` is the number of members that a census found in addition to `entries`.
 fn track(mesh: &Mesh, track: &TrackName, entries: &[(PeerId, &TrackEntry)], counted: usize) -> Track {
     let origin = origin_of(mesh, track, entries.iter().copied());
     Track {
@@ -127,7 +127,7 @@ fn track(mesh: &Mesh, track: &TrackName, entries: &[(PeerId, &TrackEntry)], coun
     }
 }
 
-/// Whether a live peer that may publish the track does, or has published it and still serves it.
+/// Whether a live peer with the right to publish `track` is publishing it, or still serves an ended publication.
 #[must_use]
 pub fn has_origin(mesh: &Mesh, track: &TrackName) -> bool {
     let publishes = |(_, origin, publication): (u64, PeerId, &Publication)| {
@@ -186,7 +186,7 @@ pub(super) const fn role(entry: &TrackEntry) -> &'static str {
     }
 }
 
-/// The tree of a track by this node's table and its last census; `None` if nobody has a part in it.
+/// The tree of a track, from this node's table and its last census; `None` if no node takes part in the track.
 #[must_use]
 pub fn tree(mesh: &Mesh, track: &TrackName) -> Option<TreeView> {
     let table = mesh.counted_table(&Question::Track(track.clone()));
@@ -283,7 +283,7 @@ pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
             to: to.collect(),
         });
     }
-    // Peers that are gone have forwarded too.
+    // The total includes peers that are gone.
     let all = relays().fold(Volume::default(), |sum, (_, total, _)| sum.plus(total));
     let whole = tree.origin == Some(mesh.me().to_string());
     let origin = peers.iter().find(|peer| Some(&peer.peer_id) == tree.origin.as_ref());

@@ -11,11 +11,10 @@ use banyan_tree::Right;
 use super::{AddressBook, ConnectorConfig, Control, LinkConfig, offload::Volume, uplink::Traffic};
 use crate::relay::Terms;
 
-/// Slots of a node that does not say how many it offers, and the most that any peer is believed to
-/// offer.
+/// The default number of slots, and the upper limit applied to the number that any peer advertises.
 pub const CAPACITY_CEILING: u16 = 32;
 
-/// Most tracks in which a node has a part; each costs about 10 KiB beside what its ring holds.
+/// Maximum number of tracks that a node takes part in; each costs about 10 KiB plus its ring.
 pub const TRACKS_MAX: usize = 2048;
 
 /// The settings of a mesh node.
@@ -23,7 +22,7 @@ pub const TRACKS_MAX: usize = 2048;
 pub struct Config {
     /// The mesh.
     pub mesh: MeshName,
-    /// The node's name for people.
+    /// The node's human-readable name.
     pub label: Option<Label>,
     /// The tags in the node's row.
     pub tags: BTreeMap<String, String>,
@@ -33,13 +32,13 @@ pub struct Config {
     pub relay: RelayPolicy,
     /// The number of bootstrap addresses.
     pub bootstraps: usize,
-    /// Peers that this node knew in its last life.
+    /// Peers that this node knew before its restart.
     pub address_book: AddressBook,
-    /// The peer table.
+    /// Settings of gossip and the peer table.
     pub gossip: banyan_gossip::Config,
-    /// The trees.
+    /// Settings of the trees.
     pub tree: banyan_tree::Config,
-    /// The links.
+    /// Settings for link liveness.
     pub links: LinkConfig,
     /// The settings for dialling.
     pub connector: ConnectorConfig,
@@ -86,7 +85,7 @@ pub enum Input {
         /// The bootstrap address that led to it.
         bootstrap: Option<usize>,
     },
-    /// The greeting of a linked peer says that it knows no questions about tracks ([`Control::Ask`]).
+    /// A linked peer's greeting says that it does not support track queries ([`Control::Ask`]).
     Mute {
         /// The peer.
         peer: PeerId,
@@ -116,7 +115,7 @@ pub enum Input {
     DialFailed {
         /// The peer.
         peer: PeerId,
-        /// Whether nobody answered, rather than somebody else or a refusal.
+        /// Whether the dial got no answer, as opposed to a refusal or a different peer.
         unreachable: bool,
     },
     /// A dial of a bootstrap address failed.
@@ -144,13 +143,13 @@ pub enum Input {
         /// The object that comes next.
         next: u64,
     },
-    /// The data stream from a parent has brought objects up to `next`. Matters while a parent is on trial.
+    /// The data stream from a parent has delivered objects up to `next`. Used while a parent is on trial.
     Brought {
         /// The track.
         track: TrackName,
         /// The ticket of the stream.
         ticket: u64,
-        /// The id after the newest object that came in it.
+        /// One more than the id of the newest object received on the stream.
         next: u64,
     },
     /// This node's forwarding totals for a track since its start; at most once a second.
@@ -170,7 +169,7 @@ pub enum Input {
         track: TrackName,
         /// The child.
         peer: PeerId,
-        /// The ticket that it shows.
+        /// The ticket that the child presents.
         ticket: u64,
     },
     /// A child's data stream is gone.
@@ -188,10 +187,10 @@ pub enum Input {
         track: TrackName,
         /// The parent.
         peer: PeerId,
-        /// The ticket it gave.
+        /// The ticket that the parent issued.
         ticket: u64,
     },
-    /// A parent passed on what the origin of a track has not published. `ParentClosed` need not follow.
+    /// A parent forwarded data that the track's origin has not published. `ParentClosed` need not follow.
     ParentLied {
         /// The track.
         track: TrackName,
@@ -204,9 +203,9 @@ pub enum Input {
         track: TrackName,
         /// The parent.
         peer: PeerId,
-        /// The ticket it gave.
+        /// The ticket that the parent issued.
         ticket: u64,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
 }
@@ -230,11 +229,11 @@ pub enum Output {
     },
     /// Dial a bootstrap address; answer with `LinkUp` or `BootstrapFailed`.
     DialBootstrap(usize),
-    /// Close the link to a peer, after what was sent before.
+    /// Close the link to a peer once the queued messages are sent.
     CloseLink {
         /// The peer.
         peer: PeerId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: &'static str,
     },
     /// A peer asks this node to open the stream that carries typed streams.
@@ -250,7 +249,7 @@ pub enum Output {
         track: TrackName,
         /// The parent.
         parent: PeerId,
-        /// The ticket to show.
+        /// The ticket to present to the parent.
         ticket: u64,
         /// The epoch that the parent follows.
         epoch: u64,
@@ -271,7 +270,7 @@ pub enum Output {
         parent: PeerId,
         /// The ticket of the session.
         ticket: u64,
-        /// Whether it may still owe this node something; if not, tell it so first.
+        /// Whether this node may still need data from the parent; if not, tell the parent so before closing.
         owed: bool,
     },
     /// Feed a child.
@@ -283,7 +282,7 @@ pub enum Output {
         /// The ticket of the session.
         ticket: u64,
     },
-    /// Feed a child only what the others leave, or like them again.
+    /// Give a child the lowest sending priority, or restore its normal priority.
     Defer {
         /// The track.
         track: TrackName,
@@ -291,7 +290,7 @@ pub enum Output {
         child: PeerId,
         /// The ticket of the session.
         ticket: u64,
-        /// Whether it comes last.
+        /// Whether the child gets only the bandwidth that other children leave.
         deferred: bool,
     },
     /// Refuse a child's data stream, or stop feeding it.
@@ -305,7 +304,7 @@ pub enum Output {
     },
     /// An event for logs and views.
     Event(Event),
-    /// The node has left the mesh; nothing more will come.
+    /// The node has left the mesh; this is the last output.
     Left,
 }
 
@@ -318,20 +317,20 @@ pub enum Event {
     User(UserEvent),
     /// From the tree of a track.
     Tree(TrackName, banyan_tree::Event),
-    /// A peer passed on, or promised, what the origin of the track has not signed.
+    /// A peer forwarded or offered something that the track's origin has not signed.
     Liar(TrackName, PeerId),
     /// The uplink is full: its rate in bytes a second, and the number of children that were shed.
     UplinkFull(u64, usize),
     /// The link of a child is too slow for the track.
     SlowChild(TrackName, PeerId),
-    /// A follower finds no place in a track that this node publishes: the track, its rate, and the rate that the mesh's
-    /// uplinks carry to everybody, in bytes a second.
+    /// A subscriber finds no parent in a track that this node publishes. Fields: the track, its rate, and the rate that the
+    /// mesh's uplinks can deliver to all subscribers, in bytes a second.
     TooMuch(TrackName, u64, u64),
     /// A link is up.
     LinkUp(PeerId),
     /// A link is gone.
     LinkDown(PeerId, &'static str),
-    /// A track of this node is gone: it was left, or ended and nobody needs it.
+    /// This node no longer takes part in a track: it left, or the track ended and is no longer needed.
     TrackClosed(TrackName),
 }
 

@@ -1,15 +1,15 @@
-//! The links of this node: how lively they are, and what they are used for.
+//! The links of this node: liveness checks, round-trip times, and which links lead to parents.
 //!
-//! Liveness is local: both ends of a link watch it, and nothing of it goes into rows. Any byte from
-//! a peer is a sign of life, so a ping is sent only when nothing came. A parent that is silent is left long before its link is given up: that it is of no use now
-//! is no evidence that it is dead (see `docs/decisions/0002`).
+//! Liveness is local: both ends of a link monitor it, and rows do not report it. Any byte from a peer is a sign of life, so
+//! pings are sent only after silence. A silent parent is replaced long before its link is closed, because a stalled peer need
+//! not be dead (see `docs/decisions/0002`).
 //!
-//! How soon a parent's silence is strange depends on what flows: one that sends an object every 5 ms is
-//! asked after 20 ms, one whose tracks are all silent after 1.25 s. Whoever answers was only quiet, and is given
-//! twice as long the next time. So a link has one heartbeat, at the pace of its fastest track.
+//! The silence before a ping depends on the traffic: 20 ms for a parent that sends an object every 5 ms, 1.25 s for one whose
+//! tracks are all idle. If the parent responds, the interval doubles. So a link has one heartbeat, at the pace of its fastest
+//! track.
 //!
-//! A node that was itself starved of time does not blame its peers (the self-awareness of Lifeguard,
-//! <https://arxiv.org/abs/1707.00788>): what its timers run late is granted to everyone.
+//! A node that was starved of CPU time does not blame its peers (the self-awareness of Lifeguard,
+//! <https://arxiv.org/abs/1707.00788>): if its own timer fires late, all peers' timeouts are extended by that delay.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -18,29 +18,29 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-/// How links are watched.
+/// Settings for the liveness checks of links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkConfig {
-    /// A parent of a fast track that is silent for this long is pinged: a little more than passes between the pulses of a
-    /// heavy track. That of a slow one has twice the interval of its objects.
+    /// Silence after which the parent of a fast track is pinged: slightly more than the pulse interval of a heavy track. For a
+    /// slow track, twice the interval between its objects is used.
     pub parent_ping: Duration,
     /// Least silence before a parent is pinged. Above it, the ping comes after four intervals between objects.
     pub parent_ping_soonest: Duration,
     /// Interval between pings to a parent that stays silent.
     pub parent_ping_again: Duration,
-    /// Anybody else who is silent for this long is pinged by the end that dialled, and then again and
-    /// again; the other end leaves it a quarter more. A node with more than 12 links pings idle ones less often.
+    /// Silence after which the dialling end pings a peer that is not a parent, and the interval of repeats. The other end waits
+    /// a quarter longer. A node with more than 12 links pings idle ones less often.
     pub ping: Duration,
-    /// However talkative a peer is, it is pinged this often to measure the round-trip time.
+    /// Interval of the pings that measure the round-trip time, even on a busy link.
     pub measure: Duration,
-    /// A parent that does not answer a ping for this long, beside the round trip, gets a backup beside it.
-    /// After a false alarm it is given twice as long, at most three times, for half a minute.
+    /// Ping timeout for a parent, in addition to the round-trip time; then a backup parent is tried. A false alarm doubles it
+    /// for half a minute, up to three times this value.
     pub parent_answer: Duration,
-    /// A parent of a fast track that is silent for this long is given up by the trees, but not yet its link.
+    /// Silence after which the trees drop the parent of a fast track. The link stays open.
     pub parent_lost: Duration,
-    /// A link over which nothing came for this long after a ping is lost.
+    /// A link is lost if nothing arrives for this long after a ping.
     pub lost: Duration,
-    /// A timer that runs later than this means that this node was starved.
+    /// A timer that fires more than this late means that this node was starved of CPU time.
     pub starved: Duration,
 }
 
@@ -60,20 +60,20 @@ impl Default for LinkConfig {
     }
 }
 
-/// Objects of a parent that may fail to come before it is asked whether it is still there.
+/// Number of object intervals without data after which a parent is pinged.
 const PACES: u32 = 4;
-/// A slower pace makes no difference.
+/// Upper limit of the estimated interval between a parent's objects.
 const PACE_MAX: Duration = Duration::from_millis(625);
 /// Time that a peer other than a parent has to answer, in addition to the round trip.
 const ANSWER: Duration = Duration::from_millis(200);
 /// Time after a false alarm for which a parent gets longer to answer.
 const ALARM_EASE: Duration = Duration::from_secs(30);
 
-/// A node pings at most this many idle links in each [`LinkConfig::ping`], but each of them within [`STRETCH_MAX`] times that.
-/// A peer with many links has as many watchers, so its death is noticed as soon.
+/// A node pings at most this many idle links per [`LinkConfig::ping`], but stretches that interval by at most [`STRETCH_MAX`].
+/// A peer with many links is monitored by many nodes, so its death is still detected quickly.
 const PINGED_MAX: u32 = 12;
 const STRETCH_MAX: u32 = 3;
-/// Dials of trees that are remembered, and how long each counts as recent.
+/// How many dials for trees are remembered, and how long each counts as recent.
 const DIALS_REMEMBERED: usize = 8;
 const RECENT: Duration = Duration::from_secs(1);
 
@@ -92,19 +92,19 @@ pub struct Link {
     /// Smoothed interval between reads on data streams, and the time of the last one.
     pace: Duration,
     data_at: Option<Instant>,
-    /// The last false alarm, and how long an answer may take since then.
+    /// The time of the last false alarm, and the ping timeout that applies since.
     alarmed: Option<(Instant, Duration)>,
     pinged: Option<Instant>,
     /// The first ping after which nothing was heard.
     unanswered: Option<Instant>,
-    /// The ping whose answer measures the round-trip time.
+    /// Nonce and send time of the pending ping that measures the round-trip time.
     awaited: Option<(u32, Instant)>,
     rtt: Option<Duration>,
     least_rtt: Option<Duration>,
     silence: Silence,
     /// Extra silence allowed, compared with the parent of a fast track; follows from `pace`.
     slack: Duration,
-    /// Silence after which the end that dialled pings, while nothing fast flows.
+    /// Silence after which the dialling end pings, while the link carries no fast track.
     idle_ping: Duration,
 }
 
@@ -112,7 +112,7 @@ pub struct Link {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Silence {
     None,
-    /// A backup is tried beside the parent.
+    /// A backup parent is being tried.
     Noticed,
     /// The peer is no longer a parent.
     GivenUp,
@@ -136,8 +136,7 @@ impl Link {
         self.least_rtt
     }
 
-    /// For how long nothing was heard of it, if it has not answered in time either. On a slow link the time that a child would
-    /// wait longer for it does not count.
+    /// How long the peer has been silent, if a ping has timed out. The extra silence allowed on a slow link is not counted.
     #[must_use]
     pub fn unanswered_for(&self, now: Instant) -> Option<Duration> {
         let due = self.unanswered? + ANSWER + self.rtt.unwrap_or_default();
@@ -151,7 +150,7 @@ impl Link {
         self.heard = self.heard.max(now);
     }
 
-    /// Data came `times` times since it was heard last, at last `at`.
+    /// Records `times` reads on data streams since the last call, the latest at `at`, and updates the pace.
     fn hear_data(&mut self, config: &LinkConfig, at: Instant, times: u32) {
         let times = times.clamp(1, u32::from(u16::MAX));
         let sample = self.data_at.replace(at).map_or(self.pace, |before| at.saturating_duration_since(before) / times);
@@ -184,21 +183,21 @@ impl Link {
         due.min(pinged + config.measure)
     }
 
-    /// The deadline for the parent's answer, after which a backup is tried. A slow track has none: a busy machine would
-    /// cause work for a pause that nobody notices.
+    /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: a busy machine would
+    /// trigger repairs for pauses that no user notices.
     fn patience(&self, config: &LinkConfig) -> Option<Instant> {
         let asked =
             self.unanswered.filter(|_| self.slack < config.parent_lost)?.max(self.heard + self.quiet(config, true));
         Some(asked + self.answer(config, asked) + self.rtt.unwrap_or_default())
     }
 
-    /// The time that the parent has to answer.
+    /// The current ping timeout for a parent, without the round-trip time.
     fn answer(&self, config: &LinkConfig, now: Instant) -> Duration {
         let lately = self.alarmed.filter(|(at, _)| now.saturating_duration_since(*at) < ALARM_EASE);
         lately.map_or(config.parent_answer, |(_, answer)| answer)
     }
 
-    /// Doubles the time for an answer, because the parent was only late. A busy machine will be late again.
+    /// Doubles the ping timeout, because the parent was only late. A busy machine will be late again.
     fn note_false_alarm(&mut self, config: &LinkConfig) {
         let answer = 2 * self.answer(config, self.heard);
         self.alarmed = Some((self.heard, answer.min(3 * config.parent_answer)));
@@ -226,7 +225,7 @@ pub(crate) enum Finding {
     Ping(PeerId, u32),
     /// A parent is silent.
     Silent(PeerId),
-    /// A parent has been silent for too long to be of use.
+    /// A parent has been silent for so long that the trees must drop it.
     GivenUp(PeerId),
     /// The link is lost.
     Lost(PeerId),
@@ -238,11 +237,11 @@ pub struct Links {
     config: LinkConfig,
     links: BTreeMap<PeerId, Link>,
     parents: BTreeSet<PeerId>,
-    /// The same, for the trees.
+    /// `parents` as a list, for the trees.
     feeders: Vec<PeerId>,
     /// Time of the next [`Links::watch`]; may be too early.
     next: Option<Instant>,
-    /// `next` has to be sought anew.
+    /// Whether `next` must be recomputed.
     stale: bool,
     nonce: u32,
     /// Times of the trees' last dials, the newest at the back.
@@ -280,7 +279,7 @@ impl Links {
         self.links.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no links.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.links.is_empty()
@@ -293,7 +292,7 @@ impl Links {
             used: now,
             graceful: false,
             heard: now,
-            // As for a fast track, also once the first ping is answered.
+            // Start with the pace of a fast track; it is still fast after the first pong has doubled it.
             pace: self.config.parent_ping / PACES,
             data_at: None,
             slack: Duration::ZERO,
@@ -310,7 +309,7 @@ impl Links {
         self.stale = true;
     }
 
-    /// A tree dials a peer.
+    /// Records a dial that a tree has requested.
     pub(crate) fn note_dial(&mut self, now: Instant) {
         if self.dialled.len() == DIALS_REMEMBERED {
             self.dialled.pop_front();
@@ -331,7 +330,7 @@ impl Links {
     pub(crate) fn set_parents(&mut self, now: Instant, parents: BTreeSet<PeerId>) {
         for peer in parents.difference(&self.parents) {
             if let Some(link) = self.links.get_mut(peer) {
-                // It may have had nothing to say for a second until now.
+                // Restart the silence timer: as an ordinary peer, it may have been idle for a second.
                 link.hear(&self.config, now);
             }
         }
@@ -340,17 +339,17 @@ impl Links {
         self.stale = true;
     }
 
-    /// A sign of life. Says whether the peer was noted as silent.
+    /// Records a sign of life from `peer`. Returns whether the peer had been marked as silent.
     pub(crate) fn heard(&mut self, now: Instant, peer: &PeerId) -> bool {
         self.note(peer, |link, config| link.hear(config, now))
     }
 
-    /// As [`Links::heard`], of data streams.
+    /// Like [`Links::heard`], for `times` reads on data streams.
     pub(crate) fn heard_data(&mut self, at: Instant, times: u32, peer: &PeerId) -> bool {
         self.note(peer, |link, config| link.hear_data(config, at, times))
     }
 
-    /// A pulse has come of a track that has one at each heartbeat: the peer is watched as the parent of a fast track.
+    /// Records a pulse of a track that pulses at each heartbeat: `peer` is then monitored as the parent of a fast track.
     pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
         self.note(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
     }
@@ -359,8 +358,8 @@ impl Links {
         let Some(link) = self.links.get_mut(peer) else {
             return false;
         };
-        // It only puts off what is due, as a rule: [`Links::watch`] may be called too early for once. On a slow link
-        // that would be a wake-up for each object.
+        // A sign of life usually only postpones the deadline, so keep it and let [`Links::watch`] run early once. Not on a slow
+        // link, where that would cost a wake-up for each object.
         let before = link.quiet(&self.config, true);
         self.stale |=
             !link.slack.is_zero() && self.next == Some(link.deadline(&self.config, self.parents.contains(peer)));
@@ -379,13 +378,13 @@ impl Links {
         };
         if let Some((_, sent)) = link.awaited.take_if(|(expected, _)| *expected == nonce) {
             let sample = now.saturating_duration_since(sent);
-            // As TCP smooths it (RFC 6298): an eighth of the news.
+            // Smoothed as in TCP (RFC 6298): a new sample has a weight of 1/8.
             link.rtt = Some(link.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
             link.least_rtt = Some(link.least_rtt.map_or(sample, |least| least.min(sample)));
         }
     }
 
-    /// Looks after every link. Returns what to do, in the order of the peers' ids.
+    /// Checks the timers of all links. Returns the pings and timeouts that are due, ordered by peer id.
     pub(crate) fn watch(&mut self, now: Instant) -> Vec<Finding> {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.saturating_duration_since(deadline));
         let grant = if late > self.config.starved { late } else { Duration::ZERO };
@@ -412,7 +411,7 @@ impl Links {
                 link.pinged = Some(now);
                 link.unanswered.get_or_insert(now);
                 self.nonce = self.nonce.wrapping_add(1);
-                // An answer still awaited is not replaced: it may be the one that measures.
+                // Reuse the nonce of a pending ping, so that its late response still gives a valid round-trip time.
                 if link.awaited.is_none_or(|(_, sent)| now.saturating_duration_since(sent) > config.lost) {
                     link.awaited = Some((self.nonce, now));
                 }
@@ -424,7 +423,7 @@ impl Links {
         findings
     }
 
-    /// Settles when [`Links::watch`] wants to be called next. Call after changes.
+    /// Recomputes the time of the next [`Links::watch`]. Call it after changes.
     pub(crate) fn schedule(&mut self) {
         if std::mem::take(&mut self.stale) {
             let deadlines =

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES};
 
-/// Publications that are listed ahead of the others because they began or ended last: half of what a row holds.
+/// Number of most recently begun or ended publications that get priority in the row: half of what a row holds.
 const RECENT_MAX: usize = 6;
 
 /// The state of the own row's list of tracks.
@@ -15,11 +15,11 @@ pub(super) struct Listing {
     listed: BTreeSet<TrackName>,
     /// Unlisted tracks that this node publishes.
     published: BTreeSet<TrackName>,
-    /// A counter of such tracks, for which other nodes may be waiting.
+    /// Incremented when this node publishes a new unlisted track, for which other nodes may be waiting.
     pub(super) news: u64,
-    /// Tracks that are not listed.
+    /// The number of unlisted tracks.
     unlisted: usize,
-    /// The tracks that were noted last, the newest at the back.
+    /// Tracks whose publications most recently began or ended, the newest at the back.
     recent: VecDeque<TrackName>,
 }
 
@@ -32,7 +32,7 @@ impl Listing {
         self.unlisted == 0
     }
 
-    /// A publication has begun or ended that a crowd may follow. Listed for a while, it is in every table without a question.
+    /// Gives priority to a publication that has just begun or ended, so that a large mesh learns of it without queries.
     pub(super) fn note_recent(&mut self, track: &TrackName) {
         self.recent.retain(|other| other != track);
         if self.recent.len() == RECENT_MAX {
@@ -41,8 +41,9 @@ impl Listing {
         self.recent.push_back(track.clone());
     }
 
-    /// Chooses the listed tracks. The order of priority: tracks that older peers `need`, recent ones, published ones,
-    /// fed ones, the rest. Within each class the tracks listed before come first, so that the row changes little.
+    /// Returns the entries to list and the digest. Priority: tracks `needed` by peers of older versions, recent ones, published
+    /// ones, those with a parent, the rest. Within each class, tracks already listed come first, so that the row changes
+    /// little.
     pub(super) fn choose(
         &mut self,
         parts: Vec<Part>,

@@ -20,10 +20,10 @@ pub enum Control {
         /// The track.
         #[serde(rename = "n")]
         track: TrackName,
-        /// For its tree.
+        /// The message for the track's tree.
         #[serde(rename = "m")]
         message: banyan_tree::Message,
-        /// With an `Accept`: the origin's word for the publication.
+        /// With an `Accept`: the origin's signed proof of the publication.
         #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
         deed: Option<Deed>,
         /// With an `Accept`: how long ago the publication began, in milliseconds.
@@ -40,18 +40,19 @@ pub enum Control {
         #[serde(rename = "m")]
         report: Report,
     },
-    /// The sender takes part in tracks, or wants to, that the receiver's row does not list: answer with [`Control::Parts`]
-    /// at once and whenever something changes, until the link ends. Only for peers whose rows have a digest or are sparse.
+    /// Subscribes to the receiver's entries for tracks that its row does not list. The receiver responds with
+    /// [`Control::Parts`] at once and after each change, until the link ends. Only for peers whose rows have a digest or are
+    /// sparse.
     #[serde(rename = "a")]
     Ask {
-        /// Tracks that it asks about from now on.
+        /// Tracks to add to the query.
         #[serde(rename = "m")]
         more: Vec<TrackName>,
-        /// Tracks that it asks about no more.
+        /// Tracks to remove from the query.
         #[serde(rename = "l")]
         less: Vec<TrackName>,
     },
-    /// The sender's part in tracks that it was asked about; `None`: it has none.
+    /// The sender's entries for the queried tracks; `None` if it takes no part in a track.
     #[serde(rename = "e")]
     Parts(Vec<(TrackName, Option<TrackEntry>)>),
     /// Answer with a [`Control::Pong`] of the same number.
@@ -60,7 +61,7 @@ pub enum Control {
     /// The answer to a ping.
     #[serde(rename = "o")]
     Pong(u32),
-    /// A person wants to know of the receiver: answer with a [`Control::Probed`] of the same number.
+    /// A user's diagnostic request: respond with a [`Control::Probed`] of the same nonce.
     #[serde(rename = "p")]
     Probe(Probe),
     /// The answer to a probe.
@@ -80,13 +81,13 @@ pub enum Control {
 /// A user's diagnostic request to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
-    /// Comes back with the answer.
+    /// Echoed in the response.
     #[serde(rename = "n")]
     pub nonce: u64,
-    /// Also whether the TCP addresses in the sender's row can be dialled.
+    /// Whether the receiver should also test the TCP addresses in the sender's row by dialling them.
     #[serde(rename = "r")]
     pub reach: bool,
-    /// Says nothing: it takes time on the way.
+    /// Filler bytes that only add transmission time.
     #[serde(rename = "x", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     pub padding: Vec<u8>,
 }
@@ -100,10 +101,10 @@ pub struct Probed {
     /// The peer's clock when the probe came, in milliseconds since 1970. Nothing is ordered by it.
     #[serde(rename = "t")]
     pub unix_ms: u64,
-    /// Version of its program.
+    /// The peer's program version.
     #[serde(rename = "v")]
     pub version: String,
-    /// Addresses that it dialled back, and whether somebody answered; at most [`REACHED_MAX`].
+    /// The addresses that the peer dialled back, each with whether the dial succeeded; at most [`REACHED_MAX`].
     #[serde(rename = "a")]
     pub reached: Vec<(String, bool)>,
 }
@@ -120,11 +121,11 @@ pub enum ByeReason {
     Surplus,
     /// The node has as many links as it may have.
     Busy,
-    /// The other end sent something against the protocol.
+    /// The other end violated the protocol.
     Misbehaved,
 }
 
-/// Bytes that are no control message.
+/// The error for bytes that are not a valid control message.
 #[derive(Debug, thiserror::Error)]
 #[error("not a control message: {0}")]
 pub struct ControlError(String);

@@ -1,15 +1,15 @@
 //! Gossip and the trees of all tracks, composed into one machine.
 //!
-//! [`Mesh`] holds the peer table, one [`Tree`] a track, the links and the decision whom to dial. It
-//! knows neither sockets nor clocks. Drive it so:
+//! [`Mesh`] holds the peer table, one [`Tree`] for each track, the links, and the choice of peers to dial. It uses neither
+//! sockets nor clocks. To drive it:
 //!
 //! 1. feed what happened: [`Mesh::handle_input`], or [`Mesh::handle_timeout`] when
 //!    [`Mesh::poll_timeout`] is due;
 //! 2. take every [`Output`] from [`Mesh::poll_output`] and carry it out, in order;
 //! 3. sleep until the next input or timeout.
 //!
-//! Requests of the node's own user ([`Mesh::publish`] and so on) are methods that answer at once;
-//! what they cause comes out as outputs too. Everything else only looks.
+//! Requests of the local user ([`Mesh::publish`] and so on) are methods that return at once; their effects appear as outputs
+//! too. All other methods are read-only.
 
 mod address_book;
 mod budget;
@@ -98,20 +98,20 @@ pub struct Mesh {
     keys: Arc<dyn Keys>,
     gossip: Gossip,
     trees: Trees,
-    /// What the own row says of them.
+    /// Decides which entries of the trees a sparse row lists.
     budget: Budget,
     listing: Listing,
     parts: Parts,
     searches: Searches,
     census: Census,
     fairness: Fairness,
-    /// What origins have signed; of the tracks that have a tree.
+    /// The origins' signed deeds, for each track that has a tree.
     deeds: BTreeMap<TrackName, Deeds>,
-    /// Who forwards how much; of the tracks that have a tree.
+    /// The relays' forwarding totals, for each track that has a tree.
     offload: BTreeMap<TrackName, Offload>,
     /// The incarnation that this node started with.
     life: u64,
-    /// Of what this node published last.
+    /// The epoch of this node's last publication.
     last_epoch: u64,
     slots: SlotPool,
     sites: Sites,
@@ -128,11 +128,11 @@ pub struct Mesh {
     why_closed: BTreeMap<PeerId, &'static str>,
     table_seen: u64,
     row_changed: bool,
-    /// When what the row is to say was put together.
+    /// When the own row was last rebuilt.
     row_made: Instant,
-    /// What this node offers.
+    /// The digest of the library that this node offers.
     library: Option<LibraryDigest>,
-    /// Free slots as the own row says.
+    /// The number of free slots when the own row was last rebuilt.
     free_told: u16,
     askers: Askers,
     leaving: Option<Instant>,
@@ -149,7 +149,7 @@ impl std::fmt::Debug for Mesh {
 }
 
 impl Mesh {
-    /// A node that is alone so far.
+    /// Creates a node without peers.
     #[must_use]
     pub fn new(me: LocalPeer, config: Config, keys: Arc<dyn Keys>, mut rng: fastrand::Rng, now: Instant) -> Self {
         let capacity = config.capacity.unwrap_or(CAPACITY_CEILING).min(CAPACITY_CEILING);
@@ -208,13 +208,13 @@ impl Mesh {
         self.me
     }
 
-    /// What this node is configured to be.
+    /// This node's settings.
     #[must_use]
     pub const fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Who is there.
+    /// The peer table.
     #[must_use]
     pub fn table(&self) -> &PeerTable {
         self.gossip.table()
@@ -249,8 +249,7 @@ impl Mesh {
         &self.slots
     }
 
-    /// Brings an address book up to date; `reached` is the address by which a peer was dialled. Returns whether anything
-    /// has changed.
+    /// Updates `book` and returns whether it changed. `reached` gives the address at which a peer was dialled.
     pub fn refresh_book(&mut self, book: &mut AddressBook, reached: impl Fn(&PeerId) -> Option<String>) -> bool {
         let connector = &self.connector;
         book.refresh(self.me, self.gossip.table(), &mut self.rng, reached, |peer| connector.seeks(peer))
@@ -258,7 +257,7 @@ impl Mesh {
 
     // --- Time --------------------------------------------------------------------------------
 
-    /// When [`Mesh::handle_timeout`] wants to be called.
+    /// When [`Mesh::handle_timeout`] must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.left {
@@ -278,7 +277,7 @@ impl Mesh {
         trees.into_iter().chain(own).flatten().chain([self.next_idle_check]).min()
     }
 
-    /// Does what is due.
+    /// Handles all timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.links.deadline().is_some_and(|at| at <= now) {
             for finding in self.links.watch(now) {
@@ -319,7 +318,7 @@ impl Mesh {
 
     // --- Output ------------------------------------------------------------------------------
 
-    /// The next thing to do outside.
+    /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }

@@ -2,9 +2,9 @@
 //!
 //! Each relay counts the bytes sent to each child since its start. Once a second it reports changed totals to its
 //! parent, together with its children's reports. So the origin knows all relays, and any other node its subtree. A
-//! report replaces the known values; after a relay's restart, its new totals are added to those of its former lives.
+//! report replaces the known values; after a relay's restart, its new totals are added to those of its earlier runs.
 //!
-//! The connection authenticates the sender's own totals. Those of relays further down are hearsay, and are only shown.
+//! The connection authenticates the sender's own totals. Those of relays further down are unverified, and are only displayed.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ByeReason, Control, Mesh};
 
-/// Most shares in one report, and most children of a relay that are listed. About 48 bytes each.
+/// Maximum shares (totals of a relay or of one child) in a report, and so of a relay's listed children. About 48 bytes each.
 pub const REPORT_SHARES_MAX: usize = 512;
-/// Most shares that a node remembers of a track, about 600 KiB. What relays beyond it forward is not known.
+/// Maximum shares stored for a track, about 600 KiB. Totals of further relays are dropped.
 const SHARES_MAX: usize = 8192;
 
 /// An amount of forwarded data.
@@ -31,7 +31,7 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// The sum, which never overflows.
+    /// The saturating sum.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self { objects: self.objects.saturating_add(other.objects), bytes: self.bytes.saturating_add(other.bytes) }
@@ -69,7 +69,7 @@ pub struct Report {
     pub below: Vec<(PeerId, Forwarded)>,
 }
 
-/// A report that no honest peer sends; it changes nothing.
+/// The error for an oversized report, which no honest peer sends. The report is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a report of more shares than are allowed")]
 pub struct TooLong;
@@ -78,9 +78,9 @@ pub struct TooLong;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Known {
     now: Forwarded,
-    /// The sum over the relay's former lives.
+    /// The sum over the relay's earlier runs.
     before: Volume,
-    /// The parent was told.
+    /// Whether the current totals have been reported to the parent.
     told: bool,
 }
 
@@ -89,7 +89,7 @@ struct Known {
 pub(crate) struct Offload {
     relays: BTreeMap<PeerId, Known>,
     shares: usize,
-    /// The parent that has got the totals.
+    /// The parent to which the totals were last reported.
     parent: Option<PeerId>,
 }
 
@@ -99,7 +99,7 @@ impl Offload {
         self.note(me, own);
     }
 
-    /// Takes a child's report.
+    /// Merges a child's report into the known totals.
     pub(crate) fn take(&mut self, me: PeerId, child: PeerId, report: Report) -> Result<(), TooLong> {
         let listed = report.own.iter().chain(report.below.iter().map(|(_, forwarded)| forwarded));
         if listed.map(Forwarded::shares).sum::<usize>() > REPORT_SHARES_MAX {
@@ -117,7 +117,7 @@ impl Offload {
     fn note(&mut self, relay: PeerId, mut new: Forwarded) {
         new.children.truncate(REPORT_SHARES_MAX - 1);
         let known = self.relays.get(&relay);
-        // What comes late by another way is less than what is known.
+        // Ignore stale totals, which may arrive late by another path.
         if known.is_some_and(|known| (new.life, new.total) <= (known.now.life, known.now.total)) {
             return;
         }
@@ -151,7 +151,7 @@ impl Offload {
         (report != Report::default()).then_some(report)
     }
 
-    /// The relays, each with what it has forwarded in all its lives, and to each child in this one.
+    /// Each relay with its total over all its runs, and its totals by child in the current run.
     pub(crate) fn relays(&self) -> impl Iterator<Item = (PeerId, Volume, &[(PeerId, Volume)])> {
         self.relays.iter().map(|(relay, known)| (*relay, known.before.plus(known.now.total), &*known.now.children))
     }
@@ -174,7 +174,8 @@ impl Mesh {
         }
     }
 
-    /// Only of children; one that was just let go may still talk.
+    /// Handles a report. Reports from peers that are not children are ignored: a child that was just dropped may still send
+    /// one.
     pub(super) fn on_report(&mut self, from: PeerId, track: &TrackName, report: Report) {
         let is_child = |tree: &Tree| tree.children().any(|(child, _)| child == from);
         if self.trees.get(track).is_some_and(is_child)

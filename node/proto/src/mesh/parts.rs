@@ -1,11 +1,11 @@
-//! What linked nodes tell each other of tracks that their rows do not list.
+//! Queries between linked nodes for the track entries (*parts*) that their rows do not list.
 //!
 //! A row leaves tracks out if they do not fit, and says so in a digest; or because it is sparse ([`super::budget`]). A node asks
 //! a linked peer about each of its tracks that the peer's digest names, and sparse peers about the tracks for which it needs
 //! [`Offers`]. The peer answers at once and after each change, until the question is withdrawn or the link ends. The table shows
 //! the answers as if they stood in the row, so trees notice no difference.
 //!
-//! Only what a peer says of itself is taken, as with rows.
+//! As with rows, a peer can only report its own entries.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +17,16 @@ use banyan_tree::{State, Tree, unstable::Offers};
 
 use super::{Control, Mesh, search::has_digest};
 
-/// Interval between two rounds of questions and answers: what changes meanwhile goes together.
+/// Minimum interval between rounds of queries and responses; changes in between are batched.
 const ROUND: Duration = Duration::from_millis(50);
-/// Delay of an answer, so that further changes go with it.
+/// Delay before a change is sent, so that further changes are batched with it.
 const GATHER: Duration = Duration::from_millis(5);
-/// Tracks that a linked peer may ask about: about 400 KiB.
+/// Maximum number of tracks that a linked peer may ask about: about 400 KiB.
 const ASKED_MAX: usize = 2048;
-/// Tracks in a message: with the longest names about 150 KiB.
+/// Maximum number of tracks in a message: about 150 KiB with the longest names.
 pub(super) const MESSAGE_TRACKS: usize = 512;
-/// Links over which [`Offers::Few`] are asked for: the oldest, which change least. Only a hub has more, so the share of a
-/// node's links that ask measures the demand for a track.
+/// Number of links on which [`Offers::Few`] are requested; the oldest are used, as the most stable. Only a hub has more links,
+/// so the fraction of a node's peers that ask about a track measures the demand for it.
 const FEW_LINKS: usize = 16;
 
 /// A node's part in a track; `None`: it has none, or nothing to offer.
@@ -38,7 +38,7 @@ pub(super) struct Parts {
     links: BTreeMap<PeerId, Exchange>,
     /// Own parts that have changed since the last round.
     changed: BTreeSet<TrackName>,
-    /// Own parts as they were last told.
+    /// This node's entries as last sent to peers.
     told: BTreeMap<TrackName, TrackEntry>,
     /// Incarnation and version of the own row at the last round.
     own_row: Option<(u64, u64)>,
@@ -51,13 +51,14 @@ pub(super) struct Parts {
 /// The questions on one link.
 #[derive(Debug, Default)]
 struct Exchange {
-    /// The peer's greeting says that it knows no such questions.
+    /// Whether the peer's greeting says that it does not support track queries.
     mute: bool,
-    /// This node's questions, with the last answer to each if one has come.
+    /// The tracks that this node has asked about, each with the last response if one has arrived.
     asked: BTreeMap<TrackName, Option<Option<TrackEntry>>>,
-    /// The peer's questions.
+    /// The tracks that the peer has asked about.
     asks: BTreeSet<TrackName>,
-    /// The version of the peer's row, the revision of the trees, and whether the link was one of the few, when the questions were chosen.
+    /// The inputs when the queries were last chosen: the peer's row version, the trees' revision, and whether the link was
+    /// among the `FEW_LINKS` oldest.
     chosen: Option<((u64, u64), u64, bool)>,
 }
 
@@ -67,19 +68,19 @@ impl Parts {
         self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// The own part in a track has changed.
+    /// Records that this node's entry for `track` has changed, and schedules a round.
     pub(super) fn note_change(&mut self, now: Instant, track: &TrackName) {
         self.changed.insert(track.clone());
         self.wake(now + GATHER);
     }
 
-    /// The questions on all links are to be chosen anew.
+    /// Schedules a round in which the queries on all links are recomputed.
     pub(super) fn choose_anew(&mut self, now: Instant) {
         self.links.values_mut().for_each(|link| link.chosen = None);
         self.wake(now);
     }
 
-    /// Whether a linked peer keeps this node up to date on its part in `track`, or never will.
+    /// Whether `peer` has answered the query about `track`, or does not support queries.
     pub(super) fn has_answered(&self, peer: &PeerId, track: &TrackName) -> bool {
         self.links.get(peer).is_some_and(|link| link.mute || link.asked.get(track).is_some_and(Option::is_some))
     }
@@ -89,20 +90,20 @@ impl Parts {
     }
 }
 
-/// Whether two entries make the same offer to a seeker, whatever their counts.
+/// Whether two entries are equivalent for a node that seeks a parent; exact counts are ignored.
 fn is_same_offer(one: Option<&TrackEntry>, other: Option<&TrackEntry>) -> bool {
     let offer = |of: &TrackEntry| (of.role, of.origin, of.epoch, of.depth, of.parent, of.free > 0);
     one.map(offer) == other.map(offer)
 }
 
 impl Mesh {
-    /// The greeting of a linked peer says that it knows no questions about tracks.
+    /// Records that `peer` does not support track queries.
     pub(super) fn on_mute(&mut self, peer: PeerId) {
         self.parts.links.entry(peer).or_default().mute = true;
     }
 
     pub(super) fn on_parts_link_up(&mut self, now: Instant, peer: PeerId) {
-        // A connection may take the place of another of which one end only has noticed the end.
+        // This connection may replace one whose loss only the peer has noticed, so reset the queries.
         let link = self.parts.links.entry(peer).or_default();
         (link.mute, link.asked, link.chosen) = (false, BTreeMap::new(), None);
         if self.has_unlisted() {
@@ -133,14 +134,14 @@ impl Mesh {
         }
     }
 
-    /// One round: tells what has changed, and asks for what is lacking.
+    /// Runs one round: sends changed entries and updates the queries.
     pub(super) fn exchange_parts(&mut self, now: Instant) {
         (self.parts.at, self.parts.last) = (None, Some(now));
         self.tell_parts(now);
         self.searches.curious.retain(|_, (_, until)| *until > now);
         self.ask_links(now);
         self.parts.compared = (self.table().revision(), self.trees.revision());
-        // Somebody may need now what the row does not list.
+        // A peer of an older version may now need a track that the row does not list.
         self.row_changed |= !self.listing.is_complete() && self.table().iter_live().any(|row| row.more.is_none());
         for at in [self.review_budget(now), self.search(now), self.plead(now)].into_iter().flatten() {
             self.parts.wake(at);
@@ -149,7 +150,7 @@ impl Mesh {
 
     // --- Answering ---------------------------------------------------------------------------
 
-    /// The own part in a track, for a peer that asks. A sparse node has nothing to say while it has no place.
+    /// This node's entry for `track`, as sent to peers. With a sparse row it is `None` until the node is in the tree.
     fn own_offer(&self, track: &TrackName) -> Part {
         let entry = self.trees.get(track).and_then(Tree::entry);
         (track.clone(), entry.filter(|entry| entry.depth.is_some() || !self.budget.is_sparse()))
@@ -157,7 +158,7 @@ impl Mesh {
 
     fn tell_parts(&mut self, now: Instant) {
         let changed = std::mem::take(&mut self.parts.changed);
-        // The former row may have listed a track, and hidden the own part in it.
+        // After a row change, re-add all own entries: the previous row may have listed a track and so overridden its entry.
         let version = self.table().row(&self.me).map(|row| (row.incarnation, row.version));
         let is_new_row = std::mem::replace(&mut self.parts.own_row, version) != version;
         let own = changed.iter().chain(self.trees.keys().filter(|_| is_new_row));
@@ -192,7 +193,7 @@ impl Mesh {
         let room = ASKED_MAX.saturating_sub(link.asks.len());
         let more = &more[..more.len().min(room).min(MESSAGE_TRACKS)];
         link.asks.extend(more.iter().cloned());
-        // A change that waits for the next round is told then: all askers have heard the same, so one comparison serves all.
+        // Pending changes wait for the next round, so that all peers hold the same value and one comparison serves all.
         let answer = |track: &TrackName| match self.parts.changed.contains(track) {
             true => (track.clone(), self.parts.told.get(track).cloned()),
             false => self.own_offer(track),
@@ -213,7 +214,7 @@ impl Mesh {
     /// Whether a linked peer has asked about `track` and, as far as this node knows, has not yet joined the tree of `epoch`.
     pub(super) fn is_asked_by_waiting(&self, track: &TrackName, epoch: u64) -> bool {
         let tree = self.trees.get(track);
-        // The members of a fast track ask one another for backups. They do not ask the origin, which alone must wait.
+        // Members of a fast track also ask each other for backup parents. They do not ask the origin, and only it must wait.
         if tree.is_some_and(|tree| tree.is_fast() && tree.state() != State::Origin) && self.budget.is_sparse() {
             return false;
         }
@@ -255,7 +256,7 @@ impl Mesh {
         }
     }
 
-    /// Brings the questions on each link up to date.
+    /// Updates the queries on each link.
     fn ask_links(&mut self, now: Instant) {
         let mut sparse: Vec<_> = self.links.iter().filter(|(peer, _)| self.table().is_sparse(peer)).collect();
         sparse.sort_by_key(|(_, link)| link.since);
@@ -290,7 +291,7 @@ impl Mesh {
             named.into_iter().filter(|track| !link.asked.contains_key(*track)).cloned().collect();
         link.asked.extend(more.iter().map(|track| (track.clone(), None)));
         if is_new_row && is_sparse {
-            // The former row may have listed a track, and hidden the answer.
+            // Re-add the responses: the peer's previous row may have listed a track and so overridden the response.
             let answers = link.asked.iter().filter_map(|(track, answer)| Some((track.clone(), Some(answer.clone()??))));
             self.gossip.take_parts(now, peer, &answers.collect::<Vec<_>>());
         }

@@ -1,8 +1,7 @@
-//! The log of repairs: why a parent was given up, how soon another one fed this node, what was missing.
+//! The repair log: why a parent was dropped, how soon another one delivered data, and how many objects were missed.
 //!
-//! It is told of what happens in the trees and keeps the last [`REPAIRS_MAX`] repairs. A repair is opened
-//! by the loss of a parent, or by the change from one that was about to be lost, and closed by the first
-//! object from the new one.
+//! The log is fed with tree events and keeps the last [`REPAIRS_MAX`] repairs. A repair begins when a parent is lost, or is
+//! replaced just before that, and ends with the first object from the new parent.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,34 +23,34 @@ pub const REPAIRS_MAX: usize = 1_000;
 /// Time after a new parent's stream opened in which missing objects count as caused by the repair.
 const MISSING_FOR: Duration = Duration::from_secs(5);
 
-/// A parent found.
+/// A newly found parent, and how the search went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found {
     /// The parent.
     pub parent: PeerId,
-    /// The former one, if it was held until now.
+    /// The previous parent, if the node was still attached to it.
     pub from: Option<PeerId>,
     /// Distance from the origin.
     pub depth: u8,
     /// Why a parent was sought.
     pub reason: MoveReason,
-    /// Candidates asked.
+    /// The number of candidates asked.
     pub tries: u32,
-    /// From the decision to the open stream.
+    /// Time from the decision to seek a parent until its stream opened.
     pub took: Duration,
-    /// For how long nothing had come from the former parent when the stream opened, if it was still linked.
+    /// How long the previous parent had been silent when the stream opened, if it was still linked.
     pub silence: Option<Duration>,
-    /// Objects that the parent had waiting.
+    /// The number of buffered objects that the new parent had to replay.
     pub replayed: Option<u64>,
 }
 
-/// The log.
+/// The log of recent repairs.
 #[derive(Debug)]
 pub struct RepairLog {
     started: Instant,
     entries: VecDeque<Entry>,
     next_id: u64,
-    /// The last repair of each track that is not over.
+    /// The id of each track's unfinished repair.
     open: BTreeMap<TrackName, u64>,
 }
 
@@ -71,13 +70,13 @@ struct Entry {
 }
 
 impl RepairLog {
-    /// An empty log of a node that started then.
+    /// Creates an empty log; `started` is the node's start time.
     #[must_use]
     pub const fn new(started: Instant) -> Self {
         Self { started, entries: VecDeque::new(), next_id: 0, open: BTreeMap::new() }
     }
 
-    /// A parent is lost; nothing had come from it for `silence`, if that is known.
+    /// Records the loss of `parent`. `silence` is how long it had been silent, if known.
     pub fn lost(
         &mut self,
         now: Instant,
@@ -98,7 +97,7 @@ impl RepairLog {
         self.begin(now, track, reason.to_string(), by, Some(parent), silence);
     }
 
-    /// This node has a parent.
+    /// Records that this node has attached to a new parent.
     pub fn attached(&mut self, now: Instant, track: &TrackName, found: Found) {
         let began = now.checked_sub(found.took).unwrap_or(now);
         if self.current(track).is_none_or(|entry| entry.found.is_some()) {
@@ -135,7 +134,7 @@ impl RepairLog {
         }
     }
 
-    /// Objects are missing.
+    /// Adds `objects` missed objects to the track's current or just finished repair.
     pub fn missing(&mut self, now: Instant, track: &TrackName, objects: u64) {
         let last = self.entries.iter_mut().rev().find(|entry| entry.track == *track);
         let lately = |(_, at): (Found, Instant)| now.saturating_duration_since(at) <= MISSING_FOR;
@@ -144,7 +143,7 @@ impl RepairLog {
         }
     }
 
-    /// The track is not wanted any more.
+    /// Records that this node has left `track`; a repair that has found no parent counts as given up.
     pub fn closed(&mut self, track: &TrackName) {
         if let Some(entry) = self.current(track).filter(|entry| entry.found.is_none()) {
             entry.given_up = true;

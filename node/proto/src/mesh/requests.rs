@@ -1,4 +1,4 @@
-//! What the node's own user asks for: publish, subscribe, offer slots, leave.
+//! Requests of the local user: publish, subscribe, offer slots, leave.
 
 use std::{
     collections::BTreeMap,
@@ -15,9 +15,9 @@ use banyan_tree::{Right, Rules, Tree};
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, connector::Dial};
 use crate::relay::Terms;
 
-/// How far above the epochs in sight a new one may be.
+/// Maximum random step from the greatest known epoch to a new one.
 const EPOCH_STEP_MAX: u64 = 1 << 20;
-/// No clock comes to such an epoch: whoever claims it is wrong, and there must be room above it.
+/// Peers' epochs from this value up are ignored: no clock gets that far, and there must be room for greater epochs.
 const EPOCH_SEEN_MAX: u64 = 1 << 62;
 
 impl Mesh {
@@ -38,13 +38,13 @@ impl Mesh {
         if let Some((peer, _)) = others().find(|(peer, entry)| publishes(peer, entry)) {
             return Err(RequestError::PublishedBy(peer));
         }
-        // Greater than any epoch in sight, and than what this node used before, also before a restart. Two nodes
-        // that see the same and publish at once should not come to the same epoch: rings and resumed
-        // streams know a publication by its epoch alone.
+        // The epoch must exceed all known ones and this node's earlier ones, even across a restart. The random step keeps two
+        // nodes that publish at once from choosing the same epoch: rings and resumed streams identify a publication by its
+        // epoch alone.
         let seen = others().map(|(_, entry)| entry.epoch).filter(|epoch| *epoch > self.last_epoch);
         let seen = seen.filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
         let above = seen + self.rng.u64(1..=EPOCH_STEP_MAX);
-        // One above one's own last is enough: epochs are to stay near the clock, which counts after a restart.
+        // Exceed the own last epoch by just one: epochs must stay near the clock, which is the lower bound after a restart.
         let epoch = self.incarnation().max(above).max(self.last_epoch + 1);
         self.open_tree(now, track)?;
         self.last_epoch = epoch;
@@ -55,8 +55,8 @@ impl Mesh {
         Ok(epoch)
     }
 
-    /// Serves a publication of this node again that began `age` ago, has ended and was withdrawn. Returns whether it does: not
-    /// if the track has another origin.
+    /// Serves an ended and withdrawn publication of this node again; it began `age` ago. Returns `false` if that is not
+    /// possible, for example because the track has another origin.
     #[doc(hidden)]
     pub fn serve_again(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) -> bool {
         let may = self.leaving.is_none() && self.check_right(Right::Publish, track).is_ok();
@@ -69,8 +69,8 @@ impl Mesh {
         true
     }
 
-    /// Whether another live peer publishes the track as well, and everyone follows that one. Once this node's own publication
-    /// has ended, one that has ended too is enough: it may have been short.
+    /// Whether another live peer has a publication of `track` that subscribers prefer. An ended one counts only if this node's
+    /// own has ended too: the other may have been short.
     #[must_use]
     pub fn is_overtaken(&self, track: &TrackName) -> bool {
         let Some(entry) = self.own_entry(track).filter(|entry| entry.role != Role::Member) else {
@@ -86,8 +86,8 @@ impl Mesh {
         })
     }
 
-    /// Whether somebody who follows a track has no place yet in the tree of this publication. Who may not follow it, by this
-    /// node's rules, does not count, nor does who relays it for others alone.
+    /// Whether some subscriber of `track` has not yet joined the tree of `epoch`. Volunteers, and peers that this node's rules
+    /// forbid to subscribe, do not count.
     #[must_use]
     pub fn is_awaited(&self, track: &TrackName, epoch: u64) -> bool {
         let waits = |entry: &TrackEntry| {
@@ -99,7 +99,7 @@ impl Mesh {
                 .any(|row| row.tracks.get(track).is_some_and(waits) && self.allows(Right::Subscribe, track, &row.peer))
     }
 
-    /// The track that this node publishes has come to its end; it is served on.
+    /// Marks this node's publication of `track` as ended. Its objects are still served.
     pub fn end_publish(&mut self, now: Instant, track: &TrackName) {
         self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::EndPublish);
@@ -112,7 +112,7 @@ impl Mesh {
         }
     }
 
-    /// Takes part in a track.
+    /// Subscribes to a track.
     ///
     /// # Errors
     /// [`RequestError`]: nothing has changed.
@@ -127,14 +127,14 @@ impl Mesh {
         Ok(())
     }
 
-    /// No longer takes part in a track; children are handed over first.
+    /// Unsubscribes from a track; children are handed over first.
     pub fn unsubscribe(&mut self, now: Instant, track: &TrackName) {
         self.tree_input(now, track, banyan_tree::Input::Unsubscribe);
         self.settle(now);
     }
 
-    /// Needs the link to a peer from now on: it is not offered for closing, and dialled now if it is not
-    /// there. `false`: it is not, and no address is known.
+    /// Keeps the link to `peer` open from now on, and dials it if needed. Returns `false` if there is no link and no known
+    /// address.
     pub fn hold_link(&mut self, now: Instant, peer: PeerId) -> bool {
         self.held.insert(peer);
         if self.links.link(&peer).is_some() || self.connector.is_dialling(&peer) {
@@ -146,7 +146,7 @@ impl Mesh {
         true
     }
 
-    /// No longer needs the link to a peer.
+    /// Releases the hold on the link to `peer`, so that the link may be closed when idle.
     pub fn let_go(&mut self, peer: &PeerId) {
         self.held.remove(peer);
     }
@@ -156,48 +156,48 @@ impl Mesh {
         self.send(peer, Control::Streams);
     }
 
-    /// Offers another number of slots.
+    /// Sets the number of slots that this node offers.
     pub fn set_capacity(&mut self, now: Instant, capacity: u16) {
         self.slots.set_capacity(capacity.min(CAPACITY_CEILING));
         self.row_changed = true;
-        // The second time for those who feed a peer that another tree has sent away.
+        // Twice: the second pass lets each tree drop peers that another tree shed in the first.
         self.all_trees(now, || banyan_tree::Input::CapacityChanged);
         self.all_trees(now, || banyan_tree::Input::CapacityChanged);
         self.settle(now);
     }
 
-    /// Says other things of this node in its row; the caller has checked the bounds of tags.
+    /// Sets the tags in this node's row. The caller must have checked their size limits.
     pub fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) {
         self.row_changed |= self.config.tags != tags;
         self.config.tags = tags;
         self.settle(now);
     }
 
-    /// Goes by these rules from now on. What they forbid of others ends; what this node publishes and follows itself goes
-    /// on until it ends or nobody feeds it any more.
+    /// Replaces the access rules. Peers' sessions that they forbid are ended; this node's own publications and subscriptions
+    /// continue until they end or have no parent.
     pub fn set_rules(&mut self, now: Instant, rules: Arc<Rules>) {
         self.config.tree.rules = Arc::clone(&rules);
         self.all_trees(now, || banyan_tree::Input::Rules(Arc::clone(&rules)));
         self.settle(now);
     }
 
-    /// Tells every node of the mesh, this one included.
+    /// Broadcasts a user event to every node of the mesh, including this one.
     ///
     /// # Errors
-    /// [`UserEventError`]: nothing was told.
+    /// [`UserEventError`]: nothing was sent.
     pub fn tell(&mut self, now: Instant, name: String, payload: String) -> Result<UserEvent, UserEventError> {
         let told = self.gossip.tell(now, name, payload);
         self.settle(now);
         told
     }
 
-    /// There are other bootstrap addresses now, so many.
+    /// Replaces the bootstrap addresses; `bootstraps` is their new number.
     pub fn set_bootstraps(&mut self, now: Instant, bootstraps: usize) {
         self.config.bootstraps = bootstraps;
         self.connector.set_bootstraps(now, bootstraps);
     }
 
-    /// Says what this node offers in its library.
+    /// Sets the library digest in this node's row.
     pub fn set_library(&mut self, now: Instant, library: Option<LibraryDigest>) {
         self.row_changed |= self.library != library;
         self.library = library;
@@ -212,7 +212,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Leaves the mesh: hands children over, says goodbye. Ends with [`super::Output::Left`].
+    /// Leaves the mesh gracefully, after handing children over. Ends with [`super::Output::Left`].
     pub fn leave(&mut self, now: Instant) {
         if self.leaving.is_none() {
             self.leaving = Some(now + self.config.leave_timeout);
@@ -225,10 +225,10 @@ impl Mesh {
         if self.leaving.is_some() { Err(RequestError::Leaving) } else { Ok(()) }
     }
 
-    /// Whether the rules give a peer a right to a track, by the tags that it says of itself.
+    /// Whether the rules give `peer` the `right` to `track`, based on the tags that the peer advertises.
     pub(super) fn allows(&self, right: Right, track: &TrackName, peer: &PeerId) -> bool {
         let tags = if *peer == self.me {
-            // Its row may be behind.
+            // This node's row may be out of date.
             Some(&self.config.tags)
         } else {
             self.table().row(peer).map(|row| &row.tags)
@@ -248,7 +248,7 @@ impl Mesh {
         if self.trees.contains_key(track) {
             return Ok(());
         }
-        // What has ended, or is relayed for others, makes room.
+        // At the limit, evict a track that has ended or is only relayed for others.
         if self.trees.len() >= TRACKS_MAX && !self.make_room(now) {
             return Err(RequestError::TooManyTracks);
         }

@@ -1,5 +1,5 @@
-//! The search for peers whose digests name a track: first its publisher, then peers with a place in it. They are dialled, and
-//! say over the link what their part is ([`super::parts`]).
+//! The search for peers whose digests match a track: first its publisher, then members of its tree. These peers are dialled and
+//! asked for their entries ([`super::parts`]).
 
 use std::{
     collections::BTreeMap,
@@ -13,11 +13,11 @@ use super::{Mesh, TRACKS_MAX};
 
 /// Interval between two searches for peers in a track; doubled each time, up to [`SEARCH_LONGEST`].
 const SEARCH: Duration = Duration::from_millis(250);
-/// See [`SEARCH`].
+/// Maximum interval between two searches.
 const SEARCH_LONGEST: Duration = Duration::from_secs(8);
 /// Peers dialled for one track in a search.
 const DIALLED: usize = 2;
-/// Peers remembered that have no part in a track though their digests said so; about 40 bytes each.
+/// Maximum number of remembered false positives (peers whose digests wrongly match a track); about 40 bytes each.
 const VAIN_MAX: usize = 32;
 /// Interval between two searches for another publisher of this node's tracks.
 const RIVALS: Duration = Duration::from_secs(1);
@@ -34,12 +34,12 @@ pub(super) struct Searches {
     rivals_sought: Instant,
 }
 
-/// The search for somebody in a track.
+/// The state of the search for peers in one track.
 #[derive(Debug, Default)]
 struct Search {
     times: u32,
     next: Option<Instant>,
-    /// Peers that have no part in it, with the marks of their digests.
+    /// False positives: peers that take no part in the track, each with the mark of its digest at that time.
     vain: BTreeMap<PeerId, u64>,
 }
 
@@ -72,8 +72,8 @@ impl Mesh {
         }
     }
 
-    /// Whether a peer may publish `track` without listing it, and has not answered yet. Asks such peers. A publication should wait
-    /// for their answers, or it would take the track from one of them.
+    /// Queries the peers whose digests suggest that they publish `track`. Returns whether a response is pending; a new
+    /// publication should wait until then, or it could take over another peer's track.
     #[doc(hidden)]
     pub fn checks_rivals(&mut self, now: Instant, track: &TrackName) -> bool {
         let (key, table) = (TrackKey::of(track), self.table());
@@ -90,8 +90,8 @@ impl Mesh {
         is_unclear
     }
 
-    /// A linked member has a place below an origin whose row does not list the track, and this node knows no origin. If the origin's
-    /// digest agrees, the member is believed, which spares the origin a dial. The deed in an `Accept` is the proof.
+    /// Learns an unknown origin from the entry of a linked `member`, if the origin's digest matches the track. That saves
+    /// dialling the origin. The deed in an `Accept` verifies it later.
     pub(super) fn learn_origin(&mut self, now: Instant, track: TrackName, member: Option<TrackEntry>) {
         let Some(TrackEntry { role: Role::Member, origin: Some(origin), epoch, depth: Some(_), .. }) = member else {
             return;
@@ -116,7 +116,7 @@ impl Mesh {
         }
     }
 
-    /// Dials peers that may feed trees without a parent, or may publish what this node does. Returns when to call again.
+    /// Dials possible parents for trees without one, and possible rival publishers of own tracks. Returns when to call again.
     pub(super) fn search(&mut self, now: Instant) -> Option<Instant> {
         let trees = &self.trees;
         let is_hungry = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
@@ -129,7 +129,7 @@ impl Mesh {
         if table.digests() == 0 {
             return None;
         }
-        // A crowd dials an origin by turns, as it does a listed one: most hear of it from a linked peer before their turn.
+        // Stagger the dials of an origin in a large mesh: most nodes learn of it from a linked peer before their turn.
         let turn = DOUBLING.mul_f64(-(1.0 - self.rng.f64()).log2());
         let dial_at = now + self.crowd_delay().saturating_sub(turn);
         let rows: Vec<&Row> = table.iter_live().filter(|row| row.peer != self.me && has_digest(row)).collect();
@@ -146,10 +146,10 @@ impl Mesh {
                 next = Some(next.map_or(at, |next| next.min(at)));
                 continue;
             }
-            // An entry of the origin that no row lists may be old: a user is to hear the origin itself.
+            // A cached entry of an unlisted origin may be stale, so a user's lookup asks the origin itself.
             let known = !origin && tree.is_some() && table.publications(track).any(|(.., of)| of.is_published());
             if known && search.times == 0 {
-                // The tree is about to ask whom it knows.
+                // Let the tree try its known candidates first.
                 let at = now + SEARCH;
                 (search.times, search.next) = (1, Some(at));
                 next = Some(next.map_or(at, |next| next.min(at)));
@@ -164,7 +164,7 @@ impl Mesh {
                 found = named(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());
             }
             if found.is_empty() && search.times == 0 {
-                // The next change of the table brings the next look.
+                // The next change of the table triggers another search.
                 continue;
             }
             if !origin && tree.is_some() && search.next.is_none() && dial_at > now {
@@ -172,7 +172,7 @@ impl Mesh {
                 next = Some(next.map_or(dial_at, |next| next.min(dial_at)));
                 continue;
             }
-            // One link serves many tracks.
+            // Prefer peers that are dialled anyway: one link serves many tracks.
             self.rng.shuffle(&mut found);
             found.sort_by_key(|peer| !dialled.contains_key(peer));
             for peer in found.into_iter().take(if origin { 1 } else { DIALLED }) {

@@ -7,13 +7,13 @@ use banyan_tree::Tree;
 
 use super::{Control, Link, Mesh, Output, connector::Dial};
 
-/// Scans for idle links in each [`link_idle`](super::Config::link_idle).
+/// Number of scans for idle links in each [`link_idle`](super::Config::link_idle).
 pub(super) const IDLE_CHECKS: u32 = 12;
-/// By this factor sooner a link is idle when there are more than twice as many as may stay.
+/// Divisor of the idle timeout while a node has more than twice as many unused links as it may keep.
 const CROWDED: u32 = 6;
 
 impl Mesh {
-    /// A tree wants a link.
+    /// Dials `peer` for the tree of `track`, unless it is linked or already being dialled.
     pub(super) fn connect(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
         if self.links.link(&peer).is_some() || peer == self.me {
             return;
@@ -30,7 +30,7 @@ impl Mesh {
     }
 
     pub(super) fn reconcile(&mut self, now: Instant) {
-        // The trees of a crowd grow along the random links. To replace each one that they use would end in a full mesh.
+        // In a large mesh, trees grow along the random links. Replacing each link that they use would end in a full mesh.
         let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.in_use() };
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
         for dial in self.connector.reconcile(now, self.gossip.table(), &self.links, random) {
@@ -41,9 +41,8 @@ impl Mesh {
         }
     }
 
-    /// Offers links for closing that are more than this node keeps and that nobody has used for a
-    /// while; a bootstrap node would keep everybody's otherwise. In a crowd the while is short: each link
-    /// costs both ends a ping a second, and this one a copy of what it writes.
+    /// Offers to close surplus links that have been idle; otherwise a bootstrap node would keep a link to every peer. With many
+    /// links the timeout is shorter: each costs both ends a ping a second, and this node a copy of what it broadcasts.
     pub(super) fn release_idle_links(&mut self, now: Instant) {
         self.next_idle_check = now + self.config.link_idle / IDLE_CHECKS;
         let in_use = self.in_use();
@@ -55,7 +54,7 @@ impl Mesh {
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
         let wanted = self.config.connector.max_links;
         let surplus = random.saturating_sub(2 * wanted.max(1));
-        // Where links are kept to nobody, others have no other link than that to their bootstrap node.
+        // If random links are switched off, peers depend on their link to the bootstrap node.
         let crowded = wanted > 0 && random > 4 * wanted;
         let patience = if crowded { self.config.link_idle / CROWDED } else { self.config.link_idle };
         let idle = |link: &Link| now.saturating_duration_since(link.used) >= patience;
@@ -65,7 +64,7 @@ impl Mesh {
         }
     }
 
-    /// The peers whose links some tree uses, or the node's own user.
+    /// The peers whose links are used by a tree or held by the local user.
     pub(super) fn in_use(&self) -> BTreeSet<PeerId> {
         self.trees.values().flat_map(Tree::link_peers).chain(self.held.iter().copied()).collect()
     }

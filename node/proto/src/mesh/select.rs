@@ -5,18 +5,18 @@ use banyan_gossip::{PeerId, table::Status};
 use super::{Mesh, inspect};
 use crate::views::peers::PeerName;
 
-/// Least characters of a part of an id.
+/// Minimum length of an id prefix or suffix.
 const PART_MIN: usize = 3;
 
 /// Most peers that are listed when a name may mean several.
 const LISTED_MAX: usize = 16;
 
-/// No peer is meant for sure.
+/// The error for a name that does not identify exactly one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotOne {
-    /// None has this name.
+    /// No peer matches the name.
     Unknown,
-    /// Several do; some of them.
+    /// Several peers match; holds some of them.
     Ambiguous(Vec<PeerName>),
 }
 
@@ -35,7 +35,7 @@ pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
     })
 }
 
-/// The peers that are alive; else those under suspicion; else all.
+/// Keeps the live ones of `peers`; if there are none, the suspected ones; otherwise all.
 fn liveliest(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
     let rank = |peer: &PeerId| match mesh.table().status(peer) {
         None | Some(Status::Alive) => 0,

@@ -1,21 +1,21 @@
-//! One link a pair: which of two connections to a peer becomes the link.
+//! Chooses which of two connections to the same peer becomes the link.
 
 use banyan_gossip::PeerId;
 
 /// The identity of one connection to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
-    /// Drawn by the peer at each start: tells a second connection from a second life.
+    /// A random number that the peer picks at each start; distinguishes a second connection from a restart.
     pub instance: u64,
-    /// The peer's incarnation when it greeted.
+    /// The incarnation in the peer's greeting.
     pub incarnation: u64,
     /// Whether this node dialled.
     pub dialer: bool,
 }
 
-/// Whether a new connection takes the place of the link that is there. Both ends come to the same
-/// answer: another life of the peer wins if it is not older; of two connections between the same
-/// two lives, the one that the smaller id dialled; of two dialled by the same end, the later.
+/// Whether the `new` connection replaces the `old` one; both ends get the same result. After a restart of the peer, the new one
+/// wins unless its incarnation is lower. Otherwise the one dialled by the smaller id wins, or the new one if one end dialled
+/// both.
 #[must_use]
 pub fn supersedes(me: PeerId, peer: PeerId, old: Session, new: Session) -> bool {
     if old.instance != new.instance {

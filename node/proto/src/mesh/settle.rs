@@ -1,4 +1,4 @@
-//! After each input: gossip and trees react to one another until all is quiet, and the own row says what has changed.
+//! After each input: runs gossip and the trees until neither has more output, and updates the own row.
 
 use std::{
     collections::BTreeSet,
@@ -10,13 +10,13 @@ use banyan_tree::Source;
 
 use super::{ByeReason, Control, Event, Mesh, Output};
 
-/// With more tracks than this what a row says is put together at most every [`ROW_PAUSE`]: hundreds may change at once.
+/// With more tracks than this, the row is rebuilt at most every [`ROW_PAUSE`]: hundreds may change at once.
 const FEW_TRACKS: usize = 16;
-/// See [`FEW_TRACKS`].
+/// Minimum interval between row rebuilds with more than [`FEW_TRACKS`] tracks.
 const ROW_PAUSE: Duration = Duration::from_millis(20);
 
 impl Mesh {
-    /// Lets gossip and trees react to one another until all is quiet.
+    /// Passes changes between gossip and the trees until neither has more output.
     pub(super) fn settle(&mut self, now: Instant) {
         loop {
             self.collect_gossip(now);
@@ -27,7 +27,7 @@ impl Mesh {
                 self.all_trees(now, || banyan_tree::Input::TableChanged);
             }
             self.collect_trees(now);
-            // A slot may come and go without any tree's entry changing: one that was reserved for a repair.
+            // The number of free slots can change without any tree's entry changing, when a slot is reserved for a repair.
             let free = self.slots.free();
             if self.row_due().is_none_or(|at| at > now) {
                 break;
@@ -65,7 +65,7 @@ impl Mesh {
                     }
                     self.outputs.push_back(Output::Event(Event::Gossip(event)));
                     if let banyan_gossip::Event::Misbehaved { peer, offence: Offence::ForgedOp } = event {
-                        // Each forgery costs a look at its signature; a new link costs the forger more.
+                        // Each forgery costs this node a signature check; reconnecting costs the forger more.
                         self.close_link(peer, ByeReason::Misbehaved, "it forged what another said");
                     }
                 }
@@ -128,7 +128,7 @@ impl Mesh {
         let part = |(track, key, tree)| Some((TrackName::clone(track), key, self.budget.entry(track, tree)?));
         let parts: Vec<_> = self.trees.keyed().filter_map(part).collect();
         let table = self.gossip.table();
-        // Peers of an earlier build know a track by the rows that list it.
+        // Peers of older versions find a track only in rows that list it.
         let plain = table.iter_live().filter(|row| row.more.is_none());
         let needed: BTreeSet<&TrackName> = plain.flat_map(|row| row.tracks.keys()).collect();
         let (tracks, more) = self.listing.choose(parts, |track| needed.contains(track));

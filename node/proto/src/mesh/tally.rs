@@ -26,7 +26,7 @@ const END_FOLLOWS: Duration = Duration::from_millis(300);
 pub enum Goal {
     /// The receiver follows this publication, and not a rival's.
     Begun,
-    /// The receiver's node holds everything: the origin may leave.
+    /// The receiver's node holds all objects, so the origin may leave.
     Held,
     /// The receiver's subscribers are done.
     Consumed,
@@ -50,7 +50,7 @@ struct Entry {
     receipt: Option<Receipt>,
 }
 
-/// See the module.
+/// The receivers of one publication, each with its last receipt.
 #[derive(Debug, Clone)]
 pub struct Tally {
     entries: BTreeMap<PeerId, Entry>,
@@ -59,7 +59,7 @@ pub struct Tally {
     overtaken: bool,
     /// When a receiver last made progress.
     moved: Instant,
-    /// The stable mark, and since when the tree has taken everything.
+    /// The stable mark, and since when the origin's children have had all objects.
     stable: u64,
     relayed: Option<Instant>,
 }
@@ -97,7 +97,7 @@ impl Tally {
         Self { entries: BTreeMap::new(), end: None, overtaken: false, moved: now, stable: 0, relayed: None }
     }
 
-    /// Takes the table and the result of an inquiry, in which `subject` had this index.
+    /// Updates the list from the peer table and from the `statements` of an inquiry, in which `subject` had position `index`.
     pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), statements: &Statements) {
         let (table, track) = (mesh.table(), &subject.track);
         self.end = subject.ended_ms.map(|_| subject.objects);
@@ -148,7 +148,7 @@ impl Tally {
         });
     }
 
-    /// Takes what the origin's ring knows: the stable mark, and whether the children have taken everything.
+    /// Records the state of the origin's ring: the stable mark, and whether the children have received all objects.
     pub fn note_ring(&mut self, now: Instant, stable: u64, is_relayed: bool) {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.moved = now;
@@ -156,7 +156,7 @@ impl Tally {
         self.relayed = is_relayed.then(|| self.relayed.unwrap_or(now));
     }
 
-    /// Keeps the receivers that are known to wait for a publication that has not begun. Returns their number.
+    /// Before a publication begins: removes all receivers except those known to be waiting, and returns how many remain.
     pub fn keep_waiting(&mut self) -> usize {
         self.entries.retain(|_, entry| matches!(entry.presence, Presence::Answers | Presence::Legacy(true)));
         self.entries.len()
@@ -187,7 +187,7 @@ impl Tally {
         }
     }
 
-    /// Whether no receiver is left for which waiting could help.
+    /// Whether every receiver has reached `goal`, given up or gone, so that further waiting is useless.
     #[must_use]
     pub fn is_settled(&self, now: Instant, goal: Goal) -> bool {
         self.entries.values().all(|entry| entry.presence == Presence::Dead || self.is_done(now, entry, goal))
@@ -206,7 +206,7 @@ impl Tally {
         !self.entries.is_empty() && self.entries.values().all(|entry| entry.receipt.is_some_and(follows))
     }
 
-    /// The list, by label.
+    /// The receivers with their states, sorted by label.
     #[must_use]
     pub fn delivery(&self) -> Delivery {
         let mut receivers: Vec<Receiver> = self.entries.iter().map(|it| self.view(it)).collect();

@@ -1,7 +1,7 @@
-//! The trees of a node, and what its turns ask of all of them: who wants to say something, who wants to be woken, who feeds.
+//! The trees of a node, with indexes of their pending outputs, timeouts and parents.
 //!
-//! A turn costs what the trees cost that it touches, however many others there are: each answers these questions anew only
-//! after it was given an input.
+//! A tree is polled again only after it has received an input, so the cost of a step does not depend on the number of idle
+//! trees.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use banyan_tree::{Output, Tree, unstable::Offers};
 #[derive(Debug, Default)]
 pub(super) struct Trees {
     trees: BTreeMap<TrackName, Place>,
-    /// Trees that were given an input, and whose outputs were not all taken since.
+    /// Trees that have received an input and may have pending outputs.
     touched: BTreeSet<TrackName>,
     wakes: BTreeSet<(Instant, TrackName)>,
     /// This node's parents, each with its number of tracks.
@@ -24,7 +24,7 @@ pub(super) struct Trees {
     revision: u64,
 }
 
-/// A tree with what it said last.
+/// A tree with its cached timeout, parent and offers.
 #[derive(Debug)]
 struct Place {
     tree: Tree,
@@ -68,12 +68,12 @@ impl Trees {
         tracks.iter().filter_map(|track| Some((track, self.get(track)?)))
     }
 
-    /// Each tree with the number that stands for its track in digests.
+    /// Each tree with its track's name and digest key.
     pub(super) fn keyed(&self) -> impl Iterator<Item = (&TrackName, TrackKey, &Tree)> {
         self.trees.iter().map(|(track, place)| (track, place.key, &place.tree))
     }
 
-    /// Grows whenever a tree comes or goes, or needs other [`Offers`].
+    /// A counter that grows whenever a tree is added or removed, or needs different [`Offers`].
     pub(super) const fn revision(&self) -> u64 {
         self.revision
     }
@@ -93,7 +93,7 @@ impl Trees {
         }
     }
 
-    /// A tree that is about to be given an input.
+    /// Returns the tree of `track` for an input, and marks it for polling.
     pub(super) fn touch(&mut self, track: &TrackName) -> Option<&mut Tree> {
         let place = self.trees.get_mut(track)?;
         if !self.touched.contains(track) {
@@ -102,7 +102,7 @@ impl Trees {
         Some(&mut place.tree)
     }
 
-    /// All of them, which are about to be given an input.
+    /// Returns all trees for an input, and marks them for polling.
     pub(super) fn touch_all(&mut self) -> impl Iterator<Item = &mut Tree> {
         if self.touched.len() < self.trees.len() {
             self.touched = self.trees.keys().cloned().collect();
@@ -110,7 +110,7 @@ impl Trees {
         self.trees.values_mut().map(|place| &mut place.tree)
     }
 
-    /// The next thing that a tree wants done, in the order of the tracks.
+    /// The next output of any tree, in track order.
     pub(super) fn poll_output(&mut self) -> Option<(TrackName, Output)> {
         while let Some(track) = self.touched.first() {
             let place = self.trees.get_mut(track).expect("a tree that is gone is not touched");
@@ -127,7 +127,7 @@ impl Trees {
         None
     }
 
-    /// A tree wants to be woken, and is fed by, another than before.
+    /// Updates the indexes after a tree's (timeout, parent) has changed from `before` to `now`.
     fn note(
         &mut self,
         track: &TrackName,
@@ -165,7 +165,7 @@ impl Trees {
         self.wakes.first().map(|(at, _)| *at)
     }
 
-    /// The tracks whose trees want to be woken, in their order.
+    /// The tracks whose timeouts have expired.
     pub(super) fn due(&self, now: Instant) -> BTreeSet<TrackName> {
         self.wakes.iter().take_while(|(at, _)| *at <= now).map(|(_, track)| track.clone()).collect()
     }

@@ -21,14 +21,14 @@ use vote::Ballot;
 
 use super::{Mesh, Output, connector::Dial, extension::Extension};
 
-/// A survey spreads over this many links from the node that begins it. The nodes at its edge only tell their floors.
+/// Hop limit of a survey. Nodes at the last hop only report their floors (least round-trip times).
 const HOPS: u8 = 2;
 /// First and longest pause between surveys that this node begins while nothing changes.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
-/// First and longest pause before this node joins or spreads a survey, while surveys find no far peer. Busy processors look like
-/// a full link at first, and surveys make them busier. The pause stays short: a survey that the peers do not join finds nothing.
+/// Initial and maximum backoff for joining or spreading surveys while they find no far peer. Busy processors look like a full
+/// link at first, and surveys add load. The backoff stays short, because a survey needs its peers to join.
 const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
-/// After this time without a reason for a survey, the next reason is a new one.
+/// After this time without a survey request, the next request resets the backoff.
 const CALM: Duration = Duration::from_secs(5);
 /// Duration of the vote after a survey, and the mean interval of its steps: time for a few changed rows to arrive.
 const VOTE_FOR: Duration = Duration::from_secs(2);
@@ -61,7 +61,7 @@ pub enum Notice {
     },
 }
 
-/// How far a survey spreads. A survey of the whole mesh is dear, so it spreads only from nodes that see signs of a full link.
+/// How far a survey spreads. A mesh-wide survey is expensive, so it spreads only from nodes that see signs of a full link.
 #[derive(Debug, Clone, Copy)]
 enum Reach {
     /// This node only looks for signs. If there are any, it begins a survey that spreads.
@@ -76,7 +76,7 @@ enum Reach {
 #[derive(Debug)]
 struct Surveyed {
     ended: Instant,
-    /// This node's floor.
+    /// This node's floor: its least round-trip time to any peer.
     floor: Duration,
     findings: BTreeMap<PeerId, Finding>,
 }
@@ -92,11 +92,11 @@ pub(super) struct Sites {
     screened_at: Option<Instant>,
     /// Peers that were found far. A link is full only until the trees avoid it, so later surveys do not show them as far.
     far: BTreeSet<PeerId>,
-    /// The next step of the vote, and its end.
+    /// The time of the vote's next step, and the time at which the vote ends.
     vote: Option<(Instant, Instant)>,
     pause: Backoff,
     join_pause: Backoff,
-    /// The time of the last reason for a survey, and the [`Mesh::situation`] then.
+    /// The time of the last survey request, and the [`Mesh::situation`] at that time.
     wanted: Option<(Instant, [usize; 2])>,
     notices: VecDeque<Notice>,
 }
@@ -157,7 +157,7 @@ impl Sites {
 
 #[doc(hidden)]
 impl Mesh {
-    /// Declares this node's site: a name or a subnet. Another declaration ends what was learned.
+    /// Declares this node's site: a name or a subnet. A changed declaration discards the learned site.
     pub fn set_site(&mut self, now: Instant, site: Option<String>) {
         if self.sites.declared != site {
             self.sites = Sites { declared: site, ..Sites::default() };
@@ -172,11 +172,11 @@ impl Mesh {
         self.sites.own()
     }
 
-    /// Looks for full links, because heavy traffic flows. Call it as often as that is so: surveys back off by themselves.
+    /// Requests a survey for full links. Call it repeatedly while heavy traffic flows: surveys back off by themselves.
     pub fn survey_sites(&mut self, now: Instant) {
         let situation = self.situation();
         let before = self.sites.wanted.replace((now, situation));
-        // The peers' surveys have answered a new reason already.
+        // Do not reset the backoff if this node has recently joined a peer's survey.
         let is_new = before.is_none_or(|(at, _)| now > at + CALM) && self.sites.has_rested(now, CALM);
         if is_new || before.is_some_and(|(_, before)| before != situation) {
             self.sites.pause.reset();
@@ -206,7 +206,8 @@ impl Mesh {
 }
 
 impl Mesh {
-    /// Numbers whose change may fill another link: the sites, and the levels of the unpaced tracks that begin here.
+    /// The number of sites, and the summed tree heights of this node's unpaced tracks. A change in either may fill another
+    /// link.
     fn situation(&self) -> [usize; 2] {
         let unpaced = self.trees.values().filter(|tree| tree.state() == State::Origin && tree.load().takes_all());
         [self.table().sites().count(), unpaced.map(Tree::height).map(usize::from).sum()]
@@ -227,7 +228,7 @@ impl Mesh {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| self.speaks_extensions(peer));
         self.rng.shuffle(&mut peers);
-        // Peers that are known to be far vote without being asked, so a few of each site will do, beside this node's children.
+        // Known far peers count in the vote without an echo, so sample only a few of each site, plus this node's children.
         let (table, mut sampled) = (self.gossip.table(), BTreeSet::new());
         let is_known = |peer: &PeerId| self.sites.far.contains(peer) && table.is_far(&self.me, peer);
         let is_child = |peer: &PeerId| self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer));
@@ -279,7 +280,8 @@ impl Mesh {
     /// Sends the next round of echoes, or ends the survey.
     fn step_survey(&mut self, now: Instant) {
         let Some((mut survey, reach)) = self.sites.survey.take() else { return };
-        // One late peer may have a slow link of its own. That matters only if the peer is far, where a trunk could be blamed.
+        // A single late peer may just have a slow link. Count it only if it is far, where the link between sites could be
+        // blamed.
         let is_sign = |late: Vec<PeerId>| late.len() >= 2 || late.iter().any(|peer| self.is_far(peer));
         let hops = match (reach, survey.signs(now).map(is_sign)) {
             (Reach::Screening, Some(true)) => return self.begin_survey(now, Reach::Begun),
@@ -302,10 +304,10 @@ impl Mesh {
         let (findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
         let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
         let (table, sites) = (self.gossip.table(), &mut self.sites);
-        // A finding that has not led to different sites is replaced by the new one.
+        // Forget far peers that did not end up in another site; the new findings replace them.
         sites.far.retain(|peer| table.is_far(&self.me, peer));
         if at(Distance::Near).count() >= NEAR_MIN && at(Distance::Near).all(|peer| sites.far.contains(&peer)) {
-            // The machine may have been carried to another site.
+            // All near peers were far before: the machine may have been moved to another site.
             let is_left = at(Distance::Far).filter(|peer| table.is_near(&self.me, peer)).count() >= NEAR_MIN;
             sites.far.retain(|_| !is_left);
         }
@@ -331,7 +333,7 @@ impl Mesh {
         }
     }
 
-    /// One step of the vote. In its second half a node that has founded a site alone gives that site up.
+    /// Runs one step of the vote. In the second half (`is_late`), a node that is alone in a learned site leaves that site.
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
         let Some(Surveyed { findings, .. }) = &sites.last else { return };

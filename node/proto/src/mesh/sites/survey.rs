@@ -20,14 +20,14 @@ const ROUNDS_FOR_SIGN: usize = 3;
 const LAST_ANSWERS: Duration = Duration::from_millis(150);
 /// Most peers in a survey.
 pub(super) const PEERS_MAX: usize = 16;
-/// A far peer answers later than the quickest one by this factor times its floor, plus half of the own floor, plus the margin.
-/// Queues vary by about their own length, the own one less within a round, and a scheduler adds a few milliseconds.
+/// A peer is far if its delay behind the quickest peer exceeds this factor times its floor, plus half this node's floor, plus
+/// the margin. Queues vary by about their own length (this node's less within a round), and scheduling adds a few milliseconds.
 const FAR_FACTOR: u32 = 2;
 pub(super) const MARGIN: Duration = Duration::from_millis(3);
 /// A far peer's delay also exceeds this many times the median floor of all peers. High floors everywhere mean busy processors or
 /// a crowded radio cell: 60 nodes on two saturated cores rarely exceed this factor.
 const NOISE_FACTOR: u32 = 6;
-/// A near peer's delay behind the quickest one is this many times less than that of the median far peer.
+/// A peer is near if its delay is less than the median far peer's delay divided by this.
 const NEAR_FACTOR: u32 = 3;
 
 /// A survey in progress.
@@ -46,7 +46,7 @@ struct Answers {
     floor: Option<Duration>,
 }
 
-/// The position of a peer, by one survey.
+/// How far away a peer is, according to one survey.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Distance {
     /// The peer answers much sooner than the far ones.
@@ -113,7 +113,7 @@ impl Survey {
         self.peers.values().filter_map(|answers| answers.rtts[round]).min()
     }
 
-    /// A peer's delay behind the quickest peer in each round. An echo without an answer has taken until `now` at least.
+    /// A peer's delay behind the quickest peer in each round. An unanswered echo counts as answered at `now`.
     fn delays(&self, now: Instant, answers: &Answers) -> Vec<Duration> {
         let delay = |(round, sent): (usize, &Instant)| {
             let rtt = answers.rtts[round].unwrap_or(now.saturating_duration_since(*sent));
@@ -138,7 +138,7 @@ impl Survey {
         (self.sent.len() >= ROUNDS_FOR_SIGN).then(|| late.collect())
     }
 
-    /// The result for each peer that has told its floor.
+    /// The result for each peer that has reported its floor.
     pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
         let own = self.floor().unwrap_or_default();
         let usual = self.usual_floor().unwrap_or_default();
@@ -160,12 +160,12 @@ impl Survey {
     }
 }
 
-/// Whether a `delay` holds a queue that the `usual` one does not.
+/// Whether `delay` exceeds `usual` by so much that it indicates a queue.
 pub(super) fn stands_out(delay: Duration, usual: Duration) -> bool {
     delay > 4 * usual + MARGIN
 }
 
-/// The value below which one part in `parts` of `values` lies.
+/// The quantile `1 / parts` of `values`: 2 gives the median, 4 the lower quartile.
 fn quantile(mut values: Vec<Duration>, parts: usize) -> Option<Duration> {
     values.sort_unstable();
     values.get(values.len() / parts).copied()

@@ -10,8 +10,8 @@ use banyan_gossip::{PeerId, unstable::SITE_BYTES_MAX};
 
 use super::survey::Distance;
 
-/// A peer's vote for its site if the peer is near, and against it if the peer is far. A node leaves a site of which two fifths
-/// are far: with half, both sides of an even split might stay.
+/// Vote weights: a near peer votes for its site, a far peer against it. A node leaves a site of which two fifths are far; with
+/// a threshold of half, both sides of an even split might stay.
 const FOR: i32 = 2;
 const AGAINST: i32 = 3;
 /// Far peers needed to found a site.
@@ -32,7 +32,7 @@ fn base(site: &str) -> &str {
     site.split_once('~').map_or(site, |(base, _)| base)
 }
 
-/// The site to which node `me` moves from `own`; `None` if it stays. A new site needs `may_found`.
+/// The site to which node `me` moves from `own`; `None` if it stays. A new site is created only if `may_found`.
 pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_found: bool) -> Option<String> {
     let mut scores: BTreeMap<&str, i32> = own.map(|own| (own, FOR)).into_iter().collect();
     for (ballot, site) in ballots.iter().filter_map(|ballot| Some((ballot, ballot.site?))) {
@@ -46,8 +46,8 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     let at = |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).map(|ballot| ballot.peer);
     let near: BTreeSet<PeerId> = at(Distance::Near).collect();
     let is_refuted = own.is_none_or(|own| scores[own] <= 0) && at(Distance::Far).count() >= FAR_MIN;
-    // Names and subnets also mark links that are dear without being full, so only a refuted one is left for another, and
-    // only on the word of two peers.
+    // Declared names and subnets may mark links that are costly without being full. So a node leaves one only if the vote
+    // refutes it, and only for a site that at least two peers support.
     let is_open =
         |site: &str, score| if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > FOR };
     let open = scores.iter().filter(|(site, score)| is_open(site, **score));
@@ -65,7 +65,7 @@ pub(super) fn rejoin(ballots: &[Ballot<'_>]) -> Option<String> {
     near().max_by_key(|site| near().filter(|other| other == site).count()).map(str::to_owned)
 }
 
-/// A new site for a part of `former`. Nodes with the same `least` near peer found the same one.
+/// Names a new site that splits off `former`. Nodes with the same `least` (smallest near peer id) get the same name.
 fn founded(former: &str, least: PeerId) -> String {
     let tag = blake3::keyed_hash(least.key_bytes(), former.as_bytes()).to_hex();
     let base = Some(base(former)).filter(|base| base.len() + TAG_BYTES <= SITE_BYTES_MAX).unwrap_or_default();

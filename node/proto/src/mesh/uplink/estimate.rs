@@ -1,28 +1,28 @@
 //! The estimate of the uplink: a rate with its source and its age, and the time at which it is probed again.
 //!
-//! A bad moment makes an uplink look narrower than it is, never wider. So only a full uplink lowers the estimate, and a
-//! doubtful estimate is probed again: while a track needs it, and once when the last such track has ended.
+//! Noise can make an uplink look slower than it is, but never faster. So only a full uplink lowers the estimate, and a doubtful
+//! estimate is probed again: while a track needs it, and once when the last such track has ended.
 
 use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
 
-/// Traffic raises the estimate if it exceeds the estimate by this factor, and a probe if by that. Probes are rougher.
+/// Factors by which observed traffic and a probe must exceed the estimate to raise it. Probes are less precise.
 const CARRIED_MORE: f64 = 1.25;
 const PROBED_MORE: f64 = 1.5;
-/// An estimate is doubtful if this uplink has carried this many times as much before, or the uplinks above carry that many
-/// times as much. Hosts of one network differ more than one host does from itself.
+/// An estimate is doubtful if this uplink's peak, or the estimate inherited from upstream nodes, exceeds it by these factors.
+/// Rates differ more between hosts than over time on one host.
 const BELOW_PEAK: f64 = 1.5;
 const BELOW_INHERITED: u64 = 3;
 /// First and longest age at which a doubtful estimate is probed again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
-/// After this many probes that agree with a fallen estimate, the uplink counts as narrower for good.
+/// After this many probes have confirmed a lowered estimate, the earlier peak is forgotten.
 const AGREEING_MAX: u32 = 8;
 
 /// The evidence for an estimate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The rate of a probe, plus the traffic beside it.
+    /// The rate of a probe, plus the concurrent traffic.
     Probed,
     /// The traffic of a full uplink.
     Saturated,
@@ -50,7 +50,7 @@ pub(super) struct Capacity {
     retry: Backoff,
     /// The inherited estimate at the last probe. Only a much greater one is a new reason for doubt.
     inherited: u64,
-    /// Whether the estimate may be that of a link between sites, which were not known when it was made.
+    /// Whether the estimate predates a learned site, and so may have measured the link between sites.
     is_outdated: bool,
 }
 
@@ -69,7 +69,7 @@ impl Capacity {
         self.estimate.map(|estimate| estimate.rate)
     }
 
-    /// Takes a measurement. Returns whether it has become the estimate.
+    /// Records a measurement. Returns whether it replaced the estimate.
     pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
         let exceeds = |factor: f64| self.estimate.map(|known| rate as f64 > factor * known.rate as f64);
         let is_taken = match source {
@@ -117,7 +117,7 @@ impl Capacity {
         self.agreeing > 0 && !self.has_fallen()
     }
 
-    /// Whether a probe is due while a track needs the estimate. `inherited` is the estimate of the uplinks above.
+    /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
     pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
         let Some(estimate) = self.estimate else { return true };
         let is_below =
