@@ -25,7 +25,7 @@ pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 /// The hooks through which the API reads and changes the program that hosts the node.
 #[derive(Clone, Default)]
 pub struct Controls {
-    /// The control of the log filter.
+    /// The callback that replaces the log filter.
     pub log: Option<LogControl>,
     /// The node's current settings.
     pub config: Option<Arc<RwLock<Config>>>,
@@ -37,7 +37,7 @@ impl fmt::Debug for Controls {
     }
 }
 
-/// The routes; `POST /v1/events` is beside `GET`.
+/// The routes of this module, except `POST /v1/events`, which is registered together with its `GET`.
 pub(super) fn routes() -> Router<Shared> {
     Router::new()
         .route("/v1/capacity", put(capacity).fallback(async || not_allowed("PUT")))

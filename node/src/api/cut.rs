@@ -13,18 +13,19 @@ use tokio::sync::mpsc;
 
 use super::subscribe::Part;
 
-/// Whether the client accepts no trailers and would notice a cut. HTTP/1.0 has no last chunk to leave out.
+/// Whether a loss must be signalled by aborting the response: the client accepts no trailers and uses HTTP/1.1. HTTP/1.0 has
+/// no last chunk to omit.
 pub(super) fn is_needed(version: Version, headers: &HeaderMap) -> bool {
     version == Version::HTTP_11 && !super::lists(headers, header::TE, "trailers")
 }
 
 /// A chunk that signals when the server has written and dropped it.
-struct Tracked {
+struct TrackedChunk {
     chunk: Bytes,
     _unwritten: mpsc::Sender<()>,
 }
 
-impl AsRef<[u8]> for Tracked {
+impl AsRef<[u8]> for TrackedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.chunk
     }
@@ -37,12 +38,12 @@ pub(super) fn body(parts: impl Stream<Item = Part> + Send + 'static) -> Body {
         let (mut parts, (unwritten, mut written)) = state?;
         match parts.next().await {
             Some(Part::Data(chunk)) => {
-                let chunk = Bytes::from_owner(Tracked { chunk, _unwritten: unwritten.clone() });
+                let chunk = Bytes::from_owner(TrackedChunk { chunk, _unwritten: unwritten.clone() });
                 Some((Ok(chunk), Some((parts, (unwritten, written)))))
             }
             Some(Part::End { is_whole: true, .. }) => None,
             Some(Part::End { is_whole: false, .. }) | None => {
-                // On an error the server drops what it has not written yet, also the head.
+                // On an error the server discards unwritten data, even the response head, so wait until all is written.
                 drop(unwritten);
                 tokio::task::yield_now().await;
                 written.recv().await;

@@ -67,7 +67,7 @@ impl ApiError {
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unplayable", message, hint)
     }
 
-    /// A track of which nothing has come.
+    /// The error for a track from which no playable data has arrived.
     #[cfg(feature = "video")]
     pub(super) fn nothing_to_play(track: &banyan_gossip::TrackName) -> Self {
         let message = format!("nothing comes on track {track}");

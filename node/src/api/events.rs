@@ -18,7 +18,7 @@ use crate::{
 /// The interval between keep-alive comments on an idle stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Streams past events and, if `wanted` says so, new ones until the server stops.
+/// Streams past events and, if `wanted.follow` is set, new events until the server stops.
 pub(super) fn events(node: &Node, wanted: Events, stopping: CancellationToken) -> Response {
     let keep_alive = KeepAlive::new().interval(KEEP_ALIVE).text("still here");
     let messages = messages(node.events_since(wanted.since), wanted.follow).take_until(stopping.cancelled_owned());

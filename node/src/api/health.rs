@@ -15,16 +15,16 @@ use crate::views::{Health, Status};
 /// The time within which the core task must answer.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether the main loop turns.
+/// Liveness check: succeeds if the node's main loop responds in time.
 pub(super) async fn livez(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::none(&uri)?;
-    Ok(shown(look(&shared).await?.0))
+    Ok(shown(probe(&shared).await?.0))
 }
 
-/// Whether the node listens and knows enough live peers.
+/// Readiness check: succeeds if the node is listening and knows at least `min_peers` live peers.
 pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let min_peers = query::min_peers(&uri)?;
-    let (health, status) = look(&shared).await?;
+    let (health, status) = probe(&shared).await?;
     if status.addresses.is_empty() {
         return Err(not_ready("the node does not listen yet".to_owned(), "wait a moment, then look at its log"));
     }
@@ -35,15 +35,15 @@ pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Res
     Ok(shown(health))
 }
 
-async fn look(shared: &Shared) -> Result<(Health, Status), ApiError> {
+async fn probe(shared: &Shared) -> Result<(Health, Status), ApiError> {
     let asked = Instant::now();
-    // The answer comes from the main loop: what it says matters less than that it speaks.
-    let status = timeout(LOOP_TIMEOUT, shared.node.status()).await.map_err(|_| stuck())??;
+    // The main loop serves this request, so any response proves that the loop is running.
+    let status = timeout(LOOP_TIMEOUT, shared.node.status()).await.map_err(|_| stuck_error())??;
     let turn_ms = (asked.elapsed().as_secs_f64() * 1e6).round() / 1e3;
     Ok((Health { turn_ms, peers: status.peers, listening: !status.addresses.is_empty() }, status))
 }
 
-fn stuck() -> ApiError {
+fn stuck_error() -> ApiError {
     let hint = "is the machine overloaded? if not, restart the node and report this";
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stuck", "the main loop has not turned within 1 s", hint)
 }

@@ -37,7 +37,7 @@ const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
-/// Why the address was not opened; nothing was changed.
+/// The error for a TCP address that could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on http://{address}: {source}")]
 pub struct HttpError {
@@ -47,7 +47,7 @@ pub struct HttpError {
     pub source: io::Error,
 }
 
-/// A TCP port on which the API is read.
+/// A TCP listener for the read-only API.
 #[derive(Debug)]
 pub struct Http {
     listener: TcpListener,
@@ -58,7 +58,8 @@ pub struct Http {
 }
 
 impl Http {
-    /// Listens. Port 0 lets the system choose. On other than loopback addresses everyone in reach may read.
+    /// Binds `address`; with port 0 the system chooses a port. Unless the address is a loopback address, anyone who can
+    /// reach it may read.
     ///
     /// # Errors
     /// [`HttpError`].
@@ -76,7 +77,8 @@ impl Http {
         self
     }
 
-    /// Other sites whose pages may play tracks, as `https://intranet.example`, or `*` for all. They get nothing else.
+    /// Sets the web origins whose pages may play tracks, such as `https://intranet.example`, or `*` for all. These origins
+    /// can access no other routes.
     #[must_use]
     pub fn origins(mut self, origins: Vec<String>) -> Self {
         self.sites = Sites(origins);
@@ -106,7 +108,7 @@ impl Listener for Http {
     async fn accept(&self) -> io::Result<TcpStream> {
         let (stream, _) = self.listener.accept().await?;
         stream.set_nodelay(true)?;
-        // Nothing may be sent to a viewer for long: whether its machine is there shows by this alone.
+        // A viewer's connection can be idle for long, and then only TCP keep-alive detects a dead client.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         Ok(stream)
     }
@@ -123,7 +125,7 @@ impl Listener for Http {
     }
 }
 
-/// Whom the port answers.
+/// The access rules of the port: accepted host names, allowed origins, and the password.
 #[derive(Debug)]
 struct Guard {
     bound: IpAddr,
@@ -136,7 +138,7 @@ async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Respo
     let site = guard.sites.admit(&request);
     let mut response = match check(guard.bound, &guard.hosts, site.is_some(), &request) {
         Ok(()) => match &guard.password {
-            Some(password) => admitted(password, request, next).await,
+            Some(password) => require_password(password, request, next).await,
             None => next.run(request).await,
         },
         Err(error) => error.into_response(),
@@ -155,8 +157,8 @@ async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Respo
 }
 
 /// Middleware that passes on only requests with the password.
-async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -> Response {
-    match password.look(request.headers(), request.uri()) {
+async fn require_password(password: &Password, mut request: Request<Body>, next: Next) -> Response {
+    match password.find_credentials(request.headers(), request.uri()) {
         Credentials::Header => next.run(request).await,
         Credentials::Address(key) => {
             *request.uri_mut() = without_key(request.uri());
@@ -170,7 +172,7 @@ async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -
                 tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
             }
             let wanted = HeaderValue::from_static("Basic realm=\"Banyan\", charset=\"UTF-8\"");
-            ([(header::WWW_AUTHENTICATE, wanted)], password_wanted()).into_response()
+            ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response()
         }
     }
 }
@@ -178,11 +180,12 @@ async fn admitted(password: &Password, mut request: Request<Body>, next: Next) -
 /// Checks a request's host and origin. `is_admitted` exempts an admitted site from the origin check.
 fn check<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
     let headers = request.headers();
-    let host = only(headers, &header::HOST).filter(|host| is_ours(bound, hosts, host)).ok_or_else(foreign_host)?;
+    let host =
+        single_header(headers, &header::HOST).filter(|host| is_ours(bound, hosts, host)).ok_or_else(foreign_host)?;
     // A proxy may have added HTTPS.
     let is_own = |origin: &str| origin.strip_prefix("http://").or(origin.strip_prefix("https://")) == Some(host);
     let is_foreign_script = headers.get(header::ORIGIN).is_some_and(|origin| !origin.to_str().is_ok_and(is_own));
-    // What pages of other sites load without a script, an image for example, has no origin.
+    // Cross-site requests made without a script, such as for an image, have no `Origin` header.
     let fetch = |name| headers.get(name).map(HeaderValue::as_bytes);
     let is_foreign_part = fetch("sec-fetch-site").is_some_and(|site| site == b"cross-site" || site == b"same-site")
         && fetch("sec-fetch-mode") != Some(b"navigate");
@@ -200,7 +203,7 @@ fn is_open(path: &str) -> bool {
     let Some(path) = path.strip_prefix("/v1/") else { return true };
     match path.split_once('/') {
         None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "sites" | "library"),
-        // One peer, but no round trips to it.
+        // Allow a peer's details, but not `/ping`, which sends traffic to the peer.
         Some(("peers", peer)) => !peer.contains('/'),
         Some(("status", part)) => part == "topics",
         Some((first, _)) => matches!(first, "tracks" | "why" | "library"),
@@ -208,7 +211,7 @@ fn is_open(path: &str) -> bool {
 }
 
 /// The value of a header that occurs exactly once.
-pub(super) fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+pub(super) fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     let value = values.next()?.to_str().ok()?;
     values.next().is_none().then_some(value)
@@ -224,7 +227,7 @@ fn is_ours(bound: IpAddr, hosts: &[String], host: &str) -> bool {
     }
 }
 
-fn password_wanted() -> ApiError {
+fn password_required() -> ApiError {
     let message = "this node answers only who knows its password";
     let hint = "give it with any user, or put ?key=PASSWORD behind the address";
     ApiError::new(StatusCode::UNAUTHORIZED, "password_wanted", message, hint)

@@ -17,16 +17,16 @@ use crate::{
     views::library::{JobView, RootRequest, ShareRequest, StartRequest},
 };
 
-/// Where the paths of the library start.
+/// The common prefix of the library's routes.
 const PREFIX: &str = "/v1/library";
-/// Longest text that selects a package, in bytes: a name, `@` and a version.
+/// Maximum length of a package selector (name, `@` and version), in bytes.
 const SELECTOR_BYTES_MAX: usize = 385;
-/// Longest text that selects targets of a push, in bytes.
+/// Maximum length of the target selector of a push, in bytes.
 const TARGETS_BYTES_MAX: usize = 256;
 /// Longest path of a folder, in bytes.
 const ROOT_BYTES_MAX: usize = 4096;
 /// An example of a request body that names a folder.
-const ROOT: &str = r#"{"path":"/srv/library"}"#;
+const ROOT_EXAMPLE: &str = r#"{"path":"/srv/library"}"#;
 
 /// A parsed library route.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ pub(super) async fn answer(
     }
     query::none(&uri)?;
     if route == Route::Roots && method == Method::POST {
-        let ShareRequest { path, create } = read(body, ROOT).await?;
+        let ShareRequest { path, create } = read(body, ROOT_EXAMPLE).await?;
         check_root(&path)?;
         if create {
             make_folder(&path).await?;
@@ -111,7 +111,7 @@ pub(super) async fn answer(
         Route::Explain(id) => shown(library.explain(id).await?),
         Route::Cancel(id) => shown(library.cancel(id).await?),
         Route::Roots => {
-            let RootRequest { path } = read(body, ROOT).await?;
+            let RootRequest { path } = read(body, ROOT_EXAMPLE).await?;
             check_root(&path)?;
             library.remove_root(&path).await?;
             shown(library.view().await?)
@@ -128,7 +128,7 @@ pub(super) async fn answer(
 fn check_root(path: &Path) -> Result<(), ApiError> {
     if !path.is_absolute() || path.as_os_str().len() > ROOT_BYTES_MAX {
         let message = "the folder is no absolute path of at most 4096 bytes";
-        return Err(ApiError::bad_argument(message, &format!("send {ROOT}")));
+        return Err(ApiError::bad_argument(message, &format!("send {ROOT_EXAMPLE}")));
     }
     Ok(())
 }

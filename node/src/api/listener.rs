@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::socket::Socket;
 use crate::platform::local;
 
-/// Takes connections.
+/// A listener that accepts API connections.
 pub(super) trait Listener {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
     /// Maximum concurrent connections. Each may hold 256 KiB of read-ahead, plus its route's buffers.

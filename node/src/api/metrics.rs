@@ -1,7 +1,7 @@
-//! `GET /metrics`: figures of the node as OpenMetrics text.
+//! `GET /metrics`: the node's metrics as OpenMetrics text.
 //!
-//! Everything of Banyan's own is named `banyan_…` and is in base units; libp2p's is `libp2p_…`, the
-//! process's `process_…`, as everywhere. Labels take few values; tracks are told apart up to 64.
+//! Banyan's metrics are named `banyan_…` and use base units. Those of libp2p and of the process have the usual prefixes
+//! `libp2p_…` and `process_…`. Label cardinality is low: at most 64 tracks get their own label value.
 
 use std::{sync::atomic::AtomicU64, time::SystemTime};
 
@@ -52,7 +52,7 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     let mut process = Registry::with_prefix("process");
     self::process(&mut process, meters.started);
     let own: String = [&now, &meters.registry, &process].into_iter().map(encoded).collect();
-    // What identify counts is not recorded: strangers could choose the labels.
+    // Omit the metrics of libp2p's identify protocol: untrusted peers could choose their label values.
     let host = encoded(&meters.host);
     let host = host.split_inclusive('\n').filter(|line| !line.contains("libp2p_identify_"));
     Ok(own + &host.collect::<String>() + "# EOF\n")
@@ -111,7 +111,7 @@ fn mesh(registry: &mut Registry, figures: &Figures) {
     gauges.counter("missing_objects", "Objects that no ring in reach held any more", None, |here| here.missing);
 }
 
-/// Figures that every track has.
+/// A helper that registers per-track metrics.
 struct Tracks<'a> {
     registry: &'a mut Registry,
     tracks: &'a [TrackFigures],

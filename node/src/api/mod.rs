@@ -1,4 +1,4 @@
-//! The local HTTP API of a node, over a unix socket, and to read over [TCP](http).
+//! The local HTTP API of a node, served on a unix socket and, read-only, over [TCP](http).
 //!
 //! | route | answer |
 //! |---|---|
@@ -45,8 +45,7 @@
 //! | `POST /v1/keys/{fingerprint}/use`, `DELETE /v1/keys/{fingerprint}` | uses a key; no longer accepts it |
 //! | `POST /v1/invitations` | an invitation: `{"expires_s":…,"uses":…}` |
 //!
-//! Every answer but the page, the metrics and streams is `{"schema":"banyan.<thing>/v1","data":…}`, errors
-//! included.
+//! Every response except the page, the metrics and streams is `{"schema":"banyan.<thing>/v1","data":…}`, even an error.
 
 mod body;
 pub mod control;
@@ -198,7 +197,7 @@ fn shown(view: impl View) -> Response {
     Json(view.enveloped()).into_response()
 }
 
-/// Whether a header has this item in its list.
+/// Whether the comma-separated header `name` contains `item`, ignoring case.
 fn lists(headers: &HeaderMap, name: header::HeaderName, item: &str) -> bool {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|found| found.trim().eq_ignore_ascii_case(item))

@@ -1,24 +1,24 @@
-//! The names by which a browser may call this machine.
+//! The host names under which a browser may address this machine.
 //!
-//! Another site can point its own name at this machine and read the answers (DNS rebinding), so the `Host` header is
-//! checked. Accepted are the machine's own names and those that the user added. On ports that the network reaches,
-//! names without a dot and names in private domains are accepted too: whoever controls those is in the same network,
-//! and could ask the port directly.
+//! Another site can point its own name at this machine and read the responses (DNS rebinding), so the `Host` header is
+//! checked. The machine's own names and the configured names are accepted. A non-loopback listener also accepts names
+//! without a dot and names in private domains: anyone who controls such a name is on the same network and could connect to
+//! the port directly.
 
 use std::{collections::BTreeSet, fs::File, io::Read, net::IpAddr, path::PathBuf};
 
 use crate::platform::network;
 
 /// Top-level domains outside of the public DNS. `svc` is used by Kubernetes.
-const PRIVATE: [&str; 6] = ["home.arpa", "internal", "lan", "local", "localdomain", "svc"];
-/// Most bytes of a system's file that are read.
+const PRIVATE_DOMAINS: [&str; 6] = ["home.arpa", "internal", "lan", "local", "localdomain", "svc"];
+/// Maximum number of bytes read from a system configuration file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// Whether a name in a request is one of this machine. `bound`: the address that it listens on.
+/// Whether the host `name` refers to this machine. `bound` is the listening address; `named` holds the configured names.
 pub(super) fn is_ours(name: &str, bound: IpAddr, named: &[String]) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
     let is_below = |domain: &str| name.strip_suffix(domain).is_some_and(|host| host.ends_with('.'));
-    let private = || !name.contains('.') || PRIVATE.iter().any(|domain| is_below(domain));
+    let private = || !name.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| is_below(domain));
     name == "localhost"
         || is_below("localhost")
         || named.iter().any(|named| named.eq_ignore_ascii_case(&name))
@@ -37,7 +37,7 @@ struct System {
 }
 
 impl System {
-    /// Reads the configuration. This is done for each request by name, since DHCP may name a machine late.
+    /// Reads the configuration. Runs for each request that uses a host name, since DHCP may assign the name after start-up.
     fn read() -> Self {
         let read = |path: PathBuf| {
             let mut text = String::new();
@@ -51,7 +51,7 @@ impl System {
         }
     }
 
-    /// The host name, also within the domains that are searched, and the names beside it in `/etc/hosts`.
+    /// This machine's names: the host name, that name in each DNS search domain, and its aliases in `/etc/hosts`.
     fn names(&self) -> BTreeSet<String> {
         let host = self.host.trim().to_ascii_lowercase();
         let short = host.split('.').next().unwrap_or_default();

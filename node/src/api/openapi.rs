@@ -25,7 +25,7 @@ enum Body {
 /// The response of a route.
 #[derive(Debug, Clone, Copy)]
 enum Answer {
-    /// The view of this schema name.
+    /// A JSON view with the given schema name.
     View(&'static str),
     /// Server-sent events, each with a view of this schema name.
     Events(&'static str),
@@ -33,7 +33,7 @@ enum Answer {
     Lines(&'static str),
     /// The payload of a track.
     Bytes,
-    /// Something of this content type.
+    /// A body with the given content type.
     Other(&'static str),
 }
 
@@ -45,7 +45,7 @@ type Route = (&'static str, &'static str, &'static str, &'static [(&'static str,
 
 const FRAMING: (&str, &str) = ("framing", "bytes, lines or length: what an object is");
 const WAIT: (&str, &str) = ("wait", "answer when this many other nodes have the message; else with the error partial");
-const PATIENCE: (&str, &str) = ("timeout", "how long to wait for them: 10s unless it is given");
+const RECEIPTS_TIMEOUT: (&str, &str) = ("timeout", "how long to wait for them: 10s unless it is given");
 
 const ROUTES: &[Route] = &[
     ("get", "/v1/status", "This node at a glance", &[], Nothing, View("banyan.status/v1")),
@@ -177,7 +177,7 @@ const ROUTES: &[Route] = &[
         "post",
         "/v1/topics/{topic}",
         "Writes the body to a topic",
-        &[("retain", "true: keep it as the last value"), WAIT, PATIENCE],
+        &[("retain", "true: keep it as the last value"), WAIT, RECEIPTS_TIMEOUT],
         Body::Bytes,
         View("banyan.written/v1"),
     ),
@@ -185,7 +185,7 @@ const ROUTES: &[Route] = &[
         "delete",
         "/v1/topics/{topic}",
         "Removes the last value of a topic",
-        &[WAIT, PATIENCE],
+        &[WAIT, RECEIPTS_TIMEOUT],
         Nothing,
         View("banyan.written/v1"),
     ),
@@ -228,23 +228,30 @@ const ROUTES: &[Route] = &[
     ("get", "/v1/library/jobs/{id}", "One job", &[], Nothing, View("banyan.job/v1")),
     ("get", "/v1/library/jobs/{id}/explain", "Why a job is not faster", &[], Nothing, View("banyan.explanation/v1")),
     ("post", "/v1/library/jobs/{id}/cancel", "Stops a job", &[], Nothing, View("banyan.job/v1")),
-    ("post", "/v1/library/get", "Fetches a package", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/install", "Unpacks a package", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/update", "Brings a package to the newest version", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/uninstall", "Removes what was unpacked", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/remove", "Removes a package from the disk", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/verify", "Reads a package again", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/push", "Pushes a package to other nodes", &[], START, View("banyan.job/v1")),
-    ("post", "/v1/library/roots", "Shares a folder", &[], SHARE, View("banyan.library/v1")),
-    ("post", "/v1/library/make", "Makes a folder in a shared one a package", &[], ROOT, View("banyan.library/v1")),
-    ("delete", "/v1/library/roots", "No longer shares a folder", &[], ROOT, View("banyan.library/v1")),
+    ("post", "/v1/library/get", "Fetches a package", &[], START_JOB_BODY, View("banyan.job/v1")),
+    ("post", "/v1/library/install", "Unpacks a package", &[], START_JOB_BODY, View("banyan.job/v1")),
+    (
+        "post",
+        "/v1/library/update",
+        "Brings a package to the newest version",
+        &[],
+        START_JOB_BODY,
+        View("banyan.job/v1"),
+    ),
+    ("post", "/v1/library/uninstall", "Removes what was unpacked", &[], START_JOB_BODY, View("banyan.job/v1")),
+    ("post", "/v1/library/remove", "Removes a package from the disk", &[], START_JOB_BODY, View("banyan.job/v1")),
+    ("post", "/v1/library/verify", "Reads a package again", &[], START_JOB_BODY, View("banyan.job/v1")),
+    ("post", "/v1/library/push", "Pushes a package to other nodes", &[], START_JOB_BODY, View("banyan.job/v1")),
+    ("post", "/v1/library/roots", "Shares a folder", &[], SHARE_BODY, View("banyan.library/v1")),
+    ("post", "/v1/library/make", "Makes a folder in a shared one a package", &[], ROOT_BODY, View("banyan.library/v1")),
+    ("delete", "/v1/library/roots", "No longer shares a folder", &[], ROOT_BODY, View("banyan.library/v1")),
 ];
 
-const START: Body = Json(schema_of::<StartRequest>);
-const ROOT: Body = Json(schema_of::<RootRequest>);
-const SHARE: Body = Json(schema_of::<ShareRequest>);
+const START_JOB_BODY: Body = Json(schema_of::<StartRequest>);
+const ROOT_BODY: Body = Json(schema_of::<RootRequest>);
+const SHARE_BODY: Body = Json(schema_of::<ShareRequest>);
 
-/// The document.
+/// Builds the OpenAPI document.
 #[must_use]
 pub fn document() -> Value {
     let mut generator = openapi_generator();
@@ -318,7 +325,7 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{}", component(name)) })
 }
 
-/// A schema name as components are named: `banyan.status.v1`.
+/// Converts a schema name to an OpenAPI component name, such as `banyan.status.v1`.
 fn component(name: &str) -> String {
     name.replace('/', ".")
 }

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use data_encoding::BASE64;
 
 /// The key derivation context that makes the cookie's hash differ from the password's.
-const COOKIE: &str = "banyan 2026 cookie of the HTTP port";
+const COOKIE_CONTEXT: &str = "banyan 2026 cookie of the HTTP port";
 
 /// The password and the cookie derived from it.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Password {
 /// The credentials found in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Credentials {
-    /// The password, in a header.
+    /// The right password or cookie, given in a header.
     Header,
     /// The right password, given in the URL as `key=…`.
     Address(Key),
@@ -37,12 +37,12 @@ pub(super) struct Key(pub(super) String);
 
 impl Password {
     pub(super) fn new(password: &str, port: u16) -> Self {
-        let cookie = blake3::derive_key(COOKIE, password.as_bytes());
+        let cookie = blake3::derive_key(COOKIE_CONTEXT, password.as_bytes());
         Self { hash: blake3::hash(password.as_bytes()), cookie: (format!("banyan-{port}"), cookie.into()) }
     }
 
     /// Finds the credentials in a request's headers and URL.
-    pub(super) fn look(&self, headers: &HeaderMap, uri: &Uri) -> Credentials {
+    pub(super) fn find_credentials(&self, headers: &HeaderMap, uri: &Uri) -> Credentials {
         let key = uri.query().unwrap_or_default().split('&').find(|pair| pair.starts_with("key="));
         let mut has_any = false;
         let mut is_right = |found: bool| {
@@ -50,12 +50,12 @@ impl Password {
             found
         };
         if let Some(key) = key
-            && is_right(self.is(&crate::text::percent_decode(&key[4..]).unwrap_or_default()))
+            && is_right(self.is_password(&crate::text::percent_decode(&key[4..]).unwrap_or_default()))
         {
             return Credentials::Address(Key(key.to_owned()));
         }
         let basic = headers.get(header::AUTHORIZATION).and_then(|value| basic(value.to_str().ok()?));
-        if basic.is_some_and(|password| is_right(self.is(&password))) || self.has_cookie(headers) {
+        if basic.is_some_and(|password| is_right(self.is_password(&password))) || self.has_cookie(headers) {
             return Credentials::Header;
         }
         if has_any { Credentials::Wrong } else { Credentials::Nothing }
@@ -68,7 +68,7 @@ impl Password {
         cookie.try_into().expect("a hash is written in letters and digits")
     }
 
-    fn is(&self, password: &str) -> bool {
+    fn is_password(&self, password: &str) -> bool {
         blake3::hash(password.as_bytes()) == self.hash
     }
 
@@ -106,7 +106,7 @@ mod tests {
         for (name, value) in lines {
             headers.append(*name, value.parse().expect("a value"));
         }
-        Password::new("a b:c", 7070).look(&headers, &uri.parse().expect("an address"))
+        Password::new("a b:c", 7070).find_credentials(&headers, &uri.parse().expect("an address"))
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::{
     views::{Published, View, delivery::Delivered},
 };
 
-/// How long the rest of a body is read after it was refused, so that the client gets to read why.
+/// How long the body of a rejected request is drained, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes a request body.
@@ -58,7 +58,7 @@ async fn run(
 ) -> Result<Delivered, ApiError> {
     let arguments = query::publish(uri)?;
     let report = Report::new(&arguments, headers);
-    // Also if this task is dropped, since the client has gone while an object waited.
+    // Interrupt the track even if this task is dropped because the client disconnected during a blocked send.
     let mut publisher = report.begin(node, &track, &arguments).await?.interrupt_on_drop();
     let mut published = Published { track: track.to_string(), epoch: publisher.epoch(), objects: 0, bytes: 0 };
     let mut source = Source::new(&arguments);
@@ -124,7 +124,8 @@ impl Source {
         result
     }
 
-    /// Whether it was a live stream of video or sound.
+    /// Whether the body was live video or audio, whose source may restart: at least half of the time was spent waiting for
+    /// data.
     fn may_come_back(&self) -> bool {
         let lasted = self.begun.elapsed();
         let media = matches!(&self.cutter, Cutter::Media(cutter) if cutter.container().is_some());
@@ -147,7 +148,7 @@ impl Source {
         })
     }
 
-    /// The rest, object by object.
+    /// Returns the next remaining object after the body has ended. Call it until it returns `None`.
     fn finish(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
         if let Cutter::Media(cutter) = &mut self.cutter {
             return Ok(cutter.finish().map(|piece| (piece.payload, piece.mark)));

@@ -15,13 +15,13 @@ use crate::{
     text,
 };
 
-/// Longest time that a subscriber may ask to wait for an object: a year.
+/// The maximum `timeout` that a client may request: one year.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86400);
 
 /// Longest name of a peer or track in a path, in bytes.
 const NAME_BYTES_MAX: usize = 512;
 
-/// How to publish.
+/// The query parameters of a publish request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Publish {
     pub(super) framing: Framing,
@@ -29,12 +29,12 @@ pub(super) struct Publish {
     pub(super) integrity: Integrity,
     /// The maximum object size for `bytes` framing, if given.
     pub(super) object_bytes: Option<usize>,
-    /// Receivers to wait for, and for how long.
+    /// The number of receivers to wait for; `timeout` limits that wait.
     pub(super) receivers: Option<usize>,
     pub(super) timeout: Option<Duration>,
 }
 
-/// How to subscribe.
+/// The query parameters of a subscribe request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subscribe {
     pub(super) from: From,
@@ -129,7 +129,7 @@ pub(super) fn events(uri: &Uri, headers: &HeaderMap) -> Result<Events, ApiError>
     Ok(events)
 }
 
-/// The number of the last event that is known, or how long ago: `90`, `30s`, `10m`, `2h`, `1d`, `all`.
+/// Parses where an event stream starts: after an event number (`90`), a time ago (`30s`, `10m`, `2h`, `1d`), or `all`.
 pub(crate) fn parse_since(text: &str) -> Result<Since, String> {
     let wrong = || format!("{} is no time to start: it is an event's number, or 30s, 10m, 2h, 1d, all", quoted(text));
     if text == "all" {
@@ -155,7 +155,7 @@ pub(super) fn timeout(uri: &Uri) -> Result<Option<Duration>, ApiError> {
     Ok(timeout)
 }
 
-/// Parses how many peers must be known.
+/// Parses the parameter `min_peers`, which defaults to 0.
 pub(super) fn min_peers(uri: &Uri) -> Result<usize, ApiError> {
     let mut peers = 0;
     for (key, value) in pairs(uri)? {
@@ -170,7 +170,7 @@ pub(super) fn min_peers(uri: &Uri) -> Result<usize, ApiError> {
     Ok(peers)
 }
 
-/// Makes sure that a request has no arguments.
+/// Rejects a request that has any query parameter.
 pub(super) fn none(uri: &Uri) -> Result<(), ApiError> {
     match pairs(uri)?.first() {
         Some((key, _)) => Err(unknown(key, "none")),
@@ -238,13 +238,13 @@ pub(crate) fn parse_object_size(text: &str) -> Result<usize, String> {
     })
 }
 
-/// A number of receivers, from 1 to as many as a table has rows.
+/// Parses a number of receivers, from 1 to `RECEIVERS_MAX`.
 pub(crate) fn parse_receivers(text: &str) -> Result<usize, String> {
     let count = text.parse().ok().filter(|count| (1..=RECEIVERS_MAX).contains(count));
     count.ok_or_else(|| format!("{} is no number of receivers: it is 1 to {RECEIVERS_MAX}", quoted(text)))
 }
 
-/// A time of more than 0: `5` (seconds), `10s`, `500ms`, `2m`.
+/// Parses a positive timeout: `5` (seconds), `10s`, `500ms`, `2m`.
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIMEOUT_MAX);
     time.ok_or_else(|| {

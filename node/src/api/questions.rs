@@ -1,4 +1,4 @@
-//! The routes of questions.
+//! `/v1/questions/…` and `/v1/answers/…`: asking other nodes, and answering their questions.
 
 use std::time::Instant;
 
@@ -29,7 +29,7 @@ use crate::{
 
 pub(super) fn routes() -> Router<Shared> {
     Router::new()
-        .route("/v1/questions/{*name}", get(take).post(ask).fallback(async || not_allowed("GET, POST")))
+        .route("/v1/questions/{*name}", get(stream_questions).post(ask).fallback(async || not_allowed("GET, POST")))
         .route("/v1/answers/{id}", post(reply).fallback(async || not_allowed("POST")))
 }
 
@@ -67,7 +67,7 @@ async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Respo
     Ok(lines(&shared, views))
 }
 
-async fn take(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+async fn stream_questions(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::none(&uri)?;
     let responder = shared.node.answer(&name_in(&uri, "/v1/questions/")?)?;
     let views = stream::unfold(responder, async |mut responder| {
@@ -95,7 +95,7 @@ async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Res
     shared.node.topics.with(|topics, now| match &payload {
         Ok(reason) if failed => topics.reply(now, id, Err(&String::from_utf8_lossy(reason))),
         Ok(payload) => topics.reply(now, id, Ok(payload.clone())),
-        // The asker need not wait for the timeout.
+        // Report the failure at once, so that the asking node does not wait for its timeout.
         Err(error) => topics.reply(now, id, Err(&error.view.message)),
     })?;
     payload.map(|_| shown(Replied { id }))

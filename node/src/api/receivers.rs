@@ -1,4 +1,4 @@
-//! The receivers of a published body: waiting for them before it, and reporting on them after it.
+//! The receivers of a publication: waiting for them before publishing, and reporting their delivery state afterwards.
 
 use std::time::Duration;
 
@@ -14,19 +14,20 @@ use crate::{
     views::delivery::{Delivery, Receiver, ReceiverState},
 };
 
-/// With this header (RFC 7240) a client asks for the list of receivers, and judges it by itself. A node of version 0.1.0 ignores it.
+/// The header (RFC 7240) with which a client requests the list of receivers, to check delivery itself. Nodes of version
+/// 0.1.0 ignore it.
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// See [`PREFER`].
 pub(crate) const PREFER_RECEIVERS: &str = "receivers";
 
-/// How long receivers may take to come, unless the client says so. The server may not notice a client that gives up meanwhile.
+/// The default timeout for receivers to subscribe. The server may not notice if the client disconnects during this wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for receivers without progress, if the client has not demanded any receivers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most receivers that a message names.
+/// Maximum number of receivers named in a message.
 const NAMES_MAX: usize = 10;
 
-/// The client's interest in the receivers.
+/// The kind of delivery report that the client has requested.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Report {
     None,
@@ -89,7 +90,7 @@ impl Report {
     }
 }
 
-/// One line on the receivers that have not confirmed everything, if there are any.
+/// A one-line summary of the receivers that have not acknowledged every object. `None` if there are none.
 pub(crate) fn shortfall(receivers: &[Receiver]) -> Option<String> {
     let short = receivers.iter().filter(|receiver| receiver.state != ReceiverState::Complete);
     let short: Vec<String> = short.map(|receiver| format!("{} {}", receiver.name(), receiver.state)).collect();

@@ -24,15 +24,15 @@ use crate::Node;
 
 /// Maximum number of excess connections that get an error response at a time. Further ones are closed.
 const REFUSALS_MAX: usize = 16;
-/// Time to refuse a connection.
+/// The timeout for sending the error response to an excess connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most bytes of a request's head or body that are read ahead.
+/// The maximum size of a connection's read buffer, in bytes.
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// Most headers of a request.
+/// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
-/// Time to send the head of a request, and time that an idle connection is kept.
+/// The timeout for receiving a request's head, which is also the idle timeout of a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time that open connections have to end when the server stops.
+/// The grace period for open connections when the server stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

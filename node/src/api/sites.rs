@@ -1,4 +1,4 @@
-//! Other sites whose pages may play tracks: by `<video src>`, or by a script such as hls.js.
+//! Cross-origin access: the web sites whose pages may play tracks, through `<video src>` or a script such as hls.js.
 
 use axum::http::{HeaderValue, Request, header};
 
@@ -16,7 +16,7 @@ impl Sites {
         if self.0.iter().any(|site| site == "*") {
             return Some(HeaderValue::from_static("*"));
         }
-        // A video element sends no origin, but the address of its page.
+        // A video element sends no `Origin` header, only a `Referer`.
         let page =
             [header::ORIGIN, header::REFERER].iter().find_map(|name| request.headers().get(name))?.to_str().ok()?;
         let origin = page.match_indices('/').nth(2).map_or(page, |(at, _)| &page[..at]);

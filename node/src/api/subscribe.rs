@@ -1,14 +1,14 @@
 //! `GET /v1/tracks/{track}/subscribe`: a track becomes a response body.
 //!
-//! How it ended is said by trailers, which only clients that send `TE: trailers` get:
-//! `banyan-end: complete | origin-lost | timeout | too-slow | shutdown` with `banyan-missing: <objects>` and
-//! `banyan-skipped: <objects>`. For other clients an incomplete answer is cut before its last chunk.
+//! Trailers report how the subscription ended, but only to clients that send `TE: trailers`:
+//! `banyan-end: complete | origin-lost | timeout | too-slow | shutdown`, `banyan-missing: <objects>` and
+//! `banyan-skipped: <objects>`. For other clients, an incomplete response is aborted before its last chunk.
 //!
-//! A request may have a body, whose content is ignored. The publisher is then told that the client has all only once that body has
-//! ended, so a client can first write what it got to its disk.
+//! A request may have a body, whose content is ignored. Delivery is acknowledged to the publisher only after that body has
+//! ended, so a client can first write the received data to disk.
 //!
-//! Without a timeout the subscription ends with the track, or when a publisher that was interrupted does not come back. Of a
-//! live stream whose source has stopped it goes on if that is published again within a minute.
+//! Without a timeout, the subscription ends with the track, or when an interrupted publisher does not return. If the source
+//! of a live stream stops, the subscription continues provided that the track is published again within a minute.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
@@ -53,7 +53,7 @@ const BATCH_BYTES: usize = 64 * 1024;
 /// Payloads from this size on are passed on without being copied, in bytes.
 const COPY_BYTES_MAX: usize = 8 * 1024;
 
-/// How long a publisher that was interrupted may take to publish the track anew.
+/// How long a subscription waits for an interrupted publisher to publish the track again.
 const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If a new subscription learns within this time that the track has ended, it arrived after the end. It then waits for
@@ -80,9 +80,9 @@ pub(super) async fn subscribe(
         framing,
         timeout,
         since: Instant::now(),
-        expects_news: from == From::Latest,
+        awaits_first_item: from == From::Latest,
         batch: BytesMut::new(),
-        whole: [None, None],
+        large_payload: [None, None],
         lost: None,
         missing: 0,
         end: None,
@@ -97,7 +97,7 @@ pub(super) async fn subscribe(
     Ok((headers, body).into_response())
 }
 
-/// Confirms the account once both the subscription and the body of the request have ended.
+/// Acknowledges delivery once both the subscription and the request body have ended. Cancels `gone` if that body fails.
 async fn confirm(mut request: Body, account: oneshot::Receiver<Account>, gone: CancellationToken) {
     while !request.is_end_stream() {
         match request.frame().await {
@@ -111,7 +111,7 @@ async fn confirm(mut request: Body, account: oneshot::Receiver<Account>, gone: C
     }
 }
 
-/// A part of the answer.
+/// A part of the response: a chunk of data, or the end with its trailers.
 pub(super) enum Part {
     Data(Bytes),
     End { trailers: HeaderMap, is_whole: bool },
@@ -130,18 +130,18 @@ impl Part {
 struct Feed {
     subscriber: Subscriber,
     from: From,
-    /// Takes the account at the end.
+    /// Passes the subscriber's entry in the delivery ledger to `confirm` when the subscription ends.
     ended: oneshot::Sender<Account>,
     framing: Framing,
     timeout: Option<Duration>,
-    /// When the last object came, or the start.
+    /// When the last object arrived; initially, when the subscription started.
     since: Instant,
     /// Whether the subscription began at the live edge and has received nothing yet.
-    expects_news: bool,
-    /// Bytes ready to go.
+    awaits_first_item: bool,
+    /// Output that is ready to be sent.
     batch: BytesMut,
     /// A large payload to be sent uncopied after the batch, and its suffix.
-    whole: [Option<Bytes>; 2],
+    large_payload: [Option<Bytes>; 2],
     /// The time since which the unfinished track has had no publisher.
     lost: Option<Instant>,
     missing: u64,
@@ -170,11 +170,11 @@ impl Feed {
             }
             let deadline = self.deadline();
             let item = tokio::select! {
-                // What is there goes first, however long the client has paused.
+                // Queued items take priority over the timeout, however long the client has stopped reading.
                 biased;
                 item = self.subscriber.next() => item,
                 () = expiry(deadline) => {
-                    self.end = Some(if self.lost.is_some() { given_up(&self.subscriber) } else { "timeout" });
+                    self.end = Some(if self.lost.is_some() { end_without_publisher(&self.subscriber) } else { "timeout" });
                     continue;
                 }
             };
@@ -186,26 +186,26 @@ impl Feed {
         }
     }
 
-    /// When the subscription ends if nothing comes until then.
+    /// The time at which the subscription ends unless another object arrives.
     fn deadline(&self) -> Option<Instant> {
-        self.timeout.map(|timeout| self.since + timeout).or_else(|| gives_up(&self.subscriber, self.lost))
+        self.timeout.map(|timeout| self.since + timeout).or_else(|| republish_deadline(&self.subscriber, self.lost))
     }
 
     fn ready(&mut self) -> Option<Bytes> {
         if !self.batch.is_empty() {
             return Some(self.batch.split().freeze());
         }
-        self.whole.iter_mut().find_map(Option::take)
+        self.large_payload.iter_mut().find_map(Option::take)
     }
 
     fn has_room(&self) -> bool {
-        self.end.is_none() && self.whole[0].is_none() && self.batch.len() < BATCH_BYTES
+        self.end.is_none() && self.large_payload[0].is_none() && self.batch.len() < BATCH_BYTES
     }
 
     fn take(&mut self, item: Item) {
-        let expects_news = std::mem::take(&mut self.expects_news);
+        let awaits_first_item = std::mem::take(&mut self.awaits_first_item);
         match item {
-            Item::End(End::Complete) if expects_news && self.since.elapsed() < LATE_END_WINDOW => {
+            Item::End(End::Complete) if awaits_first_item && self.since.elapsed() < LATE_END_WINDOW => {
                 self.subscriber.await_next()
             }
             Item::Object { id, payload } => {
@@ -229,7 +229,7 @@ impl Feed {
         }
         let newline = (self.framing == Framing::Lines).then(|| Bytes::from_static(b"\n"));
         if payload.len() > COPY_BYTES_MAX {
-            self.whole = [Some(payload), newline];
+            self.large_payload = [Some(payload), newline];
         } else {
             self.batch.put_slice(&payload);
             self.batch.put_slice(newline.as_deref().unwrap_or_default());
@@ -239,7 +239,7 @@ impl Feed {
     fn finish(self) -> Part {
         let (end, subscriber) = (self.end.unwrap_or("shutdown"), self.subscriber);
         let (is_bytes, is_reliable) = (self.framing == Framing::Bytes, subscriber.is_reliable());
-        // Bytes without borders, of which none may be lost: the rest is of no use without the beginning.
+        // A reliable track in `bytes` framing is treated as a file, which is useless without its beginning.
         let is_file = is_bytes && is_reliable && self.from != From::Newest;
         let may_be_file = is_reliable || is_bytes && !subscriber.has_start_points();
         let skipped = if matches!(self.from, From::Latest | From::Oldest) && end == "complete" && may_be_file {
@@ -249,7 +249,7 @@ impl Feed {
         };
         let missing =
             self.missing.saturating_add(subscriber.cut_short()).saturating_add(if is_file { skipped } else { 0 });
-        // A timeout is the client's own way to end a stream.
+        // The client requested the timeout, so it counts as a normal end, except for a file.
         let is_whole = missing == 0 && (end == "complete" || end == "timeout" && !is_file);
         let mut trailers =
             HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end)), (MISSING_TRAILER, missing.into())]);
@@ -270,14 +270,14 @@ pub(super) const fn end_name(end: End) -> &'static str {
 }
 
 /// The value of [`END_TRAILER`] after waiting in vain for a new publisher.
-pub(super) fn given_up(subscriber: &Subscriber) -> &'static str {
-    // Of a source that was paused everything was published and handed out.
+pub(super) fn end_without_publisher(subscriber: &Subscriber) -> &'static str {
+    // A paused source has published all its objects, and they were all delivered.
     if subscriber.is_paused() { "complete" } else { "origin-lost" }
 }
 
 /// The deadline for a new publisher of a track that has had none since `lost`. There is no deadline if the publisher's
 /// node is gone, since it may restart or the network may heal.
-pub(super) fn gives_up(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
+pub(super) fn republish_deadline(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
     lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + REPUBLISH_TIMEOUT)
 }
 

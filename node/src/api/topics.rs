@@ -1,4 +1,4 @@
-//! The routes of topics. Streams are JSON lines, and everything that a reader must know stands in them.
+//! The routes of topics. Streams are JSON lines, and report gaps and other conditions in-band.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::atomic::Ordering, time::Duration};
 
@@ -28,11 +28,11 @@ use crate::{
     },
 };
 
-/// How long a writer waits for receipts unless it says otherwise.
+/// The default timeout for the receipts of a written message.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lines that wait are written together up to this many bytes.
+/// Pending lines are batched into one chunk up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// Most labels that a stream remembers.
+/// Maximum number of peer labels that a stream caches.
 const LABELS_MAX: usize = 4096;
 
 pub(super) fn routes() -> Router<Shared> {
@@ -135,12 +135,13 @@ async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
         ));
     }
     let listener = shared.node.listen(&filters.iter().map(String::as_str).collect::<Vec<_>>(), options)?;
-    let reading = Reading { node: shared.node.clone(), listener, labels: Labels::default(), once, has_ended: false };
+    let reading =
+        ListenStream { node: shared.node.clone(), listener, labels: Labels::default(), once, has_ended: false };
     Ok(lines(&shared, stream::unfold(reading, async |mut reading| Some((reading.batch().await?, reading)))))
 }
 
 /// The state of `GET /v1/topics`.
-struct Reading {
+struct ListenStream {
     node: Node,
     listener: Listener,
     labels: Labels,
@@ -148,8 +149,8 @@ struct Reading {
     has_ended: bool,
 }
 
-impl Reading {
-    /// The next lines: at least one.
+impl ListenStream {
+    /// Waits for the next batch of at least one line. Returns `None` at the end of the stream.
     async fn batch(&mut self) -> Option<Vec<u8>> {
         let mut batch = Vec::new();
         while !self.has_ended && batch.len() < BATCH_BYTES {
@@ -226,7 +227,7 @@ pub(super) fn line(view: impl View, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// An answer of JSON lines, which ends when the server stops and nothing is ready.
+/// A streaming response of JSON lines. When the server stops, the response ends after the batches that are ready.
 pub(super) fn lines(shared: &Shared, batches: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
     let state = (Box::pin(batches), shared.stopping.clone());
     let body = stream::unfold(state, async |(mut batches, stopping)| {
@@ -246,7 +247,7 @@ pub(super) fn name_in(uri: &Uri, prefix: &str) -> Result<String, ApiError> {
     percent_decode(name).ok_or_else(|| ApiError::bad_encoding(name))
 }
 
-/// The arguments of the query. Unlike in a form, `+` is itself: it is the wildcard.
+/// The decoded query parameters. Unlike in form encoding, `+` is not a space, since it is the topic wildcard.
 pub(super) fn arguments(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
     let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
     let decode = |pair: &str| {

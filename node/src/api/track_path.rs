@@ -8,7 +8,7 @@ use banyan_gossip::TrackName;
 use super::error::ApiError;
 use crate::text::percent_decode;
 
-/// Where the paths of tracks start.
+/// The common prefix of the track routes.
 pub(super) const PREFIX: &str = "/v1/tracks/";
 
 /// The action requested on a track.

@@ -1,4 +1,4 @@
-//! `GET /v1/wait/{condition}?timeout=S`: answers as soon as the condition is true, or when the time is over.
+//! `GET /v1/wait/{condition}?timeout=S`: responds as soon as the condition holds or the timeout expires.
 
 use std::time::Duration;
 

@@ -56,7 +56,7 @@ pub(crate) enum Format {
     Jsonl,
 }
 
-/// A text that is never shown: a key or an invitation.
+/// A secret argument, such as a key or an invitation, which `Debug` does not print.
 #[derive(Clone)]
 pub(crate) struct Secret(pub(crate) String);
 
@@ -71,7 +71,7 @@ pub(crate) fn secret(text: &str) -> Result<Secret, Infallible> {
     Ok(Secret(text.to_owned()))
 }
 
-/// A parser for paths that expands `~/`, for values that no shell has seen.
+/// A parser for paths that expands `~/`, since values from the environment or a file get no shell expansion.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(|text: OsString| {
         let path = PathBuf::from(text);

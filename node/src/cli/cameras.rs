@@ -13,7 +13,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     args::Secret,
     exit::{Failure, Outcome},
-    source::{Source, is_lasting},
+    source::{Source, is_permanent},
 };
 use crate::{Node, NodeError, PublishOptions, Publisher, media::Cutter};
 
@@ -23,7 +23,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(7);
 const OBJECT_BYTES: usize = 64 * 1024;
 const HINT: &str = "write \"cam/door = rtsp://HOST/PATH\" or \"cam/yard = udp://0.0.0.0:5000\"";
 
-/// A track and where it comes from.
+/// A track and its source.
 #[derive(Debug)]
 pub(super) struct Feed {
     track: TrackName,
@@ -53,7 +53,7 @@ pub(super) fn read(settings: &[Secret]) -> Outcome<Vec<Feed>> {
     settings.iter().map(&mut read).collect()
 }
 
-/// Publishes all until `stop`.
+/// Publishes all `feeds` until `stop` is cancelled.
 pub(super) async fn publish(node: Node, feeds: Vec<Feed>, stop: CancellationToken) {
     let tasks = TaskTracker::new();
     for feed in feeds {
@@ -64,22 +64,22 @@ pub(super) async fn publish(node: Node, feeds: Vec<Feed>, stop: CancellationToke
 }
 
 impl Feed {
-    /// Publishes the source, restarting it whenever it fails. Logs when it comes, when it goes, and once if it never
-    /// came.
+    /// Publishes the source, restarting it whenever it fails. Logs when the source starts and stops, and once if it never
+    /// starts.
     async fn run(self, node: Node) {
-        let (mut pauses, mut told) = (self.source.pauses(), String::new());
+        let (mut pauses, mut last_error) = (self.source.pauses(), String::new());
         loop {
             let begun = Instant::now();
-            let mut came = false;
+            let mut has_started = false;
             let error = match self.source.open(|text| tracing::warn!("{text}")).await {
-                Ok((mut input, failure)) => self.publish_once(&node, &mut input, failure, &mut came).await,
+                Ok((mut input, failure)) => self.publish_once(&node, &mut input, failure, &mut has_started).await,
                 Err(failure) => io::Error::other(failure.view.message),
             };
             let text = error.to_string();
-            if !came && (told.is_empty() || is_lasting(&error) && told != text) {
+            if !has_started && (last_error.is_empty() || is_permanent(&error) && last_error != text) {
                 tracing::warn!(track = %self.track, "the source does not come, and is tried again and again: {text}");
             }
-            told = text;
+            last_error = text;
             sleep(pauses.after_run(begun.elapsed(), &error)).await;
         }
     }
@@ -90,14 +90,14 @@ impl Feed {
         node: &Node,
         input: &mut mpsc::Receiver<Bytes>,
         failure: oneshot::Receiver<io::Error>,
-        came: &mut bool,
+        has_started: &mut bool,
     ) -> io::Error {
         while let Some(first) = input.recv().await {
             let publisher = match node.publish(self.track.clone(), PublishOptions::default()).await {
                 Ok(publisher) => publisher.interrupt_on_drop(),
                 Err(error) => return io::Error::other(error),
             };
-            *came = true;
+            *has_started = true;
             tracing::info!(track = %self.track, "the source has come");
             if let Err(error) = forward(publisher, first, input).await {
                 tracing::warn!(track = %self.track, "the source cannot be published: {error}");
@@ -108,7 +108,7 @@ impl Feed {
             }
         }
         let error = failure.await.unwrap_or_else(|_| io::ErrorKind::UnexpectedEof.into());
-        if *came {
+        if *has_started {
             tracing::warn!(track = %self.track, "the source has gone: {error}");
         }
         error

@@ -31,12 +31,12 @@ const DATAGRAM_BYTES: usize = 7 * PACKET_BYTES;
 /// The longest wait for more packets to fill a datagram.
 const FILL_TIMEOUT: Duration = Duration::from_millis(20);
 /// The datagrams sent back to back before a short pause. This limits the rate to 170 Mbit/s.
-const BURST: u32 = 32;
-const BREATH: Duration = Duration::from_millis(2);
-/// Pause before a track is asked for again that nobody publishes yet.
+const BURST_DATAGRAMS: u32 = 32;
+const BURST_PAUSE: Duration = Duration::from_millis(2);
+/// The delay before requesting a track again that has no publisher yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Where datagrams go.
+/// The destination of the datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
     address: SocketAddr,
@@ -93,7 +93,7 @@ pub(super) async fn cast(at: &At, track: &TrackName, limit: Option<Duration>, ta
     send(&client, stream, limit, send_one).await
 }
 
-/// Asks for the track until it is published.
+/// Requests the track, retrying until it is published or `limit` expires.
 async fn begin(client: &Client, track: &TrackName, limit: Option<Duration>) -> Outcome<Streamed> {
     let (begun, path) = (Instant::now(), format!("/live/{track}.ts"));
     loop {
@@ -137,8 +137,8 @@ async fn send(
                 while let Some(datagram) = packets.next() {
                     send(datagram).await?;
                     sent += 1;
-                    if sent % BURST == 0 {
-                        sleep(BREATH).await;
+                    if sent % BURST_DATAGRAMS == 0 {
+                        sleep(BURST_PAUSE).await;
                     }
                 }
             }
@@ -152,7 +152,7 @@ async fn send(
     }
 }
 
-/// A stream in packets, and these in datagrams.
+/// A buffer that groups the packets of an MPEG-TS stream into datagrams.
 #[derive(Debug, Default)]
 struct Packets(Vec<u8>);
 

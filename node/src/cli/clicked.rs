@@ -1,4 +1,4 @@
-//! The program without a terminal: it was started by a double click on its file.
+//! The program's behaviour when it is started by a double click instead of from a terminal.
 
 use std::{
     io::{self, BufRead, Write},
@@ -8,14 +8,14 @@ use std::{
 use tokio::time::sleep;
 
 use super::{
-    Asked, execute,
+    Invocation, execute,
     exit::{Exit, Failure, Outcome},
 };
 
 /// The interval between attempts to open the page of a node that is starting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a node and opens its page in the browser; only the page if a node runs already.
+/// Starts a node, unless one is already running, and opens its page in the browser.
 pub(super) async fn clicked() -> Outcome {
     if open().await.is_ok() {
         return Ok(());
@@ -34,10 +34,10 @@ pub(super) async fn clicked() -> Outcome {
     }
 }
 
-/// Keeps the window until its text was read.
+/// Keeps the console window open until the user presses Enter.
 pub(super) fn wait_for_reader() {
     say("Press Enter to close this window.");
-    // Without an answer, nobody reads.
+    // A read error means that there is no user to wait for.
     let _ = io::stdin().lock().read_line(&mut String::new());
 }
 
@@ -47,12 +47,12 @@ async fn open() -> Outcome {
 
 /// Runs a command with its default arguments.
 async fn asked(command: &str) -> Outcome {
-    let asked = Asked::read(&["banyan".into(), command.into()])
+    let asked = Invocation::read(&["banyan".into(), command.into()])
         .map_err(|error| Failure::usage(error.to_string(), "see `banyan help`"))?;
     Box::pin(execute(asked)).await
 }
 
 fn say(text: &str) {
-    // Without a window there is nobody to tell.
+    // Ignore write errors: there may be no console window.
     let _ = writeln!(io::stderr(), "{text}");
 }

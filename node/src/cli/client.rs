@@ -31,13 +31,13 @@ use crate::{
     views::{Envelope, ErrorView, Published, View, delivery::Delivered},
 };
 
-/// Largest answer that is a view: a table of 4,096 full rows, in bytes.
+/// The maximum size of a JSON response, in bytes: enough for a table of 4,096 full rows.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Time that a node may take to answer.
+/// The timeout for a node's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time to send the confirmation of a stream.
+/// The timeout for sending the acknowledgement of a received stream.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most bytes that are read ahead of a stream.
+/// The maximum size of a connection's read buffer, in bytes.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
 type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
@@ -56,7 +56,7 @@ pub(crate) struct Streamed {
 }
 
 impl Streamed {
-    /// Returns when the rest of the request is sent.
+    /// Waits until the rest of the request is sent and the connection closes, for at most `CONFIRM_TIMEOUT`.
     pub(crate) async fn closed(self) {
         let _ = timeout(CONFIRM_TIMEOUT, self.connection).await;
     }
@@ -85,8 +85,7 @@ impl<T> Publication<T> {
         self.failed.cancel();
     }
 
-    /// The answer, which comes when the stream of chunks has ended or the node refused it.
-    /// Cancel-safe.
+    /// Waits for the node's response, which arrives when the chunks have ended or the node rejects them. Cancel-safe.
     pub(crate) async fn answer(&mut self) -> Outcome<T> {
         (&mut self.answer).await.unwrap_or_else(|error| {
             Err(Failure::internal(format!("the publication failed: {error}"), "this is a bug; please report it"))
@@ -100,12 +99,12 @@ impl Client {
         Ok(Self { socket })
     }
 
-    /// Asks for a view.
+    /// Sends a GET request for `path`, and parses the response as the view `T`.
     pub(crate) async fn view<T: View + DeserializeOwned>(&self, path: &str) -> Outcome<T> {
         self.send(Method::GET, path, None::<&()>).await
     }
 
-    /// The tracks that the node knows without asking the mesh. For commands that a whole crowd may run at once.
+    /// The tracks that the node knows without querying the mesh. For commands that many machines may run at once.
     pub(crate) async fn known_tracks(&self) -> Outcome<crate::views::Tracks> {
         let mut request = request(Method::GET, "/v1/tracks", empty());
         request.headers_mut().insert(header::CACHE_CONTROL, header::HeaderValue::from_static("only-if-cached"));
@@ -113,7 +112,7 @@ impl Client {
             let (response, _connection) = self.request(request).await?;
             self.read_view(response).await
         };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
     }
 
     /// Requests a document and returns it unparsed.
@@ -125,10 +124,10 @@ impl Client {
             }
             serde_json::from_slice(&self.read(response).await?).map_err(|_| self.not_understood())
         };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
     }
 
-    /// Sends a document, or nothing, and reads the view that is the answer.
+    /// Sends a request with an optional JSON body, and parses the response as the view `T`.
     pub(crate) async fn send<T: View + DeserializeOwned>(
         &self,
         method: Method,
@@ -141,10 +140,10 @@ impl Client {
             let (response, _connection) = self.request(request(method, path, body)).await?;
             self.read_view(response).await
         };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
     }
 
-    /// Posts a payload and reads the view that is the answer, for which the node may take `patience` longer than usual.
+    /// Posts `body`, and parses the response as the view `T`. `patience` is added to the usual timeout.
     pub(crate) async fn post<T: View + DeserializeOwned>(
         &self,
         path: &str,
@@ -155,25 +154,25 @@ impl Client {
             let (response, _connection) = self.request(request(Method::POST, path, full(body))).await?;
             self.read_view(response).await
         };
-        timeout(ANSWER_TIMEOUT + patience, answer).await.unwrap_or_else(|_| Err(self.too_late()))
+        timeout(ANSWER_TIMEOUT + patience, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
     }
 
-    /// Posts a payload, and the answer is a stream.
+    /// Posts `body`, and returns the streaming response.
     pub(crate) async fn post_for_stream(&self, path: &str, body: Bytes) -> Outcome<Streamed> {
         self.open_stream(request(Method::POST, path, full(body))).await
     }
 
-    fn too_late(&self) -> Failure {
+    fn timed_out(&self) -> Failure {
         let message = format!("the node on {} did not answer within 30 s", self.socket.display());
         Failure::new(Exit::Timeout, message, "is its machine overloaded? try again")
     }
 
-    /// Asks for a stream.
+    /// Sends a GET request for `path`, and returns the streaming response.
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Streamed> {
         self.open_stream(request(Method::GET, path, empty())).await
     }
 
-    /// Subscribes to a track. The publisher is told that this client has all only after the `confirmation`.
+    /// Subscribes to a track. Delivery is acknowledged to the publisher only after `confirmation` is sent.
     pub(crate) async fn stream_confirmed(&self, path: &str, confirmation: oneshot::Receiver<()>) -> Outcome<Streamed> {
         let broken = stream::once(confirmation).filter_map(async |sent| Some(Err(io::Error::other(sent.err()?))));
         let mut request = request(Method::GET, path, StreamBody::new(broken).boxed_unsync());
@@ -194,7 +193,7 @@ impl Client {
         self.publish_with(&path, chunks, HeaderMap::new())
     }
 
-    /// The same, and the answer lists the receivers if the node can.
+    /// Like `publish`, but the response lists the receivers if the node supports that.
     pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
         self.publish_with(path, chunks, HeaderMap::from_iter([(PREFER, HeaderValue::from_static(PREFER_RECEIVERS))]))
     }
@@ -211,7 +210,7 @@ impl Client {
             let frame = match chunks.recv().await {
                 Some(chunk) => Ok(Frame::data(chunk)),
                 None if interrupted.is_cancelled() => {
-                    // What was taken before is written while this waits.
+                    // Yield, so that the earlier chunks are written before the request is aborted.
                     yield_now().await;
                     Err(io::ErrorKind::Interrupted.into())
                 }

@@ -1,4 +1,4 @@
-//! `banyan debug bundle`: everything that helps to find out what is wrong, in one file.
+//! `banyan debug bundle`: collects diagnostic data into one archive.
 
 use std::{
     io::{self, Write},
@@ -156,7 +156,7 @@ fn is_secret(name: &str) -> bool {
         || name.ends_with("_invite")
 }
 
-/// A tar of the parts in a folder, compressed.
+/// Packs `parts` into the folder `bundle` of a gzipped tar archive. `seconds` is their modification time.
 fn pack(parts: &[(String, String)], seconds: u64) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (name, content) in parts {

@@ -14,7 +14,7 @@ fn count(trailers: &HeaderMap, name: HeaderName) -> u64 {
     trailers.get(name).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
 }
 
-/// Warns if the subscription began after the track, where that is no failure.
+/// Warns if the subscription missed the start of the track, unless that already counts as a failure.
 pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
     let skipped = count(trailers, SKIPPED_TRAILER);
     if skipped > 0 && missing(trailers) == 0 {

@@ -86,13 +86,13 @@ impl Failure {
             let hint = self.view.hint.map(|hint| format!("\nhint: {}", one_line(&hint))).unwrap_or_default();
             format!("error: {}{hint}", one_line(&self.view.message))
         };
-        // Nobody is left to be told when standard error is gone.
+        // Ignore write errors: there is nowhere else to report them.
         let _ = io::stderr().write_all(logs::error_text(&(text + "\n")).as_bytes());
         exit
     }
 }
 
-/// Outside text as one line without control characters.
+/// Converts untrusted text to one line without control characters.
 pub(crate) fn one_line(text: &str) -> String {
     let words = text.split(char::is_whitespace).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join(" ").replace(is_unprintable, "?")

@@ -8,23 +8,23 @@ use std::{env, ffi::OsString, process};
 use crate::{platform::process::reexec, text::without_logins};
 
 /// The prefix of the variables that hold hidden arguments. The argument's position follows.
-const VARIABLE: &str = "_BANYAN_WORD_";
+const VARIABLE_PREFIX: &str = "_BANYAN_WORD_";
 /// Flags whose value is secret.
-const FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-key"];
+const SECRET_FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-key"];
 
-/// The words of the command line.
+/// Returns the command line arguments with their secrets restored. Re-executes the program first if a secret is visible.
 pub(super) fn words() -> Vec<OsString> {
     let given: Vec<OsString> = env::args_os().collect();
-    // The programs that this one starts have its variables, too, but are others.
+    // Child processes inherit these variables, so each value is prefixed with the id of the process that it is for.
     let own = format!("{}:", process::id());
-    let variable = |at: usize| env::var(format!("{VARIABLE}{at}")).ok()?.strip_prefix(&own).map(OsString::from);
+    let variable = |at: usize| env::var(format!("{VARIABLE_PREFIX}{at}")).ok()?.strip_prefix(&own).map(OsString::from);
     let words: Vec<OsString> =
         given.iter().enumerate().map(|(at, word)| variable(at).unwrap_or_else(|| word.clone())).collect();
     let shown = shown(&words);
     if given != shown {
         let hidden = words.iter().zip(&shown).enumerate().filter(|(_, (word, shown))| word != shown);
         let variables =
-            hidden.map(|(at, (word, _))| (format!("{VARIABLE}{at}"), own.clone() + &word.to_string_lossy()));
+            hidden.map(|(at, (word, _))| (format!("{VARIABLE_PREFIX}{at}"), own.clone() + &word.to_string_lossy()));
         reexec(&shown, &variables.collect::<Vec<_>>());
     }
     words
@@ -36,11 +36,11 @@ fn shown(words: &[OsString]) -> Vec<OsString> {
     let show = |word: &OsString| {
         let Some(text) = word.to_str().filter(|_| is_ours) else { return word.clone() };
         is_ours = text != "--";
-        if std::mem::replace(&mut is_secret, FLAGS.contains(&text)) {
+        if std::mem::replace(&mut is_secret, SECRET_FLAGS.contains(&text)) {
             return "…".into();
         }
         match text.split_once('=') {
-            Some((flag, _)) if FLAGS.contains(&flag) => format!("{flag}=…").into(),
+            Some((flag, _)) if SECRET_FLAGS.contains(&flag) => format!("{flag}=…").into(),
             _ => without_logins(text).into_owned().into(),
         }
     };

@@ -23,7 +23,7 @@ pub(crate) enum LogFormat {
 /// The default log filter.
 pub(super) const DEFAULT: &str = "warn,libp2p_kad=error,banyan_node=info,banyan_gossip=info,banyan_tree=info";
 
-/// Words that people use for levels.
+/// The accepted spellings of log levels, each with the level that it stands for.
 const LEVELS: [(&str, &str); 21] = [
     ("off", "off"),
     ("none", "off"),
@@ -48,10 +48,10 @@ const LEVELS: [(&str, &str); 21] = [
     ("5", "trace"),
 ];
 
-/// Crates that log and have names of one word; those of all others have a `_`.
+/// The log targets whose crate name is a single word. All other crate names contain a `_`.
 const TARGETS: [&str; 10] = ["axum", "banyan", "hyper", "libp2p", "mio", "notify", "quinn", "rustls", "tokio", "yamux"];
 
-/// Starts to log. The filter may be changed later.
+/// Installs the logger, and returns a callback that replaces its filter.
 pub(super) fn start(filter: Option<&str>, format: LogFormat) -> Outcome<LogControl> {
     let filter = parse(filter.unwrap_or(DEFAULT))
         .map_err(|message| Failure::usage(message, "write --log debug or --log warn,banyan_node=debug"))?;
@@ -77,7 +77,7 @@ fn parse(filter: &str) -> Result<EnvFilter, String> {
 /// Normalises a filter for `EnvFilter`, accepting common spellings of levels. A word that is neither a level nor a
 /// target is refused. Targets that the filter does not mention still log errors.
 pub(crate) fn understood(filter: &str) -> Result<String, String> {
-    // Names of spans and fields may hold anything.
+    // Pass span and field filters through unchecked: they may contain any text.
     if filter.contains(['[', '{']) {
         return Ok(filter.to_owned());
     }

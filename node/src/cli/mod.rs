@@ -55,7 +55,7 @@ use self::{
 };
 use crate::{logs, platform::process};
 
-/// Runs the program and says how it ended.
+/// Runs the program and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let words = hidden::words();
@@ -63,11 +63,11 @@ pub fn main() -> ExitCode {
         return click();
     }
     let json = usage::wants_json(&words);
-    let asked = match Asked::read(&words) {
+    let asked = match Invocation::read(&words) {
         Ok(asked) => asked,
         Err(error) => return usage::answer(&error, json).into(),
     };
-    let is_node = matches!(asked, Asked::Run(_) | Asked::Other(Command::Demo(_) | Command::Bench(_)));
+    let is_node = matches!(asked, Invocation::Run(_) | Invocation::Other(Command::Demo(_) | Command::Bench(_)));
     let runtime = match runtime(is_node) {
         Ok(runtime) => runtime,
         Err(failure) => return failure.print(json).into(),
@@ -79,7 +79,7 @@ pub fn main() -> ExitCode {
         Err(failure) if is_read => failure.print(json),
         Err(failure) => failure.exit,
     };
-    // A thread that still waits for standard input or output is not waited for.
+    // Do not wait for threads that are blocked on standard input or output.
     runtime.shutdown_background();
     exit.into()
 }
@@ -95,13 +95,13 @@ fn click() -> ExitCode {
 }
 
 /// The parsed command line.
-enum Asked {
+enum Invocation {
     /// `banyan run`. Its flags are merged with the environment and the file later.
     Run(Outcome<Flags>),
     Other(Command),
 }
 
-impl Asked {
+impl Invocation {
     fn read(words: &[OsString]) -> Result<Self, clap::Error> {
         let matches = config::lenient(Cli::command()).try_get_matches_from(words)?;
         match matches.subcommand() {
@@ -123,10 +123,10 @@ fn runtime(is_node: bool) -> Outcome<tokio::runtime::Runtime> {
     })
 }
 
-async fn execute(asked: Asked) -> Outcome {
+async fn execute(asked: Invocation) -> Outcome {
     let command = match asked {
-        Asked::Run(flags) => return run::run(flags?).await,
-        Asked::Other(command) => command,
+        Invocation::Run(flags) => return run::run(flags?).await,
+        Invocation::Other(command) => command,
     };
     match command {
         Command::Run(_) => unreachable!("it is told apart above"),

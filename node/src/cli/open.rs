@@ -1,4 +1,4 @@
-//! `banyan open`: the library, for people who click.
+//! `banyan open`: opens the library's page in a browser.
 
 use std::{
     env,
@@ -39,7 +39,7 @@ pub(crate) struct OpenArgs {
 pub(crate) async fn open(OpenArgs { at, print: only_print }: OpenArgs) -> Outcome {
     let request = OpenRequest { uid: Some(users::own()) };
     let opened: Outcome<Opened> = Client::new(at.path())?.send(Method::POST, "/v1/open", Some(&request)).await;
-    let Opened { url, expires_s } = opened.map_err(explained)?;
+    let Opened { url, expires_s } = opened.map_err(with_hint)?;
     print(&format!("{url}\n"))?;
     if only_print || start_browser(&url).await {
         return Ok(());
@@ -50,12 +50,12 @@ pub(crate) async fn open(OpenArgs { at, print: only_print }: OpenArgs) -> Outcom
          From another machine, first: ssh -L {port}:127.0.0.1:{port} THIS_MACHINE\n",
         expires_s / 60
     );
-    // The address is out already.
+    // Ignore write errors: the URL has already been printed.
     let _ = io::stderr().write_all(text.as_bytes());
     Ok(())
 }
 
-fn explained(mut failure: Failure) -> Failure {
+fn with_hint(mut failure: Failure) -> Failure {
     let hint = match (failure.exit, failure.view.code.as_str()) {
         (Exit::Unreachable, _) => "start a node with `banyan run`, leave it running, and try again in another terminal",
         (_, "unknown_route") => "the node is older than this program: end it, and start it with this one",
@@ -65,7 +65,7 @@ fn explained(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Whether a browser was started, as far as one can tell.
+/// Starts a browser at `url`, and returns whether that appears to have succeeded.
 async fn start_browser(url: &str) -> bool {
     let Some(words) = command(env::var("BROWSER").ok().as_deref(), opener(), url) else { return false };
     let mut command = Command::new(&words[0]);
@@ -74,7 +74,7 @@ async fn start_browser(url: &str) -> bool {
     timeout(FAILS_WITHIN, child.wait()).await.map_or(true, |ended| ended.is_ok_and(|status| status.success()))
 }
 
-/// The command that shows an address: the first that `BROWSER` names, else that of the system.
+/// The command line that opens `url`: the first entry of `browser` (from `BROWSER`), or else the `system` launcher.
 fn command(browser: Option<&str>, system: Option<&str>, url: &str) -> Option<Vec<String>> {
     let line = browser.and_then(|browsers| browsers.split(':').find(|browser| !browser.trim().is_empty()));
     let line = line.or(system)?;

@@ -1,4 +1,4 @@
-//! `banyan peers`: who is in the mesh, one of them, and how far away they are.
+//! `banyan peers`: lists the peers, shows the details of one, or measures round-trip times.
 
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ const SHOW_EXAMPLES: &str = "EXAMPLES:
   banyan peers show q3Zx81kL --format json | jq .data.link";
 
 /// The interval between pings.
-const PAUSE: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn peers(args: Peers) -> Outcome {
     match args.command {
@@ -105,7 +105,7 @@ async fn ping(args: Ping) -> Outcome {
     let path = format!("/v1/peers/{}/ping", percent_encode(&args.peer));
     for nth in 0..args.count {
         if nth > 0 {
-            sleep(PAUSE).await;
+            sleep(PING_INTERVAL).await;
         }
         let ping: checkup::Ping = client.view(&path).await?;
         match args.show.format {

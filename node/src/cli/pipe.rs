@@ -1,7 +1,7 @@
 //! Standard input and output as bounded queues of chunks.
 //!
-//! Both are plain files to the kernel, which cannot be waited for like sockets; so a blocking thread
-//! each moves the bytes, in large pieces and without a buffer of the standard library in between.
+//! Unlike sockets, these files cannot be polled. So each has a blocking thread that moves the bytes in large chunks,
+//! bypassing the standard library's buffers.
 
 use std::io::{self, Read, Write};
 
@@ -15,7 +15,7 @@ use crate::platform::console;
 
 /// The capacity of each queue, in chunks.
 pub(super) const CHUNKS: usize = 8;
-/// Most bytes read at once.
+/// Maximum number of bytes per read.
 pub(super) const READ_BYTES: usize = 256 * 1024;
 
 /// The chunks of standard input. The queue closes at its end, and a read error is sent separately.
@@ -23,7 +23,7 @@ pub(crate) fn stdin() -> (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>) {
     read(console::input)
 }
 
-/// The same of a file.
+/// Like `stdin`, but reads from the reader that `open` returns.
 pub(crate) fn read<R: Read>(
     open: impl FnOnce() -> io::Result<R> + Send + 'static,
 ) -> (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>) {
@@ -73,7 +73,7 @@ impl Stdout {
         Self { chunks, writer }
     }
 
-    /// Queues a chunk; `false` when nothing can be written any more, and [`Stdout::finish`] says why.
+    /// Queues a chunk. Returns `false` if writing has failed; [`Stdout::finish`] then returns the error.
     pub(crate) async fn write(&self, chunk: Bytes) -> bool {
         self.chunks.send(chunk).await.is_ok()
     }

@@ -1,4 +1,4 @@
-//! `banyan publish --play`, `--loop` and `--service`, and the notes for a publisher whose viewers would get less.
+//! `banyan publish --play`, `--loop` and `--service`, and warnings about streams that viewers cannot play.
 
 use std::{
     fs::File,
@@ -117,7 +117,7 @@ fn unplayable(path: &Path, error: &PlaybackError) -> Failure {
     Failure::usage(format!("cannot play {}: {error}", path.display()), hint)
 }
 
-/// The packets of one service of an input.
+/// Filters an MPEG-TS `input` down to the service (program) with `number`.
 pub(super) fn service(input: Input, number: u16) -> Input {
     let mut service = Service::new(number);
     mapped(input, move |chunk| service.push(&chunk).map(Bytes::from).map_err(io::Error::other))

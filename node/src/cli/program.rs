@@ -52,13 +52,13 @@ pub(crate) fn completions(args: CompletionsArgs, mut command: Command) -> Outcom
 pub(crate) fn man(args: ManArgs, mut command: Command) -> Outcome {
     command.build();
     let Some(dir) = args.dir else {
-        return print(&String::from_utf8_lossy(&page(&command, "banyan").map_err(|error| unwritten(&error))?));
+        return print(&String::from_utf8_lossy(&page(&command, "banyan").map_err(|error| write_failed(&error))?));
     };
-    fs::create_dir_all(&dir).map_err(|error| unwritten(&error))?;
-    pages(&command, "banyan", &dir).map_err(|error| unwritten(&error))
+    fs::create_dir_all(&dir).map_err(|error| write_failed(&error))?;
+    pages(&command, "banyan", &dir).map_err(|error| write_failed(&error))
 }
 
-/// Writes the page of a command and of all below it.
+/// Writes the manual pages of `command` and all its subcommands into `dir`.
 fn pages(command: &Command, name: &str, dir: &std::path::Path) -> io::Result<()> {
     fs::write(dir.join(format!("{name}.1")), page(command, name)?)?;
     for below in command.get_subcommands().filter(|below| below.get_name() != "help" && !below.is_hide_set()) {
@@ -73,7 +73,7 @@ fn page(command: &Command, name: &str) -> io::Result<Vec<u8>> {
     Ok(page)
 }
 
-fn unwritten(error: &io::Error) -> Failure {
+fn write_failed(error: &io::Error) -> Failure {
     Failure::usage(format!("cannot write the manual pages: {error}"), "name a folder that is yours to write")
 }
 

@@ -21,7 +21,7 @@ use super::{
     receivers::Receivers,
     render,
     signals::Signals,
-    source::{Source, is_lasting},
+    source::{Source, is_permanent},
     uplink,
 };
 use crate::{
@@ -81,7 +81,7 @@ const INCOMPLETE: &str = "subscribers are told that the track is incomplete; pub
 /// interrupted.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(3);
 
-/// Why nothing more is read.
+/// Why reading from the source stopped.
 enum Stop {
     /// The source has ended.
     Ended,
@@ -93,15 +93,15 @@ enum Stop {
     Refused,
 }
 
-/// Why a source is to be started again.
-struct Broken {
+/// A failed run of a source that will be restarted.
+struct FailedRun {
     error: io::Error,
-    /// Whether something had come.
+    /// Whether the source produced any data before it failed.
     had_begun: bool,
 }
 
-/// Publishes a source. The track ends with it; if a signal comes before, or it cannot be read, subscribers are told that
-/// the rest is missing. A program that fails, or a camera, is started again, and each of its runs is a publication.
+/// Publishes a source until it ends. After a signal or a read error, subscribers are told that the track is incomplete. A
+/// failed program or camera is restarted, and each run is a new publication.
 pub(crate) async fn publish(args: Publish) -> Outcome {
     let client = Client::new(args.at.path())?;
     let source = args.play.apply(Source::new(args.source.as_ref(), &args.program)?)?;
@@ -115,33 +115,33 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     tokio::select! {
         delivered = run_until_ended(&client, path, &source) => {
             let delivered = delivered?;
-            say(&delivered.published);
+            print_summary(&delivered.published);
             args.delivery.report(&delivered)
         }
         never = uplink::warn_of_too_much(&client, track) => match never {},
     }
 }
 
-/// Publishes a source, anew each time that it comes back.
+/// Publishes a source, restarting it after each failure if it is restartable.
 async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outcome<Delivered> {
     let (mut signals, mut pauses) = (Signals::listen()?, source.pauses());
-    let (mut has_run, mut said) = (false, String::new());
+    let (mut has_run, mut last_error) = (false, String::new());
     loop {
         let begun = Instant::now();
-        let Broken { error, had_begun } = match run(client, &path, source, &mut signals).await? {
+        let FailedRun { error, had_begun } = match run(client, &path, source, &mut signals).await? {
             Ok(delivered) => return Ok(delivered),
             Err(broken) => broken,
         };
         has_run |= had_begun;
-        if !has_run && is_lasting(&error) {
+        if !has_run && is_permanent(&error) {
             return Err(cannot_read(&error));
         }
         let pause = pauses.after_run(begun.elapsed(), &error);
-        // What is asked often is not to say the same each time.
+        // Retries are frequent, so do not repeat the same error message.
         let text = error.to_string();
-        if had_begun || text != said {
+        if had_begun || text != last_error {
             eprint!("{}", logs::error_text(&format!("{text}; it is started again in {} ms\n", pause.as_millis())));
-            said = text;
+            last_error = text;
         }
         tokio::select! {
             () = sleep(pause) => {}
@@ -164,24 +164,24 @@ fn cannot_read(error: &io::Error) -> Failure {
     Failure::new(exit, error.to_string(), hint)
 }
 
-/// Publishes a source once. The inner error says why it is to be started again.
+/// Publishes one run of a source. The inner error means that the source should be restarted.
 async fn run(
     client: &Client,
     path: &str,
     source: &Source,
     signals: &mut Signals,
-) -> Outcome<Result<Delivered, Broken>> {
+) -> Outcome<Result<Delivered, FailedRun>> {
     let comes_back = source.comes_back();
     let (mut input, mut failed) = source.open(|text| eprintln!("{text}")).await?;
     let mut first = None;
     if comes_back {
-        // While nothing comes, nothing is published.
+        // Do not start the publication until the source produces data.
         first = tokio::select! {
             chunk = input.recv() => chunk,
             () = signals.next() => return Err(interrupted()),
         };
         if let (None, Ok(error)) = (&first, failed.try_recv()) {
-            return Ok(Err(Broken { error, had_begun: false }));
+            return Ok(Err(FailedRun { error, had_begun: false }));
         }
     }
     let (begun, (chunks, queue)) = (Instant::now(), mpsc::channel(1));
@@ -220,12 +220,12 @@ async fn run(
     match stop {
         Stop::Ended | Stop::Refused => answer.map(Ok),
         Stop::Interrupted => Err(interrupted()),
-        Stop::Failed(error) if comes_back => Ok(Err(Broken { error, had_begun: true })),
+        Stop::Failed(error) if comes_back => Ok(Err(FailedRun { error, had_begun: true })),
         Stop::Failed(error) => Err(Failure::internal(format!("cannot read the source: {error}"), INCOMPLETE)),
     }
 }
 
-fn say(published: &Published) {
+fn print_summary(published: &Published) {
     if io::stderr().is_terminal() {
         let amount = render::amount(published.bytes);
         eprintln!("published {} objects, {amount}, on {}", published.objects, published.track);

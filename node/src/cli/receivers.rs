@@ -1,4 +1,4 @@
-//! `banyan publish --receivers`: waiting for receivers, and saying who has all.
+//! `banyan publish --receivers`: waiting for receivers, and reporting which of them received the whole track.
 
 use std::time::Duration;
 
@@ -36,12 +36,12 @@ pub(crate) struct Receivers {
 }
 
 impl Receivers {
-    /// The end of the query of the publication.
+    /// The `receivers` parameter to append to the publish request's query. Empty without `--receivers`.
     pub(super) fn query(&self) -> String {
         self.receivers.map_or_else(String::new, |wanted| format!("&receivers={wanted}"))
     }
 
-    /// Waits before the source is opened, and says how many receivers there are meanwhile.
+    /// Waits until enough receivers have subscribed, printing their number meanwhile. Runs before the source is opened.
     pub(super) async fn wait(&self, client: &Client, track: &TrackName) -> Outcome {
         let Some(wanted) = self.receivers else { return Ok(()) };
         let (deadline, mut said) = (self.timeout.map(|timeout| Instant::now() + timeout), String::new());

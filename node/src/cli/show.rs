@@ -100,7 +100,7 @@ pub(crate) async fn status(args: Read) -> Outcome {
     read_with(&args, "/v1/status", loads, table, lines).await
 }
 
-/// The sites of the mesh, or of one track. A node of version 0.1.0 knows none.
+/// Fetches the sites of the mesh, or of `track`. The result is empty for a node of version 0.1.0.
 pub(super) async fn sites(client: &Client, track: Option<&str>) -> Outcome<Sites> {
     match client.view(&track.map_or("/v1/sites".to_owned(), |track| format!("/v1/tracks/{track}/sites"))).await {
         Err(failure) if failure.view.code == "unknown_route" || failure.exit == Exit::NotFound => Ok(Sites::default()),
@@ -193,7 +193,7 @@ fn json(value: &impl Serialize) -> String {
     printable_json(&serde_json::to_string(value).expect("views have text keys and finite numbers"))
 }
 
-/// Prints text; ends the program quietly when nobody reads it any more.
+/// Prints `text` on standard output. Exits quietly on a broken pipe.
 pub(crate) fn print(text: &str) -> Outcome {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {

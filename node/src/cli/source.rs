@@ -30,11 +30,11 @@ use crate::rtsp::{Camera, RtspAddress, RtspError};
 
 /// Largest datagram, in bytes.
 const DATAGRAM_BYTES: usize = 64 * 1024;
-/// The first pause before a source is restarted, followed by the longest pause for a program and for a camera. A camera
-/// is retried often, so that its picture returns quickly.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-const CAMERA_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The initial delay before a source is restarted. The next two constants cap the delay for a program and for a camera. A
+/// camera is retried often, so that its picture returns quickly.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const PROGRAM_BACKOFF_MAX: Duration = Duration::from_secs(5);
+const CAMERA_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The pause after a permanent error. Cameras lock out clients that keep trying a wrong password.
 const PERMANENT_ERROR_PAUSE: Duration = Duration::from_secs(60);
 /// After a run of at least this length, the restart pause is reset to its minimum.
@@ -50,7 +50,7 @@ pub(super) enum Source {
     Rtsp(RtspAddress),
     Program(Vec<OsString>),
     Play(Film),
-    /// The program with a number in the MPEG-TS of another source.
+    /// One service (program) of another source's MPEG-TS, selected by its number.
     Service(Box<Self>, u16),
 }
 
@@ -101,9 +101,9 @@ impl Source {
         }
     }
 
-    pub(super) fn pauses(&self) -> Pauses {
-        let longest = if matches!(self, Self::Program(_)) { PAUSE_MAX } else { CAMERA_PAUSE_MAX };
-        Pauses { next: PAUSE, longest }
+    pub(super) fn pauses(&self) -> Backoff {
+        let longest = if matches!(self, Self::Program(_)) { PROGRAM_BACKOFF_MAX } else { CAMERA_BACKOFF_MAX };
+        Backoff { next: BACKOFF_MIN, longest }
     }
 
     /// Starts reading. Notices for the user are passed to `say`.
@@ -129,27 +129,27 @@ impl Source {
 }
 
 /// Whether `error` is permanent: it occurred before any data, and a retry would meet it again.
-pub(super) fn is_lasting(error: &io::Error) -> bool {
+pub(super) fn is_permanent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::Unsupported)
 }
 
-/// How long to wait before a source is started again.
+/// The exponential backoff between restarts of a source.
 #[derive(Debug)]
-pub(super) struct Pauses {
+pub(super) struct Backoff {
     next: Duration,
     longest: Duration,
 }
 
-impl Pauses {
+impl Backoff {
     /// The pause before restarting a source that ran for `ran` and ended with `error`.
     pub(super) fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
         if ran >= BACKOFF_RESET {
-            self.next = PAUSE;
+            self.next = BACKOFF_MIN;
         }
         let pause = self.next;
         self.next = (2 * pause).min(self.longest);
-        // A server may know a path only when its source is there.
-        if is_lasting(error) && error.kind() != io::ErrorKind::NotFound { PERMANENT_ERROR_PAUSE } else { pause }
+        // "Not found" is retried soon: a server may offer a path only while its own source is connected.
+        if is_permanent(error) && error.kind() != io::ErrorKind::NotFound { PERMANENT_ERROR_PAUSE } else { pause }
     }
 }
 
@@ -249,7 +249,7 @@ fn program(words: &[OsString]) -> Outcome<Input> {
                 }
             }
         };
-        // Whoever reads may stop at any time; the program ends with it.
+        // If the receiver is dropped, stop reading, which kills the program.
         let result = tokio::select! {
             result = reading => result,
             () = chunks.closed() => Ok(()),
@@ -299,8 +299,8 @@ mod tests {
         let mut pauses = Source::Program(Vec::new()).pauses();
         let error = io::Error::other("it is gone");
         let short: Vec<Duration> = (0..8).map(|_| pauses.after_run(Duration::ZERO, &error)).collect();
-        assert_eq!((short[0], short[1], short[7]), (PAUSE, 2 * PAUSE, PAUSE_MAX));
-        assert_eq!(pauses.after_run(BACKOFF_RESET, &error), PAUSE);
+        assert_eq!((short[0], short[1], short[7]), (BACKOFF_MIN, 2 * BACKOFF_MIN, PROGRAM_BACKOFF_MAX));
+        assert_eq!(pauses.after_run(BACKOFF_RESET, &error), BACKOFF_MIN);
         assert_eq!(pauses.after_run(BACKOFF_RESET, &io::ErrorKind::PermissionDenied.into()), PERMANENT_ERROR_PAUSE);
     }
 }

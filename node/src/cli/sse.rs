@@ -15,7 +15,7 @@ use crate::{
 /// Longest line of an event stream, in bytes.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// The events of a node from now on.
+/// A client of a node's event stream.
 #[derive(Debug)]
 pub(crate) struct Events {
     client: Client,
@@ -45,7 +45,7 @@ impl Events {
         loop {
             while let Some(line) = self.lines.next_line() {
                 let Some(data) = line.strip_prefix(b"data:") else { continue };
-                // An event of a newer node that this program does not know is passed over.
+                // Skip unknown events, which a newer node may send.
                 if let Ok(event) = serde_json::from_slice::<Envelope<EventView>>(data) {
                     return Ok(Some(event.data));
                 }

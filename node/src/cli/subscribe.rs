@@ -88,7 +88,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
             warn_of_late_start(&trailers);
             ended(&trailers)
         }
-        // Whoever read has seen enough.
+        // The reader closed the pipe, which is a normal way to stop.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(Failure::internal(
             format!("cannot write to standard output: {error}"),

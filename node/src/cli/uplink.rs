@@ -18,32 +18,33 @@ use crate::{
 };
 
 /// Tracks below this rate, in bytes per second, are not listed.
-const LIGHT: u64 = 12_500;
-/// The heaviest tracks that are listed, and the children that are named for each.
+const LISTED_RATE_MIN: u64 = 12_500;
+/// Maximum number of tracks listed, heaviest first, and of children named for each track.
 const TRACKS_MAX: usize = 10;
 const NAMES_MAX: usize = 6;
-/// A shed child is listed for this long.
-const MOVED_FOR: Duration = Duration::from_secs(600);
+/// How long a child stays listed after it was redirected to another parent.
+const SHED_LISTED_FOR: Duration = Duration::from_secs(600);
 /// A publisher's polling interval. Following events instead would cost each of hundreds of publishers a second
 /// connection.
-const ASK_EVERY: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// A table of each track's load on the uplink, and of the children shed because of it. Empty if all tracks are light.
 pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<String> {
     let Tracks { tracks, .. } = client.known_tracks().await?;
     let wanted = tracks.iter().filter(|track| only.is_none_or(|only| only.as_str() == track.track));
     let parts = wanted.filter_map(|track| Some((&track.track, track.here.as_ref()?)));
-    let mut heavy: Vec<_> = parts.filter(|(_, here)| takes_all(here) || here.needs_bytes_per_s >= LIGHT).collect();
+    let mut heavy: Vec<_> =
+        parts.filter(|(_, here)| is_unpaced(here) || here.needs_bytes_per_s >= LISTED_RATE_MIN).collect();
     if heavy.is_empty() {
         return Ok(String::new());
     }
-    heavy.sort_by_key(|(_, here)| Reverse((takes_all(here), here.needs_bytes_per_s)));
-    let (sent_away, labels) = (sent_away(client).await?, labels(client).await?);
+    heavy.sort_by_key(|(_, here)| Reverse((is_unpaced(here), here.needs_bytes_per_s)));
+    let (shed_children, labels) = (shed_children(client).await?, labels(client).await?);
     let row = |(track, here): (&String, &TrackHere)| {
-        let moved = sent_away.iter().filter(|(of, child)| of == track && !here.children.contains(child));
+        let moved = shed_children.iter().filter(|(of, child)| of == track && !here.children.contains(child));
         vec![
             track.clone(),
-            if takes_all(here) { "all there is".to_owned() } else { mbit(here.needs_bytes_per_s) },
+            if is_unpaced(here) { "all there is".to_owned() } else { mbit(here.needs_bytes_per_s) },
             here.children.len().to_string(),
             here.children_max.map_or("-".to_owned(), |most| most.to_string()),
             names(moved.map(|(_, child)| labels.name(child)).collect()),
@@ -55,13 +56,14 @@ pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<
 }
 
 /// Whether the track is unpaced: it has no rate, yet its number of children is limited.
-const fn takes_all(here: &TrackHere) -> bool {
+const fn is_unpaced(here: &TrackHere) -> bool {
     here.needs_bytes_per_s == 0 && here.children_max.is_some()
 }
 
 /// The children recently shed for lack of uplink capacity, with their tracks.
-async fn sent_away(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
-    let (mut events, mut found) = (Events::open_since(client, Since::Ago(MOVED_FOR), false).await?, BTreeSet::new());
+async fn shed_children(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
+    let (mut events, mut found) =
+        (Events::open_since(client, Since::Ago(SHED_LISTED_FOR), false).await?, BTreeSet::new());
     while let Some(view) = events.next().await? {
         if let Event::ChildShed { track, peer_id, reason, .. } = view.event
             && reason == "uplink_full"
@@ -77,13 +79,12 @@ fn names(mut all: Vec<&str>) -> String {
     if all.is_empty() { "-".to_owned() } else { one_line(&crate::text::some_of(&all, NAMES_MAX, " ")) }
 }
 
-/// Warns on standard error whenever the track exceeds the mesh's capacity, and names the links between sites that are
-/// too narrow. A lost node is reported by the publication
-/// instead.
+/// Warns on standard error whenever the track exceeds the mesh's capacity, and names the links between sites that have too
+/// little bandwidth. Connection errors are ignored, since the publication reports them.
 pub(super) async fn warn_of_too_much(client: &Client, published: &TrackName) -> Infallible {
-    let mut since = Since::Ago(ASK_EVERY);
+    let mut since = Since::Ago(POLL_INTERVAL);
     loop {
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let Ok(mut events) = Events::open_since(client, since, false).await else { continue };
         let mut newest = None;
         while let Ok(Some(view)) = events.next().await {

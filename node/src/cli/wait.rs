@@ -53,7 +53,7 @@ pub(crate) async fn wait(args: Args) -> Outcome {
     loop {
         let left = deadline
             .map_or(LONG_POLL_TIMEOUT, |at| at.saturating_duration_since(Instant::now()).min(LONG_POLL_TIMEOUT));
-        // A node that was asked for no time at all still says what lacks.
+        // Use at least 1 ms, so that the node still reports what is missing after the deadline has passed.
         let timeout = left.as_secs_f64().max(0.001);
         let path = format!("/v1/wait/{}?timeout={timeout}", percent_encode(&args.condition));
         let over = deadline.is_some_and(|at| at <= Instant::now());

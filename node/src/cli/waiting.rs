@@ -14,22 +14,25 @@ const NAMES_MAX: usize = 5;
 /// Prints the hint on standard error, unless the future is dropped first.
 pub(super) async fn tell(client: Client, track: String) {
     tokio::time::sleep(HINT_DELAY).await;
-    // Whoever subscribes hears from the subscription itself what is wrong with the node.
+    // Ignore errors: the subscription itself reports any problem with the node.
     if let Ok(tracks) = client.known_tracks().await
-        && let Some(text) = words(&track, &tracks.tracks)
+        && let Some(text) = hint_text(&track, &tracks.tracks)
     {
         eprintln!("{text}");
     }
 }
 
 /// The text of the hint. `None` if the track is published and merely idle.
-fn words(track: &str, known: &[Track]) -> Option<String> {
+fn hint_text(track: &str, known: &[Track]) -> Option<String> {
     let is_live = |known: &&Track| known.state == "live";
     if known.iter().filter(is_live).any(|known| known.track == track) {
         return None;
     }
-    let mut near: Vec<(usize, &str)> =
-        known.iter().filter(is_live).filter_map(|known| Some((slips(track, &known.track)?, &*known.track))).collect();
+    let mut near: Vec<(usize, &str)> = known
+        .iter()
+        .filter(is_live)
+        .filter_map(|known| Some((typo_distance(track, &known.track)?, &*known.track)))
+        .collect();
     near.sort_unstable();
     let names: Vec<&str> = near.into_iter().take(NAMES_MAX).map(|(_, name)| name).collect();
     let meant = if names.is_empty() { String::new() } else { format!("; did you mean {}?", names.join(" or ")) };
@@ -37,15 +40,15 @@ fn words(track: &str, known: &[Track]) -> Option<String> {
 }
 
 /// The edit distance between two names. `None` if it is too large for a typo.
-fn slips(one: &str, other: &str) -> Option<usize> {
+fn typo_distance(one: &str, other: &str) -> Option<usize> {
     let (one, other) = (one.to_lowercase(), other.to_lowercase());
-    // A part was left out: "front" for "cam/front".
+    // A missing prefix counts as one edit: "front" for "cam/front".
     let part = |long: &str, short: &str| long.strip_suffix(short).is_some_and(|rest| rest.ends_with('/'));
     if part(&one, &other) || part(&other, &one) {
         return Some(1);
     }
-    let slips = distance(&one, &other);
-    (slips <= one.chars().count().max(other.chars().count()) / 4 + 1).then_some(slips)
+    let edits = distance(&one, &other);
+    (edits <= one.chars().count().max(other.chars().count()) / 4 + 1).then_some(edits)
 }
 
 #[cfg(test)]
@@ -60,7 +63,7 @@ mod tests {
     #[test]
     fn who_waits_for_a_misspelt_track_is_told_those_that_are_published_and_like_it() {
         let known = [track("cam/front", "live"), track("cam/back", "live"), track("cam/fornt", "waiting")];
-        let said = |name: &str| words(name, &known);
+        let said = |name: &str| hint_text(name, &known);
         assert_eq!(
             said("cam/fornt").as_deref(),
             Some("waiting for cam/fornt, which nobody publishes yet; did you mean cam/front?")

@@ -1,4 +1,4 @@
-//! How objects are cut from, and written to, a stream of bytes.
+//! Framing: splitting a byte stream into objects, and writing objects to a byte stream.
 //!
 //! | framing | publishing | subscribing |
 //! |---|---|---|
@@ -29,13 +29,13 @@ pub const START_BIT: u32 = 1 << 31;
 /// The bit in the length field that marks an object as part of the header that late readers get first.
 pub const HEADER_BIT: u32 = 1 << 30;
 
-/// How objects are told apart in a stream of bytes.
+/// How objects are delimited in a byte stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Framing {
     /// No delimiters: the payloads are concatenated.
     #[default]
     Bytes,
-    /// A newline ends each.
+    /// Each object ends with a newline.
     Lines,
     /// Each object has a length prefix.
     Length,
@@ -47,7 +47,7 @@ pub enum Framing {
 pub struct UnknownFraming(String);
 
 impl Framing {
-    /// Its name.
+    /// The framing's name, as used in queries and on the command line.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -86,7 +86,7 @@ pub enum FramingError {
     /// The stream ends within an object.
     #[error("the stream ends within an object: {missing} bytes are missing")]
     Truncated {
-        /// Bytes that should have followed.
+        /// The number of missing bytes.
         missing: usize,
     },
 }
@@ -120,7 +120,7 @@ impl Cutter {
         self.mark
     }
 
-    /// Takes the next chunk of the stream. The chunk before must have been used up.
+    /// Adds the next chunk of the stream. All objects of the previous chunk must have been taken.
     pub fn push(&mut self, chunk: Bytes) {
         debug_assert!(self.chunk.is_empty(), "objects are taken before the next chunk is given");
         self.chunk = chunk;
@@ -138,7 +138,7 @@ impl Cutter {
         }
     }
 
-    /// Ends the stream: the last line, if it has no newline.
+    /// Ends the stream, and returns the last line if that line has no newline.
     ///
     /// # Errors
     /// [`FramingError::Truncated`] if the stream ends within an object of `length` framing.
@@ -199,7 +199,7 @@ impl Cutter {
         Ok(Some(object))
     }
 
-    /// Moves bytes from the chunk until `length` of them are held.
+    /// Moves bytes from `chunk` to `held` until `held` has `length` bytes or `chunk` is empty.
     fn hold_up_to(&mut self, length: usize) {
         let part = length.saturating_sub(self.held.len()).min(self.chunk.len());
         let part = self.chunk.split_to(part);
@@ -214,7 +214,7 @@ impl Cutter {
             0 => Mark::Plain,
             START_BIT => Mark::Start,
             HEADER_BIT => Mark::Header,
-            // One that is both is neither: the length is nonsense.
+            // Setting both bits is invalid: return a length that is rejected as too large.
             _ => return Some((usize::MAX - LENGTH_BYTES, Mark::Plain)),
         };
         Some((length, mark))

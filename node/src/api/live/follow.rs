@@ -1,4 +1,4 @@
-//! The objects of a track for a player, however often its source pauses or starts again.
+//! A player's subscription to a track, which continues across pauses and restarts of the source.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::super::{
     error::ApiError,
-    subscribe::{end_name, expiry, given_up, gives_up},
+    subscribe::{end_name, end_without_publisher, expiry, republish_deadline},
 };
 use crate::{Item, Node, Start, SubscribeOptions, Subscriber};
 
-/// How long a player waits for the first picture before it is told that there is none.
+/// The timeout for the first picture, after which the player gets an error.
 pub(super) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An unpublished track counts as paused after this long without an object. Its last objects may arrive after the news
 /// that the publisher is gone.
@@ -32,14 +32,14 @@ pub(super) struct Source {
 }
 
 #[derive(Debug)]
-pub(super) enum Turn {
+pub(super) enum SourceEvent {
     Object(Bytes),
-    /// Something is missing before the next object.
+    /// Objects were lost before the next object.
     Gap,
-    /// Nobody publishes the track, and its last object has come.
+    /// The track has no publisher, and its last object has arrived.
     Pause,
     /// Another publication begins.
-    Anew,
+    Restart,
     End,
 }
 
@@ -50,41 +50,41 @@ impl Source {
     }
 
     /// The next object or notice. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Turn {
+    pub(super) async fn next(&mut self) -> SourceEvent {
         loop {
-            let deadline = gives_up(&self.subscriber, self.lost);
+            let deadline = republish_deadline(&self.subscriber, self.lost);
             let pause = self.lost.filter(|_| self.has_run).map(|lost| lost + PAUSE_TIMEOUT);
             let item = tokio::select! {
-                // What is there goes first, however long the client has paused.
+                // Queued items take priority over the timeouts, however long the client has stopped reading.
                 biased;
                 item = self.subscriber.next() => item,
                 () = expiry(pause) => {
                     self.has_run = false;
-                    return Turn::Pause;
+                    return SourceEvent::Pause;
                 }
                 () = expiry(deadline) => {
-                    self.end = given_up(&self.subscriber);
-                    return Turn::End;
+                    self.end = end_without_publisher(&self.subscriber);
+                    return SourceEvent::End;
                 }
             };
             match item {
                 Item::Object { payload, .. } => {
                     self.lost = self.lost.map(|_| Instant::now());
                     self.has_run = true;
-                    return Turn::Object(payload);
+                    return SourceEvent::Object(payload);
                 }
                 Item::Gap { .. } => {
                     self.lost = self.lost.map(|_| Instant::now());
-                    return Turn::Gap;
+                    return SourceEvent::Gap;
                 }
                 Item::Epoch { .. } => {
                     self.lost = None;
-                    return Turn::Anew;
+                    return SourceEvent::Restart;
                 }
                 Item::OriginLost(lost) => self.lost = lost.then(Instant::now),
                 Item::End(end) => {
                     self.end = end_name(end);
-                    return Turn::End;
+                    return SourceEvent::End;
                 }
             }
         }

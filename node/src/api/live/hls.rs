@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     super::{Shared, error::ApiError},
     answer,
-    follow::{Source, Turn, unplayable},
-    name_left_out,
+    follow::{Source, SourceEvent, unplayable},
+    with_left_out_header,
 };
 use crate::Start;
 
@@ -56,7 +56,7 @@ struct Playlist {
 #[derive(Debug)]
 struct State {
     segments: Segments,
-    asked: Instant,
+    last_request: Instant,
     failed: Option<Unplayable>,
     left_out: Vec<String>,
 }
@@ -84,11 +84,11 @@ impl Playlist {
     async fn run(&self, mut source: Source) {
         let mut follower = Follower::default();
         loop {
-            let idle = self.lock().asked + IDLE_TIMEOUT;
+            let idle = self.lock().last_request + IDLE_TIMEOUT;
             let turn = tokio::select! {
                 turn = source.next() => turn,
                 () = sleep_until(idle) => {
-                    if self.lock().asked.elapsed() >= IDLE_TIMEOUT {
+                    if self.lock().last_request.elapsed() >= IDLE_TIMEOUT {
                         return;
                     }
                     continue;
@@ -96,10 +96,10 @@ impl Playlist {
             };
             let mut taken = Ok(());
             match &turn {
-                Turn::Object(payload) => taken = follower.push(payload),
-                Turn::Gap => follower.lose(),
-                Turn::Anew => follower.restart(),
-                Turn::Pause | Turn::End => taken = follower.flush(),
+                SourceEvent::Object(payload) => taken = follower.push(payload),
+                SourceEvent::Gap => follower.lose(),
+                SourceEvent::Restart => follower.restart(),
+                SourceEvent::Pause | SourceEvent::End => taken = follower.flush(),
             }
             let mut state = self.lock();
             if let Err(error) = taken {
@@ -111,10 +111,10 @@ impl Playlist {
             if state.left_out != follower.left_out() {
                 state.left_out = follower.left_out().to_vec();
             }
-            if matches!(turn, Turn::Pause) {
+            if matches!(turn, SourceEvent::Pause) {
                 state.segments.flush();
             }
-            if matches!(turn, Turn::End) {
+            if matches!(turn, SourceEvent::End) {
                 state.segments.end();
                 break;
             }
@@ -123,7 +123,7 @@ impl Playlist {
             }
         }
         self.ready.send_replace(true);
-        // Players still read the rest.
+        // Keep the last segments available while players fetch them.
         sleep(ENDED_LINGER).await;
     }
 }
@@ -138,7 +138,7 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, quer
         sleep(CATCH_UP_DELAY).await;
     }
     let mut state = playlist.lock();
-    state.asked = Instant::now();
+    state.last_request = Instant::now();
     if let Some(error) = &state.failed {
         return Err(unplayable(&track, error));
     }
@@ -146,23 +146,23 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, quer
         return Err(ApiError::nothing_to_play(&track));
     }
     let text = state.segments.playlist(&format!("{root}{}", segments_path(&track)), query);
-    Ok(name_left_out(answer("application/vnd.apple.mpegurl", text.into()), &state.left_out))
+    Ok(with_left_out_header(answer("application/vnd.apple.mpegurl", text.into()), &state.left_out))
 }
 
-/// The path below which the segments of a track lie. Clients drop a part `.` from a path, also if it is percent-encoded, so
-/// a name with such a part has its slashes encoded.
+/// The URL path prefix of a track's segments. Clients remove a `.` component from a path, even if it is percent-encoded, so
+/// the slashes of a track name with such a component are encoded.
 fn segments_path(track: &TrackName) -> String {
     let has_dot_part = track.as_str().split('/').any(|part| part == ".");
     let slash = if has_dot_part { "%2F" } else { "/" };
     format!("segments/{}", track.as_str().replace('/', slash))
 }
 
-/// A file that a playlist names.
+/// Serves the file `name` that the playlist of `track` refers to.
 pub(super) fn segment(shared: &Shared, track: &TrackName, name: &str) -> Result<Response, ApiError> {
     let playlist = shared.playlists.lock().playlists.get(track).cloned();
     let file = playlist.and_then(|playlist| {
         let mut state = playlist.lock();
-        state.asked = Instant::now();
+        state.last_request = Instant::now();
         state.segments.file(name)
     });
     let (content_type, data) = file.ok_or_else(|| ApiError::segment_gone(track))?;
@@ -173,7 +173,7 @@ pub(super) fn segment(shared: &Shared, track: &TrackName, name: &str) -> Result<
 async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiError> {
     let known = |inner: &Inner| inner.playlists.get(track).cloned();
     if let Some(playlist) = known(&shared.playlists.lock()) {
-        playlist.lock().asked = Instant::now();
+        playlist.lock().last_request = Instant::now();
         return Ok(playlist);
     }
     let source = Source::open(&shared.node, track.clone(), Start::Oldest).await?;
@@ -185,7 +185,7 @@ async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiEr
         return Err(ApiError::too_many_playlists());
     }
     let state =
-        State { segments: Segments::new(inner.next), asked: Instant::now(), failed: None, left_out: Vec::new() };
+        State { segments: Segments::new(inner.next), last_request: Instant::now(), failed: None, left_out: Vec::new() };
     let playlist = Arc::new(Playlist { state: Mutex::new(state), ready: watch::Sender::new(false) });
     inner.playlists.insert(track.clone(), Arc::clone(&playlist));
     let (playlists, task, track) = (shared.playlists.clone(), Arc::clone(&playlist), track.clone());

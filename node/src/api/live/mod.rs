@@ -1,4 +1,4 @@
-//! Tracks as players, televisions and browsers ask for them.
+//! Routes that serve tracks to players, televisions and browsers.
 //!
 //! | route | answer |
 //! |---|---|
@@ -9,9 +9,9 @@
 //! | `GET /segments/{track}/{number}.ts`, `.m4s`, `.mp4` | what it names |
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //!
-//! The node that is asked puts the stream into the other container, and nobody decodes anything. All begin with the newest
-//! key frame, HLS a few seconds before it, and go on when the source starts again. Any other query is ignored, since players and
-//! portals add their own. Addresses in playlists and pages are relative, so that a proxy can put a path before them.
+//! The serving node remuxes the stream into the requested container without decoding it. Every format starts at the newest
+//! key frame (HLS a few seconds earlier) and continues when the source restarts. Other query parameters are ignored, since
+//! players and portals add their own. URLs in playlists and pages are relative, so that a proxy can add a path prefix.
 
 mod follow;
 mod hls;
@@ -59,12 +59,12 @@ async fn live(
         "webm" => Form::WebM,
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
-            return hls::playlist(&shared, named(track)?, &root(&uri), &query).await;
+            return hls::playlist(&shared, parse_track(track)?, &root(&uri), &query).await;
         }
         _ => return Err(unknown()),
     };
-    let track = named(track)?;
-    // Players ask for the type first. A body of unknown length, since an empty one would say that there is nothing.
+    let track = parse_track(track)?;
+    // Players probe the content type with HEAD. Leave the length unknown: length 0 would mean an empty stream.
     if method == Method::HEAD {
         return Ok(answer(
             form.content_type(),
@@ -73,7 +73,7 @@ async fn live(
     }
     let pour = Progressive::begin(&shared, track, form).await?;
     let left_out = pour.left_out();
-    let mut response = name_left_out(answer(pour.content_type(), pour.into_body()), &left_out);
+    let mut response = with_left_out_header(answer(pour.content_type(), pour.into_body()), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));
     Ok(response)
 }
@@ -81,23 +81,23 @@ async fn live(
 async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let unknown = || ApiError::unknown_route(uri.path());
     let rest = uri.path().strip_prefix("/segments/").ok_or_else(unknown)?;
-    // Clients drop the name of the track that is called ".".
+    // For the track named ".", clients remove the track name from the path.
     let (track, name) = rest.rsplit_once('/').unwrap_or((".", rest));
-    hls::segment(&shared, &named(track)?, name)
+    hls::segment(&shared, &parse_track(track)?, name)
 }
 
-fn named(track: &str) -> Result<TrackName, ApiError> {
+fn parse_track(track: &str) -> Result<TrackName, ApiError> {
     let track = percent_decode(track).ok_or_else(|| ApiError::bad_encoding(track))?;
     Ok(TrackName::new(&track)?)
 }
 
-/// The relative path from an address to the root of the port.
+/// The relative path from `uri` to the server's root.
 fn root(uri: &Uri) -> String {
     "../".repeat(uri.path().matches('/').count().saturating_sub(1))
 }
 
-/// Names the parts of a track that an answer lacks, in the header `banyan-left-out`.
-fn name_left_out(mut response: Response, names: &[String]) -> Response {
+/// Adds the header `banyan-left-out`, which lists `names`: the track's streams that the response omits.
+fn with_left_out_header(mut response: Response, names: &[String]) -> Response {
     let value = HeaderValue::try_from(names.join(", ")).ok().filter(|_| !names.is_empty());
     response.headers_mut().extend(value.map(|value| (HeaderName::from_static("banyan-left-out"), value)));
     response

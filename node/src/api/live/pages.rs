@@ -1,4 +1,4 @@
-//! Pages for viewers: `/watch` lists what is on, `/watch/{track}` plays it.
+//! Pages for viewers: `/watch` lists the live tracks, and `/watch/{track}` plays one.
 
 use axum::{Router, http::Uri, routing::get};
 

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{Shared, error::ApiError, subscribe::END_TRAILER},
-    follow::{FIRST_PICTURE_TIMEOUT, Source, Turn, unplayable},
+    follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent, unplayable},
 };
 use crate::{Start, media::Container};
 
@@ -78,7 +78,7 @@ impl Progressive {
         }
     }
 
-    /// The names of the parts of the track that the body lacks, as far as they are known.
+    /// The names of the track's streams that the response omits, as far as they are known yet.
     pub(super) fn left_out(&self) -> Vec<String> {
         match &self.writer {
             Writer::Converted(_, converter) => converter.left_out(),
@@ -113,24 +113,24 @@ impl Progressive {
         })
     }
 
-    /// Waits until some bytes are ready; `false` at the end.
+    /// Waits until output is ready. Returns `false` at the end of the stream.
     async fn fill(&mut self) -> Result<bool, Unplayable> {
         while self.ready.is_empty() && !self.has_ended {
             let (turn, out) = (self.source.next().await, &mut self.ready);
-            self.has_ended = matches!(turn, Turn::End);
+            self.has_ended = matches!(turn, SourceEvent::End);
             match (&mut self.writer, turn) {
-                (Writer::Converted(_, converter), Turn::Object(payload)) => converter.push(out, &payload)?,
-                (Writer::Converted(_, converter), Turn::Gap) => converter.lose(),
-                (Writer::Converted(_, converter), Turn::Anew) => converter.restart(out),
-                (Writer::Converted(_, converter), Turn::Pause | Turn::End) => converter.flush(out)?,
-                (Writer::WebM(known), Turn::Object(payload)) => {
+                (Writer::Converted(_, converter), SourceEvent::Object(payload)) => converter.push(out, &payload)?,
+                (Writer::Converted(_, converter), SourceEvent::Gap) => converter.lose(),
+                (Writer::Converted(_, converter), SourceEvent::Restart) => converter.restart(out),
+                (Writer::Converted(_, converter), SourceEvent::Pause | SourceEvent::End) => converter.flush(out)?,
+                (Writer::WebM(known), SourceEvent::Object(payload)) => {
                     if known.is_none() {
                         *known = Some(Container::webm(&payload)?);
                     }
                     out.extend_from_slice(&payload);
                 }
-                // Players take one beginning alone.
-                (Writer::WebM(Some(_)), Turn::Anew) => self.has_ended = true,
+                // Players accept only one WebM header per response, so a new publication ends the response.
+                (Writer::WebM(Some(_)), SourceEvent::Restart) => self.has_ended = true,
                 (Writer::WebM(_), _) => {}
             }
         }

@@ -11,9 +11,9 @@ use std::{
 use blake3::Hash;
 
 /// The lifetime of a ticket.
-pub(super) const TICKET: Duration = Duration::from_secs(10 * 60);
+pub(super) const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// The page closes after this long without a request.
-pub(super) const IDLE: Duration = Duration::from_secs(30 * 60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of open tickets, of admitted browsers, and of their users. New ones replace the oldest.
 const TICKETS_MAX: usize = 16;
 const TOKENS_MAX: usize = 32;
@@ -25,14 +25,20 @@ pub(super) struct Gate {
     tickets: VecDeque<(Hash, Instant)>,
     tokens: VecDeque<Hash>,
     users: BTreeSet<u32>,
-    used: Instant,
+    last_used: Instant,
     closed: bool,
 }
 
 impl Gate {
-    /// Admits nobody yet.
+    /// A gate without any tickets or tokens.
     pub(super) const fn new(now: Instant) -> Self {
-        Self { tickets: VecDeque::new(), tokens: VecDeque::new(), users: BTreeSet::new(), used: now, closed: false }
+        Self {
+            tickets: VecDeque::new(),
+            tokens: VecDeque::new(),
+            users: BTreeSet::new(),
+            last_used: now,
+            closed: false,
+        }
     }
 
     /// Registers a ticket for the local user `uid`. Returns `false` if the page has closed.
@@ -48,13 +54,13 @@ impl Gate {
             self.tickets.pop_front();
         }
         self.tickets.push_back((blake3::hash(ticket.as_bytes()), now));
-        self.used = now;
+        self.last_used = now;
         true
     }
 
     /// Exchanges `ticket` for `token`. Returns `false` if the ticket is unknown, expired or used.
     pub(super) fn redeem(&mut self, ticket: &str, token: &str, now: Instant) -> bool {
-        self.tickets.retain(|(_, issued)| now.saturating_duration_since(*issued) < TICKET);
+        self.tickets.retain(|(_, issued)| now.saturating_duration_since(*issued) < TICKET_LIFETIME);
         let ticket = blake3::hash(ticket.as_bytes());
         let Some(at) = self.tickets.iter().position(|(known, _)| *known == ticket) else { return false };
         self.tickets.remove(at);
@@ -62,28 +68,28 @@ impl Gate {
             self.tokens.pop_front();
         }
         self.tokens.push_back(blake3::hash(token.as_bytes()));
-        self.used = now;
+        self.last_used = now;
         true
     }
 
-    /// Whether a request with this token may be answered; then the page is in use.
+    /// Whether `token` is valid. A valid token resets the idle timer.
     pub(super) fn allows(&mut self, token: &str, now: Instant) -> bool {
         let token = blake3::hash(token.as_bytes());
         let known = !self.closed && self.tokens.contains(&token);
         if known {
-            self.used = now;
+            self.last_used = now;
         }
         known
     }
 
-    /// Whether a user of this machine may connect.
-    pub(super) fn knows(&self, uid: u32) -> bool {
+    /// Whether the local user `uid` may connect.
+    pub(super) fn allows_user(&self, uid: u32) -> bool {
         self.users.contains(&uid)
     }
 
     /// Closes the page for good if it is idle. Otherwise returns the time of the next check.
     pub(super) fn close_if_idle(&mut self, now: Instant) -> Option<Instant> {
-        let due = self.used + IDLE;
+        let due = self.last_used + IDLE_TIMEOUT;
         self.closed |= now >= due;
         (!self.closed).then_some(due)
     }
@@ -106,7 +112,7 @@ mod tests {
         for wrong in ["", "ticket", "other", "token "] {
             assert!(!gate.allows(wrong, now), "{wrong:?}");
         }
-        assert!(gate.knows(1000) && !gate.knows(0));
+        assert!(gate.allows_user(1000) && !gate.allows_user(0));
     }
 
     #[test]
@@ -115,8 +121,8 @@ mod tests {
         let mut gate = Gate::new(now);
         gate.admit("late", 1, now);
         gate.admit("early", 1, now);
-        assert!(gate.redeem("early", "a", now + TICKET - Duration::from_secs(1)));
-        assert!(!gate.redeem("late", "b", now + TICKET));
+        assert!(gate.redeem("early", "a", now + TICKET_LIFETIME - Duration::from_secs(1)));
+        assert!(!gate.redeem("late", "b", now + TICKET_LIFETIME));
     }
 
     #[test]
@@ -125,11 +131,11 @@ mod tests {
         let mut gate = Gate::new(now);
         gate.admit("ticket", 1, now);
         gate.redeem("ticket", "token", now);
-        let later = now + IDLE / 2;
+        let later = now + IDLE_TIMEOUT / 2;
         assert!(gate.allows("token", later));
-        assert!(!gate.allows("wrong", later + IDLE / 4), "that is no use");
-        assert_eq!(gate.close_if_idle(now + IDLE), Some(later + IDLE));
-        assert_eq!(gate.close_if_idle(later + IDLE), None);
+        assert!(!gate.allows("wrong", later + IDLE_TIMEOUT / 4), "that is no use");
+        assert_eq!(gate.close_if_idle(now + IDLE_TIMEOUT), Some(later + IDLE_TIMEOUT));
+        assert_eq!(gate.close_if_idle(later + IDLE_TIMEOUT), None);
         assert!(!gate.allows("token", later) && !gate.admit("next", 1, later));
     }
 

@@ -14,7 +14,7 @@ use axum::{
 };
 
 use super::{
-    super::{error::ApiError, http::only},
+    super::{error::ApiError, http::single_header},
     Page,
 };
 use crate::net::system::lock;
@@ -39,23 +39,23 @@ pub(super) async fn guarded(page: Arc<Page>, request: Request<Body>, next: Next)
 
 fn check<T>(request: &Request<T>, allows: impl FnOnce(&str) -> bool) -> Result<(), ApiError> {
     let (headers, path) = (request.headers(), request.uri().path());
-    let shows = matches!(*request.method(), Method::GET | Method::HEAD);
-    let host = only(headers, &header::HOST).filter(|host| is_loopback(host)).ok_or_else(foreign_host)?;
-    if !comes_from_page(headers, host, shows) {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let host = single_header(headers, &header::HOST).filter(|host| is_loopback(host)).ok_or_else(foreign_host)?;
+    if !comes_from_page(headers, host, is_read) {
         return Err(foreign_origin());
     }
-    // Forms cannot send JSON, and scripts of other sites only after they have asked, which is refused.
-    let kind = only(headers, &header::CONTENT_TYPE).and_then(|kind| kind.split(';').next());
-    if !shows && kind.is_none_or(|kind| !kind.trim().eq_ignore_ascii_case("application/json")) {
+    // Require JSON: forms cannot send it, and cross-site scripts need a CORS preflight, which is refused.
+    let kind = single_header(headers, &header::CONTENT_TYPE).and_then(|kind| kind.split(';').next());
+    if !is_read && kind.is_none_or(|kind| !kind.trim().eq_ignore_ascii_case("application/json")) {
         return Err(not_json());
     }
     let Some(route) = path.strip_prefix("/v1/") else {
-        // The page, which is the same for everybody, and what takes tickets.
+        // The static files and the ticket exchange (`/session`) need no token.
         return if is_page(path) { Ok(()) } else { Err(ApiError::unknown_route(path)) };
     };
-    let token = only(headers, &header::AUTHORIZATION).and_then(|text| text.strip_prefix("Bearer "));
+    let token = single_header(headers, &header::AUTHORIZATION).and_then(|text| text.strip_prefix("Bearer "));
     if !token.is_some_and(allows) {
-        return Err(stranger());
+        return Err(unauthorized());
     }
     if is_open(route) { Ok(()) } else { Err(socket_only()) }
 }
@@ -74,20 +74,22 @@ fn is_loopback(host: &str) -> bool {
     host.parse::<Authority>().is_ok_and(|host| matches!(host.host(), "127.0.0.1" | "localhost"))
 }
 
-/// Whether a request comes from the page. One that changes state must prove it; a read must only not indicate another
-/// site.
-fn comes_from_page(headers: &HeaderMap, host: &str, shows: bool) -> bool {
+/// Whether a request comes from the library's page. A request that changes state needs a matching `Origin` header; a
+/// read-only request passes unless its headers indicate another site.
+fn comes_from_page(headers: &HeaderMap, host: &str, is_read: bool) -> bool {
     let origin = match headers.get(header::ORIGIN) {
-        Some(_) => only(headers, &header::ORIGIN).and_then(|origin| origin.strip_prefix("http://")) == Some(host),
-        None => shows,
+        Some(_) => {
+            single_header(headers, &header::ORIGIN).and_then(|origin| origin.strip_prefix("http://")) == Some(host)
+        }
+        None => is_read,
     };
     let fetch = |name| headers.get(name).map(HeaderValue::as_bytes);
     let near = matches!(fetch("sec-fetch-site"), None | Some(b"same-origin" | b"none"));
-    origin && (near || shows && fetch("sec-fetch-mode") == Some(b"navigate"))
+    origin && (near || is_read && fetch("sec-fetch-mode") == Some(b"navigate"))
 }
 
 /// The error for a request without a valid ticket or token.
-pub(super) fn stranger() -> ApiError {
+pub(super) fn unauthorized() -> ApiError {
     let message = "this page is no longer open here, or its address was used before";
     ApiError::new(StatusCode::UNAUTHORIZED, "denied", message, "run `banyan open` again")
 }

@@ -1,8 +1,8 @@
 //! The library's page, on which the local user gets, installs, updates and removes packages.
 //!
-//! Unlike the [read-only port](super::http), it changes state. So the node listens for it on a loopback address, only
-//! after `POST /v1/open` on the unix socket, and until nobody has used it for a while; and every request has to show a
-//! token that the [gate] gave out, and to come from the page itself ([guard]).
+//! Unlike the [read-only port](super::http), this page changes state. So the node serves it only on a loopback address, from
+//! a `POST /v1/open` on the unix socket until an idle timeout. Every API request must carry a token issued by the [gate] and
+//! must come from the page itself ([guard]).
 //!
 //! | route | answer |
 //! |---|---|
@@ -88,19 +88,19 @@ async fn open(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Resp
     query::none(&uri)?;
     let OpenRequest { uid } = read(body, "{}").await?;
     let uid = uid.unwrap_or_else(users::own);
-    let ticket = secret().map_err(|error| unopened(&error))?;
+    let ticket = secret().map_err(|error| open_failed(&error))?;
     let mut opened = shared.pages.0.lock().await;
     let page = match &*opened {
         Some(page) if lock(&page.gate).admit(&ticket, uid, Instant::now()) => Arc::clone(page),
         _ => {
-            let page = start(&shared).await.map_err(|error| unopened(&error))?;
+            let page = start(&shared).await.map_err(|error| open_failed(&error))?;
             lock(&page.gate).admit(&ticket, uid, Instant::now());
             *opened = Some(Arc::clone(&page));
             page
         }
     };
     let url = format!("http://{}/#{ticket}", page.address);
-    Ok(shown(Opened { url, expires_s: gate::TICKET.as_secs() }))
+    Ok(shown(Opened { url, expires_s: gate::TICKET_LIFETIME.as_secs() }))
 }
 
 /// Listens on a free port until the page is idle or the node's API stops.
@@ -130,7 +130,7 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
     }
 }
 
-/// Where the page's browsers connect.
+/// The TCP listener of the library's page.
 struct Port {
     listener: TcpListener,
     page: Arc<Page>,
@@ -138,19 +138,19 @@ struct Port {
 
 impl Listener for Port {
     type Stream = TcpStream;
-    /// A browser has six.
+    /// A browser opens up to six connections.
     const CONNECTIONS_MAX: usize = 64;
 
     async fn accept(&self) -> io::Result<TcpStream> {
         loop {
             let (stream, client) = self.listener.accept().await?;
-            // The address that a browser is started with can be read by every user where there is a list of processes for all.
+            // Check the connecting user: other local users may see the URL, with its ticket, in the process list.
             let uid = users::of_connection(client, self.page.address);
-            if uid.is_none_or(|uid| lock(&self.page.gate).knows(uid)) {
+            if uid.is_none_or(|uid| lock(&self.page.gate).allows_user(uid)) {
                 stream.set_nodelay(true)?;
                 return Ok(stream);
             }
-            // It fits the buffer of a new connection.
+            // The refusal fits into a new connection's send buffer, so one non-blocking write is enough.
             let _ = stream.try_write(REFUSAL);
         }
     }
@@ -161,7 +161,7 @@ impl Listener for Port {
             .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))));
         let (page, guarded) = (Arc::clone(&self.page), Arc::clone(&self.page));
         pages
-            .route("/session", post(move |body: Body| enter(page, body)))
+            .route("/session", post(move |body: Body| create_session(page, body)))
             .method_not_allowed_fallback(async || not_allowed("GET"))
             .fallback_service(api)
             .layer(middleware::from_fn(move |request, next| guard::guarded(Arc::clone(&guarded), request, next)))
@@ -179,7 +179,7 @@ struct Ticket {
 #[derive(Debug, Serialize)]
 struct Session {
     token: String,
-    /// The home folder of the node's user, to name folders in it.
+    /// The home folder of the node's user, from which the page builds folder paths.
     home: Option<String>,
 }
 
@@ -187,11 +187,11 @@ impl View for Session {
     const SCHEMA: &'static str = "banyan.session/v1";
 }
 
-async fn enter(page: Arc<Page>, body: Body) -> Result<Response, ApiError> {
+async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiError> {
     let Ticket { ticket } = read(body, r#"{"ticket":"…"}"#).await?;
-    let token = secret().map_err(|error| unopened(&error))?;
+    let token = secret().map_err(|error| open_failed(&error))?;
     if !lock(&page.gate).redeem(&ticket, &token, Instant::now()) {
-        return Err(guard::stranger());
+        return Err(guard::unauthorized());
     }
     let home = env::home_dir().filter(|home| home.is_absolute()).map(|home| home.display().to_string());
     Ok(shown(Session { token, home }))
@@ -202,7 +202,7 @@ fn secret() -> io::Result<String> {
     Ok(bs58::encode(random()?).into_string())
 }
 
-fn unopened(error: &io::Error) -> ApiError {
+fn open_failed(error: &io::Error) -> ApiError {
     let message = format!("the page cannot be opened: {error}");
     ApiError::new(
         StatusCode::INTERNAL_SERVER_ERROR,

@@ -1,5 +1,4 @@
-//! `GET /`: the page that shows the node in a browser. It is part of the program, and asks nobody but the
-//! node.
+//! `GET /`: the node's status page. Its files are embedded in the program, and it sends requests only to the node.
 
 use axum::{
     Router,
@@ -28,7 +27,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/page/sites.js", SCRIPT, include_str!("sites.js")),
     ("/page/watch.js", SCRIPT, include_str!("watch.js")),
 ];
-/// The type of scripts.
+/// The content type of JavaScript files.
 pub(super) const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The routes of the page.
@@ -38,7 +37,7 @@ pub(super) fn routes() -> Router<Shared> {
         .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
 }
 
-/// A part of a page.
+/// The response for a static file with the content type `kind`, including the security headers.
 pub(super) fn file(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     let headers: [(HeaderName, &str); 4] = [
         (header::CONTENT_TYPE, kind),

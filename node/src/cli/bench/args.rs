@@ -16,13 +16,13 @@ use crate::{
     text,
 };
 
-/// Most nodes: all their sockets belong to one process.
+/// Maximum number of nodes, limited because one process holds all their sockets.
 const NODES_MAX: i64 = 64;
 /// The default maximum depth of a tree.
-const LEVELS: u16 = 16;
-/// Most objects a second that can be asked for.
+const DEPTH_MAX: u16 = 16;
+/// The maximum `--rate`, in objects per second.
 const RATE_MAX: i64 = 1_000_000;
-/// Longest bench.
+/// The maximum duration of a benchmark.
 const TIME_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Subcommand)]
@@ -165,8 +165,8 @@ impl Load {
 impl Fanout {
     /// Validates the combination of arguments.
     pub(super) fn check(&self) -> Outcome {
-        if self.capacity == 1 && self.nodes > LEVELS + 1 {
-            let message = format!("with --capacity 1 the tree is a chain, which has at most {} nodes", LEVELS + 1);
+        if self.capacity == 1 && self.nodes > DEPTH_MAX + 1 {
+            let message = format!("with --capacity 1 the tree is a chain, which has at most {} nodes", DEPTH_MAX + 1);
             return Err(Failure::usage(message, "use --capacity 2 or more"));
         }
         self.load.check()
@@ -180,7 +180,7 @@ fn parse_size(text: &str) -> Result<usize, String> {
         .ok_or_else(|| format!("it is {STAMP_BYTES} to {OBJECT_BYTES_MAX} bytes, written as 4096, 64KiB or 1MiB"))
 }
 
-/// A time of more than 0 and at most [`TIME_MAX`].
+/// Parses a positive duration of at most [`TIME_MAX`].
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIME_MAX);
     time.ok_or_else(|| "it is a time of more than 0 and at most an hour, as in 10 or 10s, 500ms, 2m".to_owned())

@@ -32,9 +32,9 @@ use crate::{
     views::reports::{BenchResults, Fanout},
 };
 
-/// Time for all nodes to be attached.
+/// The timeout for all nodes to attach to the tree.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for the rest to arrive once everything is published.
+/// The timeout for delivery after the last object is published.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of a GiB.
 const GIB: f64 = (1u64 << 30) as f64;
@@ -148,7 +148,7 @@ impl Mesh {
         let cpu_s = process::cpu_seconds() - cpu_before;
         let receivers = self.nodes.len() as u64 - 1;
         let seconds = total.last_ns.saturating_sub(start_ns) as f64 / 1e9;
-        // Everyone was attached before the first object: what did not come is lost, at either end too.
+        // All receivers attached before the first object, so missing first or last objects count as lost too.
         total.lost = (sent * receivers).saturating_sub(total.objects);
         let found = Fanout {
             nodes: args.nodes,

@@ -13,10 +13,10 @@ use tokio::{
 
 use super::args::Load;
 
-/// Bytes of a stamp: the least size of an object.
+/// The size of a stamp in bytes, and thus the minimum size of an object.
 pub(super) const STAMP_BYTES: usize = 24;
 /// The magic number at the start of a stamp.
-const MARK: u32 = u32::from_be_bytes(*b"bnch");
+const MAGIC: u32 = u32::from_be_bytes(*b"bnch");
 
 /// A monotonic clock in Unix nanoseconds: the wall clock at its creation, plus monotonic time since. Copies agree
 /// exactly; other processes agree as well as their wall clocks do.
@@ -48,7 +48,7 @@ pub(super) struct Stamp {
     /// A random id of the publisher's run. Sequence numbers restart with each run.
     pub(super) run: u32,
     pub(super) number: u64,
-    /// By the publisher's [`Clock`].
+    /// The send time in Unix nanoseconds, by the publisher's [`Clock`].
     pub(super) sent_ns: u64,
 }
 
@@ -60,18 +60,18 @@ impl Stamp {
         let (number, rest) = rest.split_first_chunk()?;
         let (sent_ns, _) = rest.split_first_chunk()?;
         let [number, sent_ns] = [number, sent_ns].map(|word| u64::from_be_bytes(*word));
-        (u32::from_be_bytes(*mark) == MARK).then_some(Self { run: u32::from_be_bytes(*run), number, sent_ns })
+        (u32::from_be_bytes(*mark) == MAGIC).then_some(Self { run: u32::from_be_bytes(*run), number, sent_ns })
     }
 
     fn write(self, object: &mut BytesMut) {
-        object.put_u32(MARK);
+        object.put_u32(MAGIC);
         object.put_u32(self.run);
         object.put_u64(self.number);
         object.put_u64(self.sent_ns);
     }
 }
 
-/// Makes objects.
+/// A generator of stamped objects at the configured rate.
 #[derive(Debug)]
 pub(super) struct Feed {
     clock: Clock,
@@ -91,7 +91,7 @@ impl Feed {
         Self { clock, run: fastrand::u32(..), number: 0, size: load.size, rate, start, end }
     }
 
-    /// Bytes of an object.
+    /// The size of each object, in bytes.
     pub(super) const fn size(&self) -> usize {
         self.size
     }
@@ -114,7 +114,7 @@ impl Feed {
         if due_at >= self.end || Instant::now() >= self.end {
             return false;
         }
-        // What is never waited for must still let others have their turn.
+        // Yield to other tasks now and then, even if the next object is always due at once.
         consume_budget().await;
         sleep_until(due_at).await;
         true

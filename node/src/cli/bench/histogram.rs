@@ -1,8 +1,8 @@
 //! A histogram with logarithmic buckets: quantiles accurate to 1.6 %, in 30 KiB.
 
-/// Buckets for each doubling, as a power of two.
+/// Each doubling of the value is divided into 2^`BITS` buckets.
 const BITS: u32 = 6;
-/// Buckets for all numbers of 64 bits.
+/// The number of buckets needed to cover every `u64`.
 const BUCKETS: usize = (64 - BITS as usize + 1) << BITS;
 
 /// A histogram.
@@ -41,10 +41,10 @@ impl Histogram {
             below += count;
             below >= rank
         })?;
-        Some(greatest(found).min(self.max))
+        Some(bucket_max(found).min(self.max))
     }
 
-    /// The greatest number.
+    /// The largest recorded value. `None` if nothing was recorded.
     pub(super) fn max(&self) -> Option<u64> {
         (self.total > 0).then_some(self.max)
     }
@@ -55,8 +55,8 @@ fn bucket(value: u64) -> usize {
     ((shift as usize) << BITS) + (value >> shift) as usize
 }
 
-/// The greatest number of a bucket.
-fn greatest(bucket: usize) -> u64 {
+/// The largest value that falls into `bucket`.
+fn bucket_max(bucket: usize) -> u64 {
     let shift = (bucket >> BITS).saturating_sub(1);
     let value = (bucket - (shift << BITS)) as u64;
     (value << shift) | ((1 << shift) - 1)
@@ -88,7 +88,7 @@ mod tests {
     proptest! {
         #[test]
         fn buckets_are_narrow_and_cover_every_number(value: u64) {
-            let top = greatest(bucket(value));
+            let top = bucket_max(bucket(value));
             prop_assert!(bucket(value) < BUCKETS);
             prop_assert!(top >= value && top - value <= value >> BITS);
             prop_assert_eq!(bucket(top), bucket(value));
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn ends_of_the_range_have_buckets() {
-        assert_eq!((bucket(0), greatest(0)), (0, 0));
-        assert_eq!((bucket(u64::MAX), greatest(BUCKETS - 1)), (BUCKETS - 1, u64::MAX));
+        assert_eq!((bucket(0), bucket_max(0)), (0, 0));
+        assert_eq!((bucket(u64::MAX), bucket_max(BUCKETS - 1)), (BUCKETS - 1, u64::MAX));
     }
 }

@@ -1,4 +1,4 @@
-//! `banyan bench publish`: numbered objects → track of a mesh that runs.
+//! `banyan bench publish`: publishes numbered objects on a track of a running mesh.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::{
 
 /// Objects that are due are sent together up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// Time for the node to accept the publication.
+/// The timeout for the node to accept the publication.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn publish(args: args::Publish) -> Outcome {
@@ -74,7 +74,7 @@ pub(super) async fn publish(args: args::Publish) -> Outcome {
     show(format, is_interrupted, BenchResults::Publish(found))
 }
 
-/// Sends objects until the time is over, those that are due together.
+/// Sends objects for the duration of the benchmark, batching those that are already due.
 async fn feed(mut feed: Feed, chunks: &mpsc::Sender<Bytes>) {
     let length = u32::try_from(feed.size()).expect("objects are at most 16 MiB");
     while feed.due().await {
@@ -87,7 +87,7 @@ async fn feed(mut feed: Feed, chunks: &mpsc::Sender<Bytes>) {
             }
         }
         if chunks.send(chunk.freeze()).await.is_err() {
-            // The node refused what follows; its answer says why.
+            // The node has rejected the rest of the body; the caller gets the reason from the response.
             return std::future::pending().await;
         }
     }

@@ -42,12 +42,12 @@ pub(super) fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
-/// How many a second, rounded; 0 if there was no time.
+/// The rounded rate `amount / seconds`, or 0 if no time has passed.
 pub(super) fn per_second(amount: f64, seconds: f64) -> f64 {
     if seconds > 0.0 { rounded(amount / seconds) } else { 0.0 }
 }
 
-/// The report for people.
+/// Formats the report as human-readable text.
 pub(super) fn text(report: &BenchReport, style: Style) -> String {
     let mut lines = match &report.results {
         BenchResults::Fanout(found) => fanout_lines(found),

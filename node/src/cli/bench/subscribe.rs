@@ -19,7 +19,7 @@ use crate::{
     views::reports::{BenchResults, Subscribe},
 };
 
-/// Pause before a track that has ended is looked at again.
+/// The delay before resubscribing to a track that has ended.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why receiving ended.
@@ -50,7 +50,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
         };
         let chunk = match chunk {
             Ok(chunk) => chunk,
-            // The track has ended before; whoever publishes it anew is waited for.
+            // The track ended before this subscription began: wait for a new publication.
             Err(trailers) if tally.objects == 0 && ending::ended(&trailers).is_ok() && Instant::now() < give_up => {
                 sleep(RETRY_INTERVAL).await;
                 stream = client.stream(&path).await?;
@@ -73,7 +73,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let end_ns = if matches!(ended, Ended::Stream(_)) { tally.last_ns } else { clock.now_ns() };
     let (interrupted, outcome) = match ended {
         Ended::Stream(trailers) => {
-            // The last objects of a track may be missing too, after which no number comes.
+            // Losses at the end of a track leave no gap in the sequence numbers, so use the node's count too.
             tally.lost = tally.lost.max(ending::missing(&trailers));
             (false, ending::ended(&trailers))
         }
@@ -90,7 +90,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
         });
     }
     let seconds = end_ns.saturating_sub(tally.first_ns.unwrap_or(end_ns)) as f64 / 1e9;
-    // The first object starts the clock; the rates are those of the others.
+    // The first object starts the clock, so it does not count towards the rates.
     let share = (tally.objects - 1) as f64 / tally.objects as f64;
     let delivery = delivery_of(&tally, seconds, share);
     let found = Subscribe { track: track.to_string(), bytes: tally.bytes, early: tally.early, delivery };

@@ -8,9 +8,9 @@ use super::{feed::Stamp, histogram::Histogram};
 pub(super) struct Tally {
     /// Distinct objects received.
     pub(super) objects: u64,
-    /// Their bytes.
+    /// The total size of the distinct objects, in bytes.
     pub(super) bytes: u64,
-    /// Objects skipped since the first that came.
+    /// Sequence numbers skipped since the first received object.
     pub(super) lost: u64,
     pub(super) doubled: u64,
     /// Objects whose stamp lies in the future: the clocks of the two ends differ.
@@ -21,7 +21,7 @@ pub(super) struct Tally {
     pub(super) first_ns: Option<u64>,
     /// When the last object came.
     pub(super) last_ns: u64,
-    /// The run that is counted and the number that comes next.
+    /// The id of the current run, and the next expected sequence number.
     pub(super) next: Option<(u32, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! Configuration files: where they are, what they may hold.
+//! Finding, reading and validating configuration files.
 
 use std::{
     ffi::OsString,
@@ -42,7 +42,7 @@ pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<Str
     Some(shared)
 }
 
-/// Where a user's file for a mesh is.
+/// The path of the user's configuration file for `mesh`.
 pub(super) fn own(mesh: &MeshName) -> Option<PathBuf> {
     Some(of_mesh(&folders::settings()?, mesh))
 }
@@ -51,7 +51,7 @@ fn of_mesh(folder: &Path, mesh: &MeshName) -> PathBuf {
     folder.join("banyan").join(format!("{mesh}.toml"))
 }
 
-/// Reads a file. Every key and value in it is one that `banyan run` takes.
+/// Reads a configuration file. Fails on any key or value that `banyan run` does not accept.
 pub(super) fn read(path: &Path) -> Outcome<Layer> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
@@ -75,7 +75,7 @@ pub(super) fn read(path: &Path) -> Outcome<Layer> {
     parse(&text, &path.display().to_string())
 }
 
-/// Reads the text of a file called `name`.
+/// Parses the `text` of a configuration file. `name` identifies the file in errors.
 pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().map_or(1, |span| text[..span.start].lines().count().max(1));

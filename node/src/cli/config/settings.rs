@@ -27,12 +27,12 @@ use crate::{
 const LIVE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "tag"];
 /// Arguments that have an environment variable but no key in files: the file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
-/// Settings that may stand in a file, and are not shown.
+/// Settings that are allowed in a file, but whose values are never displayed.
 const SECRETS: [&str; 2] = ["http-password", "mqtt-password"];
 /// Arguments that exist only as flags.
 const FLAGS: [&str; 2] = ["exit-with-stdin", "help"];
 /// The prefix of the environment variables.
-const VARIABLES: &str = "BANYAN_";
+const VARIABLE_PREFIX: &str = "BANYAN_";
 /// Maximum number of warnings about unknown environment variables.
 const UNKNOWN_MAX: usize = 16;
 
@@ -89,9 +89,9 @@ impl Setting {
         })
     }
 
-    /// Its name in the environment.
+    /// The name of the setting's environment variable.
     pub(super) fn variable(&self) -> String {
-        format!("{VARIABLES}{}", self.key.to_uppercase().replace('-', "_"))
+        format!("{VARIABLE_PREFIX}{}", self.key.to_uppercase().replace('-', "_"))
     }
 
     pub(super) fn is_live(&self) -> bool {
@@ -171,7 +171,7 @@ impl Setting {
     }
 }
 
-/// A text without spaces and one pair of quotes around it: `docker --env-file` leaves them there.
+/// Strips surrounding spaces and one pair of quotes, which `docker --env-file` leaves in place.
 fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inner = ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
@@ -248,7 +248,7 @@ pub(super) fn environment(variable: impl Fn(&str) -> Option<OsString>) -> Outcom
         let name = setting.variable();
         let Some(value) = variable(&name) else { continue };
         let values = match (setting.kind, value.to_str()) {
-            // There are commas in rules.
+            // Lists are split at commas, except rules, which can contain commas.
             (Kind::Many, Some(text)) if setting.key != "rule" => {
                 unquoted(text).split(',').map(OsString::from).collect()
             }
@@ -264,14 +264,14 @@ pub(super) fn unknown(names: impl Iterator<Item = OsString>) -> Vec<String> {
     let known: Vec<String> = arguments().iter().map(Setting::variable).collect();
     let unknown = |name: OsString| {
         let name = name.into_string().ok()?;
-        let rest = name.strip_prefix(VARIABLES).filter(|_| !known.contains(&name))?;
-        if of_kubernetes(rest) {
+        let rest = name.strip_prefix(VARIABLE_PREFIX).filter(|_| !known.contains(&name))?;
+        if is_kubernetes_variable(rest) {
             return None;
         }
-        let near = text::nearest(rest, known.iter().map(|known| &known[VARIABLES.len()..]));
+        let near = text::nearest(rest, known.iter().map(|known| &known[VARIABLE_PREFIX.len()..]));
         let hint = near.map_or_else(
             || "see what there is with `banyan config init -`".to_owned(),
-            |near| format!("did you mean {VARIABLES}{near}?"),
+            |near| format!("did you mean {VARIABLE_PREFIX}{near}?"),
         );
         Some(format!("the variable {} sets nothing: {hint}", name.chars().take(64).collect::<String>()))
     };
@@ -279,7 +279,7 @@ pub(super) fn unknown(names: impl Iterator<Item = OsString>) -> Vec<String> {
 }
 
 /// Whether `name` is a variable that Kubernetes sets in pods beside a service named `banyan` or `banyan-…`.
-fn of_kubernetes(name: &str) -> bool {
+fn is_kubernetes_variable(name: &str) -> bool {
     let name = format!("_{name}");
     ["_SERVICE_HOST", "_PORT"].iter().any(|end| name.ends_with(end))
         || name.contains("_SERVICE_PORT")
@@ -290,15 +290,15 @@ fn of_kubernetes(name: &str) -> bool {
 pub(super) fn resolve(flags: &Flags, environment: &Layer, file: &Layer) -> Outcome<(Run, Vec<control::Setting>)> {
     let places = [("flag", &flags.layer), ("environment", environment), ("file", file)];
     let first = |key: &str| places.iter().position(|(_, layer)| layer.contains_key(key));
-    // They say the same: which key is meant.
-    let outdone = match (first("key"), first("key-file")) {
+    // `key` and `key-file` both select the mesh key, so ignore the one from the lower-priority layer.
+    let overridden = match (first("key"), first("key-file")) {
         (Some(key), Some(file)) if key < file => "key-file",
         (Some(key), Some(file)) if file < key => "key",
         _ => "",
     };
     let mut words = vec![OsString::from("banyan"), "run".into()];
     let mut origins = BTreeMap::new();
-    for setting in arguments().into_iter().filter(|setting| setting.key != outdone) {
+    for setting in arguments().into_iter().filter(|setting| setting.key != overridden) {
         if let Some((origin, layer)) = first(&setting.key).map(|place| places[place]) {
             words.extend(setting.words(&layer[&setting.key]));
             origins.insert(setting.key, origin);

@@ -9,10 +9,10 @@ use crate::{
     text,
 };
 
-/// Most nodes: each is a process with sockets and threads of its own.
+/// Maximum number of nodes, limited because each is a process with its own sockets and threads.
 const NODES_MAX: i64 = 64;
 /// The default maximum depth of a tree.
-const LEVELS: u16 = 16;
+const DEPTH_MAX: u16 = 16;
 /// Nodes that are never killed: the publisher and two that receive.
 const SPARED: u16 = 3;
 
@@ -93,8 +93,8 @@ impl Args {
             let message = format!("of {} nodes at most {killable} can be killed, not {}", self.nodes, self.kill);
             return Err(Failure::usage(message, "two must be left to receive: use more --nodes or less --kill"));
         }
-        if self.capacity == 1 && self.nodes > LEVELS + 1 {
-            let message = format!("with --capacity 1 the tree is a chain, which has at most {} nodes", LEVELS + 1);
+        if self.capacity == 1 && self.nodes > DEPTH_MAX + 1 {
+            let message = format!("with --capacity 1 the tree is a chain, which has at most {} nodes", DEPTH_MAX + 1);
             return Err(Failure::usage(message, "use --capacity 2 or more"));
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The nodes of the demo: processes of this same program on the loopback interface.
 //!
-//! They live in a temporary folder and hold the reading end of a pipe to this process, so that they
-//! end with it however it ends.
+//! The nodes keep their files in a temporary folder. Each reads a pipe from this process, so it exits when this process ends
+//! for any reason.
 
 use std::{
     env, fs,
@@ -26,11 +26,11 @@ use crate::{
     views::Status,
 };
 
-/// The node that the others join by.
+/// The index of the bootstrap node.
 pub(super) const BOOTSTRAP: usize = 0;
-/// The node that publishes.
+/// The index of the publishing node.
 pub(super) const PUBLISHER: usize = 1;
-/// Time for all nodes to answer.
+/// The timeout for all nodes to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// One node.
 #[derive(Debug)]
 pub(super) struct Member {
-    /// Its label.
+    /// The node's label.
     pub(super) name: String,
     pub(super) client: Client,
     pub(super) peer_id: String,
@@ -63,7 +63,7 @@ impl Cluster {
         Ok(Self { folder, members: Vec::new() })
     }
 
-    /// Starts the nodes: first the one that the others join by.
+    /// Starts the bootstrap node, then all other nodes.
     pub(super) async fn start(&mut self, args: &Args) -> Outcome {
         let deadline = Instant::now() + READY_TIMEOUT;
         let program = env::current_exe().map_err(|error| {
@@ -105,9 +105,9 @@ impl Cluster {
             .stdout(Stdio::null())
             .stderr(log)
             .kill_on_drop(true);
-        // Ctrl-C is for the demo, which then ends its nodes.
+        // Only the demo process gets Ctrl-C; it then stops the nodes itself.
         shield(&mut command);
-        // Settings are for the node of this machine.
+        // The user's `BANYAN_` variables are meant for the machine's own node, not for the demo's nodes.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"BANYAN_")) {
             command.env_remove(name);
         }
@@ -147,13 +147,13 @@ impl Cluster {
         }
     }
 
-    /// The node that has this peer id.
+    /// The index of the node with `peer_id`.
     pub(super) fn index_of(&self, peer_id: &str) -> Option<usize> {
         self.members.iter().position(|member| member.peer_id == peer_id)
     }
 
     /// Ends a node with SIGKILL, or stops it with SIGSTOP for the rest of the demo.
-    pub(super) fn strike(&mut self, index: usize, by: Blow) -> Outcome {
+    pub(super) fn kill_or_freeze(&mut self, index: usize, by: Blow) -> Outcome {
         let member = &mut self.members[index];
         member.alive = false;
         let struck = match by {

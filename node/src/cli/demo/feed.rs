@@ -34,11 +34,11 @@ impl Sent {
     }
 }
 
-/// Where objects come from.
+/// The source of the demo's objects: a file, or generated data.
 #[derive(Debug)]
 pub(super) struct Feed {
     file: Option<File>,
-    /// How many objects there are to be.
+    /// The total number of objects to send.
     pub(super) objects: u64,
     duration: Duration,
     object_bytes: usize,

@@ -1,7 +1,7 @@
 //! `banyan demo`: real nodes on this machine, a stream to all of them, and kills while it flows.
 //!
-//! Node 0 is the one that the others join by, node 1 publishes, all others subscribe; so what is
-//! shown are the real program, its sockets and its API, driven from outside as users would.
+//! Node 0 is the bootstrap node, node 1 publishes, and all nodes but the publisher subscribe. The demo runs the real program
+//! and drives it through its sockets and API, as a user would.
 
 mod args;
 mod cluster;

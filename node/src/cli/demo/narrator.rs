@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::args::ReportFormat;
 use crate::cli::render::style::{Paint, Style};
 
-/// Time between two lines of progress where they are not written over each other.
-const PROGRESS: Duration = Duration::from_secs(1);
+/// The interval between progress lines when they cannot overwrite each other.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes to standard output, or to standard error if a JSON report follows. Write errors are ignored.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(super) struct Narrator {
     to_stderr: bool,
     pub(super) style: Style,
     /// Whether a line of progress is shown that the next line replaces.
-    open: bool,
+    has_progress_line: bool,
     last_progress: Option<Instant>,
     start: Instant,
 }
@@ -28,10 +28,10 @@ impl Narrator {
     pub(super) fn new(format: ReportFormat) -> Self {
         let to_stderr = format == ReportFormat::Json;
         let style = if to_stderr { Style { colours: false, width: None } } else { Style::of_stdout() };
-        Self { to_stderr, style, open: false, last_progress: None, start: Instant::now() }
+        Self { to_stderr, style, has_progress_line: false, last_progress: None, start: Instant::now() }
     }
 
-    /// Says something, after the time since the start.
+    /// Prints a line, prefixed with the elapsed time.
     pub(super) fn say(&mut self, paint: Paint, text: &str) {
         let time = format!("{:7.3}  ", self.start.elapsed().as_secs_f64());
         let line = self.style.line(&[(Paint::Dim, time), (paint, text.to_owned())]);
@@ -50,15 +50,15 @@ impl Narrator {
             let time = format!("{:7.3}  ", self.start.elapsed().as_secs_f64());
             let line = self.style.line(&[(Paint::Dim, time), (Paint::Plain, text.to_owned())]);
             self.write(&line);
-            self.open = true;
-        } else if self.last_progress.is_none_or(|last| now - last >= PROGRESS) {
+            self.has_progress_line = true;
+        } else if self.last_progress.is_none_or(|last| now - last >= PROGRESS_INTERVAL) {
             self.last_progress = Some(now);
             self.say(Paint::Plain, text);
         }
     }
 
     fn write(&mut self, text: &str) {
-        let over = if std::mem::take(&mut self.open) { "\r\x1b[K" } else { "" };
+        let over = if std::mem::take(&mut self.has_progress_line) { "\r\x1b[K" } else { "" };
         let text = format!("{over}{text}");
         let _ = if self.to_stderr {
             io::stderr().write_all(text.as_bytes())

@@ -20,7 +20,7 @@ pub(super) fn percentiles(mut repairs: Vec<f64>) -> RepairMs {
     RepairMs { p50: rank(50), p99: rank(99), max: rank(100) }
 }
 
-/// The report for people.
+/// Formats the report as human-readable text.
 pub(super) fn text(report: &DemoReport, style: Style) -> String {
     let mut text = String::new();
     let mut line = |pieces: &[(Paint, String)]| writeln!(text, "{}", style.line(pieces)).expect("a string takes all");

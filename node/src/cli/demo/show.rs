@@ -1,4 +1,4 @@
-//! The course of the demo.
+//! The steps of the demo: start the nodes, stream, kill relays, and report.
 
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ use crate::{
 
 /// The track that is shown.
 const TRACK: &str = "demo/stream";
-/// Time for everyone to be attached.
+/// The timeout for all nodes to attach to the tree.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for survivors to be attached again before the last drawing.
+/// The timeout for the surviving nodes to reattach before the final tree is drawn.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time allowed for rows to report their numbers of children, which lag a little.
+/// The timeout for the nodes' advertised child counts, which lag a little, to match the tree.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for survivors to receive the rest once everything is published.
+/// The timeout for delivery to the surviving nodes after the last object is published.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -79,8 +79,8 @@ impl<'a> Show<'a> {
         let before = self.wait_attached(ATTACH_TIMEOUT).await?;
         self.narrator.show(&render::tree::tree(self.narrator.style, &before, &Default::default()));
 
-        // That nobody had a parent while nobody published is no news.
-        watch.forget();
+        // Discard the events so far: having no parent is normal before the track is published.
+        watch.discard_events();
         let start = Instant::now();
         let sent = self.stream(feed, &chunks, &mut publication, &mut watch).await?;
         self.note_pauses();
@@ -89,7 +89,7 @@ impl<'a> Show<'a> {
             Err(_) => self.tree().await?,
         };
         let dropped = self.dropped().await;
-        // Only now the track ends: receivers that have everything leave the tree.
+        // End the track only now, since receivers that have every object leave the tree.
         drop(chunks);
         let published = timeout(DELIVERY_TIMEOUT, publication.answer()).await.unwrap_or_else(|_| {
             Err(Failure::new(Exit::Timeout, "the publishing node did not take the end of the stream", "try again"))
@@ -119,7 +119,7 @@ impl<'a> Show<'a> {
         self.cluster.members[PUBLISHER].client.view(&format!("/v1/tracks/{TRACK}/tree")).await
     }
 
-    /// Waits until all nodes that live are in the tree, and attached.
+    /// Waits up to `limit` until all live nodes are attached to the tree, and returns the tree.
     async fn wait_attached(&mut self, limit: Duration) -> Outcome<TreeView> {
         let start = Instant::now();
         loop {
@@ -169,7 +169,7 @@ impl<'a> Show<'a> {
                 sent = &mut feeding => return sent,
                 answer = publication.answer() => return Err(answer.err().unwrap_or_else(ended_early)),
                 (index, event) = watch.next() => self.on_event(index, &event),
-                _ = looks.tick() => self.tell_progress(*counted.borrow(), total),
+                _ = looks.tick() => self.show_progress(*counted.borrow(), total),
                 () = sleep_until(kill_at), if kills < u32::from(self.args.kill) => {
                     kills += 1;
                     self.kill(kills == u32::from(self.args.kill)).await?;
@@ -198,7 +198,7 @@ impl<'a> Show<'a> {
         let text = format!("{doing} {}{role} which feeds {fed}", member.name);
         self.narrator.say(Paint::Yellow, &text);
         self.note_pauses();
-        self.cluster.strike(index, self.args.by)?;
+        self.cluster.kill_or_freeze(index, self.args.by)?;
         self.killed += 1;
         Ok(())
     }
@@ -235,7 +235,7 @@ impl<'a> Show<'a> {
         self.pauses.push(pauses);
     }
 
-    /// Objects that came to the nodes a second time, and that they dropped.
+    /// The number of duplicate objects that the live nodes received and dropped.
     async fn dropped(&self) -> u64 {
         let mut dropped = 0;
         for member in self.cluster.members.iter().filter(|member| member.alive) {
@@ -247,7 +247,7 @@ impl<'a> Show<'a> {
         dropped
     }
 
-    fn tell_progress(&mut self, sent: u64, total: u64) {
+    fn show_progress(&mut self, sent: u64, total: u64) {
         let received = || self.survivors().map(|receiver| receiver.tally().objects);
         let (least, most) = (received().min().unwrap_or_default(), received().max().unwrap_or_default());
         let text = format!(
@@ -268,7 +268,7 @@ impl<'a> Show<'a> {
                 _ = looks.tick() => {}
             }
         }
-        self.tell_progress(sent.objects, sent.objects);
+        self.show_progress(sent.objects, sent.objects);
     }
 
     fn report(&self, sent: &Sent, dropped: u64, sampler: &Sampler, took: Duration) -> DemoReport {

@@ -25,16 +25,16 @@ pub(super) struct Tally {
     pub(super) objects: u64,
     /// Objects whose id came before.
     pub(super) duplicates: u64,
-    /// Times that ids were skipped.
+    /// The number of gaps in the sequence of ids.
     pub(super) gaps: u64,
-    /// The id after the greatest seen.
+    /// The next expected id: the highest id so far, plus one.
     next: u64,
     digest: Sha256,
     /// When an object came last.
     last: Option<Instant>,
-    /// Longest time between two objects since it was last taken.
+    /// The longest time between two objects since the last call of `take_pause`.
     pause: Duration,
-    /// Whether the stream has ended, well or not.
+    /// Whether the stream has ended, normally or with an error.
     pub(super) ended: bool,
 }
 
@@ -86,7 +86,7 @@ impl Receiver {
 
 async fn receive(mut stream: Streamed, tally: Arc<Mutex<Tally>>) {
     let mut reader = ObjectReader::default();
-    // An error is the end too: of a killed node it is expected, of another the digest will tell.
+    // An error ends the stream too. That is expected for a killed node; for other nodes the digest reveals any loss.
     while let Some(Ok(frame)) = stream.body.frame().await {
         let Some(chunk) = frame.data_ref() else { continue };
         reader.push(chunk);

@@ -7,7 +7,7 @@ use crate::views::{TreeNode, TreeView};
 pub(super) struct Choice<'a> {
     /// Never killed.
     pub(super) publisher: &'a str,
-    /// Killed when its time has come, or when no other relay is left.
+    /// Killed only if `bootstrap_now` is set or no other relay is left.
     pub(super) bootstrap: &'a str,
     /// The nodes that are still alive.
     pub(super) alive: &'a [&'a str],
@@ -16,7 +16,7 @@ pub(super) struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    /// A relay that feeds living nodes, drawn at random; else a leaf. `None` if nobody is left.
+    /// Picks a random relay with live children, or else a leaf, and returns its peer id. `None` if there is no candidate.
     pub(super) fn draw(&self, tree: &TreeView, rng: &mut fastrand::Rng) -> Option<String> {
         let is_alive = |id: &str| self.alive.contains(&id);
         if self.bootstrap_now && is_alive(self.bootstrap) {

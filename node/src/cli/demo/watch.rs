@@ -14,11 +14,11 @@ use crate::{
 };
 
 /// Time between two samples of the tree.
-const SAMPLE: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The capacity of the event queue.
-const EVENTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 
-/// The events of all nodes, each with the number of its node. Dropping it stops looking.
+/// The events of all nodes, each with its node's index. Dropping this value closes the event streams.
 #[derive(Debug)]
 pub(super) struct Watch {
     queue: mpsc::Receiver<(usize, EventView)>,
@@ -26,9 +26,9 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Starts looking at these nodes.
+    /// Opens the event stream of each of `clients`.
     pub(super) async fn start(clients: impl Iterator<Item = &Client>) -> Outcome<Self> {
-        let (found, queue) = mpsc::channel(EVENTS);
+        let (found, queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut tasks = Vec::new();
         for (index, client) in clients.enumerate() {
             let mut events = Events::open(client).await?;
@@ -45,7 +45,7 @@ impl Watch {
     }
 
     /// Discards the events so far.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn discard_events(&mut self) {
         while self.queue.try_recv().is_ok() {}
     }
 
@@ -58,7 +58,7 @@ impl Watch {
     }
 }
 
-/// The extremes that any sample showed.
+/// The greatest depth and child count in any sample of the tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Extremes {
     pub(super) depth_max: u8,
@@ -74,7 +74,7 @@ impl Extremes {
     }
 }
 
-/// Samples of the tree. Dropping it stops them.
+/// A task that samples the tree, and stops when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Sampler {
     extremes: Arc<Mutex<Extremes>>,
@@ -87,7 +87,7 @@ impl Sampler {
         let extremes = Arc::<Mutex<Extremes>>::default();
         let (shared, path) = (Arc::clone(&extremes), format!("/v1/tracks/{track}/tree"));
         let task = tokio::spawn(async move {
-            let mut turns = interval(SAMPLE / u32::try_from(clients.len().max(1)).unwrap_or(u32::MAX));
+            let mut turns = interval(SAMPLE_INTERVAL / u32::try_from(clients.len().max(1)).unwrap_or(u32::MAX));
             for client in clients.iter().cycle() {
                 turns.tick().await;
                 // Killed nodes do not answer.

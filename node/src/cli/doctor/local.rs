@@ -8,13 +8,13 @@ use crate::{
     views::checkup::{Finding, Level},
 };
 
-/// UDP buffer that QUIC fills at 1 Gbit/s in about 20 ms, in bytes.
+/// The recommended UDP buffer size, in bytes. QUIC fills it in about 20 ms at 1 Gbit/s.
 const UDP_BUFFER_BYTES: u64 = 2_500_000;
 
-/// Files that a node with a few hundred links needs.
+/// The open-file limit that a node with a few hundred links needs.
 const OPEN_FILES: u64 = 4_096;
 
-/// Least size of a packet that QUIC needs, with its headers.
+/// The minimum MTU for QUIC, in bytes, including headers.
 const MTU_MIN: u64 = 1_280;
 
 pub(super) async fn findings() -> Vec<Finding> {

@@ -70,7 +70,7 @@ pub(crate) fn table(style: Style, checkup: &Checkup) -> String {
             Level::Fail => ("FAIL ", Paint::Bold),
         };
         let clean = |text: &str| text.replace(is_unprintable, "?");
-        // Sentences are not cut to the width of the terminal: they are what this is for.
+        // Do not truncate to the terminal's width: the full text of a finding matters.
         let style = Style { width: None, ..style };
         let check = format!("{:<12} ", finding.check);
         text += &style.line(&[(paint, word.to_owned()), (Paint::Bold, check), (Paint::Plain, clean(&finding.seen))]);

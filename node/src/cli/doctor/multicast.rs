@@ -19,20 +19,20 @@ use crate::{
     views::checkup::{Finding, Level},
 };
 
-/// Where mDNS is spoken.
+/// The multicast group of mDNS.
 const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const PORT: u16 = 5353;
 
-/// How long answers are listened for: nodes answer within 120 ms, but at most once a second.
+/// How long to listen for responses: nodes respond within 120 ms, but at most once a second.
 const LISTEN_TIME: Duration = Duration::from_millis(1_200);
 
-/// How long one interface is listened to at a time.
+/// The read timeout of each interface's socket; the sockets are polled in turn.
 const LISTEN_SLICE: Duration = Duration::from_millis(20);
 
 /// A question for `_p2p._udp.local`, as libp2p asks it: id 0, no flags, one question of type PTR, class IN.
 const QUESTION: &[u8] = b"\0\0\0\0\0\x01\0\0\0\0\0\0\x04_p2p\x04_udp\x05local\0\0\x0c\0\x01";
 
-/// Interfaces that are looked at.
+/// Maximum number of interfaces to check.
 const INTERFACES_MAX: usize = 16;
 
 pub(super) fn findings() -> Vec<Finding> {
@@ -61,7 +61,7 @@ pub(super) fn findings() -> Vec<Finding> {
         let next = "connect a network; on one machine alone start the nodes with --bootstrap";
         return vec![Finding::new("multicast", Level::Warn, "no interface has an IPv4 address", next)];
     }
-    let asking: Vec<_> = own.into_iter().map(|(name, address)| (name, ask(address.ip), address)).collect();
+    let asking: Vec<_> = own.into_iter().map(|(name, address)| (name, send_query(address.ip), address)).collect();
     let heard = listen(asking.iter().filter_map(|(_, socket, _)| socket.as_ref().ok()));
     asking.iter().map(|(name, socket, address)| finding(name, socket.as_ref().err(), address, &heard)).collect()
 }
@@ -85,8 +85,8 @@ fn finding(name: &str, error: Option<&io::Error>, address: &Ifv4Addr, heard: &BT
     Finding::new("multicast", level, seen, format!("start a node on another machine and look again; else {bootstrap}"))
 }
 
-/// Asks on one interface.
-fn ask(interface: Ipv4Addr) -> io::Result<Socket> {
+/// Sends the mDNS query on `interface`, and returns the socket that receives the responses.
+fn send_query(interface: Ipv4Addr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     share_port(&socket)?;
     socket.bind(&bound_for_mdns((GROUP, PORT).into()).into())?;

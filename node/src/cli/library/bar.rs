@@ -10,7 +10,7 @@ use crate::{
 /// Terminals below this width have no room for a bar, in columns.
 const NARROW: usize = 60;
 
-/// A job as a bar; where its size is not known, as a line with a spinner.
+/// The progress bar of a job, or a spinner if the job's size is unknown.
 #[derive(Debug)]
 pub(super) struct Bar {
     bar: ProgressBar,
@@ -18,7 +18,7 @@ pub(super) struct Bar {
 }
 
 impl Bar {
-    /// Draws with `bar` in lines of `columns` columns.
+    /// Wraps `bar` for a terminal that is `columns` wide.
     pub(super) fn new(bar: ProgressBar, columns: usize) -> Self {
         Self { bar, columns }
     }
@@ -37,7 +37,7 @@ impl Bar {
         self.bar.tick();
     }
 
-    /// Takes it from the screen.
+    /// Removes the bar from the screen.
     pub(super) fn clear(&self) {
         self.bar.finish_and_clear();
     }

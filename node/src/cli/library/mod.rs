@@ -1,4 +1,4 @@
-//! `banyan library`: what the mesh has, and what is done to packages here.
+//! `banyan library`: lists the packages in the mesh, and manages the packages of this node.
 
 mod args;
 mod bar;
@@ -99,7 +99,7 @@ async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
     }
 }
 
-/// Starts a job and waits for its end, unless told not to.
+/// Starts a job and, unless `--detach` is given, waits until it ends.
 async fn begin(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> StartRequest) -> Outcome {
     let Start { package: Package { package, show }, detach } = args;
     let request =
@@ -112,7 +112,7 @@ async fn begin(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> Start
     shown(show.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
 }
 
-/// Text as one segment of a path.
+/// Percent-encodes `text` as one segment of a URL path.
 pub(super) fn percent_encode(text: &str) -> String {
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

@@ -77,14 +77,14 @@ impl Outbox {
     }
 }
 
-/// Makes the outbox beside `source`, where hard links are possible, or else with the temporary files.
+/// Creates the outbox next to `source`, so that hard links work, or else in the system's temporary folder.
 fn make_dir(source: &Path) -> io::Result<TempDir> {
     let within = |dir: &Path| tempfile::Builder::new().prefix(".banyan-send-").tempdir_in(dir);
     let beside = source.parent().and_then(|above| within(above).ok());
     beside.map_or_else(|| within(&canonical(&std::env::temp_dir())?), Ok)
 }
 
-/// Returns the path of `source` in the package.
+/// Links `source` into the folder `package`, writes the `sentinel` file, and returns the path of `source` in the package.
 fn fill(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<Vec<String>> {
     let is_taken =
         |name: &str| is_called(name, SENTINEL) || PackagePath::new(name).is_ok_and(|path| path.is_reserved());
@@ -115,15 +115,15 @@ fn link(from: &Path, to: &Path, depth: usize) -> io::Result<()> {
             let name = entry?.file_name();
             link(&from.join(&name), &to.join(&name), depth + 1)?;
         }
-        // A folder that cannot be written could not be removed.
+        // Do not copy read-only permissions: they would prevent the removal of the outbox.
         let permissions = metadata.permissions();
         return if permissions.readonly() { Ok(()) } else { fs::set_permissions(to, permissions) };
     }
-    // The node says what it makes of links and devices.
+    // Symbolic links and devices are linked too; the node reports those that it cannot share.
     match fs::hard_link(from, to) {
         Err(_) if from.is_file() => {
             fs::copy(from, to).map_err(named)?;
-            // The date is a courtesy.
+            // Preserving the modification time is best effort.
             let _ = fs::File::options().write(true).open(to).and_then(|copy| copy.set_modified(metadata.modified()?));
             Ok(())
         }

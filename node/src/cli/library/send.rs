@@ -1,6 +1,6 @@
 //! `banyan send`: a file or folder to other nodes, in one command.
 //!
-//! The command makes it a package in an outbox, has the node share that, pushes the package, and takes the outbox away.
+//! The command builds a package in an outbox, has the node share the outbox, pushes the package, and removes the outbox.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -52,7 +52,7 @@ pub(crate) async fn send(Send { path, to, show }: Send) -> Outcome {
     let _: LibraryView = client.send(Method::POST, "/v1/library/roots", Some(&root)).await?;
     let mut begun = None;
     let push = async {
-        read(&client, &outbox).await?;
+        wait_until_hashed(&client, &outbox).await?;
         let request = StartRequest { package: outbox.selector(), install: None, to: Some(to), activate_when: None };
         let job: JobView = client.send(Method::POST, "/v1/library/push", Some(&request)).await?;
         begun = Some(job.id);
@@ -63,7 +63,7 @@ pub(crate) async fn send(Send { path, to, show }: Send) -> Outcome {
         () = signals.next() => Err(Failure::new(Exit::Partial, "the sending was interrupted", "send it again")),
         ended = push => ended,
     };
-    // A node that does not answer forgets the outbox when it sees that it is gone.
+    // Clean-up is best effort: a node that misses these requests drops the outbox once its folder is gone.
     if let Some(id) = begun.filter(|_| ended.is_err()) {
         let _ = client.send::<JobView>(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await;
     }
@@ -82,7 +82,7 @@ pub(crate) async fn send(Send { path, to, show }: Send) -> Outcome {
 }
 
 /// Waits until the node has hashed the package in the outbox.
-async fn read(client: &Client, outbox: &Outbox) -> Outcome {
+async fn wait_until_hashed(client: &Client, outbox: &Outbox) -> Outcome {
     let (path, title) = (outbox.root().display().to_string(), outbox.title());
     loop {
         let library: LibraryView = client.view("/v1/library").await?;

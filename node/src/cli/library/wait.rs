@@ -1,4 +1,4 @@
-//! Waiting for a job, and saying how far it is.
+//! Waiting for a job, and showing its progress.
 
 use std::{
     io::{self, IsTerminal},
@@ -24,13 +24,13 @@ use crate::{
 };
 
 /// The first interval between polls of a job. It doubles after each poll.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between two looks at a job.
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The maximum interval between polls of a job.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Interval between progress lines when the output is not a terminal.
-const LINES: Duration = Duration::from_secs(10);
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two lines of JSON.
-const JSON_LINES: Duration = Duration::from_secs(1);
+const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until a job has ended. A signal ends the waiting, not the job.
 pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outcome {
@@ -44,17 +44,17 @@ pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outco
 /// Shows the progress of a job, and returns the job when it has ended.
 pub(super) async fn follow(client: &Client, mut job: JobView, format: Format) -> Outcome<JobView> {
     let mut report = Report::new(format);
-    let mut pause = PAUSE_FIRST;
+    let mut pause = POLL_INTERVAL_MIN;
     while is_running(&job) {
         report.show(&job)?;
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(POLL_INTERVAL_MAX);
         job = client.view(&format!("/v1/library/jobs/{}", job.id)).await?;
     }
     Ok(job)
 }
 
-/// Whether a job goes on.
+/// Whether a job has not ended yet: it is running or waiting.
 pub(super) fn is_running(job: &JobView) -> bool {
     matches!(job.state.as_str(), "running" | "waiting")
 }
@@ -104,9 +104,9 @@ impl Report {
                 let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(10));
                 Self::Bar(Bar::new(bar, columns))
             }
-            (Format::Table, None) => Self::Lines(Pace::new(LINES, now + LINES)),
+            (Format::Table, None) => Self::Lines(Pace::new(LINE_INTERVAL, now + LINE_INTERVAL)),
             (Format::Json, _) => Self::Nothing,
-            (Format::Jsonl, _) => Self::JsonLines(Pace::new(JSON_LINES, now)),
+            (Format::Jsonl, _) => Self::JsonLines(Pace::new(JSON_INTERVAL, now)),
         }
     }
 
@@ -137,7 +137,7 @@ impl Drop for Report {
     }
 }
 
-/// Columns of the terminal that standard error is; `None` if it is none that can draw.
+/// The terminal width of standard error. `None` if it is not a terminal that can draw progress bars.
 pub(super) fn columns() -> Option<usize> {
     if !io::stderr().is_terminal() || !can_draw() {
         return None;
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn lines_come_now_and_then_and_when_a_job_begins_to_wait() {
         let start = Instant::now();
-        let mut pace = Pace::new(LINES, start + LINES);
+        let mut pace = Pace::new(LINE_INTERVAL, start + LINE_INTERVAL);
         let mut due = |state, seconds| pace.is_due(&job(state), start + Duration::from_secs(seconds));
         assert!(!due("running", 0));
         assert!(!due("running", 9));

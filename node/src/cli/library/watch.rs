@@ -1,4 +1,4 @@
-//! `banyan library watch`: all jobs as they go on.
+//! `banyan library watch`: shows the progress of all jobs.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,13 +25,13 @@ use crate::{
 };
 
 /// The polling interval.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Most bars on the screen.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of progress bars on the screen.
 const BARS_MAX: usize = 16;
-/// Time between two lines of a job where there is no terminal.
-const LINES: Duration = Duration::from_secs(10);
-/// Time between two lines of JSON of a job.
-const JSON_LINES: Duration = Duration::from_secs(1);
+/// The interval between a job's progress lines when there is no terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between a job's JSON progress lines.
+const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows jobs until a signal comes or the node is gone. Jobs that ended earlier are not shown.
 pub(super) async fn watch(client: &Client, format: Format) -> Outcome {
@@ -41,7 +41,7 @@ pub(super) async fn watch(client: &Client, format: Format) -> Outcome {
         let jobs: JobsView = client.view("/v1/library/jobs").await?;
         screen.show(&jobs, Instant::now())?;
         tokio::select! {
-            () = sleep(PAUSE) => {}
+            () = sleep(POLL_INTERVAL) => {}
             () = signals.next() => return Ok(()),
         }
     }
@@ -54,11 +54,11 @@ struct Screen {
     bars: MultiProgress,
     columns: Option<usize>,
     /// The jobs that were running at the last poll.
-    running: BTreeMap<u64, Shown>,
+    running: BTreeMap<u64, JobDisplay>,
 }
 
 #[derive(Debug)]
-struct Shown {
+struct JobDisplay {
     bar: Option<Bar>,
     pace: Pace,
 }
@@ -73,7 +73,7 @@ impl Screen {
     fn show(&mut self, jobs: &JobsView, now: Instant) -> Outcome {
         for job in jobs.jobs.iter().rev() {
             if is_running(job) {
-                self.goes_on(job, now)?;
+                self.show_running(job, now)?;
             } else if let Some(shown) = self.running.remove(&job.id) {
                 if let Some(bar) = shown.bar {
                     bar.clear();
@@ -81,15 +81,15 @@ impl Screen {
                 self.ended(job)?;
             }
         }
-        // What the node says nothing of any more.
+        // Forget the jobs that the node no longer lists.
         self.running.retain(|id, _| jobs.jobs.iter().any(|job| job.id == *id));
         Ok(())
     }
 
-    fn goes_on(&mut self, job: &JobView, now: Instant) -> Outcome {
+    fn show_running(&mut self, job: &JobView, now: Instant) -> Outcome {
         let bars = self.running.values().filter(|shown| shown.bar.is_some()).count();
-        let every = if self.format == Format::Table { LINES } else { JSON_LINES };
-        let shown = self.running.entry(job.id).or_insert_with(|| Shown { bar: None, pace: Pace::new(every, now) });
+        let every = if self.format == Format::Table { LINE_INTERVAL } else { JSON_INTERVAL };
+        let shown = self.running.entry(job.id).or_insert_with(|| JobDisplay { bar: None, pace: Pace::new(every, now) });
         match self.columns {
             Some(columns) => {
                 if shown.bar.is_none() && bars < BARS_MAX {

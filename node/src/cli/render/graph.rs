@@ -8,7 +8,7 @@ use crate::{
     views::{TreeNode, TreeView},
 };
 
-/// As a document of Graphviz.
+/// Renders the tree in Graphviz's DOT language.
 pub(crate) fn dot(view: &TreeView) -> String {
     let mut text = format!("digraph {} {{\n  node [shape=box, style=rounded];\n", quoted(&view.track));
     for node in &view.nodes {
@@ -18,7 +18,7 @@ pub(crate) fn dot(view: &TreeView) -> String {
             "volunteer" => ", style=\"rounded,dotted\"",
             _ => "",
         };
-        let label = quoted(&format!("{}\n{}", called(node), facts(node)));
+        let label = quoted(&format!("{}\n{}", display_name(node), facts(node)));
         let _ = writeln!(text, "  {} [label={label}{look}];", quoted(&node.peer_id));
     }
     for node in &view.nodes {
@@ -29,13 +29,13 @@ pub(crate) fn dot(view: &TreeView) -> String {
     text + "}\n"
 }
 
-/// As a flow chart of Mermaid.
+/// Renders the tree as a Mermaid flowchart.
 pub(crate) fn mermaid(view: &TreeView) -> String {
     let names: BTreeMap<&str, String> =
         (0..).zip(&view.nodes).map(|(index, node)| (&*node.peer_id, format!("n{index}"))).collect();
     let mut text = "flowchart TD\n".to_owned();
     for node in &view.nodes {
-        let label = entities(&format!("{} · {}", called(node), facts(node)));
+        let label = escape_mermaid(&format!("{} · {}", display_name(node), facts(node)));
         let _ = writeln!(text, "  {}[\"{label}\"]", names[&*node.peer_id]);
     }
     for node in &view.nodes {
@@ -46,7 +46,7 @@ pub(crate) fn mermaid(view: &TreeView) -> String {
     text
 }
 
-fn called(node: &TreeNode) -> &str {
+fn display_name(node: &TreeNode) -> &str {
     node.label.as_deref().unwrap_or_else(|| short(&node.peer_id))
 }
 
@@ -71,7 +71,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// Escapes text for Mermaid.
-fn entities(text: &str) -> String {
+fn escape_mermaid(text: &str) -> String {
     text.chars().fold(String::new(), |mut out, c| {
         match c {
             c if is_unprintable(c) => out.push('?'),

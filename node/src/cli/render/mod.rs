@@ -1,4 +1,4 @@
-//! How views look to people.
+//! Rendering views as human-readable text.
 
 pub(crate) mod events;
 pub(crate) mod graph;
@@ -33,7 +33,7 @@ impl Labels {
     }
 }
 
-/// A number of bytes for people.
+/// Formats a byte count in binary units.
 pub(crate) fn amount(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {
@@ -48,13 +48,13 @@ pub(crate) fn amount(bytes: u64) -> String {
     format!("{amount:.1} {}", UNITS[unit])
 }
 
-/// A rate of a link for people; links are sold in bits.
+/// Formats a rate in Mbit/s, the usual unit of link speeds.
 pub(crate) fn mbit(bytes_per_s: u64) -> String {
     let mbit = bytes_per_s as f64 / 125_000.0;
     if mbit < 9.95 { format!("{mbit:.1} Mbit/s") } else { format!("{mbit:.0} Mbit/s") }
 }
 
-/// A duration in milliseconds for people.
+/// Formats a duration given in milliseconds.
 pub(crate) fn milliseconds(ms: f64) -> String {
     if ms >= 10_000.0 {
         format!("{:.1} s", ms / 1000.0)
@@ -65,7 +65,7 @@ pub(crate) fn milliseconds(ms: f64) -> String {
     }
 }
 
-/// A duration in seconds for people, in its two greatest units.
+/// Formats a duration given in seconds, using its two largest units.
 pub(crate) fn seconds(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86400, seconds / 3600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {

@@ -1,4 +1,4 @@
-//! Draws who forwards how much of a track.
+//! Renders each peer's share of a track's forwarded traffic.
 
 use super::{
     amount, short,

@@ -33,7 +33,7 @@ fn row(repair: &Repair) -> Vec<String> {
     let to = match repair.state.as_str() {
         "seeking" => "seeking…".to_owned(),
         "given_up" => "given up".to_owned(),
-        _ => repair.to.as_ref().map_or_else(dash, called),
+        _ => repair.to.as_ref().map_or_else(dash, display_name),
     };
     vec![
         clock(repair.unix_ms),
@@ -41,7 +41,7 @@ fn row(repair: &Repair) -> Vec<String> {
         repair.cause.clone(),
         repair.detected_by.clone(),
         time(repair.silent_ms),
-        repair.from.as_ref().map_or_else(dash, called),
+        repair.from.as_ref().map_or_else(dash, display_name),
         to,
         number(repair.tries.map(u64::from)),
         time(repair.attach_ms),
@@ -70,8 +70,8 @@ fn summary(view: &Repairs) -> String {
     format!("{} {repairs}{listed}{pauses} · {missing} objects missing", view.total)
 }
 
-/// Label or short id.
-pub(crate) fn called(peer: &PeerName) -> String {
+/// A peer's display name: its label, or else its short id.
+pub(crate) fn display_name(peer: &PeerName) -> String {
     peer.label.clone().unwrap_or_else(|| short(&peer.peer_id).to_owned())
 }
 

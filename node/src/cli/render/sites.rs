@@ -6,7 +6,7 @@ use crate::{
     views::sites::{NarrowLink, Site, SiteLink, Sites},
 };
 
-/// Members that are named for each site, and links that are listed.
+/// Maximum number of members named for each site, and of links listed.
 const NAMES_MAX: usize = 6;
 const LINKS_MAX: usize = 20;
 
@@ -46,7 +46,7 @@ fn members(site: &Site) -> String {
     names.join(" ") + &more.unwrap_or_default()
 }
 
-/// The sentence about a link that is too narrow.
+/// The warning about a link between sites that has too little bandwidth for a track.
 pub(crate) fn narrow(link: &NarrowLink) -> String {
     let NarrowLink { track, from, to, .. } = link;
     let (carries, needs) = (mbit(link.carries_bytes_per_s), mbit(link.needs_bytes_per_s));
@@ -60,12 +60,12 @@ pub(crate) fn load(link: &SiteLink) -> String {
     link.bytes_per_s.map_or(copies.clone(), |rate| format!("{copies}, {}", mbit(rate)))
 }
 
-/// The site that a tree enters at `peer`: the peer's own, unless its `parent` is in the same.
+/// The site of `peer` if the tree enters that site at `peer`, that is, unless `parent` is in the same site.
 pub(crate) fn entered<'a>(sites: &'a Sites, peer: &str, parent: Option<&str>) -> Option<&'a str> {
     sites.of(peer).filter(|site| parent.and_then(|parent| sites.of(parent)) != Some(*site))
 }
 
-/// `near`, or `far` and the site of `peer`, as seen from this node.
+/// `near` if `peer` is in this node's site, or else `far` with the name of the peer's site.
 pub(crate) fn nearness(sites: &Sites, peer: &str) -> Option<String> {
     let (here, site) = (sites.here.as_deref()?, sites.of(peer)?);
     Some(if site == here { "near".to_owned() } else { format!("far, in {site}") })

@@ -13,7 +13,7 @@ use crate::platform::console::has_colours;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Style {
     pub(crate) colours: bool,
-    /// Columns; `None` where lines may have any length.
+    /// The width in columns. `None` if lines may have any length.
     pub(crate) width: Option<usize>,
 }
 

@@ -3,8 +3,8 @@
 use super::style::{Paint, Style};
 use crate::text::is_unprintable;
 
-/// Rows under headings, in columns as wide as they need to be. Control characters, which peers may
-/// have put into what they say of themselves, never reach the terminal.
+/// Renders `rows` under `headings`, with each column as wide as its content. Control characters, which peers may put into
+/// their labels or tags, are replaced.
 pub(crate) fn table(style: Style, headings: &[&str], rows: &[Vec<String>]) -> String {
     let clean = |text: &String| text.replace(is_unprintable, "?");
     let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(clean).collect()).collect();

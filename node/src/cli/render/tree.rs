@@ -15,11 +15,10 @@ use crate::{
 /// Terminals below this width get narrower branches, in columns.
 const NARROW: usize = 60;
 
-/// The tree as lines of text. What is not attached to the origin follows in a section of its own;
-/// there, fragments are drawn below their tops.
+/// Renders the tree as lines of text. Subtrees that are not attached to the origin follow in a separate section.
 ///
-/// The view is one node's table, which may be behind: a parent may be missing, and parents may
-/// even seem to form a loop. Every peer is drawn exactly once all the same.
+/// The view comes from one node's table, which may be stale: a parent may be missing, and parents may even seem to form a
+/// loop. Every peer is still drawn exactly once.
 pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites) -> String {
     let mut drawing = Drawing::new(style, view, sites);
     let attached = view.nodes.iter().filter(|node| node.attached).count();
@@ -40,7 +39,7 @@ struct Drawing<'a> {
     nodes: &'a [TreeNode],
     sites: &'a Sites,
     names: BTreeMap<&'a str, &'a str>,
-    /// By parent: those of the parent's site first, then by site, then by name.
+    /// The children of each parent. Children in the parent's site come first; the order is then by site and by name.
     children: BTreeMap<&'a str, Vec<&'a TreeNode>>,
     drawn: BTreeSet<&'a str>,
     text: String,
@@ -72,7 +71,7 @@ impl<'a> Drawing<'a> {
         self.text.push('\n');
     }
 
-    /// Draws a peer and those below it; `branches` says of each level whether it was the last there.
+    /// Draws `node` and its subtree. For each level down to `node`, `branches` holds whether the path takes the last child.
     fn node(&mut self, node: &'a TreeNode, branches: &mut Vec<bool>) {
         self.drawn.insert(&node.peer_id);
         let branch = self.branches(branches);
@@ -122,11 +121,11 @@ impl<'a> Drawing<'a> {
         [(paint, name.replace(is_unprintable, "?")), (Paint::Dim, rest)].into_iter().chain(site).collect()
     }
 
-    /// Draws who was not reached from the origin, from the tops down.
+    /// Draws the subtrees that are not connected to the origin, each from its root.
     fn fragments(&mut self) {
         let is_known = |id: &String| self.nodes.iter().any(|node| node.peer_id == *id);
         let tops = self.nodes.iter().filter(|node| !node.parent.as_ref().is_some_and(is_known));
-        // After the tops, whoever is left hangs in a loop.
+        // Any node that is still undrawn after these roots is in or below a loop of parents.
         let rest: Vec<&TreeNode> = tops.chain(self.nodes).collect();
         if rest.iter().all(|node| self.drawn.contains(&*node.peer_id)) {
             return;

@@ -4,7 +4,7 @@ use super::{
     Labels,
     events::{sentence, sentence_with},
     mbit, milliseconds,
-    repairs::called,
+    repairs::display_name,
     seconds,
     sites::nearness,
     style::{Paint, Style},
@@ -29,11 +29,11 @@ pub(crate) fn why(style: Style, why: &Why, labels: &Labels, sites: &Sites) -> St
 fn track(style: Style, why: &WhyTrack, labels: &Labels, sites: &Sites) -> String {
     let mut lines = vec![("track", why.track.clone()), ("here", here(why))];
     if let Some(origin) = &why.origin {
-        lines.push(("origin", called(origin)));
+        lines.push(("origin", display_name(origin)));
     }
     if let Some(parent) = &why.parent {
         let near = nearness(sites, &parent.peer_id).map(|near| format!("; {near}")).unwrap_or_default();
-        lines.push(("parent", format!("{}{}{near}", called(parent), chosen(why))));
+        lines.push(("parent", format!("{}{}{near}", display_name(parent), chosen(why))));
     }
     if !why.root_path.is_empty() {
         lines.push(("path", list(&why.root_path, " → ") + " → here"));
@@ -104,7 +104,7 @@ fn chosen(why: &WhyTrack) -> String {
 }
 
 fn search(search: &Search) -> String {
-    let who = search.peer.as_ref().map(called).unwrap_or_default();
+    let who = search.peer.as_ref().map(display_name).unwrap_or_default();
     let waits = match search.waits_for.as_str() {
         "candidates" => "nobody can be asked now; looks again".to_owned(),
         "link" => format!("waits for a link to {who},"),
@@ -113,8 +113,11 @@ fn search(search: &Search) -> String {
         _ => format!("is fed by {who} meanwhile; sees whether the old parent speaks up"),
     };
     let last = search.last_failure.as_ref().map(|reason| format!("; the last could not: {reason}")).unwrap_or_default();
-    let volunteer =
-        search.volunteer.as_ref().map(|peer| format!("; asked {} to volunteer", called(peer))).unwrap_or_default();
+    let volunteer = search
+        .volunteer
+        .as_ref()
+        .map(|peer| format!("; asked {} to volunteer", display_name(peer)))
+        .unwrap_or_default();
     let (since, left) = (ago(search.since_ms), milliseconds(search.left_ms));
     format!("{} for {since}, {} asked: {waits} within {left}{last}{volunteer}", search.reason, search.tries)
 }
@@ -124,7 +127,7 @@ fn candidate(candidate: &Candidate, sites: &Sites) -> Vec<String> {
     let left = candidate.left_ms.map(|left| format!(", for {} yet", milliseconds(left))).unwrap_or_default();
     let backup = if candidate.backup { "; a backup" } else { "" };
     vec![
-        called(&candidate.peer),
+        display_name(&candidate.peer),
         candidate.verdict.clone(),
         candidate.depth.map_or_else(|| "-".to_owned(), |depth| depth.to_string()),
         candidate.free.to_string(),
@@ -215,7 +218,7 @@ fn part(part: &PeerTrack) -> Vec<String> {
         part.track.clone(),
         part.role.clone(),
         part.depth.map_or_else(dash, |depth| depth.to_string()),
-        part.parent.as_ref().map_or_else(dash, called),
+        part.parent.as_ref().map_or_else(dash, display_name),
         part.children.to_string(),
         part.free.to_string(),
         part.to_me.clone().unwrap_or_else(dash),
@@ -226,19 +229,20 @@ fn list(peers: &[PeerName], between: &str) -> String {
     if peers.is_empty() {
         return "-".to_owned();
     }
-    peers.iter().map(called).collect::<Vec<_>>().join(between)
+    peers.iter().map(display_name).collect::<Vec<_>>().join(between)
 }
 
 fn ago(ms: f64) -> String {
     if ms < 10_000.0 { milliseconds(ms) } else { seconds((ms / 1000.0) as u64) }
 }
 
-/// One round trip.
+/// The result of one ping.
 pub(crate) fn ping(style: Style, ping: &Ping) -> String {
     let connected = ping.connect_ms.map(|ms| format!(", linked in {}", milliseconds(ms))).unwrap_or_default();
     let way = if ping.clock_ahead_ms < 0.0 { "behind" } else { "ahead" };
     let (rtt, clock) = (milliseconds(ping.rtt_ms), milliseconds(ping.clock_ahead_ms.abs()));
-    let line = format!("{}: {rtt}{connected}; its clock is {clock} {way}; banyan {}", called(&ping.peer), ping.version);
+    let line =
+        format!("{}: {rtt}{connected}; its clock is {clock} {way}; banyan {}", display_name(&ping.peer), ping.version);
     style.line(&[(Paint::Plain, line.replace(is_unprintable, "?"))]) + "\n"
 }
 

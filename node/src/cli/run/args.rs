@@ -152,7 +152,7 @@ pub(crate) enum Relay {
     Always,
 }
 
-/// An address with its port; a port alone, and `localhost`, are for this machine.
+/// Parses `IP:PORT`. A bare port or `localhost:PORT` means 127.0.0.1.
 pub(crate) fn parse_http(text: &str) -> Result<SocketAddr, &'static str> {
     let port = text.strip_prefix("localhost:").unwrap_or(text);
     let local = port.parse().map(|port: u16| SocketAddr::from(([127, 0, 0, 1], port)));
@@ -168,7 +168,7 @@ fn parse_mqtt(text: &str) -> Result<SocketAddr, &'static str> {
     parse_http(text).map_err(|_| "write 127.0.0.1:1883, or 0.0.0.0:1883 for other machines too")
 }
 
-/// A label; a host name with dots is refused with a label like it.
+/// Parses a label. If dots or spaces make it invalid, the error suggests a similar valid label.
 fn parse_label(text: &str) -> Result<Label, String> {
     text.parse().map_err(|error: InvalidName| {
         let near = text.replace(['.', ' '], "-");

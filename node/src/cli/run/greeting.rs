@@ -13,11 +13,11 @@ use super::args::Run;
 use crate::{Node, api::socket, views::Status};
 
 /// How long the banner waits for the first listener address.
-const ADDRESSES: Duration = Duration::from_secs(1);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Says on standard output who this node is and what to try.
+/// Prints a banner with the node's identity, its addresses and example commands.
 pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 2]) {
-    let deadline = Instant::now() + ADDRESSES;
+    let deadline = Instant::now() + ADDRESS_TIMEOUT;
     let status = loop {
         let Ok(status) = node.status().await else { return };
         if !status.addresses.is_empty() || Instant::now() >= deadline {
@@ -27,7 +27,7 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
     let banner = banner(&status, socket, ports, default);
-    // Standard output may be gone, or paused; the node runs and takes signals all the same.
+    // Write on a blocking thread and ignore errors, so that a closed or stalled standard output cannot block the node.
     let _ = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes())).await;
 }
 

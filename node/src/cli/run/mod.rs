@@ -42,7 +42,7 @@ use crate::{
 pub(crate) async fn run(flags: Flags) -> Outcome {
     let Loaded { run: mut args, config, warnings } = config::load(&flags)?;
     let invitation = args.join.take().map(|secret| invitation(&secret)).transpose()?;
-    // Whatever is wrong is said before an invitation is used up.
+    // Validate the settings before the invitation is used up.
     builder(&args)?;
     #[cfg(feature = "video")]
     let feeds = cameras::read(&args.source)?;
@@ -183,7 +183,7 @@ fn terminals() -> [bool; 2] {
     [io::stdout().is_terminal(), io::stderr().is_terminal()]
 }
 
-/// Tells when standard input ends, that is, when whoever started this node is gone.
+/// Cancels `ended` when standard input closes, which means that the parent process is gone.
 fn watch_stdin(ended: CancellationToken) {
     tokio::task::spawn_blocking(move || {
         let mut stdin = io::stdin().lock();

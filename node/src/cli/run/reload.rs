@@ -27,7 +27,7 @@ pub(super) struct Reload {
     pub(super) flags: Flags,
     pub(super) node: Node,
     pub(super) log: LogControl,
-    /// The settings as they are in force.
+    /// The settings currently in effect.
     pub(super) config: Arc<RwLock<Config>>,
     pub(super) secrets: Secrets,
 }
@@ -92,7 +92,7 @@ impl Reload {
         *self.config.write().expect("nobody panics while writing it") = in_force;
     }
 
-    /// Returns whether the keys have changed.
+    /// Reloads the key file, and returns whether the keys have changed.
     fn reload_keys(&self) -> bool {
         let admission = self.node.admission();
         let reloaded = admission.reload().inspect_err(|error| tracing::error!(%error, "the keys stay as they are"));

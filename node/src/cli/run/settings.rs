@@ -1,4 +1,4 @@
-//! The node that the settings describe.
+//! Building a node from its settings.
 
 use std::{env, path::PathBuf};
 
@@ -70,7 +70,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     Ok(builder)
 }
 
-/// The rules of the arguments.
+/// The access rules given by `--rule`.
 pub(super) fn rules(args: &Run) -> Outcome<Rules> {
     Rules::new(args.rule.clone())
         .map_err(|error| Failure::usage(error.to_string(), "a * at the end stands for many tracks"))
@@ -109,8 +109,8 @@ fn keys(secret: &Secret) -> Outcome<Keyring> {
     })
 }
 
-/// The file of the mesh keys that systemd hands to the service (`LoadCredential=mesh.key:…`), if it does. A folder that
-/// cannot be read counts as if the file were there: the node must not start without the key that it was meant to have.
+/// The mesh key file that systemd passes to the service (`LoadCredential=mesh.key:…`), if any. If the folder is unreadable,
+/// the file is assumed to exist, so that the node does not start without its intended key.
 fn credential() -> Option<PathBuf> {
     let path = PathBuf::from(env::var_os("CREDENTIALS_DIRECTORY")?).join("mesh.key");
     path.try_exists().unwrap_or(true).then_some(path)

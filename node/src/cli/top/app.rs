@@ -19,12 +19,12 @@ use crate::{
     },
 };
 
-/// Lines of events that are kept.
+/// Maximum number of lines kept in the event feed.
 const EVENTS_MAX: usize = 1000;
 /// Maximum number of parent changes reported from one snapshot.
 const MOVES_MAX: usize = 8;
-/// How long a peer that moved stands out.
-const MOVED: Duration = Duration::from_secs(5);
+/// How long a peer is highlighted after it changed its parent.
+const MOVE_HIGHLIGHT: Duration = Duration::from_secs(5);
 
 /// An input of the state machine.
 #[derive(Debug)]
@@ -42,12 +42,12 @@ pub(super) enum Input {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
     Stay,
-    /// Another track is chosen.
+    /// Another track was selected, and its tree must be fetched.
     Track,
     Quit,
 }
 
-/// A node at a moment.
+/// A snapshot of the node's state.
 #[derive(Debug, Clone)]
 pub(super) struct Snapshot {
     pub(super) status: Status,
@@ -55,7 +55,7 @@ pub(super) struct Snapshot {
     pub(super) tracks: Tracks,
     pub(super) tree: Option<TreeView>,
     pub(super) offload: Option<OffloadView>,
-    /// Those of the tree, or else those of the mesh.
+    /// The sites of the selected track, or of the mesh if no track is selected.
     pub(super) sites: Sites,
     /// `None` if the node is too old to have topics.
     pub(super) topics: Option<TopicsView>,
@@ -72,23 +72,23 @@ pub(super) enum Pane {
 
 /// The overlay above the panes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Over {
+pub(super) enum Overlay {
     Help,
-    /// The tracks to choose from, and the one that is marked.
+    /// The track picker, with the index of the selected track.
     Pick(usize),
-    /// A peer.
+    /// The details of the peer with this id.
     Peer(String),
 }
 
 /// One line of the event feed.
 #[derive(Debug, Clone)]
-pub(super) struct Told {
+pub(super) struct EventLine {
     pub(super) at: Instant,
     pub(super) kind: Kind,
     pub(super) text: String,
 }
 
-/// How a line stands out.
+/// The category of an event line, which sets its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Plain,
@@ -101,16 +101,16 @@ pub(super) enum Kind {
 pub(super) struct App {
     pub(super) colours: bool,
     pub(super) focus: Pane,
-    pub(super) over: Option<Over>,
+    pub(super) over: Option<Overlay>,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) rows: Vec<Row>,
     pub(super) rates: Rates,
-    pub(super) events: VecDeque<Told>,
+    pub(super) events: VecDeque<EventLine>,
     pub(super) trouble: Option<String>,
     /// The selected lines of the tree, the tracks, the peers and the events.
     pub(super) marked: [usize; 4],
     /// The scroll position of each pane, updated while drawing.
-    pub(super) tops: [usize; 4],
+    pub(super) scroll_offsets: [usize; 4],
     track: Option<String>,
     folded: BTreeSet<String>,
     moved: BTreeMap<String, Instant>,
@@ -128,7 +128,7 @@ impl App {
             events: VecDeque::new(),
             trouble: None,
             marked: [0; 4],
-            tops: [0; 4],
+            scroll_offsets: [0; 4],
             track,
             folded: BTreeSet::new(),
             moved: BTreeMap::new(),
@@ -166,13 +166,13 @@ impl App {
             (rank(&peer.state), name.to_owned(), peer.peer_id.clone())
         });
         self.rates.take(now, &snapshot.tracks.tracks);
-        // What was asked for before another track was chosen is of no use any more.
+        // Discard a tree that was requested before another track was selected.
         let stale = snapshot.tree.as_ref().is_some_and(|tree| Some(&*tree.track) != self.track());
         if !stale {
             self.note_moves(now, &snapshot);
         }
         self.snapshot = Some(if stale { Snapshot { tree: None, offload: None, ..snapshot } } else { snapshot });
-        self.moved.retain(|_, at| now.saturating_duration_since(*at) < MOVED);
+        self.moved.retain(|_, at| now.saturating_duration_since(*at) < MOVE_HIGHLIGHT);
         self.lay_out();
         match self.track {
             Some(_) => Flow::Stay,
@@ -236,7 +236,7 @@ impl App {
         let mut lines = Vec::new();
         for node in &moved {
             self.moved.insert(node.peer_id.clone(), now);
-            // Of itself the node tells more in an event.
+            // Skip this node's own move, which an event reports in more detail.
             if node.peer_id == snapshot.status.peer_id || lines.len() == MOVES_MAX {
                 continue;
             }
@@ -251,7 +251,7 @@ impl App {
             lines.push(format!("{}: {} moved to {to}{from}", after.track, name(node)));
         }
         for text in lines {
-            self.tell(Told { at: now, kind: Kind::Plain, text });
+            self.push_event(EventLine { at: now, kind: Kind::Plain, text });
         }
     }
 
@@ -262,14 +262,14 @@ impl App {
             _ => Kind::Plain,
         };
         let text = sentence_with(&event.event, |peer| self.name_of(peer).to_owned());
-        self.tell(Told { at: now, kind, text });
+        self.push_event(EventLine { at: now, kind, text });
     }
 
-    fn tell(&mut self, told: Told) {
+    fn push_event(&mut self, told: EventLine) {
         self.events.push_front(told);
         self.events.truncate(EVENTS_MAX);
         let marked = &mut self.marked[Pane::Events as usize];
-        // Whoever reads further down is not pushed on.
+        // If the user has scrolled down, keep the same event selected.
         if *marked > 0 {
             *marked = (*marked + 1).min(self.events.len() - 1);
         }
@@ -291,7 +291,7 @@ impl App {
     }
 
     pub(super) fn has_moved(&self, now: Instant, peer: &str) -> bool {
-        self.moved.get(peer).is_some_and(|at| now.saturating_duration_since(*at) < MOVED)
+        self.moved.get(peer).is_some_and(|at| now.saturating_duration_since(*at) < MOVE_HIGHLIGHT)
     }
 
     /// A peer's display name.
@@ -321,14 +321,14 @@ impl App {
         match (key.code, self.over.clone()) {
             (KeyCode::Char('c'), _) if control => Flow::Quit,
             (KeyCode::Char('q'), None) => Flow::Quit,
-            (code, Some(Over::Pick(marked))) => self.on_pick_key(code, marked),
-            (KeyCode::Esc | KeyCode::Enter | KeyCode::Char('q' | '?' | 'i' | ' '), Some(_)) => self.cover(None),
+            (code, Some(Overlay::Pick(marked))) => self.on_pick_key(code, marked),
+            (KeyCode::Esc | KeyCode::Enter | KeyCode::Char('q' | '?' | 'i' | ' '), Some(_)) => self.set_overlay(None),
             (_, Some(_)) => Flow::Stay,
             (code, None) => self.on_pane_key(code),
         }
     }
 
-    fn cover(&mut self, over: Option<Over>) -> Flow {
+    fn set_overlay(&mut self, over: Option<Overlay>) -> Flow {
         self.over = over;
         Flow::Stay
     }
@@ -336,14 +336,14 @@ impl App {
     fn on_pick_key(&mut self, code: KeyCode, marked: usize) -> Flow {
         let last = self.tracks().len().saturating_sub(1);
         match code {
-            KeyCode::Up | KeyCode::Char('k') => self.cover(Some(Over::Pick(marked.saturating_sub(1)))),
-            KeyCode::Down | KeyCode::Char('j') => self.cover(Some(Over::Pick((marked + 1).min(last)))),
+            KeyCode::Up | KeyCode::Char('k') => self.set_overlay(Some(Overlay::Pick(marked.saturating_sub(1)))),
+            KeyCode::Down | KeyCode::Char('j') => self.set_overlay(Some(Overlay::Pick((marked + 1).min(last)))),
             KeyCode::Enter => {
                 self.over = None;
                 let track = self.tracks().get(marked).map(|track| track.track.clone());
                 track.map_or(Flow::Stay, |track| self.choose(track))
             }
-            KeyCode::Esc | KeyCode::Char('q' | 't') => self.cover(None),
+            KeyCode::Esc | KeyCode::Char('q' | 't') => self.set_overlay(None),
             _ => Flow::Stay,
         }
     }
@@ -351,8 +351,8 @@ impl App {
     fn on_pane_key(&mut self, code: KeyCode) -> Flow {
         const PAGE: isize = 10;
         match code {
-            KeyCode::Tab => self.turn(1),
-            KeyCode::BackTab => self.turn(3),
+            KeyCode::Tab => self.cycle_focus(1),
+            KeyCode::BackTab => self.cycle_focus(3),
             KeyCode::Up | KeyCode::Char('k') => self.step(-1),
             KeyCode::Down | KeyCode::Char('j') => self.step(1),
             KeyCode::PageUp => self.step(-PAGE),
@@ -363,16 +363,16 @@ impl App {
             KeyCode::Right | KeyCode::Char('l') if self.focus == Pane::Tree => self.descend(),
             KeyCode::Char('t') => {
                 let at = self.tracks().iter().position(|track| Some(&*track.track) == self.track());
-                self.cover(Some(Over::Pick(at.unwrap_or_default())))
+                self.set_overlay(Some(Overlay::Pick(at.unwrap_or_default())))
             }
-            KeyCode::Char('?') => self.cover(Some(Over::Help)),
+            KeyCode::Char('?') => self.set_overlay(Some(Overlay::Help)),
             KeyCode::Enter | KeyCode::Char(' ') => self.enter(),
             KeyCode::Char('i') => self.inspect(),
             _ => Flow::Stay,
         }
     }
 
-    fn turn(&mut self, by: usize) -> Flow {
+    fn cycle_focus(&mut self, by: usize) -> Flow {
         let panes = [Pane::Tree, Pane::Tracks, Pane::Peers, Pane::Events];
         self.focus = panes[(self.focus as usize + by) % panes.len()];
         Flow::Stay
@@ -432,7 +432,7 @@ impl App {
             _ => self.row().map(|row| row.peer.clone()),
         };
         if let Some(peer) = peer {
-            self.over = Some(Over::Peer(peer));
+            self.over = Some(Overlay::Peer(peer));
         }
         Flow::Stay
     }

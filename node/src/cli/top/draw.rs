@@ -11,7 +11,7 @@ use ratatui::{
 };
 
 use super::{
-    app::{App, Kind, Over, Pane},
+    app::{App, Kind, Overlay, Pane},
     tree,
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// From this width on, addresses and states have room.
+/// The minimum terminal width for the wide layout, in columns.
 const WIDE: u16 = 120;
 
 pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
@@ -63,14 +63,14 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     canvas.events(feed);
     canvas.foot(foot);
     match canvas.app.over.clone() {
-        Some(Over::Help) => canvas.help(area),
-        Some(Over::Pick(marked)) => canvas.pick(area, marked),
-        Some(Over::Peer(peer)) => canvas.peer(area, &peer),
+        Some(Overlay::Help) => canvas.help(area),
+        Some(Overlay::Pick(marked)) => canvas.pick(area, marked),
+        Some(Overlay::Peer(peer)) => canvas.peer(area, &peer),
         None => {}
     }
 }
 
-/// A line for each site, with the size and what enters it. None with a single site.
+/// One line per site, with its member count and incoming links. Empty if there is only one site.
 fn site_lines(sites: &Sites) -> Vec<(String, String)> {
     let line = |site: &Site| {
         let entering = sites.links.iter().filter(|link| link.to == site.name);
@@ -114,13 +114,13 @@ impl Canvas<'_, '_> {
         inner
     }
 
-    /// The lines of a list that fit, with the marked one among them.
+    /// Draws the visible lines of a list, scrolling so that the selected line is among them.
     fn list(&mut self, area: Rect, pane: Pane, len: usize, line: impl Fn(&Self, usize) -> Line<'static>) {
         let (height, which) = (usize::from(area.height), pane as usize);
         let marked = self.app.marked[which];
-        let top = self.app.tops[which].min(marked).max((marked + 1).saturating_sub(height));
-        self.app.tops[which] = top.min(len.saturating_sub(height));
-        let top = self.app.tops[which];
+        let top = self.app.scroll_offsets[which].min(marked).max((marked + 1).saturating_sub(height));
+        self.app.scroll_offsets[which] = top.min(len.saturating_sub(height));
+        let top = self.app.scroll_offsets[which];
         for at in top..len.min(top + height) {
             let mut line = line(self, at);
             if at == marked && self.app.focus == pane {
@@ -183,7 +183,7 @@ impl Canvas<'_, '_> {
 
     fn tree(&mut self, area: Rect) {
         let track = self.app.track().unwrap_or_default().to_owned();
-        let told = self.told_of_tree();
+        let told = self.tree_summary();
         let title = if track.is_empty() { "Tree" } else { &track };
         let inner = self.pane(area, Some(Pane::Tree), title, &told);
         if self.app.rows.is_empty() {
@@ -202,7 +202,7 @@ impl Canvas<'_, '_> {
         self.list(inner, Pane::Tree, self.app.rows.len(), Self::tree_line);
     }
 
-    fn told_of_tree(&self) -> String {
+    fn tree_summary(&self) -> String {
         let snapshot = self.app.snapshot.as_ref();
         let Some(tree) = snapshot.and_then(|snapshot| snapshot.tree.as_ref()) else { return String::new() };
         let attached = tree.nodes.iter().filter(|node| node.attached).count();

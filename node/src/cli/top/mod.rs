@@ -33,12 +33,12 @@ use super::{
 use app::{App, Flow, Input, Snapshot};
 
 /// The polling interval, and the shorter delay after an event.
-const EVERY: Duration = Duration::from_secs(1);
-const SOON: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const EVENT_REFRESH_DELAY: Duration = Duration::from_millis(150);
 /// The interval at which the keyboard thread checks whether to exit.
-const KEY_WAIT: Duration = Duration::from_millis(100);
+const KEY_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// The capacity of the input queue.
-const INPUTS: usize = 256;
+const INPUT_QUEUE_CAPACITY: usize = 256;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   banyan top
@@ -58,7 +58,7 @@ pub(crate) struct Args {
     track: Option<banyan_gossip::TrackName>,
 }
 
-/// Shows a node until it is told to quit.
+/// Runs the live view until the user quits or a signal arrives.
 pub(super) async fn top(args: Args) -> Outcome {
     if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         return Err(Failure::usage("top needs a terminal", "use `banyan status`, `tree` or `events` in pipes"));
@@ -68,11 +68,11 @@ pub(super) async fn top(args: Args) -> Outcome {
     // Nothing is drawn before a node has answered.
     let first = read(&client, track.as_deref()).await?;
     let mut signals = Signals::listen()?;
-    let (inputs, mut taken) = mpsc::channel(INPUTS);
+    let (inputs, mut taken) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let (chosen, chosen_by_user) = watch::channel(track.clone());
-    let (stirred, stirs) = mpsc::channel(1);
-    let reading = tokio::spawn(read_on(client.clone(), chosen_by_user, stirs, inputs.clone()));
-    let following = tokio::spawn(follow(client, stirred, inputs.clone()));
+    let (refresh, refresh_requests) = mpsc::channel(1);
+    let reading = tokio::spawn(poll_snapshots(client.clone(), chosen_by_user, refresh_requests, inputs.clone()));
+    let following = tokio::spawn(follow(client, refresh, inputs.clone()));
 
     let mut app = App::new(Style::of_stdout().colours, track);
     let mut flow = app.handle(Instant::now(), Input::Snapshot(Box::new(first)));
@@ -92,10 +92,10 @@ pub(super) async fn top(args: Args) -> Outcome {
         let input = tokio::select! {
             input = taken.recv() => input.unwrap_or(Input::Tick),
             () = signals.next() => break Ok(()),
-            () = sleep(EVERY) => Input::Tick,
+            () = sleep(POLL_INTERVAL) => Input::Tick,
         };
         flow = app.handle(Instant::now(), input);
-        // A burst is drawn once.
+        // Handle all queued inputs before redrawing.
         while matches!(flow, Flow::Stay) {
             let Ok(input) = taken.try_recv() else { break };
             flow = app.handle(Instant::now(), input);
@@ -126,16 +126,16 @@ async fn read(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
     Ok(snapshot)
 }
 
-async fn read_on(
+async fn poll_snapshots(
     client: Client,
     mut chosen: watch::Receiver<Option<String>>,
-    mut stirs: mpsc::Receiver<()>,
+    mut refresh_requests: mpsc::Receiver<()>,
     inputs: mpsc::Sender<Input>,
 ) {
     loop {
         tokio::select! {
             changed = chosen.changed() => if changed.is_err() { return },
-            stirred = timeout(EVERY, stirs.recv()) => if stirred.is_ok() { sleep(SOON).await },
+            refresh = timeout(POLL_INTERVAL, refresh_requests.recv()) => if refresh.is_ok() { sleep(EVENT_REFRESH_DELAY).await },
         }
         let track = chosen.borrow_and_update().clone();
         let input = match read(&client, track.as_deref()).await {
@@ -148,25 +148,25 @@ async fn read_on(
     }
 }
 
-async fn follow(client: Client, stirred: mpsc::Sender<()>, inputs: mpsc::Sender<Input>) {
+async fn follow(client: Client, refresh: mpsc::Sender<()>, inputs: mpsc::Sender<Input>) {
     loop {
         if let Ok(mut events) = Events::open(&client).await {
             while let Ok(Some(event)) = events.next().await {
                 if inputs.send(Input::Event(event)).await.is_err() {
                     return;
                 }
-                // Full: it is about to read anyway.
-                let _ = stirred.try_send(());
+                // If the queue is full, a refresh is already pending.
+                let _ = refresh.try_send(());
             }
         }
-        // The reader of snapshots says what is wrong.
-        sleep(EVERY).await;
+        // Retry silently: the task that polls snapshots reports the error.
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 fn read_keys(inputs: &mpsc::Sender<Input>) {
     while !inputs.is_closed() {
-        let input = match event::poll(KEY_WAIT) {
+        let input = match event::poll(KEY_POLL_TIMEOUT) {
             Ok(true) => match event::read() {
                 Ok(event::Event::Key(key)) if key.is_press() => Input::Key(key),
                 Ok(event::Event::Resize(..)) => Input::Tick,

@@ -7,7 +7,7 @@ use std::{
 
 use crate::views::Track;
 
-/// Rates that are kept, about a second apart.
+/// Maximum number of rate samples kept. They are about a second apart.
 const POINTS_MAX: usize = 300;
 /// The minimum interval between two readings that give a rate.
 const INTERVAL_MIN: Duration = Duration::from_millis(900);

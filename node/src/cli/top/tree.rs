@@ -11,22 +11,22 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) peer: String,
-    /// Who is drawn above it, if anybody.
+    /// The peer id of the parent row, if any.
     pub(super) parent: Option<String>,
-    /// The branches left of it.
+    /// The tree lines drawn to the left of the peer's name.
     pub(super) branch: String,
-    /// Peers below it that are not shown.
+    /// The number of descendants hidden by folding.
     pub(super) hidden: usize,
-    /// Peers drawn right below it, or hidden.
+    /// The number of direct children, including hidden ones.
     pub(super) kids: usize,
 }
 
-/// What a peer is called.
+/// A peer's display name: its label, or else its short id.
 pub(super) fn name(node: &TreeNode) -> &str {
     node.label.as_deref().unwrap_or(short(&node.peer_id))
 }
 
-/// Rows from the origin down, each peer once; what hangs in no tree, or seems to hang in a loop, follows.
+/// One row per peer, from the origin down. Detached subtrees, and peers whose parents seem to form a loop, come last.
 pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) -> Vec<Row> {
     let nodes: BTreeMap<&str, &TreeNode> = view.nodes.iter().map(|node| (&*node.peer_id, node)).collect();
     let mut kids: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -37,7 +37,7 @@ pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) ->
     }
     let feeding: BTreeSet<&str> = kids.keys().copied().collect();
     for (parent, list) in &mut kids {
-        // Site by site, and relays first: what is below them is what people look for.
+        // Sort by site, with relays first, since their subtrees interest users most.
         list.sort_by_cached_key(|peer| {
             (entered(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
         });

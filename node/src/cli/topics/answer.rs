@@ -25,7 +25,7 @@ use crate::{
 
 /// The part of a failed program's standard error that the asker gets, in bytes.
 const REASON_BYTES_MAX: usize = 900;
-/// Questions that wait here for a free job; further ones wait in the node.
+/// Maximum number of questions queued here for a free job slot. Further questions wait in the node.
 const WAITING_MAX: usize = 64;
 
 #[derive(Debug, clap::Args)]
@@ -77,7 +77,7 @@ pub(crate) async fn answer(args: Args) -> Outcome {
     }
 }
 
-/// Fails only if the program can never run.
+/// Runs `program` for `question` and posts the result. Fails only if the program is missing or may not be executed.
 async fn respond(client: &Client, program: &[OsString], question: QuestionView) -> Outcome {
     let mut command = Command::new(&program[0]);
     command.args(&program[1..]).env("BANYAN_ASKER", &question.from).kill_on_drop(true);
@@ -105,7 +105,7 @@ async fn respond(client: &Client, program: &[OsString], question: QuestionView) 
     })
 }
 
-/// The answer, or why there is none.
+/// Feeds `input` to `child`, and returns its standard output, or else the reason for its failure.
 async fn run(mut child: Child, input: Vec<u8>) -> io::Result<Result<Vec<u8>, String>> {
     let (Some(mut stdin), Some(stdout), Some(mut stderr)) =
         (child.stdin.take(), child.stdout.take(), child.stderr.take())
@@ -118,7 +118,7 @@ async fn run(mut child: Child, input: Vec<u8>) -> io::Result<Result<Vec<u8>, Str
         Ok(())
     };
     let output = async {
-        let output = beginning(stdout, PAYLOAD_BYTES_MAX + 1).await?;
+        let output = read_up_to(stdout, PAYLOAD_BYTES_MAX + 1).await?;
         if output.len() > PAYLOAD_BYTES_MAX {
             Err(io::Error::other("the answer has more than 1 MiB"))
         } else {
@@ -126,7 +126,7 @@ async fn run(mut child: Child, input: Vec<u8>) -> io::Result<Result<Vec<u8>, Str
         }
     };
     let errors = async {
-        let errors = beginning(&mut stderr, REASON_BYTES_MAX).await?;
+        let errors = read_up_to(&mut stderr, REASON_BYTES_MAX).await?;
         tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await.map(|_| errors)
     };
     let ((), output, errors) = tokio::try_join!(feed, output, errors)?;
@@ -136,7 +136,7 @@ async fn run(mut child: Child, input: Vec<u8>) -> io::Result<Result<Vec<u8>, Str
     Ok(if status.success() { Ok(output) } else { Err(reason()) })
 }
 
-async fn beginning(reader: impl AsyncRead + Unpin, bytes_max: usize) -> io::Result<Vec<u8>> {
+async fn read_up_to(reader: impl AsyncRead + Unpin, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(bytes_max as u64).read_to_end(&mut bytes).await?;
     Ok(bytes)

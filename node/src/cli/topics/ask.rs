@@ -16,7 +16,7 @@ use crate::{
     views::{View, topics::AnswerView},
 };
 
-/// Most nodes that the error names.
+/// Maximum number of nodes named in the error message.
 const NAMES_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
@@ -85,7 +85,7 @@ pub(crate) async fn ask(args: Args) -> Outcome {
     Err(Failure::new(Exit::Partial, message, "run `banyan answer` on each node that is meant, or name fewer with --to"))
 }
 
-/// Each line of an answer after the name of its node.
+/// Formats an answer, prefixing each line with the name of the answering node.
 fn text(answer: AnswerView) -> String {
     let node = name(&answer.node);
     if answer.outcome != "answered" {

@@ -56,8 +56,8 @@ Gaps and unreachable writers are told on standard error, or as lines of JSON. Th
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// What has been heard so far.
-struct Hearing<'a> {
+/// The state of `banyan listen`: pending output and the count of messages so far.
+struct ListenState<'a> {
     args: &'a Args,
     out: Vec<u8>,
     messages: u64,
@@ -72,7 +72,7 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     let path = format!("/v1/topics?{}since={since}ms", filters.collect::<String>());
     let mut lines = Lines::new(client.clone(), client.stream(&path).await?);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
-    let mut hearing = Hearing { args: &args, out: Vec::new(), messages: 0, shortfall: None };
+    let mut hearing = ListenState { args: &args, out: Vec::new(), messages: 0, shortfall: None };
     tokio::select! {
         ended = async {
             let heard = hearing.run(&mut lines, &stdout).await;
@@ -84,7 +84,7 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))
 }
 
-impl Hearing<'_> {
+impl ListenState<'_> {
     async fn run(&mut self, lines: &mut Lines, stdout: &Stdout) -> Outcome {
         let mut last = Instant::now();
         loop {
@@ -109,7 +109,7 @@ impl Hearing<'_> {
         }
     }
 
-    /// Returns whether to go on.
+    /// Handles one line of the stream, and returns whether to keep listening.
     fn take(&mut self, heard: Heard) -> Outcome<bool> {
         let is_text = self.args.show.format == Format::Table;
         if !is_text {

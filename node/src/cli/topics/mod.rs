@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-/// Longest line of a stream, in bytes: JSON writes a control character in six.
+/// The maximum length of a JSON line, in bytes. JSON escapes a control character as six bytes.
 const LINE_BYTES_MAX: usize = 8 * PAYLOAD_BYTES_MAX;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -78,12 +78,12 @@ pub(super) async fn status(args: Read) -> Outcome {
     read(&args, "/v1/status/topics", table, |view| items(TopicsView::SCHEMA, std::slice::from_ref(view))).await
 }
 
-/// An answer of JSON lines.
+/// A reader for a streaming response of JSON lines.
 struct Lines {
     client: Client,
     streamed: Streamed,
     buffer: BytesMut,
-    /// Bytes of the buffer that have no line end.
+    /// The length of the buffer's prefix that is known to contain no newline.
     searched: usize,
 }
 
@@ -106,7 +106,8 @@ impl Lines {
         None
     }
 
-    /// The next line. These streams end by a line of their own or not at all, so an end means that the node is gone. Cancel-safe.
+    /// Waits for the next line. These streams announce their end in a line or never end, so the end of the body means that
+    /// the node is gone. Cancel-safe.
     async fn next<T: View + DeserializeOwned>(&mut self) -> Outcome<T> {
         loop {
             if let Some(line) = self.ready() {
@@ -152,7 +153,7 @@ fn bytes_of(content: Payload) -> Vec<u8> {
     content.payload.map(String::into_bytes).or_else(decoded).unwrap_or_default()
 }
 
-/// Any bytes as one line that cannot steer a terminal.
+/// Escapes `bytes` as one line without terminal control characters.
 fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -169,11 +170,11 @@ fn name(node: &PeerName) -> String {
 }
 
 fn warn(text: &str) {
-    // Nobody is left to be told when standard error is gone.
+    // Ignore write errors: there is nowhere else to report them.
     let _ = io::stderr().write_all(logs::error_text(&format!("warning: {text}\n")).as_bytes());
 }
 
-/// Ends the output of a command. A reader that has gone is no failure.
+/// Flushes and closes the command's output. A broken pipe is not an error.
 async fn finish(stdout: pipe::Stdout) -> Outcome {
     match stdout.finish().await {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::internal(

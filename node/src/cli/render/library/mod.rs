@@ -13,7 +13,7 @@ use crate::{
 /// Digits of a package's id that are shown where there is little room.
 const ID_DIGITS: usize = 12;
 
-/// Every title on a row, then the folders of this node.
+/// A table with one row per title, followed by this node's shared folders.
 pub(crate) fn titles(style: Style, library: &LibraryView) -> String {
     if library.titles.is_empty() {
         return "no package is known\n".to_owned() + &roots(style, library);
@@ -58,7 +58,7 @@ pub(crate) fn roots(style: Style, library: &LibraryView) -> String {
     text
 }
 
-/// Every version on a row.
+/// A table with one row per version.
 pub(crate) fn versions(style: Style, titles: &[TitleView]) -> String {
     let row = |title: &TitleView, version: &VersionView| {
         let partial = if version.partial.is_empty() { String::new() } else { format!(" +{}", version.partial.len()) };
@@ -80,7 +80,7 @@ pub(crate) fn versions(style: Style, titles: &[TitleView]) -> String {
     table(style, &["NAME", "VERSION", "PACKAGE", "SIZE", "FILES", "PEERS", "HERE"], &rows)
 }
 
-/// A package.
+/// The details of a package.
 pub(crate) fn package(style: Style, package: &PackageView) -> String {
     let PackageView { name, version, path, .. } = package;
     let peers = |peers: &[String]| match peers {
@@ -102,7 +102,7 @@ pub(crate) fn package(style: Style, package: &PackageView) -> String {
     )
 }
 
-/// Every job on a row.
+/// A table with one row per job.
 pub(crate) fn jobs(style: Style, jobs: &JobsView) -> String {
     if jobs.jobs.is_empty() {
         return "no job is known\n".to_owned();
@@ -123,7 +123,7 @@ pub(crate) fn jobs(style: Style, jobs: &JobsView) -> String {
     table(style, &["JOB", "KIND", "PACKAGE", "STATE", "DONE", "RATE", "TO GO", "TOOK"], &rows)
 }
 
-/// A job, and whom it fetches from.
+/// The details of a job, with a table of its sources or push targets.
 pub(crate) fn job(style: Style, job: &JobView) -> String {
     let done = if job.bytes_total == 0 {
         amount(job.bytes)
@@ -263,7 +263,7 @@ fn is_running(job: &JobView) -> bool {
     matches!(job.state.as_str(), "running" | "waiting")
 }
 
-/// Whole percents; 100 only when everything is there.
+/// The job's progress in percent, rounded down. `None` if its total size is unknown.
 fn percent(job: &JobView) -> Option<u64> {
     let percent = u128::from(job.bytes) * 100 / u128::from(Some(job.bytes_total).filter(|total| *total > 0)?);
     Some(u64::try_from(percent).unwrap_or(u64::MAX).min(100))
