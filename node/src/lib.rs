@@ -24,7 +24,7 @@
 //! The other modules are the node's inner parts, for simulators and fuzzers. Their released items keep compiling too, but
 //! new features may not show in them.
 #![cfg_attr(feature = "embed", doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/clock.rs"), "```"))]
-// The API and the command line use what a node alone does not.
+// Some items are used only by the API and the command line.
 #![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]
 
 pub use banyan_proto::{admission, count, mesh, relay, streams, views};

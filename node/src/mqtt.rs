@@ -26,26 +26,26 @@ use crate::{
 
 /// Size of one read, and about that of one write, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Most connections that wait for their client to read the last packets and close.
-const FAREWELLS_MAX: usize = 256;
-/// Time for that.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// Maximum number of closing connections that wait for their client to read the last packets and close.
+const CLOSING_MAX: usize = 256;
+/// How long a closing connection waits for its client.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Least time between two warnings about clients; the others are logged at the level debug.
+/// Minimum interval between two warnings about clients. Notices in between are logged at debug level.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);
-/// Finds clients that have vanished, and whose keep-alive is 0.
+/// TCP keep-alive, to detect vanished clients that have disabled the MQTT keep-alive.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
-/// Why the address was not opened; nothing was changed.
+/// The error for an address that cannot be listened on. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on mqtt://{address}: {source}")]
 #[non_exhaustive]
 pub struct MqttListenError {
     /// The address as given.
     pub address: SocketAddr,
-    /// What the system said.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
@@ -74,17 +74,18 @@ impl Mqtt {
         Ok(Self { listener, address, server: Server::new(password, Limits::default()) })
     }
 
-    /// Where it is.
+    /// The address that the server listens on.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves clients until `stop` completes or the node has left. Then their wills are published, so stop this before the node.
+    /// Serves clients until `stop` completes or the node has left. The clients' wills are then published, so stop the server
+    /// before the node.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
-        let state = Mutex::new(State { server: self.server, wakers: BTreeMap::new(), clients: 0, warned: None });
-        let farewells = tokio::sync::Semaphore::new(FAREWELLS_MAX);
-        let port = Arc::new(Port { hub: Arc::clone(&node.topics), state, timer: Notify::new(), farewells });
+        let state = Mutex::new(State { server: self.server, wakers: BTreeMap::new(), clients: 0, last_warning: None });
+        let close_permits = tokio::sync::Semaphore::new(CLOSING_MAX);
+        let port = Arc::new(Port { hub: Arc::clone(&node.topics), state, timer: Notify::new(), close_permits });
         // One task serves all connections, in the order in which their packets have arrived. With a task for each, a PUBLISH would
         // often overtake another client's SUBSCRIBE.
         let (mut clients, mut stop, mut pause) = (FuturesUnordered::new(), std::pin::pin!(stop), None);
@@ -114,13 +115,13 @@ impl Mqtt {
     }
 }
 
-/// What the connections of one port share. Its lock is taken before that of the topics.
+/// The state shared by the connections of one port. Lock `state` before the topics.
 #[derive(Debug)]
 struct Port {
     hub: Arc<Hub>,
     state: Mutex<State>,
     timer: Notify,
-    farewells: tokio::sync::Semaphore,
+    close_permits: tokio::sync::Semaphore,
 }
 
 #[derive(Debug)]
@@ -129,11 +130,11 @@ struct State {
     wakers: BTreeMap<ConnectionId, Arc<Notify>>,
     /// This port's share of [`Hub::mqtt_clients`].
     clients: usize,
-    warned: Option<Instant>,
+    last_warning: Option<Instant>,
 }
 
 impl Port {
-    /// Calls the server, and carries out what it wants.
+    /// Runs `call` on the server, then wakes the affected connections, logs notices and updates the timer and client count.
     fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
         let state = &mut *lock(&self.state);
         let due = state.server.poll_timeout();
@@ -142,10 +143,10 @@ impl Port {
             state.wakers.get(&id).into_iter().for_each(|waker| waker.notify_one());
         }
         while let Some(notice) = state.server.poll_notice() {
-            if state.warned.is_some_and(|at| at.elapsed() < WARNING_PAUSE) {
+            if state.last_warning.is_some_and(|at| at.elapsed() < WARNING_PAUSE) {
                 tracing::debug!("MQTT: {notice}");
             } else {
-                state.warned = Some(Instant::now());
+                state.last_warning = Some(Instant::now());
                 tracing::warn!("MQTT: {notice}");
             }
         }
@@ -164,7 +165,7 @@ struct Client {
     id: ConnectionId,
     wake: Arc<Notify>,
     listener: Option<Handle>,
-    /// Packets for the client, and how many of their bytes are written.
+    /// Outgoing packets. The first `written` bytes have been sent.
     out: Vec<u8>,
     written: usize,
 }
@@ -180,7 +181,7 @@ impl Client {
     async fn serve(mut self, mut stream: TcpStream) {
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        let ended = self.converse(&mut stream).await;
+        let ended = self.read_and_write(&mut stream).await;
         self.port.with(|server, topics, now| server.handle_closed(topics, now, self.id));
         lock(&self.port.state).wakers.remove(&self.id);
         self.listener.into_iter().for_each(|listener| self.port.hub.unset_waker(listener, &self.wake));
@@ -188,17 +189,17 @@ impl Client {
         if ended.is_err() || rest.is_empty() {
             return;
         }
-        let Ok(_permit) = self.port.farewells.try_acquire() else { return drop(stream.try_write(rest)) };
+        let Ok(_permit) = self.port.close_permits.try_acquire() else { return drop(stream.try_write(rest)) };
         // A socket that is closed with unread input is reset, and the client may never see why it was disconnected.
         let farewell = async {
             stream.write_all(rest).await?;
             stream.shutdown().await?;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         };
-        let _ = timeout(FAREWELL, farewell).await;
+        let _ = timeout(CLOSE_TIMEOUT, farewell).await;
     }
 
-    async fn converse(&mut self, stream: &mut TcpStream) -> io::Result<()> {
+    async fn read_and_write(&mut self, stream: &mut TcpStream) -> io::Result<()> {
         let (mut reader, mut writer) = stream.split();
         // The buffer grows with the traffic: most clients are nearly idle.
         let mut buffer = vec![0; 1024];
@@ -232,7 +233,7 @@ impl Client {
                     if length == 0 {
                         return Ok(());
                     }
-                    self.take(&buffer[..length]).await;
+                    self.handle_input(&buffer[..length]).await;
                     if length == buffer.len() {
                         buffer.resize(CHUNK_BYTES, 0);
                         tokio::task::yield_now().await;
@@ -244,8 +245,8 @@ impl Client {
         }
     }
 
-    /// Handles input. Last values are on disk before they are acknowledged.
-    async fn take(&self, bytes: &[u8]) {
+    /// Passes received `bytes` to the server. Waits until retained values are on disk, so they are not acknowledged earlier.
+    async fn handle_input(&self, bytes: &[u8]) {
         let mark = self.port.with(|server, topics, now| {
             let before = topics.value_mark();
             server.handle_bytes(topics, now, self.id, bytes);

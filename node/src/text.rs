@@ -2,11 +2,11 @@
 
 use std::{borrow::Cow, time::Duration};
 
-/// Most letters by which a misspelt word may differ from the one that was meant.
+/// Maximum edit distance between a misspelt word and the suggested one.
 const TYPOS_MAX: usize = 3;
 
-/// The text of a file: UTF-8 with or without a byte-order mark, or UTF-16 with one, as editors and shells on Windows
-/// save it. `None`: it is neither.
+/// Decodes a text file: UTF-8 with or without a byte-order mark, or UTF-16 with one, as editors and shells on Windows
+/// save it. Returns `None` for any other encoding.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes[2..].as_chunks::<2>();
@@ -18,7 +18,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
         [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
         _ => str::from_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)).ok().map(str::to_owned),
     }?;
-    // Lines may end as on old Macs, and copying from a page turns spaces into those that do not break.
+    // Normalise bare CR line endings (old Macs) and non-breaking spaces (text copied from web pages).
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     Some(text.replace('\u{a0}', " "))
 }
@@ -32,8 +32,8 @@ pub(crate) fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -
     }
 }
 
-/// The known word that a misspelt one stands for, if one is near: a third of its letters may differ, and two that
-/// changed places count as one.
+/// The `known` word closest to the misspelt `word`, if any is close enough: up to a third of its letters may differ,
+/// and a transposition counts as one.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |known: &&str| {
         let distance = distance(word, known);
@@ -42,8 +42,8 @@ pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
     known.into_iter().filter_map(|known| Some((near(&known)?, known))).min().map(|(_, known)| known)
 }
 
-/// How many letters have to be put in, taken out, replaced or swapped with their neighbour to get from one word to
-/// another (optimal string alignment).
+/// The edit distance between two words: insertions, deletions, substitutions and transpositions of adjacent letters
+/// (optimal string alignment).
 pub(crate) fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     let mut before = vec![0; to.len() + 1];
@@ -63,7 +63,7 @@ pub(crate) fn distance(from: &str, to: &str) -> usize {
     row[to.len()]
 }
 
-/// A time as people write it: `10` or `0.5` (seconds), `10s`, `500ms`, `2m`, `1h30m`, `2 min`. `None`: it is none.
+/// Parses a duration such as `10` or `0.5` (seconds), `10s`, `500ms`, `2m`, `1h30m`, `2 min`. Returns `None` if invalid.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
     if let Some(seconds) = number(rest) {
@@ -94,8 +94,8 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
     Some(sum).filter(|_| last.is_finite())
 }
 
-/// A number of bytes as people write it: `4096`, `64KiB`, `64K`, `1.5 MiB`. `None`: it is none, or `kB` and `MB`, which
-/// mean 1000 to some and 1024 to others.
+/// Parses a size such as `4096`, `64KiB`, `64K`, `1.5 MiB`. Returns `None` if invalid, and for the ambiguous units `kB`
+/// and `MB` (1000 or 1024).
 pub(crate) fn bytes(text: &str) -> Option<u64> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -111,14 +111,14 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
     (bytes.fract() == 0.0 && bytes < 9_007_199_254_740_992.0).then_some(bytes as u64)
 }
 
-/// Digits, with a point or without.
+/// Parses an unsigned decimal number with an optional point.
 fn number(text: &str) -> Option<f64> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     text.parse().ok().filter(|_| digits)
 }
 
-/// Whether a character steers a terminal, reorders the text around it, or hides in it. Joiners are not among them: scripts
-/// and emoji need those.
+/// Whether `c` is a terminal control, a direction override or an invisible character. Joiners are allowed, since scripts
+/// and emoji need them.
 pub(crate) const fn is_unprintable(c: char) -> bool {
     matches!(
         c,
@@ -129,8 +129,8 @@ pub(crate) const fn is_unprintable(c: char) -> bool {
     )
 }
 
-/// JSON with the same meaning in which [unprintable](is_unprintable) characters are escaped. A serialiser escapes only
-/// those below the space.
+/// Escapes the [unprintable](is_unprintable) characters in `json` without changing its meaning. A serialiser escapes only
+/// those below U+0020.
 pub(crate) fn printable_json(json: &str) -> String {
     let mut printable = String::with_capacity(json.len());
     for c in json.chars() {
@@ -143,7 +143,7 @@ pub(crate) fn printable_json(json: &str) -> String {
     printable
 }
 
-/// Undoes percent-encoding; `None` if it is broken or hides something that is not UTF-8.
+/// Decodes percent-encoding. Returns `None` if the encoding is invalid or the result is not UTF-8.
 pub(crate) fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
@@ -159,7 +159,7 @@ pub(crate) fn percent_decode(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// A text without what follows `rtsp://` beside host and port: users, passwords, and paths, in which some cameras expect them.
+/// Reduces each `rtsp://` URL in `text` to host and port. The path is removed too, since some cameras take credentials there.
 pub(crate) fn without_logins(text: &str) -> Cow<'_, str> {
     const SCHEME: &str = "rtsp://";
     let Some((mut shown, mut rest)) = text.split_once(SCHEME).map(|(before, rest)| (before.to_owned(), rest)) else {
@@ -167,7 +167,7 @@ pub(crate) fn without_logins(text: &str) -> Cow<'_, str> {
     };
     loop {
         let (address, next) = rest.split_once(SCHEME).map_or((rest, None), |(address, next)| (address, Some(next)));
-        // A password may hold anything but the end of a line, if it was not written as it should be.
+        // A password that was not percent-encoded may contain any character except a newline.
         let line = address.find('\n').unwrap_or(address.len());
         let host = address[..line].rfind('@').map_or(address, |at| &address[at + 1..]);
         let host_bytes = host.find(|c: char| !(c.is_alphanumeric() || "-._:[]".contains(c))).unwrap_or(host.len());

@@ -19,7 +19,7 @@ use crate::{
     text::{is_unprintable, without_logins},
 };
 
-/// Lines kept at most.
+/// Maximum number of lines kept in memory.
 const LINES_MAX: usize = 2_000;
 
 /// Maximum total size of the kept lines, in bytes.
@@ -28,7 +28,7 @@ const BYTES_MAX: usize = 512 * 1024;
 /// Longest part of a line that is kept, in characters.
 const LINE_CHARS_MAX: usize = 1_024;
 
-/// Of the whole process, as the log is.
+/// The most recent log lines of the whole process.
 static KEPT: Mutex<Kept> = Mutex::new(Kept { lines: VecDeque::new(), bytes: 0 });
 
 /// Lines on their way to standard error; `None` if no thread could be started for them.
@@ -87,7 +87,7 @@ impl<'a> MakeWriter<'a> for Log {
 /// A writer for one log event.
 #[derive(Debug)]
 pub(crate) struct Line {
-    /// As in syslog(3), for the journal alone.
+    /// The event's syslog(3) priority. `None` unless standard error is the journal.
     priority: Option<u8>,
 }
 
@@ -129,7 +129,7 @@ fn without_secrets(text: &str) -> String {
     without_logins(&admission::without_secrets(text)).into_owned()
 }
 
-/// Lines with their priority before each, as the journal reads it (sd-daemon(3)).
+/// Prefixes each line of `text` with `priority`, in the format of the journal (sd-daemon(3)).
 fn prioritized(priority: u8, text: &str) -> String {
     text.split_inclusive('\n').map(|line| format!("<{priority}>{line}")).collect()
 }

@@ -9,12 +9,12 @@ use std::{
 
 use crate::net::system::lock;
 
-/// Most bytes that wait, beside as many that are being written. Further lines are dropped and counted.
+/// Maximum number of queued bytes, not counting the batch that is being written. Further lines are dropped and counted.
 const WAITING_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// At exit, the program waits this long for the reader to accept another line.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// A queue of log lines, which a thread of its own writes to the output.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     state: Mutex<State>,
@@ -50,7 +50,7 @@ impl Spool {
         self.changed.notify_all();
     }
 
-    /// Waits until all is written. Returns `false` if the output stands still.
+    /// Waits until all lines are written. Returns `false` if the output stalls.
     pub(super) fn drain(&self) -> bool {
         let mut state = lock(&self.state);
         while state.unwritten > 0 {

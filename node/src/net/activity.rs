@@ -21,7 +21,7 @@ impl Default for Activity {
 }
 
 impl Activity {
-    /// Bytes came.
+    /// Records that bytes have arrived.
     pub(crate) fn note(&self) {
         let micros = u64::try_from(self.base.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.last.store(micros, Ordering::Relaxed);

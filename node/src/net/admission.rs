@@ -14,7 +14,7 @@ use crate::{
     views::keys::{KeyView, KeysView},
 };
 
-/// Longest life of an invitation.
+/// Maximum lifetime of an invitation.
 pub const INVITE_MAX: Duration = Duration::from_secs(365 * 86400);
 
 /// The keys and invitations by which this node admits peers. Clones share them.
@@ -45,7 +45,7 @@ impl Admission {
         }
     }
 
-    /// Accepts a key from now on. The first key of an open mesh is also used: the nodes without it are strangers.
+    /// Adds `key` to the accepted keys. In an open mesh it also becomes the active key, and nodes without it are refused.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -53,7 +53,7 @@ impl Admission {
         self.door.change(|keyring| keyring.install(key))
     }
 
-    /// Uses an accepted key from now on.
+    /// Makes the accepted key with this fingerprint the active key.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -61,7 +61,7 @@ impl Admission {
         self.door.change(|keyring| keyring.select(key))
     }
 
-    /// No longer accepts a key. Connections that it admitted stay.
+    /// Removes `key` from the accepted keys. Connections that were admitted with it stay open.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -74,7 +74,7 @@ impl Admission {
         self.door.reload()
     }
 
-    /// Makes an invitation. Its token leads to this node, and admits `uses` nodes until it expires.
+    /// Creates an invitation. The token names this node and its `addresses`, and admits `uses` nodes until it expires.
     ///
     /// # Errors
     /// See [`KeyError`].

@@ -21,7 +21,7 @@ pub(crate) struct Bell {
 impl Bell {
     /// Wakes all waiting tasks.
     pub(crate) fn ring(&self) {
-        // One who begins to wait first says so and then looks at `times`: either it sees this, or is seen here.
+        // A waiter increments `waiting` before it reads `times`: either it sees this increment, or the load below sees it.
         self.times.fetch_add(1, Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.notify.notify_waiters();

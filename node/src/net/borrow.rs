@@ -30,9 +30,9 @@ use crate::relay::{
 /// The capacity of the queue of lenders' answers. While it is full, their streams are not read.
 const ANSWERS_MAX: usize = 32;
 /// The capacity of the queue of stubs for one lender. If it overflows, the loan ends.
-const ASKS_MAX: usize = 8192;
+const QUEUED_STUBS_MAX: usize = 8192;
 /// The pause between the end of a loan and the next attempt.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The loans of one pull, as the core task holds them. They end with the pull.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct Answers {
 
 #[derive(Debug)]
 enum Answer {
-    /// A stream is open, and takes stubs.
+    /// The stream to a lender is open. Stubs sent to this queue are requested from that lender.
     Opened(PeerId, mpsc::Sender<Stub>),
     Lent(PeerId, Bytes),
 }
@@ -71,14 +71,14 @@ impl Loans {
                         let Err(error) = borrow(peer, stream, &opening, &answers).await;
                         tracing::debug!(track = %opening.track, lender = %peer, %error, "a loan ended");
                     }
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                 }
             });
             task.abort_handle()
         });
     }
 
-    /// Ends the loans of all other peers.
+    /// Ends the loans from all peers for which `wanted` returns `false`.
     pub(crate) fn keep(&mut self, wanted: impl Fn(&PeerId) -> bool) {
         self.tasks.iter().filter(|(peer, _)| !wanted(peer)).for_each(|(_, task)| task.abort());
         self.tasks.retain(|peer, _| wanted(peer));
@@ -93,7 +93,7 @@ async fn borrow(
 ) -> Result<Infallible, DataError> {
     write_opening(&mut stream, opening).await?;
     let (from_lender, mut to_lender) = stream.split();
-    let (asks, mut asked) = mpsc::channel(ASKS_MAX);
+    let (asks, mut asked) = mpsc::channel(QUEUED_STUBS_MAX);
     answers.send(Answer::Opened(peer, asks)).await.map_err(|_| DataError::Left)?;
     let read = async {
         let mut frames = Frames::new(from_lender, Arc::default(), Decoder::default());
@@ -116,7 +116,7 @@ async fn borrow(
     }
 }
 
-/// The frames of a parent, without stubs.
+/// A parent's frames, with each stub replaced by its chunk.
 pub(super) struct Merged<S> {
     frames: Frames<S>,
     merger: Merger,
@@ -132,7 +132,7 @@ impl<S: AsyncRead + Unpin> Merged<S> {
         (Self { frames, merger: Merger::new(parent, terms), answers, asks: BTreeMap::new(), lenders }, told)
     }
 
-    /// Cancel by dropping: no frame is lost.
+    /// Waits for the next frame. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Frame, DataError> {
         loop {
             if let Some(frame) = self.ready()? {
@@ -146,18 +146,18 @@ impl<S: AsyncRead + Unpin> Merged<S> {
                 biased;
                 Some(answer) = self.answers.recv() => self.on_answer(answer),
                 frame = self.frames.next(), if !self.merger.is_full() => {
-                    if let Some(frame) = self.unless_held(frame?) {
+                    if let Some(frame) = self.bypass_or_queue(frame?) {
                         return Ok(frame);
                     }
                 }
                 peer = closed(&self.asks) => self.close(peer),
                 () = async { sleep_until(due.unwrap_or_else(Instant::now).into()).await }, if due.is_some() => {}
             }
-            self.ask()?;
+            self.request_chunks()?;
         }
     }
 
-    /// The next frame, if it is here already.
+    /// The next frame, if one is available without waiting.
     pub(super) fn ready(&mut self) -> Result<Option<Frame>, DataError> {
         loop {
             if let Some(frame) = self.merger.pop() {
@@ -165,16 +165,16 @@ impl<S: AsyncRead + Unpin> Merged<S> {
             }
             let frame = if self.merger.is_full() { None } else { self.frames.ready()? };
             let Some(frame) = frame else { return Ok(None) };
-            if let Some(frame) = self.unless_held(frame) {
+            if let Some(frame) = self.bypass_or_queue(frame) {
                 return Ok(Some(frame));
             }
-            self.ask()?;
+            self.request_chunks()?;
         }
     }
 
     /// Passes a stub, and any frame after one, to the merger. Other frames are returned, so a track without stripes
     /// bypasses the merger.
-    fn unless_held(&mut self, frame: Frame) -> Option<Frame> {
+    fn bypass_or_queue(&mut self, frame: Frame) -> Option<Frame> {
         if self.merger.is_empty() && !matches!(frame, Frame::Stub(_)) {
             return Some(frame);
         }
@@ -198,7 +198,7 @@ impl<S: AsyncRead + Unpin> Merged<S> {
         self.merger.on_closed(peer);
     }
 
-    fn ask(&mut self) -> Result<(), DataError> {
+    fn request_chunks(&mut self) -> Result<(), DataError> {
         while let Some((peer, stub)) = self.merger.poll_ask(Instant::now())? {
             if self.asks.get(&peer).is_none_or(|asks| asks.try_send(stub).is_err()) {
                 self.close(peer);
@@ -210,7 +210,7 @@ impl<S: AsyncRead + Unpin> Merged<S> {
     }
 }
 
-/// Waits until one of the loans has ended.
+/// Waits until a loan has ended, and returns its lender.
 async fn closed(asks: &BTreeMap<PeerId, mpsc::Sender<Stub>>) -> PeerId {
     let ends = asks.iter().map(|(peer, asks)| {
         Box::pin(async {

@@ -1,4 +1,4 @@
-//! How a node is described and started.
+//! Configuring and starting a node.
 
 use std::{
     collections::BTreeMap,
@@ -39,12 +39,12 @@ use crate::{
 };
 
 /// The capacity of the queue of user requests.
-const REQUESTS: usize = 64;
-/// Ports after [`host::DEFAULT_PORT`] that a node without listen addresses tries when that port is taken.
+const REQUESTS_MAX: usize = 64;
+/// Number of ports after [`host::DEFAULT_PORT`] to try if that port is taken and no listen address is configured.
 const NEXT_PORTS: u16 = 31;
 
 impl Node {
-    /// Starts describing a node.
+    /// Returns a builder with the default configuration.
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()
@@ -79,14 +79,14 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// The mesh to join; nodes of other meshes are not talked to. Default: `default`.
+    /// The mesh to join. Nodes of other meshes are refused. Default: `default`.
     #[must_use]
     pub fn mesh(mut self, mesh: MeshName) -> Self {
         self.mesh = mesh;
         self
     }
 
-    /// The node's name for people.
+    /// The node's human-readable name.
     #[must_use]
     pub fn label(mut self, label: Label) -> Self {
         self.label = Some(label);
@@ -153,7 +153,7 @@ impl Builder {
         self
     }
 
-    /// Most children that this node feeds, over all tracks. Default: the mesh-wide ceiling.
+    /// Maximum number of children that this node feeds, over all tracks. Default: the mesh-wide ceiling.
     #[must_use]
     pub const fn capacity(mut self, slots: u16) -> Self {
         self.capacity = Some(slots);
@@ -168,7 +168,7 @@ impl Builder {
         self
     }
 
-    /// Most peers that this node feeds directly on a track that it publishes. Default: 30.
+    /// Maximum number of direct children on a track that this node publishes. Default: 30.
     #[must_use]
     pub const fn root_slots(mut self, slots: u16) -> Self {
         self.root_slots = slots;
@@ -184,28 +184,28 @@ impl Builder {
         self
     }
 
-    /// Deepest level of a tree. Default, and at most: 32.
+    /// Maximum depth of a tree. The default and upper limit is 32.
     #[must_use]
     pub const fn max_depth(mut self, levels: u8) -> Self {
         self.max_depth = levels;
         self
     }
 
-    /// Links kept to random peers, in addition to the links of trees. Default: 6; 0 switches them off.
+    /// Number of links kept to random peers, in addition to the links of trees. Default: 6; 0 disables them.
     #[must_use]
     pub const fn max_links(mut self, links: u16) -> Self {
         self.max_links = links;
         self
     }
 
-    /// A mesh key that lasts as long as the node: nodes without one of its keys are not talked to. Default: the
+    /// A mesh key that is kept in memory only. Nodes without the key are refused. Default: the
     /// keys of [`Builder::key_file`].
     #[must_use]
     pub fn key(self, key: MeshKey) -> Self {
         self.keys(Keyring::new([key]).expect("one key is not too many"))
     }
 
-    /// Mesh keys that last as long as the node, of which the first is used and all are accepted. Default: the keys of
+    /// Mesh keys that are kept in memory only. The first is the active key, and all are accepted. Default: the keys of
     /// [`Builder::key_file`].
     #[must_use]
     pub fn keys(mut self, keys: Keyring) -> Self {
@@ -221,8 +221,8 @@ impl Builder {
         self
     }
 
-    /// A folder to share, whose sub-folders are packages; may be given several times. The first takes what is
-    /// fetched.
+    /// A folder to share, whose sub-folders are packages; may be given several times. Fetched packages are stored in the
+    /// first folder.
     #[must_use]
     pub fn library(mut self, path: impl Into<PathBuf>) -> Self {
         self.library.push(path.into());
@@ -243,8 +243,8 @@ impl Builder {
         self
     }
 
-    /// The rules on who may publish and follow which track. Each node enforces its own, so give all nodes of a mesh the
-    /// same. Default: everybody may.
+    /// The access rules: who may publish and follow which track. Each node enforces its own rules, so give all nodes of a
+    /// mesh the same ones. Default: everything is allowed.
     #[must_use]
     pub fn rules(mut self, rules: Rules) -> Self {
         self.rules = rules;
@@ -300,7 +300,7 @@ impl Builder {
         });
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
-        let (requests, from_users) = mpsc::channel(REQUESTS);
+        let (requests, from_users) = mpsc::channel(REQUESTS_MAX);
         let (bootstraps, watched) = watch::channel(bootstraps);
         tokio::spawn(seeds::run(watched, host.clone(), requests.downgrade()));
         let started = Instant::now();
@@ -340,7 +340,7 @@ impl Builder {
             site: self.site,
             hello,
             track_config: TrackConfig { behind_max: self.max_delay, ..TrackConfig::default() },
-            // Not those of the mesh: seals are many, and each node verifies them for itself.
+            // Without the mesh's shared verification cache: seals are numerous, and each node verifies them itself.
             keys: Arc::new(keys),
             incoming,
             library: Some(door),
@@ -358,7 +358,7 @@ impl Builder {
     /// Validates the configuration without starting a node: tags, site, addresses, the key file and the library's folders.
     ///
     /// # Errors
-    /// [`BuildError`], as [`Builder::start`] would answer.
+    /// The [`BuildError`] that [`Builder::start`] would return.
     pub fn check(&self) -> Result<(), BuildError> {
         self.addresses()?;
         if self.key_file.is_some() {
@@ -426,7 +426,7 @@ impl Builder {
     }
 }
 
-/// The addresses of a [`Builder`], understood.
+/// The parsed addresses of a [`Builder`].
 struct Addresses {
     bootstraps: Vec<Multiaddr>,
     listen: Vec<Multiaddr>,
@@ -463,7 +463,7 @@ impl Default for Builder {
     }
 }
 
-/// All addresses of this machine, TCP and QUIC.
+/// The default listen addresses: the default port on all interfaces, TCP and QUIC.
 fn default_listen() -> Vec<String> {
     let port = host::DEFAULT_PORT;
     let all = ["/ip4/0.0.0.0", "/ip6/::"].map(|ip| [format!("{ip}/tcp/{port}"), format!("{ip}/udp/{port}/quic-v1")]);

@@ -15,12 +15,12 @@ use super::{
 
 /// The timeout of a join, longer than any dial and greeting.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
-/// Most bootstrap addresses.
+/// Maximum number of bootstrap addresses.
 const BOOTSTRAPS_MAX: usize = 64;
 
 impl Node {
-    /// Offers another number of slots from now on. Lowering it sends children elsewhere, gently;
-    /// raising it lets others in.
+    /// Changes the number of slots that this node offers to children. If it is lowered, excess children move gracefully
+    /// to other parents.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -48,7 +48,7 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::AllTags(tags, reply))).await?
     }
 
-    /// Names this node's [site](crate::Builder::site). With `None` the subnet stands for it again.
+    /// Sets this node's [site](crate::Builder::site). With `None`, the site is derived from the subnet again.
     ///
     /// # Errors
     /// [`NodeError::InvalidSite`]: nothing has changed. [`NodeError::Shutdown`].
@@ -82,7 +82,7 @@ impl Node {
     /// [`NodeError::Address`], [`NodeError::NotJoined`], [`NodeError::Shutdown`].
     pub async fn join(&self, address: &str) -> Result<PeerId, NodeError> {
         let multiaddr = parse(address)?;
-        let not_joined = |reason| NodeError::NotJoined { address: shown(address), reason };
+        let not_joined = |reason| NodeError::NotJoined { address: truncated(address), reason };
         let joined = self.ask(|reply| Request::Control(ControlRequest::Join(multiaddr, reply)));
         match timeout(JOIN_TIMEOUT, joined).await {
             Ok(Ok(Err(NodeError::NotJoined { reason, .. }))) => Err(not_joined(reason)),
@@ -98,7 +98,7 @@ impl Node {
     pub async fn set_bootstraps(&self, addresses: &[String]) -> Result<(), NodeError> {
         let parsed = addresses.iter().map(|address| parse(address)).collect::<Result<Vec<_>, _>>()?;
         if parsed.len() > BOOTSTRAPS_MAX {
-            let address = shown(&addresses[BOOTSTRAPS_MAX]);
+            let address = truncated(&addresses[BOOTSTRAPS_MAX]);
             return Err(NodeError::Address { address, reason: "there are 64 others".to_owned() });
         }
         self.ask(|reply| Request::Control(ControlRequest::Bootstraps(parsed, reply))).await
@@ -106,12 +106,14 @@ impl Node {
 }
 
 fn parse(address: &str) -> Result<host::Multiaddr, NodeError> {
-    let invalid =
-        |error: host::AddressError| NodeError::Address { address: shown(&error.text), reason: error.reason.to_owned() };
+    let invalid = |error: host::AddressError| NodeError::Address {
+        address: truncated(&error.text),
+        reason: error.reason.to_owned(),
+    };
     host::parse_address(address).map_err(invalid)
 }
 
 /// Shortens untrusted text for a message.
-fn shown(address: &str) -> String {
+fn truncated(address: &str) -> String {
     address.chars().take(160).collect()
 }

@@ -19,23 +19,23 @@ use crate::{
     },
 };
 
-/// Linked peers that are asked for their clocks and versions.
-const ASKED_MAX: usize = 8;
+/// Maximum number of linked peers that are probed for their clock and version.
+const PROBED_PEERS_MAX: usize = 8;
 
 /// The number of those peers that are asked to dial back.
 const DIALLING_BACK_MAX: usize = 2;
 
-/// A larger clock offset gives a warning, in milliseconds.
+/// Clock offset above which the check warns, in milliseconds.
 const CLOCK_WARN_MS: f64 = 2_000.0;
 
-/// A larger clock offset fails the check, since it confuses logs and restarts of nodes.
+/// Clock offset above which the check fails, in milliseconds. Such an offset confuses logs and restarts of nodes.
 const CLOCK_FAIL_MS: f64 = 60_000.0;
 
-/// Less free disk space gives a warning, in bytes.
-const ROOM_WARN: u64 = 1 << 30;
+/// Free disk space below which the check warns, in bytes.
+const FREE_BYTES_WARN: u64 = 1 << 30;
 
-/// Less free disk space fails the check, in bytes.
-const ROOM_FAIL: u64 = 16 << 20;
+/// Free disk space below which the check fails, in bytes.
+const FREE_BYTES_FAIL: u64 = 16 << 20;
 
 impl Node {
     /// Checks this node and its view of the mesh, asking a few peers. Takes up to 3 s.
@@ -48,7 +48,7 @@ impl Node {
         if door.refused > 0 {
             facts.refusals.push(("of another mesh, or without a key of this one".to_owned(), door.refused));
         }
-        let asked = facts.linked.iter().take(ASKED_MAX).enumerate();
+        let asked = facts.linked.iter().take(PROBED_PEERS_MAX).enumerate();
         // A dial from this machine passes no firewall and no port mapping.
         let dialling_back = facts.remote.min(DIALLING_BACK_MAX);
         let answers = join_all(asked.map(|(index, peer)| self.probe(&peer.peer_id, index < dialling_back))).await;
@@ -67,14 +67,16 @@ impl Node {
         Ok(Checkup::new(findings))
     }
 
-    /// Whether large packets reach some of the linked peers.
+    /// Checks whether large packets reach a sample of the linked peers.
     async fn packets(&self, facts: &Facts) -> Finding {
         let known = self.peers().await.map(|view| view.peers).unwrap_or_default();
         let linked = facts.linked.iter().filter_map(|name| {
             let peer = known.iter().find(|peer| peer.peer_id == name.peer_id)?;
             Some((name, peer.addresses.iter().find_map(|address| path::endpoint(address))?))
         });
-        let asked = linked.take(ASKED_MAX).map(async |(name, at)| (called(name), path::probe(at, sends_jumbo()).await));
+        let asked = linked
+            .take(PROBED_PEERS_MAX)
+            .map(async |(name, at)| (display_name(name), path::probe(at, sends_jumbo()).await));
         packets(&join_all(asked).await)
     }
 }
@@ -163,7 +165,7 @@ fn clock(answers: &[Answer]) -> Finding {
     let seen = format!(
         "of {} clocks the one of {} is the farthest off: {:.1} s {way} this one",
         answers.len(),
-        called(&worst.peer),
+        display_name(&worst.peer),
         worst.clock_ahead_ms.abs() / 1e3
     );
     let next = "set the clocks by NTP: timedatectl set-ntp true. Banyan orders nothing by them, but people and logs do";
@@ -184,7 +186,7 @@ fn version(answers: &[Answer]) -> Finding {
     let other: Vec<String> = answers
         .iter()
         .filter(|answer| answer.version != own)
-        .map(|answer| format!("{} {}", called(&answer.peer), answer.version.chars().take(32).collect::<String>()))
+        .map(|answer| format!("{} {}", display_name(&answer.peer), answer.version.chars().take(32).collect::<String>()))
         .collect();
     if answers.is_empty() {
         return Finding::new("version", Level::Skipped, "no peer was there to compare with", "look again with peers");
@@ -213,15 +215,15 @@ fn reachable(answers: &[Answer]) -> Finding {
         texts.collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ")
     };
     if dialled.iter().all(|(_, (_, reached))| *reached) {
-        return Finding::ok("reachable", format!("{} could dial {}", called(peer), list(true)));
+        return Finding::ok("reachable", format!("{} could dial {}", display_name(peer), list(true)));
     }
     let next = "open the port in the firewall, or listen on a fixed one: --listen /ip4/0.0.0.0/tcp/4001; behind a port mapping \
                 name the outer address: --advertise HOST:PORT";
     if dialled.iter().any(|(_, (_, reached))| *reached) {
-        let seen = format!("{} could dial {}, but not {}", called(peer), list(true), list(false));
+        let seen = format!("{} could dial {}, but not {}", display_name(peer), list(true), list(false));
         return Finding::new("reachable", Level::Warn, seen, next);
     }
-    Finding::new("reachable", Level::Fail, format!("{} could not dial {}", called(peer), list(false)), next)
+    Finding::new("reachable", Level::Fail, format!("{} could not dial {}", display_name(peer), list(false)), next)
 }
 
 fn mesh(facts: &Facts) -> Finding {
@@ -249,7 +251,7 @@ fn identity(facts: &Facts) -> Finding {
     if facts.twins.is_empty() {
         return Finding::ok("identity", "no peer was met in two places");
     }
-    let twins = facts.twins.iter().map(called).collect::<Vec<_>>().join(", ");
+    let twins = facts.twins.iter().map(display_name).collect::<Vec<_>>().join(", ");
     let seen = format!("two nodes at the same time say that they are {twins}");
     let next = "a data directory was copied: stop one of the two, remove its identity file, start it again";
     Finding::new("identity", Level::Fail, seen, next)
@@ -288,15 +290,19 @@ fn disk(path: PathBuf) -> Finding {
         Ok(free) => {
             let seen = format!("{shown} has {} MiB free", free >> 20);
             match free {
-                free if free < ROOM_FAIL => Finding::new("disk", Level::Fail, seen, "make room: nothing can be stored"),
-                free if free < ROOM_WARN => Finding::new("disk", Level::Warn, seen, "make room before it is full"),
+                free if free < FREE_BYTES_FAIL => {
+                    Finding::new("disk", Level::Fail, seen, "make room: nothing can be stored")
+                }
+                free if free < FREE_BYTES_WARN => {
+                    Finding::new("disk", Level::Warn, seen, "make room before it is full")
+                }
                 _ => Finding::ok("disk", seen),
             }
         }
     }
 }
 
-fn called(peer: &PeerName) -> String {
+fn display_name(peer: &PeerName) -> String {
     peer.label.clone().unwrap_or_else(|| peer.peer_id.clone())
 }
 

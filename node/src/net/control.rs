@@ -34,9 +34,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The capacity of one peer's outgoing queue. A child may request hundreds of tracks at once, each with its own
 /// heartbeat.
 const OUTBOX_MESSAGES: usize = 8192;
-/// The byte limit of that queue, not counting its last message. A typical message has a few hundred bytes.
+/// The byte limit of one peer's outgoing queue, not counting the last message. A typical message has a few hundred bytes.
 const OUTBOX_BYTES: usize = 32 * 1024 * 1024;
-/// Most bytes put into one write.
+/// Queued messages are added to a write until it has this many bytes.
 const WRITE_BYTES: usize = 64 * 1024;
 /// A write that makes no progress for this long ends the link.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ pub(crate) struct Hello {
     pub(crate) incarnation: u64,
     /// A random number drawn at each start. It distinguishes a second connection from a restarted peer.
     pub(crate) instance: u64,
-    /// Whether it answers questions about tracks that its row does not list ([`Control::Ask`]).
+    /// Whether the sender answers queries about tracks that its row does not list ([`Control::Ask`]).
     #[serde(default)]
     pub(crate) asks: bool,
     /// The receiver's address as the sender sees it on this connection.
@@ -59,7 +59,7 @@ pub(crate) struct Hello {
     pub(crate) observed: Option<String>,
 }
 
-/// Why no link came of a connection.
+/// Why the exchange of greetings failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GreetError {
     #[error("the greeting broke off: {0}")]
@@ -144,7 +144,7 @@ impl LinkMessage {
         matches!(self, Self::Extension(_) | Self::Control(Gossip(_) | Ping(_) | Pong(_) | Probe(_) | Probed(_)))
     }
 
-    /// Its label in the metrics.
+    /// The message's label in the metrics.
     pub(crate) const fn kind(&self) -> &'static str {
         match self {
             Self::Control(Control::Gossip(_)) => "gossip",
@@ -156,12 +156,12 @@ impl LinkMessage {
     }
 }
 
-/// The writing end of a link. Dropping it closes the link after what was queued is written.
+/// The writing end of a link. Dropping it closes the link once the queued messages are written.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     messages: mpsc::Sender<(Bytes, Queued)>,
     meters: Arc<Meters>,
-    /// Bytes that wait.
+    /// Bytes that are queued and not yet written.
     waiting: Arc<AtomicUsize>,
 }
 
@@ -182,7 +182,7 @@ impl Outbox {
     }
 }
 
-/// Starts the tasks of a link that has been greeted.
+/// Starts the reader and writer tasks of a link after the greeting. Returns the link's outgoing queue.
 pub(crate) fn run(
     stream: Stream,
     peer: PeerId,
@@ -203,7 +203,7 @@ pub(crate) fn run(
     });
     tokio::spawn(async move {
         match write_messages(writing, queue, &waiting).await {
-            // The peer closes its side when it has read everything; then nothing is cut off.
+            // Wait for the peer to close its side, which it does after reading everything, so that no message is lost.
             Ok(()) => drop(timeout(CLOSE_TIMEOUT, reader).await),
             Err(error) => tracing::debug!(%peer, %error, "link broke while writing"),
         }

@@ -17,9 +17,9 @@ use crate::{
     platform::files::{make_private_dir, private, write_private},
 };
 
-/// Longest address book that is read, in bytes: one at all its bounds has 45 KiB.
+/// Read limit for the address book, in bytes. The largest valid one has 45 KiB.
 const BOOK_BYTES_MAX: u64 = 64 * 1024;
-/// Longest history of events that is read, in bytes: one at its bound has 32 KiB.
+/// Read limit for the event history, in bytes. The largest valid one has 32 KiB.
 const HISTORY_BYTES_MAX: u64 = 64 * 1024;
 /// First word of an identity file; the hexadecimal seed follows.
 const IDENTITY_KIND: &str = "banyan-ed25519-v1";
@@ -36,12 +36,12 @@ pub(crate) struct DataDir {
 pub(crate) struct Identity {
     /// Ed25519 secret key.
     pub(crate) seed: [u8; 32],
-    /// Greater than at any start before.
+    /// Greater than the incarnation of any earlier start.
     pub(crate) incarnation: u64,
 }
 
 impl Identity {
-    /// An identity that is kept nowhere.
+    /// Generates an identity that is not stored.
     pub(crate) fn ephemeral() -> io::Result<Self> {
         Ok(Self { seed: random()?, incarnation: now_ms() })
     }
@@ -80,7 +80,7 @@ impl DataDir {
         write_private(&self.incarnation_path(), format!("{incarnation}\n").as_bytes())
     }
 
-    /// Where the address book is.
+    /// The path of the address book.
     pub(crate) fn address_book_path(&self) -> PathBuf {
         self.path.join("peers")
     }
@@ -98,12 +98,12 @@ impl DataDir {
         AddressBook::parse(&String::from_utf8_lossy(&bytes), mesh)
     }
 
-    /// Where the history of user events is.
+    /// The path of the history of user events.
     pub(crate) fn event_history_path(&self) -> PathBuf {
         self.path.join("events")
     }
 
-    /// The text of that history. Without it a few events may be shown twice, so an error gives an empty text.
+    /// Reads the history of user events. An error gives an empty text: at worst, a few events are shown twice.
     pub(crate) fn event_history(&self) -> String {
         let mut text = String::new();
         let _ = File::open(self.event_history_path())
@@ -115,7 +115,7 @@ impl DataDir {
         self.path.join("incarnation")
     }
 
-    /// Where the identity is.
+    /// The path of the identity file.
     pub(crate) fn identity_path(&self) -> PathBuf {
         self.path.join("identity")
     }

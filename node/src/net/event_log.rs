@@ -11,13 +11,13 @@ use tokio::sync::broadcast;
 use super::system::lock;
 use crate::views::{Event, EventView};
 
-/// Past events kept at most.
+/// Maximum number of past events that are kept.
 const EVENTS_MAX: usize = 4_096;
 
 /// Maximum total size of the kept events as JSON, in bytes.
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// Events that a reader may be behind before it misses some.
+/// Maximum number of events that a reader may lag behind before it misses some.
 const LAG_MAX: usize = 1_024;
 
 /// The start of a stream of events.
@@ -29,9 +29,9 @@ pub enum Since {
     /// Start after the event with this number. A number that the node has not reached is from before a restart, so all
     /// kept events are sent.
     After(u64),
-    /// With the events of the given recent period.
+    /// Start with the events of the given recent period.
     Ago(Duration),
-    /// With the oldest event that is kept.
+    /// Start with the oldest event that is kept.
     Oldest,
 }
 
@@ -50,7 +50,7 @@ struct Past {
     /// The number of the next event.
     next: u64,
     /// Time of the newest event that was evicted.
-    forgotten_ms: Option<u64>,
+    last_evicted_ms: Option<u64>,
 }
 
 impl EventLog {
@@ -63,7 +63,7 @@ impl EventLog {
         let mut past = self.lock();
         let view = EventView { seq: past.next, at_ms: self.ms(now), event };
         past.push(view.clone());
-        // Under the lock, so that a stream that begins meanwhile has each event once. Nobody listening is fine.
+        // Sent under the lock, so that a new stream gets each event exactly once. Having no receiver is fine.
         let _ = self.live.send(view);
     }
 
@@ -77,7 +77,7 @@ impl EventLog {
             Since::After(_) | Since::Oldest => past.from(|_| true, Some(0)),
             Since::Ago(ago) => {
                 let from = self.ms(now.checked_sub(ago).unwrap_or(self.started));
-                past.from(|view| view.at_ms >= from, past.forgotten_ms.filter(|at| *at >= from).map(|_| 0))
+                past.from(|view| view.at_ms >= from, past.last_evicted_ms.filter(|at| *at >= from).map(|_| 0))
             }
         };
         (events, self.live.subscribe())
@@ -111,11 +111,11 @@ impl Past {
         while self.events.len() > EVENTS_MAX || self.bytes > BYTES_MAX {
             let Some((view, bytes)) = self.events.pop_front() else { break };
             self.bytes -= bytes;
-            self.forgotten_ms = Some(view.at_ms);
+            self.last_evicted_ms = Some(view.at_ms);
         }
     }
 
-    /// The number of the oldest event kept, or of the next.
+    /// The sequence number of the oldest kept event, or of the next event if none is kept.
     fn first(&self) -> u64 {
         self.events.front().map_or(self.next, |(view, _)| view.seq)
     }
@@ -125,7 +125,7 @@ impl Past {
         let mut events: VecDeque<EventView> =
             self.events.iter().map(|(view, _)| view).filter(|view| wanted(view)).cloned().collect();
         if let Some(from) = whole_from.filter(|from| *from < self.first()) {
-            let (seq, at_ms) = (self.first() - 1, self.forgotten_ms.unwrap_or_default());
+            let (seq, at_ms) = (self.first() - 1, self.last_evicted_ms.unwrap_or_default());
             events.push_front(EventView { seq, at_ms, event: Event::Missed { events: self.first() - from } });
         }
         events
@@ -135,7 +135,7 @@ impl Past {
 /// The length of an event as JSON, without writing it.
 fn json_bytes(view: &EventView) -> usize {
     let mut count = crate::count::Count::default();
-    // An event has text keys alone.
+    // Cannot fail: all map keys of an event are strings.
     let _ = serde_json::to_writer(&mut count, view);
     count.0
 }

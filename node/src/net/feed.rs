@@ -58,7 +58,7 @@ pub(crate) async fn feed(
     let Child { feed, mut reader } = child;
     let line = Arc::clone(&reader.line);
     let (from_child, to_child) = stream.split();
-    // On this machine there is no link to share.
+    // A child on this machine does not use the uplink, so it need not yield to live tracks.
     let live = line.lock().mode() == Mode::Live;
     let yields = (!live && remote).then(|| pace.clone());
     let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace)));
@@ -67,7 +67,7 @@ pub(crate) async fn feed(
     let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, &feeder));
     let error = tokio::select! {
         Err(error) = &mut reading => error,
-        // Whoever leaves drops the stream behind it: that may be met before what was said last is read.
+        // A leaving child drops the stream, so a write may fail before its `Leave` frame has been read.
         Err(error) = writing => match error {
             DataError::Io(_) | DataError::Closed => match timeout(LEAVE_TIMEOUT, reading).await {
                 Ok(Err(DataError::Left)) => DataError::Left,
@@ -101,8 +101,7 @@ async fn write_frames(
     yields: Option<SharedPace>,
 ) -> Result<(), DataError> {
     loop {
-        // Under load more is there when the others have had their turn, and one write takes all of it. On a quiet track
-        // this task has nothing to do.
+        // Under load, yielding lets more objects accumulate for a single write. On a quiet track this task has nothing to do.
         yield_now().await;
         let times = feeder.bell.times();
         match feeder.fill(line, yields.as_ref().map_or(BATCH_BYTES, SharedPace::batch_bytes)) {

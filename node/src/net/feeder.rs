@@ -51,7 +51,7 @@ pub(crate) struct Sent {
     written: AtomicU64,
     /// Runs while a batch for the child is not fully written.
     unsent: Stopwatch,
-    /// Runs while the child's connection takes no more, or a live track goes first.
+    /// Runs while the child's connection is full, or while the batch yields to a live track.
     pub(crate) blocked: Stopwatch,
 }
 
@@ -84,15 +84,15 @@ impl Sent {
     }
 }
 
-/// A child to which something was sent within this time is left to its task, which sends more at once.
+/// Minimum time since the last batch for a direct write. Busier children are left to their task, which sends larger batches.
 const DIRECT_WRITE_GAP: Duration = Duration::from_millis(1);
 /// Maximum bytes written directly, outside of the child's task.
-const OFFER_BYTES: usize = 64 * 1024;
+const DIRECT_WRITE_BYTES: usize = 64 * 1024;
 
-/// After a batch larger than this, the next one is made in a buffer that holds all of it.
-const BUSY_BYTES: usize = BATCH_BYTES / 4;
+/// After a batch larger than this, the next batch's buffer is allocated at full size in advance.
+const PREALLOCATE_ABOVE_BYTES: usize = BATCH_BYTES / 4;
 
-/// See the module.
+/// The writer of a track's frames to one child, shared by the child's task and the tasks that write directly.
 pub(super) struct Feeder<S> {
     sending: Mutex<Sending<S>>,
     /// Wakes the child's task when there is something to send.
@@ -109,7 +109,7 @@ struct Sending<S> {
     filled: Instant,
     /// The size of the last batch. 0 before the first one.
     filled_bytes: usize,
-    /// The limit of a batch, which follows the pace of the connection.
+    /// The size limit of a batch, which adapts to the connection's throughput.
     allowance: Allowance,
     sent: Arc<Sent>,
     /// Receives the time that each batch of a live track takes to write.
@@ -174,7 +174,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         sent
     }
 
-    /// The batch waits for live tracks until [`Feeder::poll_send`] is called.
+    /// Records that the batch yields to live tracks. The child counts as blocked until [`Feeder::poll_send`] is called.
     pub(super) fn note_yielding(&self) {
         self.lock().sent.blocked.start(Instant::now());
     }
@@ -189,9 +189,9 @@ impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
             {
                 return false;
             }
-            let budget_bytes = OFFER_BYTES.min(sending.allowance.bytes());
+            let budget_bytes = DIRECT_WRITE_BYTES.min(sending.allowance.bytes());
             let (bytes, filled) = sending.fill(now, line, budget_bytes);
-            // If not all of it can be sent at once, the task goes on with it.
+            // If the write would block, the child's task sends the rest.
             let mut cx = Context::from_waker(Waker::noop());
             loop {
                 match sending.poll_send(&mut cx) {
@@ -212,13 +212,13 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         self.parts.is_empty() && self.flushed
     }
 
-    /// Says how many bytes there are to be sent.
+    /// Builds the next batch from `line`. Returns its size in bytes, and the feed's result.
     fn fill(&mut self, now: Instant, line: &Line, budget_bytes: usize) -> (usize, Filled) {
         let Self { feed, batch, parts, sent, .. } = self;
-        if self.filled_bytes > BUSY_BYTES {
+        if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
-        // The start goes alone. On a full link it would be lost with the objects in its record, and the child would give up.
+        // Send the start frame alone. On a full link it would be lost with the objects in its record, causing a timeout.
         let budget_bytes = if self.filled_bytes == 0 { 0 } else { budget_bytes };
         let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
             sent.count(&frame);

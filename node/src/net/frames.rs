@@ -1,4 +1,4 @@
-//! Frames from a data stream, cut from blocks.
+//! Reading frames from a data stream into shared memory blocks.
 
 use std::{
     collections::VecDeque,
@@ -18,18 +18,18 @@ use crate::relay::{Decoder, Frame, FrameError};
 /// processor time than 256 KiB, and 64 KiB costs 8 % more.
 const BLOCK_BYTES_MIN: usize = 4 * 1024;
 const BLOCK_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes that are read at a time.
+/// Maximum size of one read, in bytes.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// The next block is larger if one was full sooner than this.
-const BLOCK_TIME: Duration = Duration::from_millis(100);
-/// The next block is smaller if one took longer than this to fill.
+/// The block size doubles if a block fills faster than this.
+const BLOCK_TIME_FAST: Duration = Duration::from_millis(100);
+/// The block size halves if a block takes longer than this to fill.
 const BLOCK_TIME_SLOW: Duration = Duration::from_secs(1);
-/// Most full blocks of the largest size whose memory may be used again: a little more than a ring holds.
-const FULL_MAX: usize = 12;
-/// Their memory is given back when nothing came for this long.
+/// Maximum number of full blocks of the largest size that are kept for reuse: a little more than a ring holds.
+const SPARE_BLOCKS_MAX: usize = 12;
+/// The blocks kept for reuse are freed after this time without data.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
 
-/// Why no frame came.
+/// Why reading a frame failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
     #[error("the stream broke: {0}")]
@@ -51,7 +51,7 @@ pub(super) struct Frames<S> {
     read: Box<[u8]>,
     /// The incomplete frame at the end of the block's used part.
     buffer: BytesMut,
-    /// Bytes of the next block.
+    /// The size of the next block, in bytes.
     block: usize,
     begun: Instant,
     /// Whether the block is of the largest size.
@@ -75,7 +75,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         }
     }
 
-    /// The next frame, if all of it has come already.
+    /// The next frame, if it is completely buffered.
     pub(super) fn ready(&mut self) -> Result<Option<Frame>, FrameError> {
         self.decoder.decode(&mut self.buffer)
     }
@@ -100,7 +100,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
             return Err(ReadError::Closed);
         }
         self.activity.note();
-        // The track has become slow: the next block will be smaller, whenever it begins.
+        // The track has slowed down, so the next block will be smaller and cannot reuse these.
         if !self.full.is_empty() && self.begun.elapsed() > BLOCK_TIME_SLOW {
             self.full.clear();
         }
@@ -120,15 +120,15 @@ impl<S: AsyncRead + Unpin> Frames<S> {
             if was_largest {
                 self.full.keep(full);
             }
-            self.next_block();
+            self.adapt_block_size();
         }
         Ok(())
     }
 
-    /// A block was begun. Blocks are as large as the track is fast.
-    fn next_block(&mut self) {
+    /// Adapts the size of the next block to the track's rate. Called when a block is started.
+    fn adapt_block_size(&mut self) {
         let took = std::mem::replace(&mut self.begun, Instant::now()).elapsed();
-        if took < BLOCK_TIME {
+        if took < BLOCK_TIME_FAST {
             self.block = (2 * self.block).min(BLOCK_BYTES_MAX);
         } else if took > BLOCK_TIME_SLOW {
             self.block = (self.block / 2).max(BLOCK_BYTES_MIN);
@@ -148,7 +148,7 @@ struct FullBlocks(VecDeque<BytesMut>);
 impl FullBlocks {
     /// An empty block of the largest size.
     fn reuse(&mut self) -> BytesMut {
-        // Rings let go of the oldest first.
+        // Rings release their oldest frames first, so only the oldest block needs checking.
         let is_free = self.0.front_mut().is_some_and(|oldest| oldest.try_reclaim(BLOCK_BYTES_MAX));
         let free = if is_free { self.0.pop_front() } else { None };
         free.unwrap_or_else(|| BytesMut::with_capacity(BLOCK_BYTES_MAX))
@@ -157,7 +157,7 @@ impl FullBlocks {
     /// Stores a full block for reuse. Its incomplete tail must have been copied.
     fn keep(&mut self, mut block: BytesMut) {
         block.clear();
-        if self.0.len() == FULL_MAX {
+        if self.0.len() == SPARE_BLOCKS_MAX {
             self.0.pop_front();
         }
         self.0.push_back(block);
@@ -208,12 +208,12 @@ mod tests {
     #[test]
     fn no_more_blocks_are_kept_than_a_ring_needs() {
         let (mut full, mut held) = (FullBlocks::default(), Vec::new());
-        for _ in 0..2 * FULL_MAX {
+        for _ in 0..2 * SPARE_BLOCKS_MAX {
             let (rest, frames) = fill(full.reuse());
             full.keep(rest);
             held.push(frames);
         }
-        assert_eq!(full.0.len(), FULL_MAX);
+        assert_eq!(full.0.len(), SPARE_BLOCKS_MAX);
     }
 
     /// A stream that is in its third block of the largest size; nobody holds any of its frames.

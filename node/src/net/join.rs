@@ -24,7 +24,7 @@ pub async fn join(token: &Token, data_dir: &Path) -> Result<bool, JoinError> {
     if !store.load(true)?.keys().is_empty() || keys::bootstrap_file(data_dir).exists() {
         return Ok(false);
     }
-    // An invitation is good once: what it brings must find its place.
+    // An invitation may be single-use, so check before redeeming it that the key can be stored.
     check_writable(data_dir).map_err(|error| keys::file_error(data_dir, &error))?;
     let addresses: Vec<Multiaddr> = token.addresses.iter().filter_map(|text| host::parse_address(text).ok()).collect();
     let inviter: PeerId = token.inviter;

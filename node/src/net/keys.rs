@@ -15,17 +15,17 @@ use crate::{
     text,
 };
 
-/// Largest file that is read, in bytes.
+/// Maximum size of a file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The files of a node's keyring.
 #[derive(Debug, Clone, Default)]
 pub struct KeyStore {
-    /// The keys; without a file they last as long as the node.
+    /// The key file. Without one, the keys are kept in memory only.
     pub(crate) keys: Option<PathBuf>,
     /// The key file, if it is read-only.
     pub(crate) read_only_keys: Option<PathBuf>,
-    /// The invitations that wait.
+    /// The file of pending invitations.
     pub(crate) invites: Option<PathBuf>,
 }
 
@@ -59,13 +59,13 @@ impl KeyStore {
         self
     }
 
-    /// The keys that the file has now; `None`: there is no file.
+    /// Reads the key file again. Returns `None` if there is no such file.
     pub(crate) fn reread(&self) -> Result<Option<Keyring>, KeyFileError> {
         let keys = self.keys.clone().or_else(|| self.read_only_keys.clone()).filter(|path| path.exists());
         keys.map(|path| Self { keys: Some(path), ..Self::default() }.load(false)).transpose()
     }
 
-    /// Keeps a keyring, durably.
+    /// Saves `keyring` durably.
     pub(crate) fn save(&self, keyring: &Keyring) -> Result<(), KeyFileError> {
         if let Some(path) = &self.keys
             && !keyring.keys().is_empty()
@@ -96,7 +96,7 @@ pub(crate) fn key_file(data_dir: &Path) -> PathBuf {
     data_dir.join("mesh.key")
 }
 
-/// The addresses that an invitation brought.
+/// Loads the bootstrap addresses that were saved from an invitation.
 pub(crate) fn load_bootstraps(data_dir: &Path) -> Result<Vec<String>, KeyFileError> {
     let text = read(&bootstrap_file(data_dir), true)?.unwrap_or_default();
     Ok(text.lines().map(str::to_owned).collect())
@@ -113,7 +113,7 @@ fn read(path: &Path, own: bool) -> Result<Option<String>, KeyFileError> {
     open_secret(path, own).and_then(|file| file.map(read_text).transpose()).map_err(bad)
 }
 
-/// The text of keys in a file or on standard input, of at most [`FILE_BYTES_MAX`].
+/// Reads the text of keys from a file or standard input. Fails above [`FILE_BYTES_MAX`].
 pub(crate) fn read_text(file: impl Read) -> Result<String, String> {
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;

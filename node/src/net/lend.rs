@@ -15,7 +15,7 @@ use super::{
 };
 use crate::relay::{Decoder, Frame, stripes};
 
-/// Lends until the stream breaks. `yields` makes the track go behind live ones. Cancel by dropping.
+/// Serves a borrower's requests until the stream breaks. With `yields`, live tracks get priority. Cancel by dropping.
 pub(crate) async fn lend(
     line: &Line,
     stream: impl AsyncRead + AsyncWrite + Unpin,

@@ -28,9 +28,9 @@ use crate::relay::{
     track::{ReaderId, ReaderKind},
 };
 
-/// A child that can be told of new objects.
+/// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {
-    /// The line has something new.
+    /// Notifies the child that `line` has new frames.
     fn offer(&self, now: Instant, line: &Line);
 }
 
@@ -89,7 +89,7 @@ impl Line {
         result
     }
 
-    /// Tells children and subscribers that there is something new. Not to be called while the track is locked.
+    /// Notifies children and local subscribers of new frames. Must not be called while the track is locked.
     pub(crate) fn announce(&self, now: Instant) {
         for feeder in self.feeders().iter() {
             feeder.offer(now, self);
@@ -107,13 +107,13 @@ impl Line {
         Offered { line: self, feeder }
     }
 
-    /// Another origin publishes the track now.
+    /// Records that another origin has taken over the track, and wakes the publisher.
     pub(crate) fn take_over(&self) {
         self.taken_over.store(true, Ordering::Relaxed);
         self.acks.ring();
     }
 
-    /// The node shuts down: nobody looks after this line any more.
+    /// Records that the node is shutting down, and wakes the publisher.
     pub(crate) fn shut(&self) {
         self.shut.store(true, Ordering::Relaxed);
         self.acks.ring();
@@ -180,7 +180,7 @@ pub(crate) struct TrackState {
 pub(crate) struct SharedTrack {
     pub(crate) name: TrackName,
     state: Mutex<TrackState>,
-    /// Rings when an epoch begins, the origin goes or comes, a subscriber leaves, or the track closes.
+    /// Rings when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
     pub(crate) changed: Bell,
 }
 
@@ -217,7 +217,7 @@ impl SharedTrack {
         track: impl FnOnce() -> Track,
     ) -> Option<Arc<Line>> {
         let (mut state, mut begun) = (self.lock(), false);
-        // Those that have no parent yet may find one here. The core knows when there are none.
+        // Subscribers without a parent may still attach here. The core task detects when none are left.
         let awaited = state.epochs.is_young(now);
         let line = || {
             begun = true;

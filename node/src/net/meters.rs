@@ -17,10 +17,10 @@ use prometheus_client::{
 
 use crate::views::Event;
 
-/// Why a repair is needed.
+/// The values of the `cause` label of repairs.
 const CAUSES: [&str; 4] = ["parent_lost", "parent_silent", "parent_gone", "other"];
 
-/// One label.
+/// A metric's label set with a single name and value.
 pub(crate) type Label = [(&'static str, &'static str); 1];
 type Message = [(&'static str, &'static str); 2];
 
@@ -53,7 +53,7 @@ impl Meters {
         let turns = Histogram::new(exponential_buckets(1e-5, 4.0, 10));
         let [gaps, attaches] = [(); 2].map(|()| Histogram::new(exponential_buckets(0.005, 2.0, 12)));
         let (repairs, events) = (Family::<Label, Counter>::default(), Family::default());
-        // So that a first repair is seen as a rise.
+        // Create the counters at zero, so that the first repair shows as an increase.
         CAUSES.iter().for_each(|cause| drop(repairs.get_or_create(&[("cause", *cause)])));
         let (messages, bytes, queue) = (Family::default(), Family::default(), Gauge::default());
         let seconds = || Unit::Seconds;
@@ -92,7 +92,7 @@ impl Meters {
         }
     }
 
-    /// The main loop has turned once.
+    /// Records the duration of one iteration of the main loop.
     pub(crate) fn on_turn(&self, took: Duration) {
         self.turns.observe(took.as_secs_f64());
     }
@@ -135,7 +135,7 @@ impl Default for Meters {
     }
 }
 
-/// Bytes that wait to be written.
+/// A guard that counts bytes in the control queue's gauge until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Queued {
     bytes: i64,

@@ -40,27 +40,27 @@ use crate::{
     },
 };
 
-// Programs name it by this path, too.
+// Re-exported because programs also import it from this module.
 pub use super::publisher::Publisher;
 
-/// How long a peer may take to answer a person.
-const ANSWER: Duration = Duration::from_secs(5);
+/// The timeout for a peer's response to a user's ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks of whether a track may be published again.
-const THROUGH_CHECK: Duration = Duration::from_millis(20);
+const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running node. Clones share it; when all are dropped, the node leaves the mesh.
 #[derive(Debug, Clone)]
 pub struct Node {
     me: PeerId,
     requests: mpsc::Sender<Request>,
-    /// Weak, so that streams of events end with the node and not with the last handle.
+    /// Weak, so that event streams end when the node stops rather than when the last handle is dropped.
     events: Weak<EventLog>,
     incoming: Arc<Incoming>,
     library: Library,
     admission: Admission,
     meters: Arc<Meters>,
     pub(crate) topics: Arc<Hub>,
-    /// Set by a handover that has failed.
+    /// The error of a failed handover at shutdown.
     pub(super) undelivered: Arc<OnceLock<NodeError>>,
 }
 
@@ -97,7 +97,7 @@ impl Node {
         self.ask(Request::Status).await
     }
 
-    /// Every known peer but oneself.
+    /// All known peers, excluding this node.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -106,7 +106,7 @@ impl Node {
         self.ask(Request::Peers).await
     }
 
-    /// Every track of the mesh. If rows leave tracks out, all nodes are asked, which takes 1.5 s at most.
+    /// All tracks of the mesh. If the gossiped rows omit some tracks, all nodes are queried, which takes at most 1.5 s.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -130,7 +130,7 @@ impl Node {
         self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
     }
 
-    /// The tree of a track. If rows leave members out, all nodes are asked, which takes 1.5 s at most.
+    /// The tree of a track. If the gossiped rows omit some members, all nodes are queried, which takes at most 1.5 s.
     ///
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
@@ -202,7 +202,7 @@ impl Node {
         self.ask(|reply| Request::PeerDetail(peer.to_owned(), reply)).await?
     }
 
-    /// One round trip to a peer, by id, part of an id, or label. Where there is no link one is dialled.
+    /// Measures one round trip to a peer, given by id, part of an id, or label. Dials the peer if there is no link.
     ///
     /// # Errors
     /// [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`], [`NodeError::NoAnswer`] after 5 s or sooner,
@@ -220,14 +220,14 @@ impl Node {
 
     pub(super) async fn probe(&self, peer: &str, reach: bool) -> Result<Answer, NodeError> {
         let asked = self.ask(|reply| Request::Ping(peer.to_owned(), reach, reply));
-        timeout(ANSWER, asked).await.unwrap_or_else(|_| Ok(Err(NodeError::NoAnswer(peer.to_owned()))))?
+        timeout(PING_TIMEOUT, asked).await.unwrap_or_else(|_| Ok(Err(NodeError::NoAnswer(peer.to_owned()))))?
     }
 
     pub(super) async fn facts(&self) -> Result<Facts, NodeError> {
         self.ask(Request::Facts).await
     }
 
-    /// How this node found other parents: its last repairs.
+    /// This node's recent repairs: how it found new parents.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -244,13 +244,13 @@ impl Node {
     pub async fn publish(&self, track: TrackName, options: PublishOptions) -> Result<Publisher, NodeError> {
         let deadline = Instant::now() + THROUGH_MAX;
         while !self.ask(|reply| Request::IsThrough(track.clone(), reply)).await? && Instant::now() < deadline {
-            sleep(THROUGH_CHECK).await;
+            sleep(REPUBLISH_POLL_INTERVAL).await;
         }
         self.ask(|reply| Request::Publish(track, options.terms(), reply)).await?
     }
 
     /// Waits until at least `receivers` nodes have a subscriber of the track, and then publishes it as [`Node::publish`] does.
-    /// From then on the node notes who receives it, for [`Publisher::deliver`]. Cancel-safe: put a timeout around it.
+    /// The node then records the track's receivers for [`Publisher::deliver`]. Cancel-safe: put a timeout around it.
     ///
     /// # Errors
     /// As [`Node::publish`].
@@ -299,8 +299,7 @@ impl Node {
         Peer::new(self.clone(), id)
     }
 
-    /// The next stream that any peer has opened to this node and that nobody here has opened or accepted
-    /// yet. Cancel-safe.
+    /// Waits for the next stream that a peer has opened and that this node has not yet opened or accepted. Cancel-safe.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -353,9 +352,9 @@ impl Peer {
         self.id
     }
 
-    /// Opens a stream to this peer, or finds the one that is open: then the first configuration stays, and a
-    /// warning is logged if this is another. The other end opens the same id, or takes the stream from
-    /// [`Node::accept_stream`]; what is sent before that waits there.
+    /// Opens a stream to this peer. If the stream is already open, returns it with its original configuration, and logs a
+    /// warning if `config` differs. The peer opens the same id or calls [`Node::accept_stream`]; until then, sent data is
+    /// queued at the peer.
     ///
     /// Connects if need be. Waits if a previous stream with this id is still closing. Takes at most 10 s in all.
     ///
@@ -382,7 +381,7 @@ impl EventStream {
     }
 
     /// The next event; `None` when the node has shut down. A slow reader gets
-    /// [`Missed`](Event::Missed), under the number of the event before.
+    /// [`Missed`](Event::Missed), with the sequence number of the preceding event.
     pub async fn next(&mut self) -> Option<EventView> {
         if let Some(event) = self.next_past() {
             return Some(event);
@@ -400,7 +399,7 @@ impl EventStream {
         }
     }
 
-    /// The next of the events that had happened when this stream began; `None` after the last.
+    /// The next event from before this stream was created; `None` after the last such event.
     pub fn next_past(&mut self) -> Option<EventView> {
         self.last = Some(self.past.pop_front()?);
         self.last.clone()

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{system::lock, writing::BATCH_BYTES};
 use crate::library::pace::Pace;
 
-/// The pace of a node's packages; clones share it.
+/// A node's rate limiter for packages and reliable tracks. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedPace(Arc<Shared>);
 
@@ -34,13 +34,13 @@ impl SharedPace {
         lock(&self.0.pace).handle_live(Instant::now(), waited);
     }
 
-    /// Waits until these bytes of a package may go.
+    /// Counts `bytes` of a package as sent, and waits until the rate limit allows them.
     pub(in crate::net) async fn wait(&self, bytes: u64) {
         self.0.packages.fetch_add(bytes, Ordering::Relaxed);
         self.wait_for_live(bytes).await;
     }
 
-    /// Waits until these bytes, of a package or of a reliable track, may go beside live tracks.
+    /// Waits until `bytes` of a package or a reliable track may be sent without delaying live tracks.
     pub(in crate::net) async fn wait_for_live(&self, bytes: u64) {
         let wait = lock(&self.0.pace).handle_bulk(Instant::now(), bytes);
         if !wait.is_zero() {
@@ -48,7 +48,7 @@ impl SharedPace {
         }
     }
 
-    /// Most bytes of a reliable track to send in one go.
+    /// Maximum size of one batch of a reliable track, in bytes.
     pub(in crate::net) fn batch_bytes(&self) -> usize {
         lock(&self.0.pace).burst_bytes().map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES))
     }

@@ -8,13 +8,13 @@ use std::{net::SocketAddr, time::Duration};
 
 use tokio::{net::UdpSocket, time::timeout};
 
-/// Payload of a UDP packet that every network of use carries, and of one that fills 1,500 and 9,000 bytes.
+/// UDP payload sizes: one that any usable network carries, and those that fill packets of 1,500 and 9,000 bytes.
 const SMALL: usize = 1_200;
 const FULL: usize = 1_500 - 28;
 const JUMBO: usize = 9_000 - 28;
-/// Times that a size is tried, and how long an answer may take.
+/// The number of attempts for each size, and the timeout of each attempt.
 const TRIES: u32 = 3;
-const PATIENCE: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of probing the path to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(super) enum Path {
     Wide,
     /// Only small packets arrive. Packets of this many bytes are lost.
     Narrow(usize),
-    /// Nobody answers at that address.
+    /// Even small packets get no response.
     Unknown,
 }
 
@@ -47,24 +47,24 @@ async fn answers(to: SocketAddr, size: usize) -> bool {
         return false;
     }
     for _ in 0..TRIES {
-        // What is too large for the machine's own interface cannot be sent.
+        // Sending fails if the packet is too large for the local interface.
         if socket.send(&hello(size)).await.is_err() {
             return false;
         }
         let mut answer = [0; 256];
-        if matches!(timeout(PATIENCE, socket.recv(&mut answer)).await, Ok(Ok(1..))) {
+        if matches!(timeout(RESPONSE_TIMEOUT, socket.recv(&mut answer)).await, Ok(Ok(1..))) {
             return true;
         }
     }
     false
 }
 
-/// The first packet of a connection in a version of QUIC that nobody speaks (RFC 9000, 15 and 17.2).
+/// A QUIC packet of `size` bytes with a reserved version, which triggers version negotiation (RFC 9000, 15 and 17.2).
 fn hello(size: usize) -> Vec<u8> {
     let mut packet = vec![0; size];
     packet[0] = 0xC0;
     packet[1..5].copy_from_slice(&0x1A2A_3A4A_u32.to_be_bytes());
-    // The ids of both ends, of eight bytes each.
+    // The lengths of the destination and source connection ids.
     packet[5] = 8;
     packet[14] = 8;
     packet

@@ -26,28 +26,28 @@ use crate::{
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long [`Publisher::deliver`] waits while no receiver makes progress: as long as a reliable track waits for a subscriber.
 pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
-/// A publication that has lasted longer would have heard of a rival by gossip.
+/// After this time, gossip would have reported any other node that publishes the same track.
 const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 
-/// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, unless it was told otherwise with
-/// [`Publisher::interrupt_on_drop`], or a panic drops it.
+/// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
+/// [`Publisher::interrupt_on_drop`] or during a panic.
 #[derive(Debug)]
 pub struct Publisher {
     track: TrackName,
     line: Arc<Line>,
-    /// Of a signed track.
+    /// The sealer, if the track is signed.
     sealer: Option<Arc<Sealer>>,
     interrupt_on_drop: bool,
     ended: bool,
     begun: Instant,
     canvasser: Canvasser,
-    /// The receivers so far, and the task that notes them.
+    /// The receivers seen so far, and the task that records them.
     observed: Option<(Arc<Watch>, AbortOnDropHandle<()>)>,
 }
 
 /// How a publication ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum How {
+enum Ending {
     Complete,
     /// The source has stopped and may come back.
     Paused,
@@ -80,7 +80,7 @@ impl Publisher {
         }
     }
 
-    /// Notes the receivers from now on, beside those that were waited for.
+    /// Starts recording the track's receivers, in addition to those already in `waiting`.
     pub(crate) fn observe(mut self, waiting: Option<Tally>) -> Self {
         let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
         let task = tokio::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
@@ -122,7 +122,7 @@ impl Publisher {
                 return Ok(id);
             }
             self.line.held.start(Instant::now());
-            // The window also grows with the time.
+            // Time out and check again, because the window also grows over time.
             let _ = timeout(RECHECK_INTERVAL, self.line.acks.rung_since(times)).await;
         }
     }
@@ -142,7 +142,7 @@ impl Publisher {
         }
         let id = track.publish_marked(now, payload, mark);
         drop(track);
-        // Together with its objects, where it is due already: children then get both at once.
+        // Seal before announcing, if a seal is due, so that children get the objects and their seal together.
         if let Some(sealer) = &self.sealer {
             sealer.published(now);
         }
@@ -156,12 +156,12 @@ impl Publisher {
     /// As [`Publisher::send`].
     pub async fn finish(mut self) -> Result<(), NodeError> {
         let result = self.check();
-        self.end(if result.is_err() { How::Interrupted } else { How::Complete });
+        self.end(if result.is_err() { Ending::Interrupted } else { Ending::Complete });
         result
     }
 
-    /// Ends the track, waits until its receivers are done, and says which of them have all. The wait also ends when none has
-    /// made progress for 30 s. Receivers that died on the way are named only after [`Node::publish_to`](crate::Node::publish_to).
+    /// Ends the track, waits until its receivers are done, and reports which of them received everything. Gives up after 30 s
+    /// without progress. Receivers that died meanwhile are listed only after [`Node::publish_to`](crate::Node::publish_to).
     ///
     /// # Errors
     /// As [`Publisher::send`]; [`NodeError::TakenOver`] also if receivers may have got another node's publication instead.
@@ -169,10 +169,10 @@ impl Publisher {
         self.deliver_within(DELIVERY_PATIENCE, false).await
     }
 
-    /// The same with another patience. `pauses`: the source may come back.
+    /// As `deliver`, but gives up after `patience` without progress. With `pauses`, the track is paused rather than completed.
     pub(crate) async fn deliver_within(mut self, patience: Duration, pauses: bool) -> Result<Delivery, NodeError> {
         let wait = Wait { goal: Goal::Consumed, patience, limit: Duration::MAX };
-        let watch = self.end_and_wait(if pauses { How::Paused } else { How::Complete }, wait).await?;
+        let watch = self.end_and_wait(if pauses { Ending::Paused } else { Ending::Complete }, wait).await?;
         let delivery = watch.tally().delivery();
         if watch.is_overtaken() && (delivery.receivers.is_empty() || !delivery.is_complete()) {
             return Err(NodeError::TakenOver(self.track.clone()));
@@ -183,22 +183,22 @@ impl Publisher {
         Ok(delivery)
     }
 
-    /// As [`Publisher::finish`]; a short publication also makes sure that none of another node has taken its receivers.
+    /// As [`Publisher::finish`]. After a short publication, also checks that no other publisher has taken the receivers.
     pub(crate) async fn finish_unrivalled(mut self) -> Result<(), NodeError> {
         if self.begun.elapsed() >= RIVAL_GOSSIP_TIME {
             return self.finish().await;
         }
         let wait = Wait { goal: Goal::Begun, patience: RIVAL_PATIENCE, limit: RIVAL_PATIENCE };
-        let watch = self.end_and_wait(How::Complete, wait).await?;
+        let watch = self.end_and_wait(Ending::Complete, wait).await?;
         if watch.is_overtaken() && !watch.tally().is_followed() {
             return Err(NodeError::TakenOver(self.track.clone()));
         }
         Ok(())
     }
 
-    async fn end_and_wait(&mut self, how: How, wait: Wait) -> Result<Arc<Watch>, NodeError> {
+    async fn end_and_wait(&mut self, how: Ending, wait: Wait) -> Result<Arc<Watch>, NodeError> {
         let result = self.check();
-        self.end(if result.is_err() { How::Interrupted } else { how });
+        self.end(if result.is_err() { Ending::Interrupted } else { how });
         result?;
         let observed = self.observed.take().map(|(watch, _)| watch);
         let follows_up = wait.goal == Goal::Consumed;
@@ -216,7 +216,7 @@ impl Publisher {
     /// As [`Publisher::send`].
     pub async fn pause(mut self) -> Result<(), NodeError> {
         let result = self.check();
-        self.end(if result.is_err() { How::Interrupted } else { How::Paused });
+        self.end(if result.is_err() { Ending::Interrupted } else { Ending::Paused });
         result
     }
 
@@ -224,28 +224,28 @@ impl Publisher {
     /// [`Item::Gap`](crate::Item::Gap) of one object and [`Item::OriginLost`](crate::Item::OriginLost), and go on when the track is
     /// published anew.
     pub fn interrupt(mut self) {
-        self.end(How::Interrupted);
+        self.end(Ending::Interrupted);
     }
 
-    /// From now on dropping the publisher does what [`Publisher::interrupt`] does: then the track is complete only if
-    /// [`Publisher::finish`] was called, whatever becomes of the task that publishes.
+    /// Makes dropping the publisher act as [`Publisher::interrupt`]. The track is then complete only if
+    /// [`Publisher::finish`] was called, even if the publishing task is cancelled.
     #[must_use]
     pub const fn interrupt_on_drop(mut self) -> Self {
         self.interrupt_on_drop = true;
         self
     }
 
-    fn end(&mut self, how: How) {
+    fn end(&mut self, how: Ending) {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }
         let now = Instant::now();
-        // A track that was taken over goes on in another epoch: it has no end here.
+        // A track that was taken over continues in another epoch, so no end is written here.
         let ends = !self.line.is_taken_over();
-        let interrupted = how == How::Interrupted;
+        let interrupted = how == Ending::Interrupted;
         if ends && !interrupted {
             let mut track = self.line.lock();
-            if how == How::Paused { Track::pause(&mut track) } else { Track::finish(&mut track) }
+            if how == Ending::Paused { Track::pause(&mut track) } else { Track::finish(&mut track) }
         }
         match &self.sealer {
             Some(sealer) => sealer.close(ends && interrupted),
@@ -259,6 +259,6 @@ impl Publisher {
 impl Drop for Publisher {
     fn drop(&mut self) {
         let interrupted = self.interrupt_on_drop || self.line.is_shut() || std::thread::panicking();
-        self.end(if interrupted { How::Interrupted } else { How::Complete });
+        self.end(if interrupted { Ending::Interrupted } else { Ending::Complete });
     }
 }

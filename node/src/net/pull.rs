@@ -39,9 +39,9 @@ const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
 
 /// The callbacks of a pull task.
 pub(crate) trait PullEvents {
-    /// The parent serves: the stream works.
+    /// Called when the parent's first frame has arrived, which shows that the stream works.
     async fn opened(&mut self, begin: Begin);
-    /// Objects are missing.
+    /// Called when the objects `from..to` are reported missing.
     fn gap(&mut self, from: u64, to: u64);
 }
 
@@ -95,7 +95,7 @@ async fn try_pull(
     write_opening(&mut stream, &opening).await?;
     let (from_parent, to_parent) = stream.split();
     let integrity = wanted.terms.integrity;
-    // What is sealed is hashed frame by frame.
+    // Frames of a signed track are hashed one by one, so they are not decoded as runs.
     let decoder = if integrity == Integrity::Signed { Decoder::default() } else { Decoder::with_runs() };
     let mut frames = Frames::new(from_parent, activity, decoder);
     let first = timeout(OPENING_TIMEOUT, frames.next()).await.map_err(|_| DataError::TimedOut)??;
@@ -142,7 +142,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
         };
         let mut next = first.map(Some);
         while let Ok(Some(frame)) = next {
-            // What a former parent misses, the next one may have.
+            // Ignore a gap from a parent that this node is leaving: the next parent may have those objects.
             if matches!(frame, Frame::Gap { .. }) && signals.is_leaving.load(Ordering::Relaxed) {
                 next = Err(DataError::Closed);
                 break;
@@ -189,7 +189,7 @@ fn take_frames<S: AsyncRead + Unpin>(
     if let Frame::Seal(seal) = &first {
         pull.verify(&wanted.scope, &*wanted.keys, seal)?;
     }
-    // A node that only relays has consumed what its children have; without any, what it holds.
+    // On a pure relay, an object counts as consumed once all children have consumed it; without children, on arrival.
     line.acking(|track| {
         let (now, mut next) = (Instant::now(), Some(first));
         while let Some(frame) = next {
@@ -206,7 +206,7 @@ fn take_frames<S: AsyncRead + Unpin>(
     })
 }
 
-/// Sends the parent this subtree's acknowledgements and the number of lenders, and finally the farewell.
+/// Sends the parent this subtree's acknowledgements, the number of lenders, and finally the `Leave` frame.
 async fn write_acks(
     line: &Line,
     mut stream: impl AsyncWrite + Unpin,
@@ -217,7 +217,7 @@ async fn write_acks(
 ) -> Result<Infallible, DataError> {
     let mut acks = Acks::default();
     let mut bytes = BytesMut::new();
-    // What has to be consumed before this node leaves, and until when it waits for that.
+    // While leaving: the id below which all objects must be consumed first, and the deadline for that.
     let mut leaving: Option<(u64, Instant)> = None;
     // On a live track: the earliest time of the next acknowledgement, and whether one is pending.
     let (mut live_ack_at, mut has_received) = (Instant::now(), false);

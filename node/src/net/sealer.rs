@@ -22,9 +22,9 @@ pub(crate) struct Sealer {
     /// The schedule of seals. Its lock keeps groups from being sealed concurrently.
     pace: Mutex<Pace>,
     closed: AtomicBool,
-    /// Whether the track ends as one that was interrupted.
+    /// Whether the publication was interrupted rather than finished.
     interrupted: AtomicBool,
-    /// Rings when something waits to be sealed.
+    /// Rings when objects are waiting to be sealed, or the sealer is closed.
     published: Bell,
 }
 
@@ -62,7 +62,7 @@ impl Sealer {
         let mut pace = match self.pace.try_lock() {
             Ok(pace) => pace,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            // Another is at it, and looks again.
+            // Another thread is sealing. Report the rest as due now, so that it is checked again.
             Err(TryLockError::WouldBlock) => return Some(now),
         };
         let closed = self.closed.load(Ordering::Acquire);
@@ -89,7 +89,7 @@ impl Sealer {
             drop(track);
             let seal = self.scope.seal(&*self.keys, &group);
             pace.sealed(now);
-            // It follows what was sealed last: nobody else seals this track.
+            // The seal always follows the previous one, since only this sealer seals the track.
             self.line.acking(|track| track.seal(now, seal, &group.chunks)).ok()?;
         }
     }

@@ -1,11 +1,11 @@
 //! Makes one mesh of all nodes that share a bootstrap name or address.
 //!
-//! The mesh joins by the first node that answers at a bootstrap address. Nodes that start together, or during a partition, can
-//! so end up in several meshes. This task looks behind the bootstrap addresses again and again. Each *seed*, an address behind
-//! them, must be in the row of a member. If it is not, the task asks who answers there, and joins that node if it is a stranger.
-//! A load balancer's address is in no row, so it is asked repeatedly, and in time leads to every part.
+//! The mesh joins through the first node that answers at a bootstrap address. Nodes that start together, or during a
+//! partition, can therefore end up in separate meshes. This task resolves the bootstrap addresses periodically. Each *seed*,
+//! a resolved address, should be in the row of a member. If it is not, the task identifies the node there, and joins it
+//! unless it is a member. A load balancer's address is in no row, so it is probed repeatedly, and in time reaches every part.
 //!
-//! A whole mesh costs one name lookup per round and no connection.
+//! A mesh that is not split costs one name lookup per round and no connection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,20 +24,20 @@ use super::{
     host::{self, DialFailure, Host, Multiaddr, Protocol},
 };
 
-/// Most addresses taken from one name, and most seeds remembered.
+/// Maximum number of addresses resolved from one name, and of seeds remembered.
 const SEEDS_MAX: usize = 1024;
-/// Most seeds that are asked in one round.
-const ASKED_MAX: usize = 8;
-/// Delay from asking one seed to asking the next. The first stranger ends the round, because its gossip may bring all others.
+/// Maximum number of seeds probed in one round.
+const PROBES_PER_ROUND_MAX: usize = 8;
+/// Delay between the probes of two seeds. The first non-member ends the round, because its gossip may bring all others.
 const STAGGER: Duration = Duration::from_millis(250);
-/// A seed that no name has led to for this long is forgotten.
-const SEED_LIFE: Duration = Duration::from_secs(600);
-/// Pause between rounds after news; it doubles from here.
+/// A seed is forgotten if no bootstrap address has resolved to it for this long.
+const SEED_TTL: Duration = Duration::from_secs(600);
+/// Initial pause between rounds, restored when a new seed or a non-member is found. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// Longest pause while this node is alone or a seed is silent, and longest pause otherwise.
+/// Maximum pause while this node is alone or a seed does not respond, and maximum pause otherwise.
 const SEEKING_PAUSE: Duration = Duration::from_secs(8);
 const SETTLED_PAUSE: Duration = Duration::from_secs(30);
-/// All pauses hold for this many members. Larger meshes stretch them, so that a seed is not asked more often.
+/// Pauses are multiplied by the mesh size in units of this many members, so that the load on a seed stays constant.
 const MEMBERS_PER_PAUSE: usize = 24;
 
 /// The mesh as this node knows it: itself, and the members that have not said goodbye.
@@ -53,9 +53,9 @@ pub(crate) struct Members {
 enum Answer {
     /// A node that belongs to this mesh, and is no member yet.
     Stranger,
-    /// A member, or something that will never be one.
+    /// A member, this node itself, or a node of another mesh.
     Settled,
-    Nobody,
+    NoResponse,
 }
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Rounds {
 
     /// Begins a round. Returns the seeds that match no member, least recently asked first.
     fn choose(&mut self, now: Instant, mut resolved: Vec<Multiaddr>, members: &Members) -> Vec<Multiaddr> {
-        self.seeds.retain(|_, seed| now < seed.resolved + SEED_LIFE);
+        self.seeds.retain(|_, seed| now < seed.resolved + SEED_TTL);
         resolved.sort();
         resolved.dedup();
         fastrand::shuffle(&mut resolved);
@@ -94,10 +94,10 @@ impl Rounds {
             has_room && !members.addresses.contains(&address.to_string())
         });
         resolved.sort_by_key(|address| self.seeds[address].asked);
-        if resolved.get(ASKED_MAX).is_some_and(|address| self.seeds[address].asked.is_none()) {
+        if resolved.get(PROBES_PER_ROUND_MAX).is_some_and(|address| self.seeds[address].asked.is_none()) {
             self.pause = Duration::ZERO;
         }
-        resolved.truncate(ASKED_MAX);
+        resolved.truncate(PROBES_PER_ROUND_MAX);
         for address in &resolved {
             self.seeds.entry(address.clone()).and_modify(|seed| seed.asked = Some(now));
         }
@@ -106,7 +106,7 @@ impl Rounds {
 
     /// Ends a round, and returns the pause before the next.
     fn finish(&mut self, answers: &[Answer], members: &Members) -> Duration {
-        let is_seeking = members.peers.len() <= 1 || answers.contains(&Answer::Nobody);
+        let is_seeking = members.peers.len() <= 1 || answers.contains(&Answer::NoResponse);
         let longest = if is_seeking { SEEKING_PAUSE } else { SETTLED_PAUSE };
         self.pause = if answers.contains(&Answer::Stranger) {
             FIRST_PAUSE
@@ -121,7 +121,7 @@ impl Rounds {
 pub(super) async fn run(mut bootstraps: watch::Receiver<Vec<Multiaddr>>, host: Host, core: mpsc::WeakSender<Request>) {
     let (mut rounds, mut pause) = (Rounds::new(), FIRST_PAUSE);
     loop {
-        // Drawn, so that nodes that started together do not ask together.
+        // Add jitter, so that nodes that started together do not probe together.
         match timeout(pause.mul_f64(0.75 + fastrand::f64() / 2.0), bootstraps.changed()).await {
             Ok(Ok(())) => (rounds, pause) = (Rounds::new(), FIRST_PAUSE),
             Ok(Err(_)) => return,
@@ -134,7 +134,7 @@ pub(super) async fn run(mut bootstraps: watch::Receiver<Vec<Multiaddr>>, host: H
     }
 }
 
-/// Returns the pause before the next round; `None`: the node has ended.
+/// Runs one round. Returns the pause before the next, or `None` if the node has stopped.
 async fn round(
     rounds: &mut Rounds,
     mut bootstraps: Vec<Multiaddr>,
@@ -144,7 +144,7 @@ async fn round(
     // An address with a peer id means that one peer, and the mesh dials it.
     bootstraps.retain(|address| !matches!(address.iter().last(), Some(Protocol::P2p(_))));
     if bootstraps.is_empty() {
-        return Some(SEED_LIFE);
+        return Some(SEED_TTL);
     }
     let resolved = join_all(bootstraps.into_iter().map(|address| host::resolve_all(address, SEEDS_MAX))).await;
     let members = ask(core, ControlRequest::Members).await?;
@@ -157,7 +157,7 @@ async fn round(
     while let Some((found, seed)) = asked.next().await {
         answers.push(match found {
             Ok(peer) if !members.peers.contains(&peer) => {
-                // Gossip may have brought it meanwhile.
+                // Check again: gossip may have made the peer a member meanwhile.
                 if !ask(core, ControlRequest::Members).await?.peers.contains(&peer) {
                     tracing::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
                     // If this fails, the next round finds the stranger again.
@@ -166,7 +166,7 @@ async fn round(
                 return Some(rounds.finish(&[Answer::Stranger], &members));
             }
             Ok(_) | Err(DialFailure::SelfDial | DialFailure::NotThisMesh) => Answer::Settled,
-            Err(_) => Answer::Nobody,
+            Err(_) => Answer::NoResponse,
         });
     }
     Some(rounds.finish(&answers, &members))
@@ -198,13 +198,13 @@ mod tests {
     fn every_seed_outside_of_the_mesh_is_asked_before_the_pause_grows() {
         let (now, mut rounds, all) = (Instant::now(), Rounds::new(), seeds(100));
         let (members, mut asked) = (members(&all[..4]), BTreeSet::new());
-        for _ in 0..96 / ASKED_MAX {
+        for _ in 0..96 / PROBES_PER_ROUND_MAX {
             assert_eq!(rounds.pause, FIRST_PAUSE);
             asked.extend(rounds.choose(now, all.clone(), &members));
-            rounds.finish(&[Answer::Nobody], &members);
+            rounds.finish(&[Answer::NoResponse], &members);
         }
         assert_eq!(asked, all[4..].iter().cloned().collect());
-        let pauses = [(); 4].map(|()| rounds.finish(&[Answer::Nobody], &members).as_secs());
+        let pauses = [(); 4].map(|()| rounds.finish(&[Answer::NoResponse], &members).as_secs());
         assert_eq!(pauses, [4, 8, 8, 8]);
         assert_eq!(rounds.finish(&[Answer::Stranger], &members), FIRST_PAUSE);
     }
@@ -219,7 +219,7 @@ mod tests {
         }
         assert_eq!(rounds.pause, SETTLED_PAUSE);
         assert_eq!(rounds.choose(now, all.clone(), &members), all[4..]);
-        assert_eq!(rounds.finish(&[Answer::Nobody], &members), FIRST_PAUSE);
+        assert_eq!(rounds.finish(&[Answer::NoResponse], &members), FIRST_PAUSE);
     }
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
         let (now, mut rounds) = (Instant::now(), Rounds::new());
         rounds.choose(now, seeds(SEEDS_MAX + 1), &Members::default());
         assert_eq!(rounds.seeds.len(), SEEDS_MAX);
-        rounds.choose(now + SEED_LIFE, seeds(1), &Members::default());
+        rounds.choose(now + SEED_TTL, seeds(1), &Members::default());
         assert_eq!(rounds.seeds.len(), 1);
     }
 }

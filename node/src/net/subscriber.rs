@@ -21,10 +21,10 @@ use crate::relay::{
     track::{Assembler, Read, ReaderId},
 };
 
-/// The most objects and bytes of a reliable track taken from the ring at once; a run is never split. Objects of a live
-/// track are taken one by one, so that a slow subscriber can skip.
-const AHEAD_OBJECTS: usize = 64;
-const AHEAD_BYTES: usize = 64 * 1024;
+/// Prefetch limits for a reliable track, in objects and bytes; a run is never split. Objects of a live track are read
+/// one by one, so that a slow subscriber can skip.
+const PREFETCH_OBJECTS: usize = 64;
+const PREFETCH_BYTES: usize = 64 * 1024;
 /// Prefetched objects are acknowledged when all are consumed, or after this time.
 const ACK_AFTER: Duration = Duration::from_millis(1);
 
@@ -38,25 +38,25 @@ pub struct Subscriber {
     place: Place,
     /// Whether an epoch was read before.
     started: bool,
-    told_lost: bool,
+    reported_lost: bool,
     /// The node's runtime, which provides timers even if the subscriber is polled elsewhere.
     runtime: Handle,
     /// The deadline for a paused source to come back.
-    gives_up: Option<tokio::time::Instant>,
+    pause_deadline: Option<tokio::time::Instant>,
     current: Option<(Arc<Line>, ReaderId)>,
     assembler: Assembler,
     /// Objects prefetched from the ring of the current line.
     ahead: VecDeque<Item>,
-    /// The object handed out last is consumed when the next item is asked for.
+    /// The id of the last object returned. It counts as consumed when the next item is requested.
     handed_out: Option<u64>,
-    /// Consumed below this id, and not acknowledged yet.
+    /// A pending acknowledgement: all objects below this id are consumed.
     consumed: Option<u64>,
     /// The time of the last acknowledgement of a partly consumed prefetch.
-    told: Instant,
+    last_ack: Instant,
     ended: Option<End>,
 }
 
-/// A subscriber's place in a track, until this is dropped.
+/// A guard that holds a subscriber's registration in a track.
 #[derive(Debug)]
 struct Place {
     shared: Arc<SharedTrack>,
@@ -70,15 +70,15 @@ impl Subscriber {
             account: ledger.open(Arc::clone(&shared), place),
             place: Place { shared, id: place },
             started: false,
-            told_lost: false,
+            reported_lost: false,
             runtime: Handle::current(),
-            gives_up: None,
+            pause_deadline: None,
             current: None,
             assembler: Assembler::default(),
             ahead: VecDeque::new(),
             handed_out: None,
             consumed: None,
-            told: Instant::now(),
+            last_ack: Instant::now(),
             ended: None,
         }
     }
@@ -89,12 +89,12 @@ impl Subscriber {
         self.place.shared.line()
     }
 
-    /// Publications that were given up for a newer one before their end had come. At least one object of each is missing.
+    /// The number of publications abandoned for a newer one before their end arrived. Each lacks at least one object.
     pub(crate) fn cut_short(&self) -> u64 {
         self.place.shared.lock().epochs.cut_short(self.place.id)
     }
 
-    /// Goes on after an end, with the next publication.
+    /// Resumes an ended subscription, to wait for the next publication.
     pub(crate) fn await_next(&mut self) {
         self.leave_line();
         self.account.resume();
@@ -118,12 +118,12 @@ impl Subscriber {
         self.account.skipped()
     }
 
-    /// Whether the publication that is read is reliable.
+    /// Whether the current publication is reliable.
     pub(crate) fn is_reliable(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().mode() == Mode::Reliable)
     }
 
-    /// Whether the publication that is read is made for late readers.
+    /// Whether the current publication has start points for late readers.
     pub(crate) fn has_start_points(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| !line.lock().marks().is_empty())
     }
@@ -140,8 +140,7 @@ impl Subscriber {
 
     /// The next item. Cancel-safe. After [`Item::End`], always `End` again.
     ///
-    /// Asking for an item says that the one before is consumed: a reliable track lets its publisher
-    /// go on by that much.
+    /// Requesting an item marks the previous one as consumed, which lets the publisher of a reliable track advance.
     pub async fn next(&mut self) -> Item {
         self.consume();
         loop {
@@ -160,9 +159,9 @@ impl Subscriber {
                 (Some((line, _)), Some(data)) => tokio::select! {
                     () = line.data.rung_since(data) => {}
                     () = self.place.shared.changed.rung_since(changed) => {}
-                    () = self.patience() => {}
+                    () = self.pause_timeout() => {}
                 },
-                // The line has just begun: look again, now that its bell is heard.
+                // `step` has just opened the line: loop again to read its notifier's count before waiting.
                 (Some(_), None) => {}
                 (None, _) => self.place.shared.changed.rung_since(changed).await,
             }
@@ -170,11 +169,11 @@ impl Subscriber {
     }
 
     /// Waits until a paused source has been gone for too long.
-    async fn patience(&self) {
-        let Some(gives_up) = self.gives_up else { return pending().await };
+    async fn pause_timeout(&self) {
+        let Some(pause_deadline) = self.pause_deadline else { return pending().await };
         let sleep = {
             let _entered = self.runtime.enter();
-            sleep_until(gives_up)
+            sleep_until(pause_deadline)
         };
         sleep.await;
     }
@@ -184,11 +183,11 @@ impl Subscriber {
             return;
         };
         self.consumed = Some(id + 1);
-        // Otherwise reading the ring acknowledges it.
-        if !self.ahead.is_empty() && self.told.elapsed() > ACK_AFTER {
-            self.told = Instant::now();
+        // If nothing is prefetched, the next read of the ring sends the acknowledgement.
+        if !self.ahead.is_empty() && self.last_ack.elapsed() > ACK_AFTER {
+            self.last_ack = Instant::now();
             if let (Some((line, reader)), Some(id)) = (&self.current, self.consumed.take()) {
-                line.acking(|track| track.ack(self.told, *reader, id));
+                line.acking(|track| track.ack(self.last_ack, *reader, id));
             }
         }
     }
@@ -220,7 +219,7 @@ impl Subscriber {
             None => self.hand_out(),
             Some(Read::CutOff) => Some(self.end(End::TooSlow)),
             Some(Read::Frame(_)) => None,
-            // A newer epoch has begun, and this one gives nothing more.
+            // A newer epoch has begun, and the current one has nothing more to read.
             Some(Read::Wait | Read::Ended) if !self.is_last_line() => {
                 self.leave_line();
                 self.step()
@@ -243,7 +242,7 @@ impl Subscriber {
             if let Some(id) = self.consumed.take() {
                 track.ack(Instant::now(), *reader, id);
             }
-            let most = if track.mode() == Mode::Live { 1 } else { AHEAD_OBJECTS };
+            let most = if track.mode() == Mode::Live { 1 } else { PREFETCH_OBJECTS };
             let mut bytes = 0;
             loop {
                 match track.read(*reader) {
@@ -255,8 +254,8 @@ impl Subscriber {
                     Read::Frame(Frame::Gap { from, to }) => self.ahead.push_back(Item::Gap { from, to }),
                     other => return other,
                 }
-                // An object may have more chunks than that.
-                if self.ahead.len() >= most || bytes >= AHEAD_BYTES && !self.ahead.is_empty() {
+                // A large object may exceed the byte limit, so stop only once an object is complete.
+                if self.ahead.len() >= most || bytes >= PREFETCH_BYTES && !self.ahead.is_empty() {
                     return Read::Wait;
                 }
             }
@@ -287,7 +286,7 @@ impl Subscriber {
     /// Whether to wait for the source after the current publication was read to its end.
     fn may_come_back(&mut self) -> bool {
         let now = tokio::time::Instant::now();
-        self.is_paused() && now < *self.gives_up.get_or_insert(now + PAUSED_TIMEOUT)
+        self.is_paused() && now < *self.pause_deadline.get_or_insert(now + PAUSED_TIMEOUT)
     }
 
     fn is_last_line(&self) -> bool {
@@ -295,7 +294,7 @@ impl Subscriber {
     }
 
     fn leave_line(&mut self) {
-        self.gives_up = None;
+        self.pause_deadline = None;
         if self.current.take().is_some() {
             self.account.close();
             self.place.shared.lock().epochs.leave(Instant::now(), self.place.id);
@@ -305,8 +304,8 @@ impl Subscriber {
     /// Moves to the next epoch, if any. Returns an item that announces it, except for the first epoch.
     fn next_line(&mut self) -> Option<Item> {
         let (line, reader) = self.place.shared.lock().epochs.current(self.place.id).cloned()?;
-        // The track goes on. That its origin is lost again is said again.
-        if std::mem::take(&mut self.told_lost) {
+        // Report that the origin is back, so that a later loss is reported again.
+        if std::mem::take(&mut self.reported_lost) {
             return Some(Item::OriginLost(false));
         }
         let first = !std::mem::replace(&mut self.started, true);
@@ -324,7 +323,7 @@ impl Subscriber {
             (state.origin_lost, state.closed)
         };
         let lost = lost || stopped;
-        if std::mem::replace(&mut self.told_lost, lost) != lost {
+        if std::mem::replace(&mut self.reported_lost, lost) != lost {
             return Some(Item::OriginLost(lost));
         }
         closed.map(|end| self.end(end))

@@ -15,16 +15,15 @@ pub enum Start {
     /// track has ended: the next publication.
     #[default]
     Latest,
-    /// With the newest object, or the header and the newest start point, however long ago that was sent.
+    /// The newest object, or the header and the newest start point, regardless of age.
     Newest,
-    /// With the oldest object that is still held. On a reliable track, and on one that has ended, what is no longer held is
-    /// reported as a gap.
+    /// The oldest object that is still held. On a reliable or ended track, earlier objects are reported as a gap.
     Oldest,
-    /// With this object id; what is no longer held is reported as a gap.
+    /// The object with this id. Objects that are no longer held are reported as a gap.
     Id(u64),
 }
 
-/// Deprecated: use [`Start`]. This name hides the trait of that name where it is imported.
+/// Deprecated: use [`Start`]. Importing this alias shadows the standard `From` trait.
 pub use Start as From;
 
 /// How to publish a track.
@@ -113,7 +112,7 @@ pub enum BuildError {
         /// The fault, in words.
         reason: String,
     },
-    /// An address cannot be understood.
+    /// An address cannot be parsed.
     #[error("address {address:?} is not valid: {reason}")]
     Address {
         /// The address as given.
@@ -124,7 +123,7 @@ pub enum BuildError {
     /// The mesh keys, the invitations or the known addresses cannot be read.
     #[error("key file {0}")]
     KeyFile(#[from] KeyFileError),
-    /// A tag breaks the bounds, or there are too many.
+    /// A tag exceeds the limits, or there are too many tags.
     #[error("{0}")]
     Tags(String),
     /// A folder cannot be shared as a library.
@@ -148,7 +147,7 @@ pub enum BuildError {
     Site(String),
 }
 
-/// Why keys, invitations or addresses cannot be read or kept.
+/// Why keys, invitations or addresses cannot be read or stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {reason}", .path.display())]
 pub struct KeyFileError {
@@ -164,7 +163,7 @@ impl KeyFileError {
     }
 }
 
-/// Why an invitation was not taken up.
+/// Why an invitation could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -188,7 +187,7 @@ pub enum JoinError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// The change makes no sense.
+    /// The keyring rejects the change.
     #[error(transparent)]
     Keyring(#[from] crate::admission::KeyringError),
     /// The change cannot be stored, and was not made.
@@ -232,7 +231,7 @@ pub enum NodeError {
     /// A peer cannot be reached, or has not answered in time.
     #[error("no answer from {0}")]
     NoAnswer(String),
-    /// Several peers may be meant.
+    /// The name matches several peers.
     #[error("{text:?} may mean {}", .peers.join(", or "))]
     AmbiguousPeer {
         /// The name that was asked for.
@@ -240,13 +239,13 @@ pub enum NodeError {
         /// Some of the peers that match.
         peers: Vec<String>,
     },
-    /// A tag breaks the bounds, or there are too many.
+    /// A tag exceeds the limits, or there are too many tags.
     #[error("{0}")]
     InvalidTag(&'static str),
-    /// A user event breaks the bounds, or there are too many.
+    /// A user event exceeds the limits, or there are too many events.
     #[error(transparent)]
     Event(#[from] UserEventError),
-    /// An address cannot be understood, or there are too many.
+    /// An address cannot be parsed, or there are too many addresses.
     #[error("address {address:?} is not valid: {reason}")]
     Address {
         /// The address as given.
@@ -259,10 +258,10 @@ pub enum NodeError {
     NotJoined {
         /// The address.
         address: String,
-        /// Why.
+        /// The reason for the failure.
         reason: String,
     },
-    /// The rules of the node do not allow it.
+    /// The node's access rules forbid the request.
     #[error("the rules of this node do not let it {right} track {track}")]
     Forbidden {
         /// The track.
@@ -273,7 +272,7 @@ pub enum NodeError {
     /// The node is shutting down.
     #[error("the node is shutting down")]
     Shutdown,
-    /// The node has left before some receivers had all that it had accepted. The text names the tracks and the receivers.
+    /// The node left before some receivers got all published objects. The text names the tracks and the receivers.
     #[error("the node has left, and could not hand over {0}")]
     NotHandedOver(String),
     /// The name of a site is not valid.

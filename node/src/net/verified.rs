@@ -1,8 +1,8 @@
-//! Signatures that were verified in this process need not be verified again.
+//! A process-wide cache of verified signatures.
 //!
-//! Each node verifies each op of the mesh once, which takes 50 µs. A process that runs hundreds of nodes, as
-//! tests, benches and simulations of people's own do, would spend most of its start on that. One that runs a
-//! single node, the ordinary case, looks nothing up and remembers nothing.
+//! Each node verifies each op of the mesh once, which takes 50 µs. A process that runs hundreds of nodes, such as a test,
+//! benchmark or simulation, would spend most of its startup on that. A process with a single node, the usual case,
+//! bypasses the cache.
 
 use std::sync::{
     Mutex,
@@ -13,14 +13,14 @@ use banyan_gossip::{Ed25519Keys, Keys, PeerId, Signed};
 
 use super::system::lock;
 
-/// Nodes of this process.
+/// The number of nodes in this process.
 static NODES: AtomicUsize = AtomicUsize::new(0);
 
 /// A direct-mapped cache of the hashes of verified signatures.
 static VERIFIED: Mutex<Vec<[u8; 32]>> = Mutex::new(Vec::new());
 
 /// The number of cache entries, of 32 bytes each.
-const PLACES: usize = 1 << 14;
+const CACHE_ENTRIES: usize = 1 << 14;
 
 /// A node's keys, with a verification cache shared by all nodes of the process.
 #[derive(Debug)]
@@ -49,26 +49,26 @@ impl Keys for SharedKeys {
             return self.0.verify(peer, message, signature);
         }
         let mut hasher = blake3::Hasher::new();
-        // The first two are of fixed length.
+        // The key and the signature have fixed lengths, so the concatenation is unambiguous.
         let hash = hasher.update(peer.key_bytes()).update(signature).update(&message.to_bytes()).finalize();
         let hash = *hash.as_bytes();
-        is_known(&hash) || (self.0.verify(peer, message, signature) && note(hash))
+        is_known(&hash) || (self.0.verify(peer, message, signature) && remember(hash))
     }
 }
 
-fn place(hash: &[u8; 32]) -> usize {
-    usize::from(u16::from_le_bytes([hash[0], hash[1]])) % PLACES
+fn cache_index(hash: &[u8; 32]) -> usize {
+    usize::from(u16::from_le_bytes([hash[0], hash[1]])) % CACHE_ENTRIES
 }
 
 fn is_known(hash: &[u8; 32]) -> bool {
     let verified = lock(&VERIFIED);
-    verified.get(place(hash)) == Some(hash)
+    verified.get(cache_index(hash)) == Some(hash)
 }
 
-fn note(hash: [u8; 32]) -> bool {
+fn remember(hash: [u8; 32]) -> bool {
     let mut verified = lock(&VERIFIED);
-    verified.resize(PLACES, [0; 32]);
-    verified[place(&hash)] = hash;
+    verified.resize(CACHE_ENTRIES, [0; 32]);
+    verified[cache_index(&hash)] = hash;
     true
 }
 

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::mesh::unstable::Tally;
 
-/// How often the node is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// The interval between checks of the condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What [`Node::wait`] waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,12 +40,12 @@ impl Node {
             return self.wait_for_receivers(track, *wanted).await.map(drop);
         }
         while self.missing(condition).await?.is_some() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Returns the receivers, unless none is wanted.
+    /// Waits until at least `wanted` receivers wait for `track`, and returns them. Returns `None` at once if `wanted` is 0.
     pub(crate) async fn wait_for_receivers(
         &self,
         track: &TrackName,
@@ -69,10 +69,10 @@ impl Node {
         let watches = vec![Arc::clone(&watch)];
         let pause = self.ask(|reply| Request::Canvass(Round { watches, spares_crowd: false, reply })).await?;
         let mut tally = watch.tally().clone();
-        Ok((tally.keep_waiting(), tally, pause.unwrap_or(LOOK)))
+        Ok((tally.keep_waiting(), tally, pause.unwrap_or(POLL_INTERVAL)))
     }
 
-    /// Where others reach this node, as soon as it listens.
+    /// Waits until this node listens, and returns the addresses at which others reach it.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].

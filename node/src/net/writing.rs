@@ -15,11 +15,11 @@ use tokio::time::timeout;
 
 use crate::streams::Batch;
 
-/// Bytes written before a stream is flushed and more is looked for. Measured on one core: 16 KiB objects
-/// went at 205 MiB/s with one write an object, at ten times that in batches.
+/// Size of a batch: the bytes written between two flushes. Measured on one core, objects of 16 KiB reached 205 MiB/s
+/// with one write each, and ten times that in batches.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
-/// Parts given to one write.
-const SLICES: usize = 256;
+/// Maximum number of slices in one vectored write.
+const SLICES_MAX: usize = 256;
 /// A stream that accepts no byte for this long is broken, even if the link is alive: a healthy peer always reads.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,22 +45,22 @@ impl Parts {
         self.0.extend(batch.take());
     }
 
-    /// Writes as much of it as the stream takes in one call. Returns how many bytes that was.
+    /// Writes as much as `stream` accepts in one call. Returns the number of bytes written.
     pub(super) fn poll_write(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<Result<usize, WriteError>> {
-        let slices: Vec<_> = self.0.iter().take(SLICES).map(|part| IoSlice::new(part)).collect();
+        let slices: Vec<_> = self.0.iter().take(SLICES_MAX).map(|part| IoSlice::new(part)).collect();
         let written = ready!(Pin::new(stream).poll_write_vectored(cx, &slices)).map_err(WriteError::Io)?;
         if written == 0 {
             return Poll::Ready(Err(WriteError::Closed));
         }
-        self.pass(written);
+        self.consume(written);
         Poll::Ready(Ok(written))
     }
 
-    fn pass(&mut self, mut bytes: usize) {
+    fn consume(&mut self, mut bytes: usize) {
         while let Some(part) = self.0.front_mut() {
             if part.len() > bytes {
                 return part.advance(bytes);
@@ -71,7 +71,7 @@ impl Parts {
     }
 }
 
-/// Writes and flushes all that is in a batch.
+/// Writes and flushes the whole `batch`.
 pub(super) async fn write_batch(stream: &mut (impl AsyncWrite + Unpin), batch: &mut Batch) -> Result<(), WriteError> {
     let mut parts = Parts::default();
     parts.add(batch);

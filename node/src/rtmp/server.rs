@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// Encoders served at once; each holds at most about 40 MiB.
+/// Maximum number of concurrent encoders; each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
 /// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
@@ -44,7 +44,7 @@ const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 /// Largest object of a pushed track, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
 
-/// Why the address was not opened; nothing was changed.
+/// The error for an address that cannot be listened on. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on rtmp://{address}: {source}")]
 pub struct RtmpListenError {
@@ -64,7 +64,7 @@ pub struct Rtmp {
 
 /// Why a session ended early.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum SessionError {
     #[error("{0}")]
     Connection(#[from] io::Error),
     #[error("{0}")]
@@ -75,13 +75,13 @@ enum Broken {
     Silent,
 }
 
-impl From<FlvError> for Broken {
+impl From<FlvError> for SessionError {
     fn from(error: FlvError) -> Self {
         Self::Refused(Refusal::Rejected, error.to_string())
     }
 }
 
-impl From<NodeError> for Broken {
+impl From<NodeError> for SessionError {
     fn from(error: NodeError) -> Self {
         Self::Refused(Refusal::BadName, error.to_string())
     }
@@ -108,7 +108,7 @@ impl Rtmp {
         self.address
     }
 
-    /// Publishes what is pushed, until `stop` completes.
+    /// Accepts encoders and publishes their streams, until `stop` completes.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
         let (sessions, tasks, cut) =
             (Arc::new(Semaphore::new(SESSIONS_MAX)), TaskTracker::new(), CancellationToken::new());
@@ -120,7 +120,7 @@ impl Rtmp {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    // Beyond the bound a connection is closed at once.
+                    // At the session limit, a new connection is closed at once.
                     let Ok(permit) = Arc::clone(&sessions).try_acquire_owned() else { continue };
                     let encoder = Encoder::new(node.clone(), stream, from.ip(), self.key);
                     let serving = async move {
@@ -172,20 +172,20 @@ impl Encoder {
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
         self.unpublish().await;
         let Err(error) = result else { return };
-        if self.has_said_goodbye && track.is_none() && !matches!(error, Broken::Refused(..)) {
+        if self.has_said_goodbye && track.is_none() && !matches!(error, SessionError::Refused(..)) {
             return;
         }
         tracing::warn!(from = %self.from, track, "a pushed stream ended: {error}");
-        if let Broken::Refused(refusal, why) = error {
+        if let SessionError::Refused(refusal, why) = error {
             if refusal == Refusal::Denied {
-                // Whoever guesses keys is to take its time.
+                // Slow down key guessing.
                 sleep(WRONG_KEY_DELAY).await;
             }
             self.session.refuse(refusal, &why);
             let farewell = async {
                 self.stream.write_all(&self.session.output()).await?;
                 self.stream.shutdown().await?;
-                // Closed with unread bytes, the answer would be lost.
+                // Drain the input: closing with unread bytes resets the connection, and the response would be lost.
                 let mut rest = [0; 4096];
                 while self.stream.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
@@ -196,24 +196,24 @@ impl Encoder {
 
     async fn unpublish(&mut self) {
         if let Some(mut publication) = self.publication.take() {
-            // The last pictures may have come with the goodbye.
+            // The last frames may have arrived together with the end of the stream.
             let _ = publication.finish().await;
-            // It may be started again, or its connection may come back.
+            // Pause rather than finish: the encoder may restart or reconnect.
             let _ = publication.publisher.pause().await;
         }
     }
 
-    async fn run(&mut self) -> Result<(), Broken> {
+    async fn run(&mut self) -> Result<(), SessionError> {
         let (begun, mut received) = (Instant::now(), 0.0);
         let (mut idle_since, mut buffer) = (begun, vec![0; READ_BYTES]);
         loop {
             let length =
-                timeout(SILENCE_TIMEOUT, self.stream.read(&mut buffer)).await.map_err(|_| Broken::Silent)??;
+                timeout(SILENCE_TIMEOUT, self.stream.read(&mut buffer)).await.map_err(|_| SessionError::Silent)??;
             if length == 0 {
                 return Ok(());
             }
             if self.publication.is_none() && idle_since.elapsed() >= SILENCE_TIMEOUT {
-                return Err(Broken::Silent);
+                return Err(SessionError::Silent);
             }
             received += length as f64;
             let ahead = (received - BURST_BYTES) / BYTES_PER_S - begun.elapsed().as_secs_f64();
@@ -245,21 +245,21 @@ impl Encoder {
                 publication.forward().await?;
             }
             let output = self.session.output();
-            timeout(SILENCE_TIMEOUT, self.stream.write_all(&output)).await.map_err(|_| Broken::Silent)??;
+            timeout(SILENCE_TIMEOUT, self.stream.write_all(&output)).await.map_err(|_| SessionError::Silent)??;
         }
     }
 
-    async fn publish(&mut self, path: &str) -> Result<(), Broken> {
+    async fn publish(&mut self, path: &str) -> Result<(), SessionError> {
         if self.publication.is_some() {
-            return Err(Broken::Refused(Refusal::BadName, "one stream a connection".to_owned()));
+            return Err(SessionError::Refused(Refusal::BadName, "one stream a connection".to_owned()));
         }
         let (track, key) = wanted(path);
         if !may_push(self.from, self.key, key) {
             let why = "from another machine the stream key needs ?key= and the key of --rtmp-key";
-            return Err(Broken::Refused(Refusal::Denied, why.to_owned()));
+            return Err(SessionError::Refused(Refusal::Denied, why.to_owned()));
         }
         let track = TrackName::new(track).map_err(|error| {
-            Broken::Refused(Refusal::BadName, format!("the stream key {:?} is no name of a track", error.name))
+            SessionError::Refused(Refusal::BadName, format!("the stream key {:?} is no name of a track", error.name))
         })?;
         let publisher = self.node.publish(track.clone(), PublishOptions::default()).await?.interrupt_on_drop();
         tracing::info!(from = %self.from, %track, "an encoder publishes");
@@ -313,7 +313,7 @@ impl Publication {
         Ok(())
     }
 
-    /// Publishes the rest.
+    /// Flushes the remuxer and publishes the remaining output.
     async fn finish(&mut self) -> Result<(), NodeError> {
         self.pushed.flush();
         self.forward().await?;

@@ -6,7 +6,7 @@ use url::Url;
 
 use crate::text::percent_decode;
 
-/// The port where the address names none.
+/// The default RTSP port.
 const PORT: u16 = 554;
 
 /// An address such as `rtsp://user:password@camera/path`. It is displayed without user, password and path, since some

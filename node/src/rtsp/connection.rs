@@ -1,4 +1,4 @@
-//! The connection of RTSP to a camera: requests with their login, and the messages that come back.
+//! The RTSP connection to a camera: sends authenticated requests, and receives responses and packets.
 
 use std::io;
 
@@ -55,7 +55,7 @@ impl Connection {
         }
     }
 
-    /// Takes the challenge of an answer for the next requests; `false` if the answer has none that is known.
+    /// Stores the authentication challenge of `response` for later requests. Returns `false` if it has no supported one.
     pub(super) fn take_challenge(&mut self, response: &Response) -> bool {
         let challenges = response.headers("www-authenticate").filter(|_| response.status == 401);
         let login = challenges.fold(PasswordClient::builder(), |builder, text| builder.challenges(text)).build();

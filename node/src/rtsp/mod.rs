@@ -29,14 +29,14 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The session timeout in seconds, unless the camera names a shorter one (RFC 2326, 12.37).
 const SESSION_S: u64 = 60;
-/// Most packets that are kept from before the answer to `PLAY`.
-const EARLY_MAX: usize = 256;
+/// Maximum number of packets buffered before the response to `PLAY`.
+const EARLY_PACKETS_MAX: usize = 256;
 
-/// Why nothing, or nothing more, comes from a camera.
+/// Why a camera's stream could not be opened, or has ended.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RtspError {
-    /// No connection came about.
+    /// The connection could not be established.
     #[error("{0} cannot be reached: {1}")]
     Unreachable(RtspAddress, io::Error),
     /// The camera requires a login, or rejected the given one.
@@ -59,7 +59,7 @@ pub enum RtspError {
     Ended(RtspAddress),
 }
 
-/// A camera that plays.
+/// A playing RTSP session with a camera.
 pub struct Camera {
     connection: Connection,
     ip: IpAddr,
@@ -71,9 +71,9 @@ pub struct Camera {
     receiver: Receiver,
     left_out: Vec<String>,
     played: Instant,
-    /// When the camera counts as gone.
+    /// The deadline for the next video or audio packet.
     deadline: Instant,
-    /// The request that keeps the session alive, how often it is sent, and when next.
+    /// The keep-alive request: its method, its interval, and the time at which it is next due.
     keep_alive: (&'static str, Duration, Instant),
 }
 
@@ -84,7 +84,7 @@ impl std::fmt::Debug for Camera {
 }
 
 impl Camera {
-    /// Connects and has the camera play.
+    /// Connects to the camera and starts playback.
     ///
     /// # Errors
     /// [`RtspError`].
@@ -125,7 +125,7 @@ impl Camera {
         Ok(camera)
     }
 
-    /// Asks for a stream over the connection, or by UDP if the camera refuses that for its first one.
+    /// Sets up a stream: interleaved over TCP, or over UDP if the camera refuses TCP for its first stream.
     async fn set_up(&mut self, url: &str) -> Result<(), RtspError> {
         let (mut channel, mut answer) = (2 * self.channels.len() as u8, None);
         if self.ports.is_empty() {
@@ -162,13 +162,13 @@ impl Camera {
 
     async fn play(&mut self) -> Result<(), RtspError> {
         let mut early = Vec::new();
-        let keep = |packet| early.extend((early.len() < EARLY_MAX).then_some(packet));
+        let keep = |packet| early.extend((early.len() < EARLY_PACKETS_MAX).then_some(packet));
         let response = self.connection.ask("PLAY", &self.url, "Range: npt=0.000-\r\n", keep).await?;
         let response = successful(&self.connection.address, response)?;
         self.receiver.announce(response.header("rtp-info").unwrap_or_default());
         self.played = Instant::now();
         (self.deadline, self.keep_alive.2) = (self.played + SILENCE_TIMEOUT, self.played + self.keep_alive.1);
-        early.into_iter().for_each(|packet| self.take(packet));
+        early.into_iter().for_each(|packet| self.handle_message(packet));
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl Camera {
             }
             let (method, every, due) = self.keep_alive;
             let message = tokio::select! {
-                // Packets that wait go before the deadline, however long the caller has paused.
+                // Pending packets take priority over the deadline, however long the caller has paused.
                 biased;
                 () = sleep_until(due) => {
                     self.connection.queue(method, &self.url, "");
@@ -201,13 +201,13 @@ impl Camera {
                 (channel, packet) = self.ports.next(self.ip) => Message::Packet(channel, packet.into()),
                 () = sleep_until(self.deadline) => return Err(RtspError::Silent(self.connection.address.clone())),
             };
-            self.take(message);
+            self.handle_message(message);
         }
     }
 
-    fn take(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         match message {
-            // The answer to a request that keeps the session alive. The next one is asked as the camera likes it.
+            // A keep-alive response. Adopt a new challenge, or fall back to `OPTIONS` if the method was rejected.
             Message::Response(response) => {
                 if !self.connection.take_challenge(&response) && response.status >= 400 {
                     self.keep_alive.0 = "OPTIONS";
@@ -239,7 +239,7 @@ impl Drop for Camera {
     }
 }
 
-/// The address of a session or a stream. Cameras expect a relative one behind the base, even behind its query.
+/// The URL of a session or a stream. Cameras expect a relative `control` appended to `base`, even after its query.
 fn control_url(base: &Url, control: Option<&str>) -> String {
     match control.filter(|control| !matches!(*control, "" | "*")) {
         None => base.to_string(),
@@ -248,7 +248,7 @@ fn control_url(base: &Url, control: Option<&str>) -> String {
     }
 }
 
-/// An answer, if its status is one of success.
+/// Returns `response` if its status is 2xx, and otherwise the matching error.
 fn successful(address: &RtspAddress, response: Response) -> Result<Response, RtspError> {
     match response.status {
         200..300 => Ok(response),

@@ -1,4 +1,4 @@
-//! The UDP ports of a camera that does not send over its connection.
+//! The UDP ports of a camera that does not interleave its packets in the RTSP connection.
 
 use std::{
     future::poll_fn,
@@ -12,17 +12,17 @@ use tokio::{io::ReadBuf, net::UdpSocket};
 
 /// Attempts to find two free ports in a row.
 const ATTEMPTS: usize = 32;
-/// Room for the burst of a key frame, in bytes. The system may give less.
+/// Receive buffer size in bytes, enough for a key frame's burst. The system may grant less.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// Largest datagram, in bytes.
 const DATAGRAM_BYTES: usize = 64 * 1024;
 
-/// Sockets for RTP and RTCP, stream after stream. A socket's index is its channel.
+/// An RTP and an RTCP socket for each stream. A socket's index is its channel.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     sockets: Vec<UdpSocket>,
     buffer: Vec<u8>,
-    /// The socket that is asked first, so that a busy one starves no other.
+    /// The index of the socket polled last. Polling is round-robin, so that a busy socket cannot starve the others.
     turn: usize,
 }
 
@@ -46,7 +46,7 @@ impl Ports {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
-    /// The next datagram of the camera, and its channel. Those of others are dropped. Cancel-safe.
+    /// The channel and payload of the next datagram from `camera`. Datagrams from other hosts are dropped. Cancel-safe.
     pub(super) async fn next(&mut self, camera: IpAddr) -> (u8, Vec<u8>) {
         loop {
             if let Some(datagram) = poll_fn(|context| self.poll(context, camera)).await {

@@ -38,7 +38,7 @@ pub(super) struct Behaviour {
 
 /// The interval between identify requests to a connected peer.
 const IDENTIFY_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// Dials that wait for their connection, Kademlia's included.
+/// Maximum number of pending outgoing connections, including Kademlia's.
 const PENDING_OUTGOING_MAX: u32 = 128;
 
 impl Behaviour {
@@ -92,7 +92,7 @@ fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
 pub(super) struct Streams {
     protocols: Protocols,
     streams_max: usize,
-    /// Dials of links that wait for their connection.
+    /// Pending outgoing connections that were dialled as links.
     links: BTreeSet<ConnectionId>,
     /// Addresses of this machine.
     own: BTreeSet<IpAddr>,
@@ -104,7 +104,7 @@ impl Streams {
         Self { protocols, streams_max, links: BTreeSet::new(), own: BTreeSet::new(), queue: VecDeque::new() }
     }
 
-    /// This dial is a link's: its connection will open the control stream.
+    /// Marks a pending `connection` as a link, so that it opens the control stream.
     pub(super) fn expect_link(&mut self, connection: ConnectionId) {
         self.links.insert(connection);
     }

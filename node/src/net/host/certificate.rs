@@ -13,11 +13,11 @@ use rustls::{SignatureScheme, crypto::ring, pki_types::CertificateDer};
 use x509_parser::{certificate::X509Certificate, oid_registry::Oid, prelude::FromDer};
 
 /// The prefix that the peer signs together with the certificate's key.
-const SIGNED: &[u8] = b"libp2p-tls-handshake:";
+const SIGNATURE_PREFIX: &[u8] = b"libp2p-tls-handshake:";
 /// The extension that holds the peer's key and signature.
 const EXTENSION: [u64; 9] = [1, 3, 6, 1, 4, 1, 53594, 1, 1];
 /// The start of the certificates' validity, as Unix time. A clock that shows an earlier time is wrong.
-const DATES_BEGIN: Duration = Duration::from_secs(6 * 365 * 24 * 3600);
+const VALIDITY_START: Duration = Duration::from_secs(6 * 365 * 24 * 3600);
 
 /// The algorithm of the signature, in DER.
 const ECDSA_WITH_SHA256: [u8; 12] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
@@ -43,7 +43,7 @@ pub(super) enum Certificate<'a> {
 impl<'a> Certificate<'a> {
     /// Verifies a certificate; `now` is what the clock shows.
     pub(super) fn verify(der: &'a CertificateDer<'a>, now: SystemTime) -> Result<Self, Refused> {
-        if now >= UNIX_EPOCH + DATES_BEGIN { Ok(Self::Dated(certificate::parse(der)?)) } else { undated(der) }
+        if now >= UNIX_EPOCH + VALIDITY_START { Ok(Self::Dated(certificate::parse(der)?)) } else { undated(der) }
     }
 
     /// The peer that the certificate belongs to.
@@ -54,7 +54,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Whether the key of the certificate signed a message.
+    /// Verifies that `signature` over `message` was made with the certificate's key.
     pub(super) fn signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> Result<(), Refused> {
         match self {
             Self::Dated(certificate) => {
@@ -72,7 +72,7 @@ fn undated<'a>(der: &CertificateDer<'_>) -> Result<Certificate<'a>, Refused> {
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| Refused::Malformed)?;
     let oid = Oid::from(&EXTENSION).expect("it is an object identifier");
     let (ours, others): (Vec<_>, Vec<_>) = certificate.extensions().iter().partition(|extension| extension.oid == oid);
-    // What follows the signed part is not signed, and the parser is lenient with it: it has to be just this.
+    // The bytes after the signed part are unsigned and parsed leniently, so require their exact encoding.
     let signature = certificate.signature_value.as_ref();
     let head = u8::try_from(signature.len() + 1).map(|length| [0x03, length, 0x00]).map_err(|_| Refused::Malformed)?;
     let before = der.strip_suffix(signature).and_then(|before| before.strip_suffix(&head));
@@ -93,7 +93,7 @@ fn undated<'a>(der: &CertificateDer<'_>) -> Result<Certificate<'a>, Refused> {
     }
     let host_key = PublicKey::try_decode_protobuf(host_key).map_err(|_| Refused::Malformed)?;
     let key = certificate.public_key();
-    if !host_key.verify(&[SIGNED, key.raw].concat(), host_signature) {
+    if !host_key.verify(&[SIGNATURE_PREFIX, key.raw].concat(), host_signature) {
         return Err(Refused::Signature);
     }
     let key = key.subject_public_key.as_ref().to_vec();
@@ -112,7 +112,7 @@ fn field(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
     (found == tag).then(|| rest.split_at_checked(length))?
 }
 
-/// ECDSA over P-256 with SHA-256, as the certificates of `libp2p-tls` have it.
+/// Verifies an ECDSA P-256 signature with SHA-256, the scheme of `libp2p-tls` certificates.
 fn check(key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), Refused> {
     let known = ring::default_provider().signature_verification_algorithms.mapping;
     let ours = known.iter().find(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);

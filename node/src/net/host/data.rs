@@ -18,9 +18,9 @@ use super::{DialFailure, OpenError, handler::Reply};
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 /// After a failed dial the link's connection is used at once, for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// A connection that closes sooner than this was refused by the remote: an idle one lasts longer.
+/// A connection that closes sooner than this counts as refused by the remote, since the idle timeout is longer.
 const EARLY_CLOSE: Duration = Duration::from_secs(5);
-/// Most streams that wait for the data connection of one peer.
+/// Maximum number of stream requests that wait for one peer's data connection.
 const WAITING_MAX: usize = super::DATA_STREAMS;
 
 /// The action to take for a request.
@@ -30,7 +30,7 @@ pub(super) enum Decision {
     Open(ConnectionId, Reply),
     /// Dial a data connection; the request waits.
     Dial,
-    /// The request waits for a dial under way, or was answered.
+    /// Nothing to do: the request waits for a pending dial, or has been answered with an error.
     Done,
 }
 
@@ -49,7 +49,7 @@ enum State {
 }
 
 impl DataConnections {
-    /// A data stream is wanted. `link` is a connection of the peer's link, if there is one.
+    /// Handles a request for a data stream to `peer`. `link` is a connection of the peer's link, if there is one.
     pub(super) fn request(
         &mut self,
         now: Instant,
@@ -91,7 +91,7 @@ impl DataConnections {
         Decision::Dial
     }
 
-    /// The connection that new streams to `peer` take, if one stands.
+    /// The established data connection for new streams to `peer`, if any.
     pub(super) fn open(&self, peer: &PeerId) -> Option<ConnectionId> {
         match self.peers.get(peer)? {
             State::Open { connection, .. } => Some(*connection),
@@ -149,7 +149,7 @@ impl DataConnections {
         }
     }
 
-    /// When [`Self::overdue`] may have something next.
+    /// The next time at which [`Self::overdue`] should be called.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let waiting = self.peers.values().filter_map(|state| match state {
             State::Dialing { waiting, fallback_at } if !waiting.is_empty() => Some(*fallback_at),

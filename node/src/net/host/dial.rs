@@ -23,17 +23,17 @@ use super::{
 };
 use banyan_gossip::PeerId;
 
-/// Most dials under way, resolution included.
+/// Maximum number of pending dials, including those that are resolving names.
 pub(super) const DIALS_MAX: usize = 64;
 /// How long an address that led to this host itself is not dialled again.
-const OWN_TTL: Duration = Duration::from_secs(60);
-/// Most such addresses remembered.
-const OWN_MAX: usize = 64;
+const OWN_ADDRESS_TTL: Duration = Duration::from_secs(60);
+/// Maximum number of remembered addresses that led to this host itself.
+const OWN_ADDRESSES_MAX: usize = 64;
 
-/// The lead of the best way to a peer over the others, as in Happy Eyeballs (RFC 8305).
+/// The delay between dialling a peer's best address and its other addresses, as in Happy Eyeballs (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(150);
 
-/// Names a dial while it is under way.
+/// The id of a pending dial.
 pub(super) type DialId = u64;
 
 /// The purpose of a dial.
@@ -43,9 +43,9 @@ pub(super) enum Purpose {
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
     /// A connection for bulk streams, by [`Bulk::carrier`](super::handler::Bulk::carrier).
     Data { peer: PeerId, carrier: usize },
-    /// A connection that replaces a data connection by a better way.
+    /// A connection that replaces a data connection with one over a better network path.
     Move(Successor),
-    /// A connection that only finds out who answers.
+    /// A connection that only identifies the peer at an address.
     Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
 }
 
@@ -54,7 +54,7 @@ pub(super) enum Purpose {
 pub(super) struct Dial {
     pub(super) purpose: Purpose,
     pub(super) attempts: VecDeque<Attempt>,
-    /// The most telling failure so far.
+    /// The most informative failure so far.
     pub(super) failure: Option<DialFailure>,
     /// The time at which the next attempt begins although the first is still under way.
     pub(super) head_start: Option<Instant>,
@@ -81,14 +81,14 @@ impl Dial {
     }
 
     /// Gives the first address of the first attempt a head start, as an attempt of its own.
-    pub(super) fn favour_first(&mut self, now: Instant) {
+    pub(super) fn give_head_start(&mut self, now: Instant) {
         let Some(all) = self.attempts.front_mut().filter(|attempt| attempt.addresses.len() > 1) else { return };
         let first = Attempt { peer: all.peer, addresses: vec![all.addresses.remove(0)] };
         self.attempts.push_front(first);
         self.head_start = Some(now + HEAD_START);
     }
 
-    /// Keeps the more telling of the failures.
+    /// Records `failure` if it is more informative than the one recorded so far.
     pub(super) fn note(&mut self, failure: DialFailure) {
         let knows_peer = self.peer().is_some();
         let failures = self.failure.take().into_iter().chain([failure]);
@@ -119,7 +119,7 @@ impl Dials {
         self.dials.get_mut(&id)
     }
 
-    /// The dial waits for this connection.
+    /// Records that dial `id` waits for `connection`.
     pub(super) fn attach(&mut self, id: DialId, connection: ConnectionId) {
         self.connections.insert(connection, id);
     }
@@ -139,7 +139,7 @@ impl Dials {
         self.dials.remove(&id)
     }
 
-    /// Whether a connection of the dial is under way.
+    /// Whether dial `id` has a pending connection.
     pub(super) fn is_connecting(&self, id: DialId) -> bool {
         self.connections.values().any(|dial| *dial == id)
     }
@@ -169,15 +169,15 @@ impl OwnAddresses {
         self.listening.insert(address);
     }
 
-    /// Whether the address was listened on.
+    /// Removes a listen address. Returns whether it was present.
     pub(super) fn unlisten(&mut self, address: &Multiaddr) -> bool {
         self.listening.remove(address)
     }
 
-    /// This host itself answered at `address`.
+    /// Records that dialling `address` reached this host itself.
     pub(super) fn learn(&mut self, now: Instant, address: &Multiaddr) {
-        self.learnt.retain(|_, since| now.saturating_duration_since(*since) < OWN_TTL);
-        if self.learnt.len() < OWN_MAX {
+        self.learnt.retain(|_, since| now.saturating_duration_since(*since) < OWN_ADDRESS_TTL);
+        if self.learnt.len() < OWN_ADDRESSES_MAX {
             self.learnt.insert(resolve::unzoned(&resolve::bare(address)), now);
         }
     }
@@ -189,7 +189,7 @@ impl OwnAddresses {
 
     fn contains(&self, now: Instant, bare: &Multiaddr) -> bool {
         let bare = &resolve::unzoned(bare);
-        let learnt = self.learnt.get(bare).is_some_and(|since| now.saturating_duration_since(*since) < OWN_TTL);
+        let learnt = self.learnt.get(bare).is_some_and(|since| now.saturating_duration_since(*since) < OWN_ADDRESS_TTL);
         learnt || self.listening.contains(bare)
     }
 
@@ -365,7 +365,7 @@ mod tests {
         let both = [listening.clone(), learnt.clone()];
         assert_eq!(own.plan(now, None, &both), Err(DialFailure::SelfDial));
         assert_eq!(own.plan(now, None, &[listening, other]).expect("the other").len(), 1);
-        assert_eq!(own.plan(now + OWN_TTL, None, &[learnt]).expect("forgotten by now").len(), 1);
+        assert_eq!(own.plan(now + OWN_ADDRESS_TTL, None, &[learnt]).expect("forgotten by now").len(), 1);
         assert!(matches!(own.plan(now, None, &[]), Err(DialFailure::BadAddress(_))));
     }
 

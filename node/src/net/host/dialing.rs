@@ -38,7 +38,7 @@ impl Driver {
 
     pub(super) fn identify(&mut self, address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>>) {
         self.own.forget(&address);
-        // Without room the reply is dropped, which its receiver understands.
+        // If too many dials are pending, `reply` is dropped, which the caller treats as a failure.
         if let Some(id) = self.dials.start(Purpose::Identify(reply)) {
             self.resolve(id, vec![address]);
         }
@@ -57,7 +57,7 @@ impl Driver {
             dial.note(DialFailure::BadAddress(reason));
         }
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
-        // Its row may not name the address that it has on a network that only this host shares with it.
+        // Add the addresses from mDNS: the peer's row may omit its address on a network that it shares only with this host.
         let heard = peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer));
         let heard = heard.filter(|at| !resolved.contains(at) && !matches!(dial.purpose, Purpose::Move(_)));
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();
@@ -65,7 +65,7 @@ impl Driver {
             Ok(attempts) => dial.attempts = attempts,
             Err(failure) => {
                 if resolved.is_empty() && dial.failure.is_some() {
-                    // the reason why nothing resolved tells more
+                    // Keep the resolver's error, which is more informative.
                 } else {
                     dial.note(failure);
                 }
@@ -74,12 +74,12 @@ impl Driver {
         if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move(_)) {
             let choice = dial.attempts.iter_mut().filter(|attempt| attempt.addresses.len() > 1);
             choice.for_each(|attempt| self.ways.sort(&mut attempt.addresses));
-            dial.favour_first(Instant::now());
+            dial.give_head_start(Instant::now());
         }
         self.dial_next(id);
     }
 
-    /// An attempt has failed: begins the next, unless another is still under way.
+    /// Starts the next attempt after a failure, unless another attempt is still pending.
     pub(super) fn next_attempt(&mut self, id: DialId) {
         if !self.dials.is_connecting(id) {
             self.dials.get_mut(id).into_iter().for_each(|dial| dial.head_start = None);
@@ -198,7 +198,7 @@ impl Driver {
         newest_link(&self.links, peer)
     }
 
-    /// The connection that a link's dial waits for will not become a link.
+    /// Records `failure` for the dial that waits for `connection`, if any, and starts its next attempt.
     pub(super) fn fail_link(&mut self, connection: ConnectionId, failure: DialFailure) {
         let Some(id) = self.dials.detach(connection) else { return };
         if let Some(dial) = self.dials.get_mut(id) {

@@ -33,16 +33,16 @@ use super::{
 
 /// mDNS: a host with this many links does not search for more peers.
 const ENOUGH_LINKS: usize = 4;
-/// Addresses kept of one peer.
+/// Maximum number of addresses kept for one peer.
 const ADDRESSES_MAX: usize = 16;
 
-/// Kademlia: peers that wait to be put into the routing table.
-const LEARNT_MAX: usize = 1024;
+/// Kademlia: maximum number of peers queued for the routing table.
+const QUEUED_PEERS_MAX: usize = 1024;
 /// Kademlia: the interval between batches of insertions.
-const LEARN_EVERY: Duration = Duration::from_secs(30);
-/// Kademlia: lookups at once.
+const INSERT_INTERVAL: Duration = Duration::from_secs(30);
+/// Kademlia: maximum number of concurrent lookups.
 const LOOKUPS_MAX: usize = 64;
-/// Kademlia: at least as many as the peers of a small mesh, so that each knows all.
+/// Kademlia: the bucket size. It is at least the size of a small mesh, so that each node knows all others.
 const BUCKET_SIZE: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const PROVIDER_TTL: Duration = Duration::from_secs(30 * 60);
@@ -68,7 +68,7 @@ pub(super) fn kademlia(protocol: StreamProtocol, me: Libp2pId) -> kad::Behaviour
     kademlia
 }
 
-/// The state of both.
+/// The state of mDNS and Kademlia discovery.
 #[derive(Debug)]
 pub(super) struct Discovery {
     mdns: Option<Mdns>,
@@ -76,10 +76,10 @@ pub(super) struct Discovery {
     listening: BTreeSet<Multiaddr>,
     identify_version: String,
     kad_protocol: StreamProtocol,
-    learnt: BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
-    learn_at: Instant,
-    /// The mesh is larger than the gossiped tables.
-    wide: bool,
+    queued: BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
+    insert_at: Instant,
+    /// Whether the mesh has outgrown the gossiped tables.
+    is_large_mesh: bool,
     lookups: Vec<(kad::QueryId, [u8; 32])>,
 }
 
@@ -96,38 +96,38 @@ impl Discovery {
             listening: BTreeSet::new(),
             identify_version,
             kad_protocol,
-            learnt: BTreeMap::new(),
-            learn_at: now,
-            wide: false,
+            queued: BTreeMap::new(),
+            insert_at: now,
+            is_large_mesh: false,
             lookups: Vec::new(),
         }
     }
 
-    /// This host can be reached at `address`.
+    /// Adds a listen address to those announced by mDNS.
     pub(super) fn on_listen(&mut self, address: Multiaddr) {
         self.listening.insert(address);
-        self.tell_listening();
+        self.update_mdns_addresses();
     }
 
     pub(super) fn on_listen_closed(&mut self, address: &Multiaddr) {
         self.listening.remove(address);
-        self.tell_listening();
+        self.update_mdns_addresses();
     }
 
-    fn tell_listening(&self) {
+    fn update_mdns_addresses(&self) {
         if let Some(mdns) = &self.mdns {
             mdns.listen(self.listening.iter().cloned().collect());
         }
     }
 
-    /// The host ends: says goodbye, and answers nobody any more.
+    /// Sends the mDNS goodbye, and stops answering queries.
     pub(super) async fn stop(&mut self) {
         if let Some(mdns) = self.mdns.take() {
             mdns.stop().await;
         }
     }
 
-    /// The host has this many links now.
+    /// Updates the number of links, which decides whether mDNS searches for more peers.
     pub(super) fn on_links(&mut self, links: usize) {
         self.neighbours.set_links(links);
         if let Some(mdns) = &self.mdns {
@@ -135,14 +135,14 @@ impl Discovery {
         }
     }
 
-    /// A dial of a peer led to no link.
+    /// Records a failed dial of `peer`. If the peer was unreachable, may ask mDNS whether it is still there.
     pub(super) fn on_dial_failed(&mut self, now: Instant, peer: &Libp2pId, failure: &DialFailure) {
         if let Some((mdns, instance)) = self.mdns.as_ref().zip(self.neighbours.on_dial_failed(now, peer, failure)) {
             mdns.reconfirm(now, instance);
         }
     }
 
-    /// The next peer that mDNS hears. May be cancelled.
+    /// Waits for the next peer that mDNS discovers. Cancel-safe.
     pub(super) async fn heard(&mut self) -> Found {
         match &mut self.mdns {
             Some(mdns) => match mdns.found().await {
@@ -155,16 +155,16 @@ impl Discovery {
 
     /// Call about once a second. Returns the peers to report.
     pub(super) fn on_tick(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) -> Vec<HostEvent> {
-        if self.wide && now >= self.learn_at && !self.learnt.is_empty() {
-            self.learn(now, swarm);
+        if self.is_large_mesh && now >= self.insert_at && !self.queued.is_empty() {
+            self.insert_queued(now, swarm);
         }
         let Some(mdns) = &mut self.mdns else { return Vec::new() };
         mdns.on_tick(now);
         self.neighbours.on_tick(now, |peer| swarm.is_connected(peer))
     }
 
-    /// `remotes` are the addresses of the connections. A peer's loopback addresses are of use to its own
-    /// machine only.
+    /// Queues an identified peer of this mesh for the routing table. `remotes` holds each connection's remote address:
+    /// the peer's loopback addresses are kept only if the peer connected over loopback.
     pub(super) fn on_identify(&mut self, event: identify::Event, remotes: &BTreeMap<ConnectionId, Multiaddr>) {
         let identify::Event::Received { connection_id, peer_id, info } = event else { return };
         if info.protocol_version == self.identify_version && info.protocols.contains(&self.kad_protocol) {
@@ -178,22 +178,22 @@ impl Discovery {
     /// Starts filling the routing table, since other nodes will ask this one for peers that gossip has not told them
     /// of.
     pub(super) const fn widen(&mut self) {
-        self.wide = true;
+        self.is_large_mesh = true;
     }
 
     /// Queues a peer of this mesh and its addresses for the routing table.
     pub(super) fn add_known(&mut self, peer: Libp2pId, addresses: Vec<Multiaddr>) {
         for address in addresses.iter().map(resolve::bare) {
             if resolve::dialable(&address).is_ok() {
-                note(&mut self.learnt, LEARNT_MAX, peer, address);
+                add_within_limits(&mut self.queued, QUEUED_PEERS_MAX, peer, address);
             }
         }
     }
 
-    fn learn(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
-        self.learn_at = now + LEARN_EVERY;
+    fn insert_queued(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>) {
+        self.insert_at = now + INSERT_INTERVAL;
         let kad = &mut swarm.behaviour_mut().kad;
-        for (peer, addresses) in std::mem::take(&mut self.learnt) {
+        for (peer, addresses) in std::mem::take(&mut self.queued) {
             for address in addresses {
                 kad.add_address(&peer, address);
             }
@@ -201,7 +201,7 @@ impl Discovery {
     }
 
     pub(super) fn provide(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>, key: [u8; 32]) {
-        self.learn(now, swarm);
+        self.insert_queued(now, swarm);
         if let Err(error) = swarm.behaviour_mut().kad.start_providing(key.to_vec().into()) {
             tracing::warn!("the key is not provided: {error}");
         }
@@ -212,7 +212,7 @@ impl Discovery {
         if under_way || self.lookups.len() >= LOOKUPS_MAX {
             return;
         }
-        self.learn(now, swarm);
+        self.insert_queued(now, swarm);
         self.lookups.push((swarm.behaviour_mut().kad.get_providers(key.to_vec().into()), key));
     }
 
@@ -229,8 +229,8 @@ impl Discovery {
                 Vec::new()
             }
             kad::Event::InboundRequest { request: kad::InboundRequest::GetProvider { .. } } => {
-                // Somebody does not know by gossip.
-                self.wide = true;
+                // A provider query shows that gossip no longer reaches every node.
+                self.is_large_mesh = true;
                 Vec::new()
             }
             kad::Event::OutboundQueryProgressed {
@@ -251,8 +251,8 @@ impl Discovery {
     }
 }
 
-/// Remembers an address within the bounds. `false`: nothing is new, or there is no room.
-fn note(
+/// Adds `address` for `peer`. Returns `false` if it is already known or a limit is reached.
+fn add_within_limits(
     peers: &mut BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
     peers_max: usize,
     peer: Libp2pId,

@@ -41,8 +41,8 @@ pub struct Door(Arc<Shared>);
 struct Shared {
     keyring: Mutex<Keyring>,
     store: KeyStore,
-    /// The keys that the key file had when it was last read or written.
-    filed: Mutex<Vec<MeshKey>>,
+    /// The keys in the key file when it was last read or written.
+    keys_on_disk: Mutex<Vec<MeshKey>>,
     gate: Mutex<Gate>,
     refused: AtomicU64,
     ignored: AtomicU64,
@@ -51,7 +51,7 @@ struct Shared {
 /// Counts of the connections not admitted since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Refusals {
-    /// Of another mesh, with another key, or without one; dialled or accepted.
+    /// Incoming and outgoing connections refused because the remote has another mesh, another key, or no key.
     pub refused: u64,
     /// Connections dropped without a handshake, because their host had failed too often.
     pub ignored: u64,
@@ -61,11 +61,11 @@ impl Door {
     /// A door that admits the holders of `keyring`, and saves changes to `store`.
     #[must_use]
     pub fn new(keyring: Keyring, store: KeyStore) -> Self {
-        let filed = Mutex::new(keyring.keys().to_vec());
-        Self(Arc::new(Shared { keyring: Mutex::new(keyring), store, filed, ..Shared::default() }))
+        let keys_on_disk = Mutex::new(keyring.keys().to_vec());
+        Self(Arc::new(Shared { keyring: Mutex::new(keyring), store, keys_on_disk, ..Shared::default() }))
     }
 
-    /// Where the keys are kept, if they are.
+    /// The path of the file in which the keys are saved, if any.
     #[must_use]
     pub fn kept_in(&self) -> Option<&Path> {
         self.0.store.keys.as_deref()
@@ -84,18 +84,18 @@ impl Door {
         change(&mut changed)?;
         self.0.store.save(&changed)?;
         if self.kept_in().is_some() {
-            *lock(&self.0.filed) = changed.keys().to_vec();
+            *lock(&self.0.keys_on_disk) = changed.keys().to_vec();
         }
         *keyring = changed;
         Ok(())
     }
 
-    /// Takes the keys of the key file, if somebody else has changed it. Returns whether the keys have changed. A file that is
-    /// gone does not open the mesh.
+    /// Reloads the key file if it was changed externally. Returns whether the keys have changed. If the file is missing,
+    /// the current keys stay, so the mesh does not become open.
     pub(crate) fn reload(&self) -> Result<bool, KeyError> {
         let mut keyring = self.keyring();
         let Some(mut read) = self.0.store.reread()? else { return Ok(false) };
-        if std::mem::replace(&mut *lock(&self.0.filed), read.keys().to_vec()) == read.keys() {
+        if std::mem::replace(&mut *lock(&self.0.keys_on_disk), read.keys().to_vec()) == read.keys() {
             return Ok(false);
         }
         for (id, invite) in keyring.invites() {
@@ -114,8 +114,8 @@ impl Door {
         lock(&self.0.gate)
     }
 
-    /// Whether an incoming connection of a host is listened to.
-    pub(super) fn hears(&self, host: Option<IpAddr>) -> bool {
+    /// Whether the rate limit allows an incoming connection from `host`. Counts the connection as ignored if not.
+    pub(super) fn allows_incoming(&self, host: Option<IpAddr>) -> bool {
         let heard = host.is_none_or(|host| self.gate().admits(Instant::now(), host));
         if !heard {
             self.0.ignored.fetch_add(1, Ordering::Relaxed);
@@ -123,8 +123,8 @@ impl Door {
         heard
     }
 
-    /// How an incoming connection of a host ended.
-    pub(super) fn note(&self, host: IpAddr, admitted: bool) {
+    /// Records for the rate limit whether an incoming connection from `host` was admitted.
+    pub(super) fn record_outcome(&self, host: IpAddr, admitted: bool) {
         let now = Instant::now();
         if admitted { self.gate().succeeded(now, host) } else { self.gate().failed(now, host) }
     }
@@ -167,7 +167,7 @@ impl Door {
         let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
         driven(muxer, async {
             let (dialing, hello) = Dialing::new(binding, hinting_nonce(random()?, &self.keyring()), None);
-            let answer = say_hello(&mut stream, &hello).await?;
+            let answer = exchange_hello(&mut stream, &hello).await?;
             let proof = dialing.answered(&answer, &self.keyring()).map_err(io::Error::other)?;
             stream.write_all(&proof).await?;
             stream.close().await
@@ -176,7 +176,7 @@ impl Door {
     }
 
     async fn try_listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
-        // A member that looks for the node that had this address before leaves without a word. That is no refusal.
+        // A dialer that expected another peer at this address closes without a hello. That does not count as a refusal.
         let stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_inbound_unpin(cx))).await;
         let mut stream =
             stream.map_err(|error| io::Error::other(format!("the remote left before its hello: {error}")))?;
@@ -208,7 +208,7 @@ impl Door {
     }
 }
 
-/// The handshake of a connection that was dialled with an invitation: the key, if the mesh has one.
+/// Runs the handshake of a connection dialled with an invitation. Returns the mesh key, or `None` in an open mesh.
 pub(super) async fn redeem(
     muxer: &mut StreamMuxerBox,
     binding: Binding,
@@ -218,7 +218,7 @@ pub(super) async fn redeem(
     let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
     let granted = driven(muxer, async {
         let (dialing, hello) = Dialing::new(binding, random()?, Some((id, secret)));
-        let answer = say_hello(&mut stream, &hello).await?;
+        let answer = exchange_hello(&mut stream, &hello).await?;
         let proof = dialing.answered(&answer, &Keyring::default()).map_err(io::Error::other)?;
         stream.write_all(&proof).await?;
         stream.flush().await?;
@@ -231,7 +231,7 @@ pub(super) async fn redeem(
     granted
 }
 
-/// Whether the remote has closed the connection in order.
+/// Whether `error` means that the remote closed the connection.
 fn closed(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     // A boxed muxer wraps the errors of its connection.
@@ -239,7 +239,7 @@ fn closed(error: &io::Error) -> bool {
     matches!(inner.kind(), Kind::UnexpectedEof | Kind::ConnectionReset | Kind::ConnectionAborted | Kind::NotConnected)
 }
 
-async fn say_hello(
+async fn exchange_hello(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &[u8; HELLO_BYTES],
 ) -> io::Result<[u8; ANSWER_BYTES]> {
@@ -275,7 +275,7 @@ fn with_muxer<T>(
     }
 }
 
-/// Drives the connection while work on one of its streams goes on.
+/// Drives the connection until `work` on one of its streams completes.
 async fn driven<T>(muxer: &mut StreamMuxerBox, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut work = std::pin::pin!(work);
     poll_fn(|cx| with_muxer(muxer, cx, |_, cx| work.as_mut().poll(cx))).await

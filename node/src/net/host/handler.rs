@@ -34,12 +34,12 @@ pub(super) enum Bulk {
 }
 
 impl Bulk {
-    /// The index of the connection that carries this protocol. Large, unhurried transfers get their own.
+    /// The index of the connection that carries this protocol. Large, non-urgent package transfers get their own.
     pub(super) const fn carrier(self) -> usize {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
-            // Never dialled: the connection of the link serves.
+            // Never dialled: topics use the link's connection.
             Self::Topics => 2,
         }
     }
@@ -48,7 +48,7 @@ impl Bulk {
     pub(super) const CARRIERS: usize = 3;
 }
 
-/// Answers a request for a bulk stream.
+/// A request for a bulk stream: its protocol, and the channel for the result.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) bulk: Bulk,
@@ -86,13 +86,13 @@ pub(super) struct Protocols {
 /// An event from a handler.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The control stream is there.
+    /// The control stream was negotiated.
     Control { stream: Stream, dialer: bool },
-    /// There will be no control stream.
+    /// The control stream could not be opened.
     ControlFailed(DialFailure),
     /// The remote opened a bulk stream.
     Bulk(Bulk, Stream),
-    /// The remote did not answer to a bulk stream.
+    /// The negotiation of an outbound bulk stream timed out.
     BulkTimedOut,
 }
 
@@ -107,12 +107,12 @@ pub(super) struct Handler {
     role: Role,
     /// Whether the remote runs on this machine, so that its traffic does not use the uplink.
     same_machine: bool,
-    /// The control stream is there, or was asked for.
+    /// Whether the control stream is open or has been requested.
     has_control: bool,
-    /// One clone lives in each inbound data stream, and one in each outbound data stream or its request.
+    /// Stream counters: each inbound data stream, and each outbound one or its request, holds a clone.
     inbound: Arc<()>,
     outbound: Arc<()>,
-    /// At most 1 + 2 · `streams_max` entries: each holds a slot of `inbound` or `outbound`, but for control.
+    /// At most 1 + 2 · `streams_max` entries: all but the control stream's hold a slot of `inbound` or `outbound`.
     queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>>,
 }
 
@@ -147,7 +147,7 @@ impl Handler {
         self.queue.push_back(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
     }
 
-    fn tell(&mut self, event: Event) {
+    fn notify_behaviour(&mut self, event: Event) {
         self.queue.push_back(ConnectionHandlerEvent::NotifyBehaviour(event));
     }
 
@@ -160,11 +160,11 @@ impl Handler {
             Kind::Control if self.role == Role::Listener && !self.has_control => {
                 self.has_control = true;
                 let stream = Stream::new(stream, Arc::new(()), self.same_machine, self.has_control);
-                self.tell(Event::Control { stream, dialer: false });
+                self.notify_behaviour(Event::Control { stream, dialer: false });
             }
             Kind::Bulk(bulk) if self.has_room(&self.inbound) => {
                 let stream = Stream::new(stream, Arc::clone(&self.inbound), self.same_machine, self.has_control);
-                self.tell(Event::Bulk(bulk, stream));
+                self.notify_behaviour(Event::Bulk(bulk, stream));
             }
             Kind::Control => tracing::debug!("a second control stream, or one from the listener, is reset"),
             Kind::Bulk(_) => tracing::debug!("too many data streams: one is reset"),
@@ -175,17 +175,17 @@ impl Handler {
         match request {
             Request::Control => {
                 let stream = Stream::new(stream, Arc::new(()), self.same_machine, self.has_control);
-                self.tell(Event::Control { stream, dialer: true });
+                self.notify_behaviour(Event::Control { stream, dialer: true });
             }
             Request::Data { reply, slot } => {
-                let _ = reply.send(Ok(Stream::new(stream, slot, self.same_machine, self.has_control))); // who asked may have given up
+                let _ = reply.send(Ok(Stream::new(stream, slot, self.same_machine, self.has_control))); // the requester may have given up
             }
         }
     }
 
     fn on_failure(&mut self, request: Request, error: &StreamUpgradeError<Infallible>) {
         match request {
-            Request::Control => self.tell(Event::ControlFailed(match error {
+            Request::Control => self.notify_behaviour(Event::ControlFailed(match error {
                 StreamUpgradeError::NegotiationFailed => DialFailure::NotThisMesh,
                 StreamUpgradeError::Timeout => DialFailure::TimedOut,
                 StreamUpgradeError::Io(error) => DialFailure::Denied(format!("the remote closed the stream: {error}")),
@@ -193,7 +193,7 @@ impl Handler {
             })),
             Request::Data { reply, .. } => {
                 if matches!(error, StreamUpgradeError::Timeout) {
-                    self.tell(Event::BulkTimedOut);
+                    self.notify_behaviour(Event::BulkTimedOut);
                 }
                 let _ = reply.send(Err(match error {
                     StreamUpgradeError::NegotiationFailed => OpenError::Unsupported,
@@ -218,7 +218,7 @@ impl ConnectionHandler for Handler {
         SubstreamProtocol::new(self.protocols.clone(), ())
     }
 
-    /// The behaviour wants a data stream.
+    /// Handles the behaviour's request for a data stream.
     fn on_behaviour_event(&mut self, reply: Reply) {
         if self.has_room(&self.outbound) {
             let slot = Arc::clone(&self.outbound);

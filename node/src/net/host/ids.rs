@@ -1,4 +1,4 @@
-//! Peer ids of libp2p and ours.
+//! Conversion between libp2p's peer ids and Banyan's.
 
 use banyan_gossip::PeerId;
 
@@ -9,7 +9,7 @@ pub(super) fn to_libp2p(peer: &PeerId) -> Libp2pId {
     Libp2pId::from_bytes(&peer.to_multihash()).expect("an identity multihash of 36 bytes is a valid peer id")
 }
 
-/// `None`: the key is not an Ed25519 key.
+/// Converts a libp2p peer id. Returns `None` if its key is not Ed25519.
 pub(super) fn from_libp2p(peer: &Libp2pId) -> Option<PeerId> {
     PeerId::from_multihash(&peer.to_bytes()).ok()
 }

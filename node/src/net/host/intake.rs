@@ -1,8 +1,8 @@
 //! A read buffer below TLS.
 //!
-//! rustls reads 4 KiB at first and never more than one record of 16 KiB; read straight from the socket, that is
-//! a system call for every few KiB. Here the socket is asked for as much as it lately had, and rustls is
-//! served from memory. Writes pass through: rustls gathers its records into one call by itself.
+//! rustls reads 4 KiB at first and never more than one record of 16 KiB, which would cost a system call for every
+//! few KiB. This buffer grows with the traffic and serves rustls from memory. Writes pass through, since rustls
+//! already gathers its records into one call.
 
 use std::{
     io::{self, IoSlice},
@@ -14,12 +14,12 @@ use std::{
 use futures::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Sleep, sleep};
 
-/// Bytes asked for at first. Most connections carry control messages only and never need more.
+/// Initial buffer size, in bytes. Most connections carry control messages only and never need more.
 const BYTES_MIN: usize = 4 * 1024;
-/// Most bytes asked for by one read, and held by a connection that carried bulk.
+/// Maximum buffer size, in bytes. A connection that has carried bulk data keeps this much.
 const BYTES_MAX: usize = 128 * 1024;
 
-/// See the module.
+/// A socket with a growing read buffer.
 #[derive(Debug)]
 pub(super) struct Intake<S> {
     inner: S,

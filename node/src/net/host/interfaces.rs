@@ -13,7 +13,7 @@ use super::{
 };
 use crate::platform::network::is_bridge_member;
 
-/// Most interfaces that are looked at; a machine with many containers has hundreds.
+/// Maximum number of interfaces considered; a machine with many containers has hundreds.
 pub(super) const INTERFACES_MAX: usize = 64;
 
 /// An interface that is up and not the loopback one.
@@ -54,19 +54,19 @@ impl Subnet {
     }
 }
 
-/// Whether an address is one of `fe80::/10`, which means something on one interface only.
+/// Whether `ip` is in `fe80::/10`, and so is valid on one interface only.
 pub(super) const fn is_link_local_v6(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-/// The interfaces over which other machines can be reached, in the order of their index. Those that are ports of a bridge
-/// or a bond are left out: the bridge speaks for them.
+/// The interfaces over which other machines can be reached, ordered by index. Ports of a bridge or a bond are
+/// omitted, since the bridge or bond represents them.
 pub(super) fn interfaces() -> Vec<Interface> {
     let mut found: BTreeMap<u32, Interface> = BTreeMap::new();
     for interface in get_if_addrs().unwrap_or_default() {
         let down = matches!(interface.oper_status, IfOperStatus::Down | IfOperStatus::LowerLayerDown);
         let Some(index) = interface.index.filter(|_| !interface.is_loopback() && !down) else { continue };
-        // Left out before counting: each container has such a port, with a link-local address.
+        // Skip bridge ports before applying the limit: each container has one, with a link-local address.
         if is_bridge_member(&interface.name) {
             continue;
         }
@@ -83,7 +83,7 @@ pub(super) fn interfaces() -> Vec<Interface> {
     found.into_values().collect()
 }
 
-/// The index of an interface that is named, or given by its index.
+/// The index of the interface `zone`, which is a name or a number.
 pub(super) fn index_of(zone: &str) -> Option<u32> {
     let named = || get_if_addrs().ok()?.into_iter().find(|interface| interface.name == zone)?.index;
     zone.parse().ok().or_else(named)

@@ -1,4 +1,4 @@
-//! Opening the listeners: at the addresses that are wanted, or at the first port that is free for all of them.
+//! Opening the listeners: at the configured addresses, or at the first port that is free for all of them.
 
 use std::{
     io,
@@ -15,8 +15,8 @@ use super::{
 };
 use crate::platform::network::reuse_closed_port;
 
-/// Opens the listeners. If some of their ports are taken, all move on to the next port, `next_ports` times, and then to any
-/// that is free; without `next_ports`, an address that cannot be listened on is left out.
+/// Opens the listeners. If a port is taken, all addresses try the next port, up to `next_ports` times, and then any free
+/// port. If `next_ports` is 0, an address that cannot be listened on is skipped.
 pub(super) fn open(
     swarm: &mut Swarm<Behaviour>,
     addresses: &[Multiaddr],
@@ -45,14 +45,14 @@ fn with_port(address: &Multiaddr, change: impl Fn(u16) -> u16) -> Multiaddr {
 fn all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Option<Vec<ListenerId>> {
     let mut usable = Vec::new();
     for address in addresses {
-        match trial(address) {
+        match test_bind(address) {
             Ok(()) => usable.push(address),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return None,
             Err(error) => tracing::debug!(%address, %error, "not listened on"),
         }
     }
-    // Nodes that start at the same moment all find the port free. UDP decides: two sockets cannot have the same port there,
-    // while those that libp2p opens for TCP share it.
+    // Nodes that start simultaneously all find the port free. Bind UDP first to break the tie: a UDP port is exclusive,
+    // whereas libp2p's TCP sockets share theirs.
     usable.sort_by_key(|address| address.iter().any(|part| matches!(part, Protocol::Tcp(_))));
     let mut listeners = Vec::new();
     for address in usable {
@@ -91,7 +91,7 @@ fn each(swarm: &mut Swarm<Behaviour>, addresses: Vec<Multiaddr>) -> Result<Vec<L
 fn listen(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<ListenerId, String> {
     let shape = Shape::of(address)?;
     if !shape.quic && shape.port > 0 {
-        trial(address).map_err(|error| error.to_string())?;
+        test_bind(address).map_err(|error| error.to_string())?;
     }
     match swarm.listen_on(address.clone()) {
         Ok(listener) => Ok(listener),
@@ -100,8 +100,8 @@ fn listen(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<ListenerI
     }
 }
 
-/// Whether a port could be had for this node alone. Addresses of IPv6 do not take the port of IPv4 as well.
-fn trial(address: &Multiaddr) -> io::Result<()> {
+/// Tests whether the port of `address` can be bound exclusively. An IPv6 address is bound for IPv6 only.
+fn test_bind(address: &Multiaddr) -> io::Result<()> {
     let Ok(Shape { host: Name::Ip(ip), quic, port, .. }) = Shape::of(address) else { return Ok(()) };
     let address = SocketAddr::new(ip, port);
     let socket = Socket::new(Domain::for_address(address), if quic { Type::DGRAM } else { Type::STREAM }, None)?;

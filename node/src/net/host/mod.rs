@@ -58,12 +58,12 @@ pub(crate) use ways::Ways;
 
 use handler::{Bulk, Reply};
 
-/// How a host starts.
+/// The configuration of a host.
 #[derive(Clone)]
 pub struct HostConfig {
     /// The Ed25519 secret key of this peer.
     pub seed: [u8; 32],
-    /// The mesh: part of every protocol name, so that other meshes' nodes find nothing to talk to.
+    /// The mesh name. It is part of every protocol name, so nodes of other meshes share no protocol with this host.
     pub mesh: MeshName,
     /// Addresses to listen on: `/ip4/…/tcp/<port>` and `/ip4/…/udp/<port>/quic-v1`; port 0 lets
     /// the system choose. Empty: this host only dials.
@@ -76,7 +76,7 @@ pub struct HostConfig {
     pub door: Door,
 }
 
-/// Without the secret key.
+/// Omits the secret key.
 impl fmt::Debug for HostConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HostConfig")
@@ -88,17 +88,17 @@ impl fmt::Debug for HostConfig {
     }
 }
 
-/// Bounds of a host; the defaults hold for a LAN node.
+/// The limits of a host. The defaults suit a LAN node.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Established connections to one peer: a link, two for data each way, and their successors on a better way.
+    /// Established connections to one peer: a link, two for data in each direction, and their replacements on a better path.
     pub connections_per_peer: u32,
     /// Established connections in all; one costs a file descriptor and about 100 KiB, plus at most
     /// 256 KiB of receive window a stream.
     pub connections: u32,
     /// Incoming connections whose handshake is not finished.
     pub pending_incoming: u32,
-    /// Data streams of one connection, both directions counted apart.
+    /// Data streams of one connection, counted separately for each direction.
     pub data_streams: usize,
 }
 
@@ -149,7 +149,7 @@ pub enum DialFailure {
     /// The address leads to this host itself.
     #[error("the address leads to this node itself")]
     SelfDial,
-    /// A limit of this host, here or remote, forbids the connection.
+    /// A limit of this host or of the remote forbids the connection.
     #[error("denied: {0}")]
     Denied(String),
     /// The remote answered, but its handshake failed: no libp2p node, or no Ed25519 key.
@@ -208,7 +208,7 @@ pub enum HostEvent {
         stream: Stream,
         /// Whether this host dialled.
         dialer: bool,
-        /// The number of the [`Host::try_dial`] that led here.
+        /// For an outgoing link, the number that was passed to [`Host::try_dial`].
         dial: Option<u64>,
         /// The remote's address. For an incoming connection, its port is meaningless.
         address: Multiaddr,
@@ -259,31 +259,31 @@ pub enum HostEvent {
         peer: Option<PeerId>,
         /// The addresses that were requested.
         addresses: Vec<Multiaddr>,
-        /// Why.
+        /// The reason for the failure.
         reason: DialFailure,
     },
     /// mDNS found a peer. It may be of another mesh: dial to find out.
     Discovered {
         /// The peer.
         peer: PeerId,
-        /// Where, without `/p2p/…`.
+        /// The peer's addresses, without `/p2p/…`.
         addresses: Vec<Multiaddr>,
         /// The time at which the peer was last heard.
         heard: Instant,
     },
-    /// Kademlia found a provider. An empty list of addresses: none is known.
+    /// Kademlia found a provider. `addresses` is empty if none is known.
     Found {
         /// The key that was looked up.
         key: [u8; 32],
         /// The provider.
         peer: PeerId,
-        /// Where, without `/p2p/…`.
+        /// The peer's addresses, without `/p2p/…`.
         addresses: Vec<Multiaddr>,
     },
     /// The interfaces of this machine, or their ranking, have changed.
     #[doc(hidden)]
     InterfacesChanged,
-    /// New streams to a peer take a better way than those that are open.
+    /// New streams to a peer use a better network path than the streams that are already open.
     #[doc(hidden)]
     Moved {
         /// The peer.
@@ -308,11 +308,11 @@ enum Command {
     AddKnown { peer: PeerId, addresses: Vec<Multiaddr> },
 }
 
-/// Commands that wait for the swarm task.
+/// The capacity of the swarm task's command queue.
 const COMMANDS_MAX: usize = 256;
-/// Events that wait for their reader.
+/// The capacity of the event channel.
 const EVENTS_MAX: usize = 256;
-/// Longest [`Host::open_data`].
+/// The timeout of [`Host::open_data`].
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A handle of the swarm task. When all handles are dropped, the host stops.
@@ -383,9 +383,8 @@ impl Host {
         answer.await.unwrap_or_else(|_| Err(DialFailure::Denied("the host is busy, or has stopped".into())))
     }
 
-    /// Opens a data stream: on a data connection, which is dialled if there is none and closed 10 s
-    /// after its last stream, or with the last link; on the link's connection if that cannot be dialled
-    /// within 1 s.
+    /// Opens a data stream on the peer's data connection, which is dialled if necessary. If that takes more than 1 s, the
+    /// link's connection is used. A data connection closes 10 s after its last stream, or with the peer's last link.
     ///
     /// Takes at most 15 s. Must not be awaited by the task that reads the events.
     ///
@@ -419,7 +418,7 @@ impl Host {
     async fn open(&self, peer: PeerId, addresses: Vec<Multiaddr>, bulk: Bulk) -> Result<Stream, OpenError> {
         let open = async {
             match self.try_open(peer, addresses.clone(), bulk).await {
-                // The data connection was just being closed, unused: the next one is new.
+                // The idle data connection was just closing. Retry, which dials a new one.
                 Err(OpenError::Closed) => self.try_open(peer, addresses, bulk).await,
                 other => other,
             }
@@ -431,7 +430,7 @@ impl Host {
         let (reply, answer) = oneshot::channel();
         let reply = Reply { bulk, answer: reply };
         self.commands.send(Command::OpenData { peer, addresses, reply }).await.map_err(|_| OpenError::Stopped)?;
-        // Without an answer the connection closed, or the host stopped: then the next send fails.
+        // A dropped reply means that the connection closed or the host stopped. If it stopped, the retry's send fails.
         answer.await.unwrap_or(Err(OpenError::Closed))
     }
 
@@ -456,7 +455,7 @@ impl Host {
         self.commands.try_send(Command::Provide { key }).is_ok()
     }
 
-    /// Takes [`Host::provide`] back; others forget it within 30 min. `false`: the command queue is full.
+    /// Withdraws [`Host::provide`]; other nodes forget the record within 30 min. `false`: the command queue is full.
     pub fn stop_providing(&self, key: [u8; 32]) -> bool {
         self.commands.try_send(Command::StopProviding { key }).is_ok()
     }

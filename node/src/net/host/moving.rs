@@ -10,12 +10,12 @@ use libp2p::{Multiaddr, swarm::ConnectionId};
 
 use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
 
-/// The pause before the same better addresses are dialled again; it doubles from the first duration to the second.
+/// Initial and maximum backoff before the same better addresses are dialled again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
-/// The interval at which a machine with several interfaces reads them: routes and carriers change without a new address.
-const READ_EVERY: Duration = Duration::from_secs(3);
+/// How often a machine with several interfaces rereads them, since routes and link states change without a new address.
+const INTERFACE_SCAN_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The attempts to leave one connection.
+/// The backoff state for moving one connection to better addresses.
 #[derive(Debug)]
 pub(super) struct Attempts {
     better: Vec<Multiaddr>,
@@ -33,8 +33,8 @@ pub(super) struct Successor {
 
 impl Driver {
     /// Reads the interfaces again if that is due.
-    pub(super) fn tend_ways(&mut self, now: Instant) {
-        if self.ways.has_choice() && now.saturating_duration_since(self.ways_read) >= READ_EVERY {
+    pub(super) fn read_ways_if_due(&mut self, now: Instant) {
+        if self.ways.has_choice() && now.saturating_duration_since(self.ways_read) >= INTERFACE_SCAN_INTERVAL {
             self.read_ways(now);
         }
     }
@@ -67,8 +67,9 @@ impl Driver {
         }
     }
 
-    /// The peer has spoken on the connection `to`. The handshake is not proof enough: a peer at its limit closes after it.
-    pub(super) fn on_accepted(&mut self, to: ConnectionId) {
+    /// Moves new streams to connection `to` once the peer has sent identify on it. The handshake alone is not enough:
+    /// a peer at its connection limit closes right after it.
+    pub(super) fn on_successor_accepted(&mut self, to: ConnectionId) {
         let Some(Successor { peer, carrier, from }) = self.successors.remove(&to) else { return };
         if self.data[carrier].open(&peer) != Some(from) {
             self.swarm.close_connection(to);

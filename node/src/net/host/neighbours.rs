@@ -18,15 +18,15 @@ use super::{
     resolve::ADDRESSES_MAX,
 };
 
-/// Most peers remembered, at about 400 bytes each.
+/// Maximum number of peers remembered, at about 400 bytes each.
 const PEERS_MAX: usize = 4096;
 /// Interval between reports of the peers without a connection.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum strangers in each report. Dialling one wastes a handshake at both ends.
+/// Maximum number of peers of other meshes or programs in each report. Dialling one wastes a handshake at both ends.
 const STRANGERS_PER_REPORT: usize = 2;
 /// About this many hosts dial a newcomer at once, however many hear it. The others learn of it by gossip.
 const GREETERS: usize = 8;
-/// Least time between two questions whether an unreachable peer is still there.
+/// Minimum interval between two mDNS queries that reconfirm an unreachable peer.
 const RECONFIRM_GAP: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ struct Neighbour {
     is_stranger: bool,
 }
 
-/// See the module.
+/// The peers discovered by mDNS.
 #[derive(Debug)]
 pub(super) struct Neighbours {
     peers: BTreeMap<Libp2pId, Neighbour>,
@@ -57,11 +57,11 @@ impl Neighbours {
         self.links = links;
     }
 
-    /// Takes a peer that mDNS has heard. Returns its report, if that is due now.
+    /// Records a peer that mDNS has discovered. Returns the event to report, if one is due now.
     pub(super) fn on_heard(&mut self, now: Instant, found: Found) -> Option<HostEvent> {
         let Found { peer, instance, addresses, ttl } = found;
         if ttl.is_zero() {
-            // A goodbye of an earlier process says nothing about the present one.
+            // Ignore a goodbye from an earlier process of the same peer.
             if self.peers.get(&peer).is_some_and(|known| known.instance == instance) {
                 self.peers.remove(&peer);
             }
@@ -116,7 +116,7 @@ impl Neighbours {
         Some(neighbour.instance.clone())
     }
 
-    /// Where a peer was heard.
+    /// The addresses that mDNS has found for `peer`.
     pub(super) fn addresses(&self, peer: &Libp2pId) -> impl Iterator<Item = &Multiaddr> {
         self.peers.get(peer).into_iter().flat_map(|neighbour| neighbour.addresses.keys())
     }

@@ -13,16 +13,16 @@ use libp2p::tcp::tokio::TcpStream;
 
 use crate::platform::network::limit_unsent;
 
-/// The limit of a fast connection.
+/// The limit on a fast connection's unsent bytes in the kernel.
 const UNSENT_BYTES_MAX: usize = 128 * 1024;
 
-/// A socket whose limit follows its pace.
+/// A socket whose limit on unsent bytes adapts to its throughput.
 #[derive(Debug)]
 pub(super) struct Outflow {
     socket: TcpStream,
     /// `None` for a loopback socket, which is not limited.
     allowance: Option<Allowance>,
-    /// The time since which the socket takes no more.
+    /// The time at which the socket became full, if it is full.
     full_since: Option<Instant>,
 }
 
@@ -42,8 +42,8 @@ impl Outflow {
         }
     }
 
-    /// Times the waits for room, by the result of each write.
-    fn note<T>(&mut self, written: Poll<T>) -> Poll<T> {
+    /// Measures how long the socket stays full, and adapts the limit. Returns `written` unchanged.
+    fn adapt_limit<T>(&mut self, written: Poll<T>) -> Poll<T> {
         let Some(allowance) = &mut self.allowance else { return written };
         if written.is_pending() {
             self.full_since.get_or_insert_with(Instant::now);
@@ -67,7 +67,7 @@ impl AsyncRead for Outflow {
 impl AsyncWrite for Outflow {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write(cx, bytes);
-        self.note(written)
+        self.adapt_limit(written)
     }
 
     fn poll_write_vectored(
@@ -76,7 +76,7 @@ impl AsyncWrite for Outflow {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
-        self.note(written)
+        self.adapt_limit(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

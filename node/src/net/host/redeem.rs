@@ -1,4 +1,4 @@
-//! One dial with an invitation, before there is a host.
+//! Redeeming an invitation over a single connection, before the host is started.
 
 use std::{io, time::Duration};
 
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::{door, ids, resolve, transport};
 use crate::admission::{MeshKey, NotAdmitted, Token};
 
-/// Longest time at one address.
+/// The timeout for each address.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why an invitation could not be redeemed.

@@ -1,4 +1,4 @@
-//! Addresses: as people write them, as this host dials them, and the resolution of names.
+//! Parsing, validating and resolving addresses.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -12,11 +12,11 @@ use super::{ids::Libp2pId, interfaces};
 /// The default port for listening and for bootstrap addresses. It and the following ports are unassigned by IANA, and
 /// lie outside of the ephemeral ranges.
 pub const DEFAULT_PORT: u16 = 22_692;
-/// Most addresses of one dial; more are ignored.
+/// Maximum number of addresses in one dial; more are ignored.
 pub(super) const ADDRESSES_MAX: usize = 16;
-/// Most addresses taken from one name for one dial.
+/// Maximum number of IP addresses resolved from one name for one dial.
 const IPS_PER_NAME_MAX: usize = 8;
-/// Longest resolution of one name.
+/// The timeout for resolving one name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest text quoted in an error, in characters.
 const QUOTE_MAX: usize = 160;
@@ -31,9 +31,9 @@ pub struct AddressError {
     pub reason: &'static str,
 }
 
-/// Reads an address to dial: a multiaddr (`/ip4/…/tcp/…`, `/dns/…/tcp/…`, `/ip4/…/udp/…/quic-v1`,
-/// each with or without `/p2p/…`) or `host:port` (TCP), of which the port may be left out: [`DEFAULT_PORT`]. An address of a
-/// link names its interface, `[fe80::1%eth0]:4001`, or is sought on all.
+/// Parses an address to dial: a multiaddr (`/ip4/…/tcp/…`, `/dns/…/tcp/…`, `/ip4/…/udp/…/quic-v1`, each with or
+/// without `/p2p/…`) or `host:port` (TCP). The port defaults to [`DEFAULT_PORT`]. A link-local address may name its
+/// interface, as in `[fe80::1%eth0]:4001`; otherwise it is tried on all interfaces.
 ///
 /// # Errors
 /// [`AddressError`], one line; also for `0.0.0.0` and port 0, which cannot be dialled.
@@ -99,7 +99,7 @@ fn split_port(text: &str) -> Result<(&str, u16), &'static str> {
     }
 }
 
-/// A name of a host or an interface.
+/// Whether `text` is a valid name of a host or an interface.
 fn is_name(text: &str) -> bool {
     (1..=253).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
@@ -130,7 +130,7 @@ pub(super) enum Family {
 }
 
 impl Shape {
-    /// The shape of an address that one of our transports could carry.
+    /// Parses `address`. Fails if none of the transports supports it.
     pub(super) fn of(address: &Multiaddr) -> Result<Self, &'static str> {
         let mut parts = address.iter().peekable();
         let zone = parts.next_if(|part| matches!(part, Protocol::Ip6zone(_))).and_then(|part| match part {
@@ -217,7 +217,7 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Optio
     resolve_at_most(addresses, IPS_PER_NAME_MAX).await
 }
 
-/// Up to `ips_max` addresses behind a name; an IP address stands for itself.
+/// Resolves `address` to at most `ips_max` addresses. An IP address resolves to itself.
 pub(crate) async fn resolve_all(address: Multiaddr, ips_max: usize) -> Vec<Multiaddr> {
     resolve_at_most(vec![address], ips_max).await.0
 }

@@ -1,8 +1,8 @@
 //! The task that owns the swarm: commands in, events out.
 //!
-//! It never waits for whoever reads the events: they queue here, and when [`OUTBOX_MAX`] of them wait,
-//! the task stops reading commands and polling the swarm until some are read. Established
-//! connections have tasks of their own and flow on meanwhile.
+//! The task never blocks on the reader of its events. They are queued here, and when [`OUTBOX_MAX`] are pending, it stops
+//! reading commands and polling the swarm until some are read. Established connections run in their own tasks, and
+//! continue meanwhile.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -43,19 +43,19 @@ use super::{
     ways::Ways,
 };
 
-/// Events that wait to be read, beside those in the channel.
+/// Maximum number of queued events, in addition to those in the channel.
 const OUTBOX_MAX: usize = 256;
 /// An unused connection is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Addresses of one peer that are dialled at once.
+/// Maximum number of one peer's addresses that are dialled concurrently.
 const DIAL_CONCURRENCY: NonZeroU8 = NonZeroU8::new(8).expect("not zero");
-/// Inbound streams of one connection that negotiate their protocol.
+/// Maximum number of one connection's inbound streams that are negotiating their protocol.
 const NEGOTIATING_MAX: usize = 64;
 /// A shutdown waits this long for connections to close.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Strangers are warned of at most this often.
-const STRANGERS_PAUSE: Duration = Duration::from_secs(60);
-/// Slow housekeeping.
+/// Minimum interval between warnings about refused connections.
+const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval of periodic housekeeping.
 const TICK: Duration = Duration::from_secs(1);
 
 /// The swarm, with this host's additional state.
@@ -73,7 +73,7 @@ pub(super) struct Driver {
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections that carry bulk streams and no control stream.
     carriers: BTreeMap<ConnectionId, PeerId>,
-    /// Connections of [`Purpose::Identify`] that have done their job.
+    /// Connections of [`Purpose::Identify`] whose peer is known. They are closed when its identify message arrives.
     identified: BTreeSet<ConnectionId>,
     /// The remote address of each connection. For an outgoing one, the address dialled.
     pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
@@ -89,13 +89,13 @@ pub(super) struct Driver {
     /// The count of incoming connections whose handshake failed or timed out.
     failed_incoming: u64,
     door: Door,
-    /// When strangers were last warned of, and how many there had been by then.
+    /// The time of the last warning about refused connections, and the counts at that time.
     strangers: (Option<Instant>, Refusals),
     metrics: Metrics,
 }
 
 impl Driver {
-    /// Opens the listeners, see [`listen::open`]. Counts under names in `registry`.
+    /// Creates the swarm, opens its listeners (see [`listen::open`]) and registers its metrics in `registry`.
     pub(super) fn new(
         config: &HostConfig,
         next_ports: u16,
@@ -185,8 +185,8 @@ impl Driver {
                     }
                 }, if room => self.on_data_overdue(),
                 _ = tick.tick(), if room => {
-                    self.warn_of_strangers();
-                    self.tend_ways(Instant::now());
+                    self.warn_of_refusals();
+                    self.read_ways_if_due(Instant::now());
                     let events = self.discovery.on_tick(Instant::now(), &mut self.swarm);
                     self.outbox.extend(events);
                 }
@@ -199,10 +199,10 @@ impl Driver {
     }
 
     /// Warns, at most once a minute, that connections were refused.
-    fn warn_of_strangers(&mut self) {
+    fn warn_of_refusals(&mut self) {
         let (now, refusals) = (Instant::now(), self.door.refusals());
         let (told, before) = self.strangers;
-        if refusals == before || told.is_some_and(|told| now < told + STRANGERS_PAUSE) {
+        if refusals == before || told.is_some_and(|told| now < told + REFUSAL_WARNING_INTERVAL) {
             return;
         }
         self.strangers = (Some(now), refusals);
@@ -226,7 +226,7 @@ impl Driver {
                 let event = self.swarm.select_next_some().await;
                 self.on_swarm_event(event);
                 while let Some(event) = self.outbox.pop_front() {
-                    let _ = self.events.try_send(event); // whoever shuts down may no longer read
+                    let _ = self.events.try_send(event); // the receiver may have stopped reading
                 }
             }
         };
@@ -259,8 +259,7 @@ impl Driver {
     // The swarm's events.
 
     fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
-        // An address that others claim for this host would be counted under a name of their choice; the same
-        // goes for what they say to identify.
+        // Do not record external address candidates or identify details: remote peers would choose the metrics' labels.
         match &event {
             SwarmEvent::NewExternalAddrCandidate { .. } | SwarmEvent::NewExternalAddrOfPeer { .. } => {}
             SwarmEvent::Behaviour(BehaviourEvent::Kad(event)) => self.metrics.record(event),
@@ -271,14 +270,14 @@ impl Driver {
                 self.on_stream_event(&peer, connection, event);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Identify(event)) => {
-                // Closed any sooner, the remote might still be in the handshake, and count a refusal.
+                // If the connection were closed sooner, the remote might still be in the handshake and count a refusal.
                 if let identify::Event::Received { connection_id, .. } = &event
                     && self.identified.remove(connection_id)
                 {
                     self.swarm.close_connection(*connection_id);
                 }
                 if let identify::Event::Received { connection_id, .. } = &event {
-                    self.on_accepted(*connection_id);
+                    self.on_successor_accepted(*connection_id);
                 }
                 self.discovery.on_identify(event, &self.remotes);
             }
@@ -357,7 +356,7 @@ impl Driver {
             self.successors.insert(connection, successor);
             return;
         }
-        // A link's dial waits on for its control stream.
+        // A link's dial stays pending until its control stream is negotiated.
         if let Purpose::Data { peer: wanted, carrier } = dial.purpose {
             debug_assert_eq!(ids::from_libp2p(peer), Some(wanted), "the swarm checks the peer of a dial");
             self.dials.detach(connection);
@@ -371,7 +370,7 @@ impl Driver {
 
     fn on_stream_event(&mut self, peer: &Libp2pId, connection: ConnectionId, event: Event) {
         let Some(peer) = ids::from_libp2p(peer) else {
-            self.swarm.close_connection(connection); // cannot be: the transport refuses other keys
+            self.swarm.close_connection(connection); // unreachable: the transport refuses other keys
             return;
         };
         match event {
@@ -402,7 +401,7 @@ impl Driver {
                     Bulk::Topics => HostEvent::Topics { peer, stream },
                 });
             }
-            // What flows at all answers by then.
+            // A working connection would have answered within the timeout.
             Event::BulkTimedOut if self.carriers.contains_key(&connection) => {
                 self.swarm.close_connection(connection);
             }

@@ -34,7 +34,7 @@ use super::{
 /// A second connection is started if the first is not established after this time.
 const SECOND_CONNECT_DELAY: Duration = Duration::from_millis(300);
 
-/// See the module.
+/// The TCP transport, with support for zones and a staggered second connection attempt.
 pub(super) struct Tcp(Inner);
 
 impl Tcp {
@@ -88,7 +88,7 @@ impl Transport for Tcp {
     fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
         let Some(to) = zoned(&address) else {
             let first = self.0.dial(address.clone(), options)?.boxed();
-            // Two connections cannot have the same port at both ends.
+            // Use a new local port: two connections cannot share the same address and port pairs.
             let second = self.0.dial(address, DialOpts { port_use: PortUse::New, ..options })?.boxed();
             return Ok(with_dial_timeout(first_established(first, second)).boxed());
         };

@@ -43,15 +43,15 @@ use super::{
 /// Longest time from the first packet to an authenticated, multiplexed connection. Ends slow-loris
 /// clients.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest silence of a dialled host: until a TCP connection stands, then until its first byte, or for a QUIC handshake. Short,
-/// because TCP itself tries a silent host at 0, 1, 3 and 7 s only, and a host that comes back is noticed by the next dial.
-/// A host that has answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
+/// The timeout for a silent dialled host: for the TCP connect, then for its first byte, or for a QUIC handshake. It is short
+/// because TCP retransmits a SYN only at 1, 3 and 7 s, so a new dial notices sooner that a host is back. A host that has
+/// answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// QUIC: silence after which a connection is dead. Longer than the scheduling gaps of a busy machine
-/// (measured: 0.4 s); what must be noticed sooner, the control stream's heartbeats notice.
+/// QUIC: the idle timeout. It exceeds the scheduling gaps of a busy machine (measured: 0.4 s). The control stream's
+/// heartbeats detect failures sooner.
 const QUIC_IDLE_MS: u32 = 1_000;
-/// QUIC: keep-alive packets on a silent connection.
+/// QUIC: the interval of keep-alive packets on an idle connection.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_millis(200);
 /// QUIC: receive window of a stream, and of a connection. A connection window far above the streams'
 /// keeps bulk streams from starving the control stream.
@@ -113,7 +113,7 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     let quic = quic::tokio::Transport::new(config)
         .map_err(|error| match error {
             quic::Error::HandshakeTimedOut => Carrier(io::ErrorKind::TimedOut.into()),
-            // The idle timeout, which libp2p passes on in words only.
+            // libp2p reports the idle timeout only in the error's text.
             error if error.to_string().ends_with("timed out") => Carrier(io::ErrorKind::TimedOut.into()),
             error => Carrier(io::Error::other(error)),
         })
@@ -125,7 +125,7 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     Ok(either.boxed())
 }
 
-/// See the module.
+/// A transport that checks each connection's peer id and runs the admission handshake.
 struct Checked {
     inner: Boxed<Output>,
     me: Libp2pId,
@@ -136,9 +136,9 @@ struct Checked {
 /// The remote peer, and the connection.
 pub(super) type Output = (Libp2pId, StreamMuxerBox);
 
-/// How a connection came about.
+/// The direction of a connection.
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum Direction {
     /// An outgoing connection, with the expected peer if known.
     Dialled(Option<Libp2pId>),
     /// An incoming connection, with the remote IP address if it has one.
@@ -146,7 +146,7 @@ enum Way {
 }
 
 impl Checked {
-    fn check<F>(&self, connecting: F, way: Way, limit: Duration) -> BoxFuture<'static, io::Result<Output>>
+    fn check<F>(&self, connecting: F, way: Direction, limit: Duration) -> BoxFuture<'static, io::Result<Output>>
     where
         F: Future<Output = io::Result<Output>> + Send + 'static,
     {
@@ -163,21 +163,21 @@ impl Checked {
             }
             let admission = async {
                 match way {
-                    Way::Dialled(Some(expected)) if expected != found => {
+                    Direction::Dialled(Some(expected)) if expected != found => {
                         Err(io::Error::other(Refused::WrongPeer(peer)))
                     }
-                    Way::Dialled(_) => door.dial(&mut muxer, door::binding(&mesh, mine, peer)).await,
-                    Way::Accepted(_) => door.listen(&mut muxer, door::binding(&mesh, peer, mine)).await,
+                    Direction::Dialled(_) => door.dial(&mut muxer, door::binding(&mesh, mine, peer)).await,
+                    Direction::Accepted(_) => door.listen(&mut muxer, door::binding(&mesh, peer, mine)).await,
                 }
             };
-            // The remote has answered TLS, so its silence now is not that of a firewall or of a dead host.
+            // The remote has completed TLS, so a timeout here is not caused by a firewall or a dead host.
             timeout_at(deadline, admission).await.map_err(|_| io::Error::other(Refused::NoNode))??;
             Ok((found, muxer))
         };
         async move {
             let checked = checked.await;
-            if let Way::Accepted(Some(host)) = way {
-                own_door.note(host, checked.is_ok());
+            if let Direction::Accepted(Some(host)) = way {
+                own_door.record_outcome(host, checked.is_ok());
             }
             checked
         }
@@ -194,8 +194,8 @@ impl Checked {
             Protocol::Ip6(host) => Some(IpAddr::from(host)),
             _ => None,
         });
-        match self.door.hears(host) {
-            true => self.check(connecting, Way::Accepted(host), HANDSHAKE_TIMEOUT),
+        match self.door.allows_incoming(host) {
+            true => self.check(connecting, Direction::Accepted(host), HANDSHAKE_TIMEOUT),
             false => std::future::ready(Err(io::Error::other(Refused::Ignored))).boxed(),
         }
     }
@@ -216,8 +216,8 @@ impl libp2p::Transport for Checked {
     }
 
     fn dial(&mut self, address: Multiaddr, mut options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
-        // Over TCP never from the listening port: two nodes that dial each other at once would meet
-        // in one connection with two dialers, and neither handshake would ever end.
+        // Never dial TCP from the listening port: two nodes that dial each other at once would get a simultaneous open
+        // with two dialers, and neither handshake would finish.
         let is_tcp = address.iter().any(|part| matches!(part, Protocol::Tcp(_)));
         if is_tcp {
             options.port_use = PortUse::New;
@@ -227,7 +227,7 @@ impl libp2p::Transport for Checked {
             _ => None,
         };
         let connecting = self.inner.dial(address, options)?;
-        Ok(self.check(connecting, Way::Dialled(expected), if is_tcp { HANDSHAKE_TIMEOUT } else { DIAL_TIMEOUT }))
+        Ok(self.check(connecting, Direction::Dialled(expected), if is_tcp { HANDSHAKE_TIMEOUT } else { DIAL_TIMEOUT }))
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {

@@ -1,4 +1,4 @@
-//! Ranking the ways to a peer that has several addresses, and the subnet that gives a node its site.
+//! Ranking the network paths (*ways*) to a peer with several addresses, and finding the subnet that is a node's site.
 //!
 //! A way is judged by the local interface that it leaves through: wired before wireless before a tunnel, then the faster,
 //! then that of the default route. Each node advertises its addresses in this order, so among equal ways the peer's own
@@ -19,11 +19,11 @@ use crate::platform::{
     network::{is_card, medium, speed_mbit},
 };
 
-/// The quality of an interface. The smaller is the better.
+/// The quality of an interface. Smaller values are better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Quality {
     medium: Medium,
-    /// Only a card's speed counts: virtual interfaces claim any.
+    /// Only a physical card's speed counts, since virtual interfaces report arbitrary speeds.
     speed_mbit: Reverse<Option<u64>>,
     lacks_default_route: bool,
 }
@@ -31,9 +31,9 @@ struct Quality {
 /// The interfaces of this machine at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ways {
-    /// Best first.
+    /// The interfaces, best first.
     interfaces: Vec<(Quality, Interface)>,
-    /// The interfaces that other machines are likely to reach: those of the default route, and the cards.
+    /// The indexes of the interfaces that other machines are likely to reach: those of the default route, and physical cards.
     likely: Vec<u32>,
 }
 
@@ -85,7 +85,7 @@ impl Ways {
         likely.flat_map(of).collect()
     }
 
-    /// The subnet that stands for the site of a node which advertises `address` first, as in `10.1.2.0/24`.
+    /// The subnet used as the site of a node whose first advertised address is `address`, such as `10.1.2.0/24`.
     ///
     /// Only a wired interface gives one: a wireless station should not relay for its neighbours over the air. Its IPv4
     /// subnet is preferred, so that machines with and without IPv6 agree.
@@ -135,7 +135,7 @@ impl Ways {
         let used_place = tcp.iter().position(|(ip, _)| *ip == used_ip);
         let ranked = tcp.iter().enumerate().filter_map(|(place, (ip, address))| {
             let rank = self.rank(address, &route).filter(|_| self.holding(*ip).is_none())?;
-            // The peer's order tells its interfaces apart only within one address family.
+            // The peer's address order ranks its interfaces only within one address family.
             let is_preferred = ip.is_ipv4() == used_ip.is_ipv4() && used_place.is_some_and(|used| place < used);
             (rank < used_rank || (rank == used_rank && is_preferred)).then_some((rank, place, *address))
         });

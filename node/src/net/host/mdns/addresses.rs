@@ -32,7 +32,7 @@ pub(super) fn offer(me: &Libp2pId, listening: &[Multiaddr], interface: &Interfac
     }
 }
 
-/// The peer that a TXT record names, and where to dial it. `from` sent the record.
+/// Parses a TXT record sent by `from`. Returns the peer that it names, and the addresses to dial.
 pub(super) fn heard(texts: &[String], from: IpAddr, interface: &Interface) -> Option<(Libp2pId, Vec<Multiaddr>)> {
     let claimed = texts.iter().filter_map(|text| {
         let address: Multiaddr = text.strip_prefix(KEY)?.parse().ok()?;
@@ -43,7 +43,7 @@ pub(super) fn heard(texts: &[String], from: IpAddr, interface: &Interface) -> Op
     let peer = claimed.first()?.0;
     let claimed = || claimed.iter().filter(|(other, ..)| *other == peer).map(|(_, ip, address)| (*ip, address));
 
-    // Each address that is dialled costs a handshake, so one on this network makes the others needless.
+    // Each dialled address costs a handshake, so if any address is on this network, only those are used.
     let direct = claimed().filter(|(ip, _)| !is_link_local_v6(*ip) && interface.is_on_link(*ip));
     let mut addresses: Vec<Multiaddr> = direct.map(|(_, address)| address.clone()).collect();
     if addresses.is_empty() {
@@ -54,7 +54,7 @@ pub(super) fn heard(texts: &[String], from: IpAddr, interface: &Interface) -> Op
             } else if may_be_reflected(ip, from) {
                 addresses.push(address.clone());
             }
-            // Behind NAT, as in a virtual machine, a peer is where its packet came from.
+            // A peer behind NAT, as in a virtual machine, is reached at the packet's source address.
             if let (IpAddr::V4(_), IpAddr::V4(from)) = (ip, from) {
                 addresses.push([Protocol::Ip4(from)].into_iter().chain(address.iter().skip(1)).collect());
             }

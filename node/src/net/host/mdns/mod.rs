@@ -41,53 +41,53 @@ const ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// Longest wait for the goodbyes to be sent.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A peer that was heard.
+/// A peer discovered by mDNS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) peer: Libp2pId,
-    /// Its name in mDNS.
+    /// The peer's mDNS instance name.
     pub(super) instance: Name,
-    /// Link-local addresses name their interface.
+    /// The addresses to dial. Link-local ones include their interface.
     pub(super) addresses: Vec<Multiaddr>,
     /// How long the addresses are valid; zero if the peer says goodbye.
     pub(super) ttl: Duration,
 }
 
-/// The state of the host, for all tasks.
+/// The host's state, shared with the tasks of all interfaces.
 #[derive(Debug, Clone, Default)]
 struct Shared {
     listening: Vec<Multiaddr>,
     has_enough_peers: bool,
     /// The last instance to be reconfirmed, and when that was asked for.
-    doubted: Option<(Name, Instant)>,
+    to_reconfirm: Option<(Name, Instant)>,
 }
 
 /// The tasks of all interfaces.
 #[derive(Debug)]
 pub(super) struct Mdns {
     me: Libp2pId,
-    /// Names this node's instance until the process ends.
+    /// The label of this node's mDNS instance, which is constant until the process ends.
     label: String,
     shared: watch::Sender<Shared>,
-    /// By the index of the interface, and whether it is IPv6.
+    /// The tasks, keyed by interface index and by whether the socket is IPv6.
     tasks: BTreeMap<(u32, bool), (Interface, AbortOnDropHandle<()>)>,
-    /// Where no socket could be opened, which was logged.
+    /// The keys of the sockets that could not be opened, so that each failure is logged once.
     failed: BTreeSet<(u32, bool)>,
     scan_at: Instant,
     found: mpsc::Receiver<Found>,
-    finder: mpsc::Sender<Found>,
+    found_sender: mpsc::Sender<Found>,
 }
 
 impl Mdns {
     pub(super) fn new(now: Instant, me: Libp2pId) -> Self {
-        let (finder, found) = mpsc::channel(FOUND_MAX);
+        let (found_sender, found) = mpsc::channel(FOUND_MAX);
         // libp2p asks for at least 32 random characters in lower case.
         let label = std::iter::repeat_with(|| fastrand::digit(36)).take(32).collect();
         let shared = watch::Sender::default();
-        Self { me, label, shared, tasks: BTreeMap::new(), failed: BTreeSet::new(), scan_at: now, found, finder }
+        Self { me, label, shared, tasks: BTreeMap::new(), failed: BTreeSet::new(), scan_at: now, found, found_sender }
     }
 
-    /// The next peer that is heard. May be cancelled.
+    /// Waits for the next discovered peer. Cancel-safe.
     pub(super) async fn found(&mut self) -> Option<Found> {
         self.found.recv().await
     }
@@ -97,14 +97,14 @@ impl Mdns {
         self.shared.send_modify(|shared| shared.listening = addresses);
     }
 
-    /// A host with enough peers does not search for more.
+    /// Sets whether the host has enough peers, in which case it does not search for more.
     pub(super) fn set_has_enough_peers(&self, enough: bool) {
         self.shared.send_if_modified(|shared| std::mem::replace(&mut shared.has_enough_peers, enough) != enough);
     }
 
     /// Asks whether an instance is still there.
     pub(super) fn reconfirm(&self, now: Instant, instance: Name) {
-        self.shared.send_modify(|shared| shared.doubted = Some((instance, now)));
+        self.shared.send_modify(|shared| shared.to_reconfirm = Some((instance, now)));
     }
 
     /// Says goodbye on all interfaces.
@@ -114,7 +114,7 @@ impl Mdns {
         let _ = timeout(GOODBYE_TIMEOUT, futures::future::join_all(tasks)).await;
     }
 
-    /// To be called about every second: follows the interfaces as they come and go.
+    /// Starts and stops tasks as interfaces appear and disappear. Call about once a second.
     pub(super) fn on_tick(&mut self, now: Instant) {
         if now < self.scan_at {
             return;
@@ -136,8 +136,8 @@ impl Mdns {
                 Ok((socket, group)) => {
                     self.failed.remove(&key);
                     let machine = mdns::Mdns::new(now, &self.label, fastrand::Rng::new());
-                    let finder = self.finder.clone();
-                    let task = Task { me: self.me, machine, socket, group, interface: interface.clone(), finder };
+                    let found_sender = self.found_sender.clone();
+                    let task = Task { me: self.me, machine, socket, group, interface: interface.clone(), found_sender };
                     let task = tokio::spawn(task.run(self.shared.subscribe()));
                     self.tasks.insert(key, (interface.clone(), AbortOnDropHandle::new(task)));
                 }
@@ -154,7 +154,7 @@ impl Mdns {
 /// A socket that has joined the group on one interface, and the group's address.
 fn open(interface: &Interface, v6: bool) -> io::Result<(UdpSocket, SocketAddr)> {
     let socket = Socket::new(if v6 { Domain::IPV6 } else { Domain::IPV4 }, Type::DGRAM, None)?;
-    // The port is shared with all others who speak mDNS here.
+    // The port is shared with other mDNS software on this machine.
     share_port(&socket)?;
     let group = if v6 {
         let group = SocketAddrV6::new(GROUP_V6, PORT, 0, interface.index).into();
@@ -190,7 +190,7 @@ struct Task {
     socket: UdpSocket,
     group: SocketAddr,
     interface: Interface,
-    finder: mpsc::Sender<Found>,
+    found_sender: mpsc::Sender<Found>,
 }
 
 impl Task {
@@ -202,7 +202,7 @@ impl Task {
                 () = sleep_until(self.machine.poll_timeout().into()) => self.machine.handle_timeout(Instant::now()),
                 received = self.socket.recv_from(&mut buffer) => match received {
                     Ok((length, from)) => self.machine.handle_packet(Instant::now(), from, &buffer[..length]),
-                    // Windows reports here that a one-shot asker has closed its port.
+                    // Windows reports here that the sender of a one-shot query has closed its port.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
                     Err(error) => {
                         tracing::debug!(interface = self.interface.name, %error, "multicast DNS is not heard");
@@ -212,22 +212,22 @@ impl Task {
                 changed = shared.changed() => {
                     if changed.is_err() {
                         self.machine.set_offer(Instant::now(), &Offer::default());
-                        return self.carry_out().await;
+                        return self.handle_outputs().await;
                     }
                     let state = shared.borrow_and_update();
                     self.machine.set_offer(Instant::now(), &addresses::offer(&self.me, &state.listening, &self.interface));
                     self.machine.set_has_enough_peers(state.has_enough_peers);
-                    if let Some((instance, at)) = state.doubted.as_ref().filter(|(_, at)| *at > reconfirmed) {
+                    if let Some((instance, at)) = state.to_reconfirm.as_ref().filter(|(_, at)| *at > reconfirmed) {
                         reconfirmed = *at;
                         self.machine.reconfirm(instance);
                     }
                 }
             }
-            self.carry_out().await;
+            self.handle_outputs().await;
         }
     }
 
-    async fn carry_out(&mut self) {
+    async fn handle_outputs(&mut self) {
         while let Some(output) = self.machine.poll_output() {
             match output {
                 Output::Multicast(packet) => self.send(&packet, self.group).await,
@@ -237,8 +237,8 @@ impl Task {
                 Output::Found { instance, texts, ttl, from } => {
                     let heard = addresses::heard(&texts, from, &self.interface);
                     if let Some((peer, addresses)) = heard.filter(|(peer, _)| *peer != self.me) {
-                        // A peer that finds no room is heard again at the next refresh.
-                        let _ = self.finder.try_send(Found { peer, instance, addresses, ttl });
+                        // If the queue is full, the peer is discovered again at the next refresh.
+                        let _ = self.found_sender.try_send(Found { peer, instance, addresses, ttl });
                     }
                 }
             }

@@ -31,7 +31,7 @@ use super::{
     session::{Body, Session, StreamId},
 };
 
-/// The read size for data of a stream that is not being read, or is gone.
+/// The read sizes for data that is buffered for a stream not being read, and for discarded data of a dropped stream.
 const KEEP_BYTES: usize = 64 * 1024;
 const SKIP_BYTES: usize = 4 * 1024;
 /// Maximum frames read before yielding to other tasks.
@@ -59,7 +59,7 @@ pub(super) fn is_driving() -> bool {
 #[derive(Debug)]
 struct Readable {
     task: Arc<AtomicWaker>,
-    /// Woken instead of the connection's task.
+    /// The waker of the stream that drives the connection, if any. It is woken instead of the connection's task.
     driver: Mutex<Option<Waker>>,
 }
 
@@ -68,7 +68,7 @@ struct Readable {
 struct Writable {
     task: Arc<AtomicWaker>,
     /// Whether frames are pending that no writer will send.
-    is_owed: AtomicBool,
+    has_unsent_frames: AtomicBool,
     writers: Mutex<Vec<Waker>>,
 }
 
@@ -92,7 +92,7 @@ impl Wake for Writable {
 
     fn wake_by_ref(self: &Arc<Self>) {
         let writers = std::mem::take(&mut *lock(&self.writers));
-        if writers.is_empty() || self.is_owed.swap(false, Ordering::Relaxed) {
+        if writers.is_empty() || self.has_unsent_frames.swap(false, Ordering::Relaxed) {
             self.task.wake();
         }
         writers.into_iter().for_each(Waker::wake);
@@ -113,8 +113,11 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Shared<C> {
     pub(super) fn new(io: C, dialled: bool) -> Arc<Self> {
         let task = Arc::new(AtomicWaker::new());
         let readable = Arc::new(Readable { task: Arc::clone(&task), driver: Mutex::default() });
-        let writable =
-            Arc::new(Writable { task: Arc::clone(&task), is_owed: AtomicBool::new(false), writers: Mutex::default() });
+        let writable = Arc::new(Writable {
+            task: Arc::clone(&task),
+            has_unsent_frames: AtomicBool::new(false),
+            writers: Mutex::default(),
+        });
         let state = Connection {
             session: Session::new(dialled),
             io: Some(io),
@@ -143,13 +146,13 @@ impl<C> Shared<C> {
             return;
         }
         let former = driver.replace(waker.clone());
-        // A waker may hold more than itself: it is dropped outside of the lock.
+        // Dropping a waker may run arbitrary code, so release the lock first.
         drop(driver);
         drop(former);
     }
 
-    /// The connection's task looks after reading itself again.
-    pub(super) fn take_back(&self) {
+    /// Clears the driving stream's waker, so that a readable socket wakes the connection's task again.
+    pub(super) fn clear_driver(&self) {
         let former = lock(&self.readable.driver).take();
         drop(former);
     }
@@ -157,7 +160,7 @@ impl<C> Shared<C> {
     /// Registers `waker` for a writable socket. The socket may just have become writable, so check again afterwards.
     pub(super) fn wait_to_write(&self, waker: &Waker) {
         let mut writers = lock(&self.writable.writers);
-        // One that wakes nobody must not keep the connection's task from being woken.
+        // Skip a no-op waker: registering it would keep the connection's task from being woken.
         let wakes = !waker.will_wake(Waker::noop());
         if wakes && !writers.iter().any(|writer| writer.will_wake(waker)) {
             writers.push(waker.clone());
@@ -165,7 +168,7 @@ impl<C> Shared<C> {
     }
 }
 
-/// See the module.
+/// A connection's socket, session state, and partly read or written frames.
 #[derive(Debug)]
 pub(super) struct Connection<C> {
     pub(super) session: Session,
@@ -209,7 +212,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         let opened = self.session.opened();
         let count = self.take_frames(direct);
         if self.session.opened() > opened {
-            // Whoever reads here is not who accepts streams.
+            // Wake the connection's task to accept the new streams, since the caller may be a stream's reader.
             self.writable.task.wake();
         }
         count
@@ -226,7 +229,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
                     count += if let Poll::Ready(Ok(read)) = read { read } else { 0 };
                     read
                 }
-                _ if self.body.is_some() => self.read_for_others(),
+                _ if self.body.is_some() => self.buffer_body(),
                 _ => {
                     frames += 1;
                     self.read_header(now)
@@ -243,7 +246,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
             }
         }
         if self.failed.is_none() && count == 0 {
-            // Others have their turn first.
+            // The frame limit was reached: yield to other tasks, and continue afterwards.
             self.on_readable.wake_by_ref();
         }
         count
@@ -265,7 +268,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
                 Ok(body) => self.body = body,
                 Err(violation) => {
                     self.session.go_away(true);
-                    // If the socket takes it: the connection ends anyway.
+                    // Best effort: the connection ends anyway.
                     let _ = self.poll_out();
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, violation)));
                 }
@@ -291,7 +294,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
     }
 
     /// Buffers part of the incoming payload for a stream that is not being read.
-    fn read_for_others(&mut self) -> Poll<io::Result<usize>> {
+    fn buffer_body(&mut self) -> Poll<io::Result<usize>> {
         let Some(Body { stream, left, .. }) = self.body else { return Poll::Ready(Ok(0)) };
         let Some(mut kept) = self.session.take_received(stream) else { return self.read_body(&mut [0; SKIP_BYTES]) };
         let before = kept.len();
@@ -320,25 +323,25 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the frames that wait, and then the first `length` bytes of these parts as data of the stream. All
-    /// that was written before must have been [taken](Self::poll_drained).
+    /// Sends the pending frames, then the first `length` bytes of `parts` as data of stream `id`. All earlier writes must
+    /// have been [drained](Self::poll_drained).
     pub(super) fn send_data(&mut self, id: StreamId, parts: &[IoSlice<'_>], length: usize) -> io::Result<()> {
         self.session.begin_data(id, length);
         self.write(parts, length)
     }
 
-    /// Sends the frames that wait, as far as the socket takes them.
+    /// Sends the pending frames. Ready once all are written and flushed.
     pub(super) fn poll_out(&mut self) -> Poll<io::Result<()>> {
         let owed = !self.session.out.is_empty();
         if owed {
-            // Until all has left: the wake of a writer need not lead back to this, since it may want nothing any more.
-            self.writable.is_owed.store(true, Ordering::Relaxed);
+            // Set until all frames are sent: a woken writer may not send them, so the connection's task must wake too.
+            self.writable.has_unsent_frames.store(true, Ordering::Relaxed);
             ready!(self.poll_drained())?;
             self.write(&[], 0)?;
         }
         ready!(self.poll_drained())?;
         if owed {
-            self.writable.is_owed.store(false, Ordering::Relaxed);
+            self.writable.has_unsent_frames.store(false, Ordering::Relaxed);
         }
         Poll::Ready(Ok(()))
     }
@@ -370,7 +373,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         }
         out.clear();
         self.flushed = false;
-        // As far as it goes now: unless it waits, nothing wakes anybody for the rest.
+        // Write until the socket blocks: only a pending write registers the waker that sends the rest.
         if !whole && let Poll::Ready(result) = self.poll_drained() {
             return result;
         }
@@ -387,7 +390,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         }
     }
 
-    /// Closes the connection, after the remote was told.
+    /// Sends `GoAway` and closes the connection.
     pub(super) fn poll_close(&mut self) -> Poll<io::Result<()>> {
         if self.failed.is_none() {
             self.session.go_away(false);
@@ -398,7 +401,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Pin::new(io).poll_close(&mut Context::from_waker(&self.on_writable))
     }
 
-    /// The connection goes, whoever still holds a stream.
+    /// Fails the connection and takes its socket, even if streams are still held.
     pub(super) fn shut(&mut self) -> Option<C> {
         self.fail(io::ErrorKind::ConnectionAborted);
         self.io.take()

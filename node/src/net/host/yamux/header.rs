@@ -30,7 +30,7 @@ pub(super) struct Header {
     pub(super) length: u32,
 }
 
-/// Not a header of this version.
+/// The error for a header with an unknown version or type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BadHeader;
 

@@ -76,7 +76,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
         if let Some(error) = connection.failed() {
             return Poll::Ready(Err(error));
         }
-        // If there are too many, one that goes wakes this task.
+        // At the stream limit, this task is woken when a stream is dropped.
         let id = connection.session.open(Instant::now());
         id.map_or(Poll::Pending, |id| Poll::Ready(Ok(Substream::new(id, Arc::clone(&self.shared)))))
     }

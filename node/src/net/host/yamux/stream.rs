@@ -21,9 +21,9 @@ use crate::{net::writing::BATCH_BYTES, relay::frame::CHUNK_BYTES_MAX};
 /// would cost another frame and system call. A hop carries 2 to 2.5 times as much with 128 KiB as with 16 KiB.
 pub(in super::super) const FRAME_BYTES: usize = BATCH_BYTES + CHUNK_BYTES_MAX + 1024;
 
-/// A write below this size waits for the next one, or for a flush.
+/// A write below this size is buffered until the next larger write or a flush.
 const SMALL_BYTES: usize = 512;
-/// The most bytes of small writes that are gathered.
+/// Maximum number of buffered bytes from small writes.
 const GATHERED_BYTES: usize = 4 * 1024;
 
 /// One stream of the muxer. Dropping it without closing it resets it.
@@ -47,7 +47,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Substream<C> {
 
     fn stop_driving(&mut self) {
         if std::mem::take(&mut self.drives) {
-            self.shared.take_back();
+            self.shared.clear_driver();
             self.shared.task.wake();
         }
     }
@@ -70,7 +70,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncRead for Substream<C> {
             return Poll::Ready(Ok(0));
         }
         let this = &mut *self;
-        // Before the connection is driven: what comes after that must wake this task already.
+        // Register the waker before reading, so that data arriving afterwards wakes this task.
         if is_driving() {
             this.drives = true;
             this.shared.set_driver(cx.waker());
@@ -152,13 +152,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Substream<C> {
 impl<C: AsyncRead + AsyncWrite + Unpin> Drop for Substream<C> {
     fn drop(&mut self) {
         if self.drives {
-            self.shared.take_back();
+            self.shared.clear_driver();
         }
         let mut connection = self.shared.lock();
         connection.session.drop_stream(self.id);
         connection.send_out();
         drop(connection);
-        // It may have been this stream's task that was to read or to write on.
+        // This stream's task may have been driving the connection's reads or writes, so the connection's task takes over.
         self.shared.task.wake();
     }
 }

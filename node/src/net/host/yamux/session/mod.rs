@@ -14,9 +14,9 @@ use bytes::{Buf, BytesMut};
 
 use super::header::{ACK, BadHeader, FIN, HEADER_BYTES, Header, Kind, RST, SYN};
 
-/// Most streams of a connection: the data streams of both directions, one a track, and some of libp2p's own.
+/// Maximum number of streams of a connection: the data streams of both directions, one per track, and some for libp2p.
 pub(super) const STREAMS_MAX: usize = 2112;
-/// Streams that the remote opened and nobody accepted yet; more are reset.
+/// Maximum number of inbound streams that are not yet accepted; more are reset.
 pub(super) const BACKLOG_MAX: usize = 1024;
 /// The initial window of a stream, in each direction.
 pub(super) const WINDOW_BYTES: u32 = 256 * 1024;
@@ -30,10 +30,10 @@ const PING_EVERY: Duration = Duration::from_secs(10);
 /// A window that is used up sooner than this grows, however short the round trip: the reader may be busy for a while.
 const GROWTH_TIME_MIN: Duration = Duration::from_millis(10);
 
-/// Names a stream of a connection.
+/// The id of a stream within its connection.
 pub(super) type StreamId = u32;
 
-/// The remote breaks the protocol: the connection is to be closed.
+/// A protocol violation by the remote, after which the connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
     #[error("the remote does not speak Yamux")]
@@ -58,14 +58,14 @@ pub(super) struct Body {
     fin: bool,
 }
 
-/// One stream.
+/// The flow-control state and receive buffer of one stream.
 #[derive(Debug)]
 pub(super) struct Flow {
     /// Received data that was not read yet.
     pub(super) received: BytesMut,
-    /// Nothing more comes.
+    /// Whether the remote has closed or reset the stream.
     pub(super) read_closed: bool,
-    /// Nothing more is sent.
+    /// Whether the sending half is closed.
     pub(super) write_closed: bool,
     /// Bytes that may still be sent.
     pub(super) credit: u32,
@@ -121,18 +121,18 @@ fn wake(waiting: &mut Option<Waker>) {
     }
 }
 
-/// See the module.
+/// The state of all streams of one connection.
 #[derive(Debug)]
 pub(super) struct Session {
     next_id: StreamId,
     streams: BTreeMap<StreamId, Flow>,
-    /// Opened by the remote, and not accepted yet.
+    /// Inbound streams that are not yet accepted.
     backlog: VecDeque<StreamId>,
-    /// Frames without data, or with little, that are to be sent, in order.
+    /// Encoded frames that are queued for sending, in order: control frames and small data frames.
     pub(super) out: Vec<u8>,
     /// The bytes by which windows may still grow.
     spare: usize,
-    /// The remote says that it closes the connection.
+    /// Whether the remote has sent `GoAway`.
     pub(super) gone: bool,
     rtt: Option<Duration>,
     /// The number and the time of the last ping.
@@ -154,12 +154,12 @@ impl Session {
         }
     }
 
-    /// A stream that exists until it is [dropped](Session::drop_stream).
+    /// The state of stream `id`. Panics if the stream was [dropped](Session::drop_stream).
     pub(super) fn flow(&mut self, id: StreamId) -> &mut Flow {
         self.streams.get_mut(&id).expect("a stream exists as long as its handle")
     }
 
-    /// Opens a stream. Nothing is sent before it is written to. `None`: there are too many.
+    /// Opens a stream; nothing is sent until its first write. Returns `None` if there are too many streams.
     pub(super) fn open(&mut self, now: Instant) -> Option<StreamId> {
         let id = self.next_id;
         if self.streams.len() >= STREAMS_MAX {
@@ -170,7 +170,7 @@ impl Session {
         Some(id)
     }
 
-    /// Streams that the remote opened and nobody has accepted.
+    /// The number of inbound streams that are not yet accepted.
     pub(super) fn opened(&self) -> usize {
         self.backlog.len()
     }
@@ -214,7 +214,7 @@ impl Session {
             _ => 0,
         };
         let Some(flow) = self.streams.get_mut(&id) else {
-            // It was dropped here; the remote may not know yet.
+            // The stream was dropped locally; the remote may not know yet.
             return Ok((length > 0).then_some(Body { stream: id, left: length, fin: false }));
         };
         if header.has(RST) {
@@ -264,7 +264,7 @@ impl Session {
         self.streams.get_mut(&id).map(|flow| std::mem::take(&mut flow.received))
     }
 
-    /// Returns the buffer taken by `take_received`.
+    /// Puts back the buffer taken by `take_received`, and wakes the stream's reader if it holds data.
     pub(super) fn keep(&mut self, id: StreamId, received: BytesMut) {
         if let Some(flow) = self.streams.get_mut(&id) {
             if !received.is_empty() {
@@ -306,7 +306,7 @@ impl Session {
         self.send(Header { kind: Kind::Data, flags, stream: id, length });
     }
 
-    /// Sends the first `length` bytes of these parts together with the frames that wait.
+    /// Queues the first `length` bytes of `parts` as a data frame, to be sent with the other pending frames.
     pub(super) fn gather(&mut self, id: StreamId, parts: &[IoSlice<'_>], length: usize) {
         self.begin_data(id, length);
         let end = self.out.len() + length;
@@ -328,17 +328,17 @@ impl Session {
         let Some(flow) = self.streams.remove(&id) else { return };
         self.spare += (flow.window - WINDOW_BYTES) as usize;
         let flags = match (flow.read_closed, flow.write_closed) {
-            // The remote has never heard of it.
+            // The SYN was never sent, so the remote does not know the stream.
             _ if flow.flags & SYN != 0 => return,
             (true, true) => return,
             (true, false) => FIN,
-            // Whatever is sent, nobody reads it.
+            // Reset the stream, since further data from the remote would not be read.
             (false, _) => RST,
         };
         self.send(Header { kind: Kind::Data, flags: flags | flow.flags, stream: id, length: 0 });
     }
 
-    /// Says that the connection ends, and whether the remote is at fault.
+    /// Queues a `GoAway` frame. `at_fault` reports a protocol error of the remote.
     pub(super) fn go_away(&mut self, at_fault: bool) {
         self.send(Header { kind: Kind::GoAway, flags: 0, stream: 0, length: at_fault.into() });
     }
@@ -348,7 +348,7 @@ impl Session {
         self.streams.values_mut().for_each(Flow::wake);
     }
 
-    /// Measures the round trip now and then.
+    /// Queues a ping to measure the round-trip time, if one is due.
     pub(super) fn ping_if_due(&mut self, now: Instant) {
         let (number, sent) = &mut self.ping;
         if sent.is_none_or(|sent| now.saturating_duration_since(sent) >= PING_EVERY) {
