@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The wait after a number of `failures`: `first`, doubled for each, up to `longest`.
+/// The delay after `failures` failures: `first`, doubled for each failure, at most `longest`.
 #[must_use]
 pub fn backoff((first, longest): (Duration, Duration), failures: u32) -> Duration {
     first.saturating_mul(1 << failures.min(20)).min(longest)

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Keys, MeshName, PeerId, Signed, TrackName};
 
-/// The origin's word that it publishes a track under an epoch, and how. It is handed down with the root path, so
-/// that nobody pulls objects of a publication that is not its origin's.
+/// The origin's signed statement that it publishes a track under an epoch, and on which terms. It is passed down with the
+/// root path, so that no node pulls objects of a forged publication.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deed {
-    /// How it is published: what these bits mean is agreed on elsewhere.
+    /// Flags that say how the track is published. This crate does not interpret them.
     #[serde(rename = "t")]
     pub terms: u8,
     #[serde(rename = "s", with = "serde_bytes")]
@@ -16,20 +16,20 @@ pub struct Deed {
 }
 
 impl Deed {
-    /// Signs for this node.
+    /// Creates a deed that is signed with this node's key.
     #[must_use]
     pub fn sign(keys: &dyn Keys, mesh: &MeshName, track: &TrackName, epoch: u64, terms: u8) -> Self {
         let signature = keys.sign(&Signed::track(mesh, &body(track, epoch, terms)));
         Self { terms, signature }
     }
 
-    /// With a signature made elsewhere.
+    /// Creates a deed from an existing signature, without verifying it.
     #[must_use]
     pub const fn new(terms: u8, signature: [u8; 64]) -> Self {
         Self { terms, signature }
     }
 
-    /// Whether this peer has signed it, for this mesh, track and epoch.
+    /// Verifies that `origin` has signed this deed for `mesh`, `track` and `epoch`.
     #[must_use]
     pub fn is_of(&self, keys: &dyn Keys, mesh: &MeshName, track: &TrackName, epoch: u64, origin: &PeerId) -> bool {
         keys.verify(origin, &Signed::track(mesh, &body(track, epoch, self.terms)), &self.signature)

@@ -7,13 +7,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{TrackName, mix::mix};
 
-/// Longest digest, in bytes: enough for 500 published tracks. With more of them more questions are in vain.
+/// Longest digest, in bytes: enough for 500 published tracks. More tracks raise the false-positive rate.
 pub const DIGEST_BYTES_MAX: usize = 1024;
 /// Shortest digest that is not empty, in bytes.
 const DIGEST_BYTES_MIN: usize = 32;
-/// Bits for each thing said; with [`PROBES`] of them set, one answer in forty is wrong at worst.
-const BITS_EACH: usize = 8;
-/// Bits set for each thing said.
+/// Filter bits per entry. With [`PROBES`] bits set per entry, the false-positive rate is at most one in forty.
+const BITS_PER_ENTRY: usize = 8;
+/// Number of bits set for each entry.
 const PROBES: u64 = 4;
 
 /// The number that stands for a track in a digest: the first 8 bytes of the BLAKE3 hash of its name.
@@ -36,24 +36,24 @@ impl TrackKey {
 /// The kind of statement about a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Said {
-    /// The peer has a place in its tree.
+    /// The peer is a node of the track's tree.
     Here = 0,
-    /// The peer publishes it, or has published it and still serves it.
+    /// The peer publishes the track, or has published it and still serves it.
     Published = 1,
 }
 
-/// The tracks of a peer, as far as a few bytes tell. The bytes are 0, or a power of two within 32 to 1,024.
+/// A Bloom filter of a peer's tracks. Its length is 0, or a power of two from 32 to 1,024 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(transparent)]
 pub struct TrackDigest(#[serde(with = "serde_bytes")] Vec<u8>);
 
 impl TrackDigest {
-    /// A digest of these tracks, with whether the peer publishes them.
+    /// Builds a digest from pairs of a track's key and whether the peer publishes that track.
     pub fn new(tracks: impl Iterator<Item = (TrackKey, bool)> + Clone) -> Self {
         let said = tracks.flat_map(|(key, published)| {
             std::iter::once((key, Said::Here)).chain(published.then_some((key, Said::Published)))
         });
-        let bits = said.clone().count() * BITS_EACH;
+        let bits = said.clone().count() * BITS_PER_ENTRY;
         if bits == 0 {
             return Self::default();
         }
@@ -65,7 +65,7 @@ impl TrackDigest {
         Self(bytes)
     }
 
-    /// Whether this may be so. `false` is certain.
+    /// Whether the filter may contain the statement `said` about the track `key`. There are no false negatives.
     #[must_use]
     pub fn may_say(&self, key: TrackKey, said: Said) -> bool {
         let is_set = |bit| {
@@ -75,20 +75,20 @@ impl TrackDigest {
         !self.0.is_empty() && bits_of(key, said).all(is_set)
     }
 
-    /// Whether nothing is said.
+    /// Whether the digest has no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A number that is another, as a rule, when something else is said.
+    /// A hash of the digest, for detecting changes.
     #[must_use]
     pub fn mark(&self) -> u64 {
         let (words, _) = self.0.as_chunks::<8>();
         mix(self.0.len() as u64, words.iter().map(|word| u64::from_be_bytes(*word)))
     }
 
-    /// Takes half the room, and is wrong more often. `false`: it is as short as it may be.
+    /// Halves the filter, which raises its false-positive rate. Returns `false` if it already has the minimum size.
     pub(crate) fn fold(&mut self) -> bool {
         let half = self.0.len() / 2;
         if half < DIGEST_BYTES_MIN {
@@ -103,7 +103,7 @@ impl TrackDigest {
 impl<'de> Deserialize<'de> for TrackDigest {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = serde_bytes::ByteBuf::deserialize(deserializer)?.into_vec();
-        // Another length is of a kind that this build does not know, and says nothing.
+        // Any other length is a format that this build does not know: treat the digest as empty.
         let known = (DIGEST_BYTES_MIN..=DIGEST_BYTES_MAX).contains(&bytes.len()) && bytes.len().is_power_of_two();
         Ok(Self(if known { bytes } else { Vec::new() }))
     }
@@ -115,7 +115,7 @@ fn bits_of(key: TrackKey, said: Said) -> impl Iterator<Item = u64> {
     (0..PROBES).map(move |probe| start.wrapping_add(probe * step))
 }
 
-/// The place of a bit; halving the bytes halves it as well.
+/// The index of `bit` in the filter `bytes`. The index is a modulus, so it stays valid when the filter is folded.
 const fn place(bit: u64, bytes: &[u8]) -> usize {
     bit as usize & (bytes.len() * 8 - 1)
 }

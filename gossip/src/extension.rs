@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Row, TrackKey};
 
-/// Most tracks in the roll call of one row.
+/// Maximum number of tracks in a row's roll call: the tracks whose members must all list them in their rows.
 const ROLL_CALL_MAX: usize = 16;
 /// Longest site, in bytes. A row with a longer one has no site.
 pub const SITE_BYTES_MAX: usize = 64;
@@ -25,7 +25,7 @@ pub struct RowExtension {
 }
 
 impl RowExtension {
-    /// An extension with the first 16 tracks of `roll_call`; see the getters.
+    /// Creates an extension with the `sparse` flag and the first 16 tracks of `roll_call`.
     pub fn new(sparse: bool, roll_call: impl Iterator<Item = TrackKey>) -> Self {
         Self { sparse, roll_call: roll_call.take(ROLL_CALL_MAX).map(TrackKey::number).collect(), ..Self::default() }
     }
@@ -42,14 +42,14 @@ impl RowExtension {
         self.site.as_deref()
     }
 
-    /// The same with an advert of topics, of at most [`TOPICS_BYTES_MAX`] bytes.
+    /// The same extension with the topic advertisement `advert`, truncated to [`TOPICS_BYTES_MAX`] bytes.
     #[must_use]
     pub fn with_topics(mut self, advert: &[u8]) -> Self {
         self.topics = advert[..advert.len().min(TOPICS_BYTES_MAX)].to_vec();
         self
     }
 
-    /// The owner's advert of its topics and questions, which gossip does not read.
+    /// The owner's advertisement of its topics and questions. It is opaque to gossip.
     #[must_use]
     pub fn topics(&self) -> Option<&[u8]> {
         (!self.topics.is_empty()).then_some(&self.topics)

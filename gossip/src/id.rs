@@ -61,7 +61,7 @@ impl PeerId {
 /// By the bytes of the key.
 impl Ord for PeerId {
     fn cmp(&self, other: &Self) -> Ordering {
-        // Keys are random: the first word decides, and maps of peers are searched without a call.
+        // Keys are random, so the first word nearly always decides. That saves a function call in map lookups.
         let word = |id: &Self| u64::from_be_bytes(*id.0.first_chunk().expect("a key has 32 bytes"));
         word(self).cmp(&word(other)).then_with(|| self.0.cmp(&other.0))
     }

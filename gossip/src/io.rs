@@ -12,35 +12,35 @@ use crate::{
 pub struct LocalPeer {
     /// The node's id.
     pub peer: PeerId,
-    /// Greater than at any start before.
+    /// The node's incarnation; must be greater than at any earlier start.
     pub incarnation: u64,
 }
 
-/// The numbers of gossip.
+/// The settings of gossip, such as its limits and intervals.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The mesh; signatures hold in it alone.
+    /// The name of the mesh. Signatures are valid only in this mesh.
     pub mesh: MeshName,
-    /// New ops wait this long for others after a push.
+    /// Minimum interval between pushes. Ops that arrive meanwhile are sent as one batch.
     pub coalesce: Duration,
-    /// Links that are to bring the news of others: about as often each op comes in. One less once half of
-    /// `table_rows_max` rows are held.
+    /// Number of links that forward other nodes' ops to this node, and so about the number of copies of each op. One less
+    /// once the table holds half of `table_rows_max` rows.
     pub feeds: usize,
     /// Least interval between publications of the own row, unless a change is urgent.
     pub row_interval: Duration,
     /// Range of the random interval between rounds of anti-entropy.
     pub sync_interval: (Duration, Duration),
-    /// A table up to this size is described entry by entry.
+    /// Maximum table size for which anti-entropy sends a digest of all entries instead of checksums.
     pub full_digest_max: usize,
     /// The suspicion timeouts.
     pub suspicion: SuspicionConfig,
-    /// Time for which dead and departed peers are remembered. For the first half of it, others are told.
+    /// Time for which dead and departed peers are remembered. Their tombstones are shared for the first half of it.
     pub tombstone_life: Duration,
-    /// Most rows of others held.
+    /// Maximum number of other peers' rows in the table.
     pub table_rows_max: usize,
-    /// News taken from one author: a second, and at once.
+    /// Rate limit for new ops from one author: (per second, burst).
     pub author_rate: (u32, u32),
-    /// A timer that runs later than this means that this node was starved.
+    /// If a timer runs late by more than this, the node counts as starved of CPU, and gives suspects more time.
     pub starved: Duration,
 }
 
@@ -76,7 +76,7 @@ pub enum Input {
     LinkDown {
         /// The formerly linked peer.
         peer: PeerId,
-        /// Whether it was closed on purpose: then nobody is suspected.
+        /// Whether the link was closed on purpose. If so, the peer is not suspected.
         graceful: bool,
     },
     /// A dial to the addresses in a peer's row has failed. Only such a dial detects a peer that has died together with
@@ -87,14 +87,14 @@ pub enum Input {
     },
     /// A message came over a link.
     Message {
-        /// From whom.
+        /// The sender.
         from: PeerId,
         /// The message.
         message: Message,
     },
     /// The new content of the own row.
     Update(RowBody),
-    /// Say goodbye.
+    /// Announce that this node leaves the mesh.
     Leave,
 }
 
@@ -112,7 +112,7 @@ pub enum Output {
     Event(Event),
     /// A user event for the whole mesh. Each is delivered once.
     UserEvent(UserEvent),
-    /// Store this incarnation before anything that follows goes out.
+    /// Persist this incarnation before carrying out any later output.
     PersistIncarnation(u64),
 }
 
@@ -150,7 +150,7 @@ pub enum Event {
         /// The incarnation that is dead.
         incarnation: u64,
     },
-    /// The peer has left in order.
+    /// The peer has left gracefully.
     Left {
         /// The peer.
         peer: PeerId,
@@ -162,7 +162,7 @@ pub enum Event {
         /// The broken rule.
         offence: Offence,
     },
-    /// Another node has this node's key, and so its id; told now and then while it lasts.
+    /// Another node has this node's key, and so its id. Repeated at intervals while that lasts.
     Doubled,
 }
 

@@ -13,7 +13,7 @@ pub struct Signed<'a> {
 }
 
 impl<'a> Signed<'a> {
-    /// An op, encoded.
+    /// The input for an encoded op.
     #[must_use]
     pub const fn op(mesh: &'a MeshName, op: &'a [u8]) -> Self {
         Self { kind: "op", mesh, body: op }
@@ -25,21 +25,20 @@ impl<'a> Signed<'a> {
         Self { kind: "track", mesh, body: deed }
     }
 
-    /// The hash of a group of frames of a track.
+    /// The input for a seal: the hash of a group of frames of a track.
     #[must_use]
     pub const fn seal(mesh: &'a MeshName, digest: &'a [u8]) -> Self {
         Self { kind: "seal", mesh, body: digest }
     }
 
-    /// The bytes that a signature is of. They say what they are and for which mesh, so that they mean
-    /// nothing anywhere else.
+    /// The bytes to sign. They begin with the kind and the mesh, so a signature is not valid in any other context.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         [b"banyan ", self.kind.as_bytes(), b" 1\0", self.mesh.as_str().as_bytes(), b"\0", self.body].concat()
     }
 }
 
-/// Signs for this node and verifies for others. A simulator may bring something cheaper than
+/// Signs with this node's key and verifies other peers' signatures. A simulator may use a cheaper implementation than
 /// [`Ed25519Keys`].
 pub trait Keys: Send + Sync {
     /// Signs with this node's key.
@@ -48,7 +47,7 @@ pub trait Keys: Send + Sync {
     fn verify(&self, peer: &PeerId, message: &Signed<'_>, signature: &[u8; 64]) -> bool;
 }
 
-/// The real thing: Ed25519, verified strictly (RFC 8032 without its malleable cases).
+/// The production keys: Ed25519, verified strictly (RFC 8032 without its malleable cases).
 pub struct Ed25519Keys(SigningKey);
 
 impl Ed25519Keys {

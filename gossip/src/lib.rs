@@ -1,4 +1,4 @@
-//! The peer table of a mesh: who is there, with which capacity and depth.
+//! The peer table of a mesh: its members, with their capacities and their depths in trees.
 //!
 //! Every peer writes one [`Row`] about itself, signed with its Ed25519 key and replaced as a whole.
 //! Rows spread as [`op::SignedOp`]s; merging keeps the greater `(incarnation, version)`, which makes

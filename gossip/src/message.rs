@@ -12,7 +12,7 @@ pub const DIGEST_ENTRIES_MAX: usize = 2_000;
 pub const OPS_MAX: usize = 1_000;
 /// Most tracks asked for in one message.
 pub const WANTED_MAX: usize = 8;
-/// Ops of one message take about this many bytes at most.
+/// Approximate limit for the total size of the ops in one message, in bytes.
 pub const OPS_BYTES_MAX: usize = 128 * 1024;
 
 /// One message.
@@ -21,7 +21,8 @@ pub enum Message {
     /// Ops, oldest first.
     #[serde(rename = "o")]
     Ops(Vec<SignedOp>),
-    /// The sum over the table: answer with the buckets, or the digest of a small table, if yours differs.
+    /// The checksum of the table. A receiver with another checksum answers with its buckets or, for a small table, its
+    /// digest.
     #[serde(rename = "r")]
     Root(u64),
     /// The checksum of each bucket. The answer has digests of the buckets that differ.
@@ -30,13 +31,13 @@ pub enum Message {
     /// The versions that the sender holds.
     #[serde(rename = "d")]
     Digest(Digest),
-    /// Do not push to the sender what others wrote: enough links bring it.
+    /// A request to stop forwarding other nodes' ops to the sender, which gets them over enough other links.
     #[serde(rename = "p")]
     Prune,
     /// Push everything to the sender again, and compare tables.
     #[serde(rename = "g")]
     Graft,
-    /// The sender wants these tracks, and knows nobody who publishes them.
+    /// A request for the rows of the origins of these tracks; the sender knows none.
     #[serde(rename = "w")]
     Want(Vec<TrackName>),
 }
@@ -44,16 +45,16 @@ pub enum Message {
 /// The versions that the sender holds in some buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// The buckets; `None` stands for all.
+    /// The buckets that the digest covers; `None` means all.
     #[serde(rename = "b")]
     pub buckets: Option<Vec<u8>>,
-    /// Everything in them.
+    /// The sender's entries in those buckets.
     #[serde(rename = "e")]
     pub entries: Vec<DigestEntry>,
-    /// Whether the receiver is to say what it has there, if it lacks something.
+    /// Whether the receiver should answer with its own digest of those buckets if it lacks an entry.
     #[serde(rename = "r")]
     pub reply: bool,
-    /// Whether the sender's table is full: it wants nothing of peers that are not named here.
+    /// Whether the sender's table is full. If so, it wants updates only for the peers in `entries`.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
 }
@@ -70,7 +71,7 @@ pub struct DigestEntry(
 );
 
 impl Message {
-    /// Whether it keeps the bounds.
+    /// Whether the message is within the size limits.
     pub(crate) fn is_within_bounds(&self) -> bool {
         match self {
             Self::Ops(ops) => ops.len() <= OPS_MAX,

@@ -93,7 +93,7 @@ name_type!(
     "1 to 128 characters of A-Z a-z 0-9 . _ / -, without \"..\" or \"//\" and no slash at either end"
 );
 name_type!(
-    /// A peer's name for people.
+    /// A peer's human-readable name.
     Label, "label", is_label,
     "1 to 64 characters of A-Z a-z 0-9 _ -"
 );

@@ -8,8 +8,8 @@ use std::{
 use crate::{PeerId, io::Offence};
 
 /// Time for which an offence is remembered after its last occurrence.
-const MEMORY: Duration = Duration::from_secs(10);
-/// Offenders that are remembered, about 100 bytes each; others pass unnoticed until there is room.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
+/// Maximum number of tracked offenders, about 100 bytes each. Further ones are ignored until there is room.
 const OFFENDERS_MAX: usize = 256;
 
 /// The recent offences of each peer.
@@ -23,21 +23,21 @@ struct Count {
 }
 
 impl Offence {
-    /// Times until it is told, and between two times that it is told.
+    /// The number of occurrences between two reports of this offence.
     const fn every(self) -> u32 {
         match self {
-            // No honest node passes on what it could not verify.
+            // Honest nodes forward only verified ops.
             Self::ForgedOp => 16,
-            // An honest one may have much to say at once, and be heard late.
+            // An honest node may publish a burst, or its ops may be delayed and arrive together.
             Self::OpFlood => 400,
         }
     }
 }
 
 impl Offences {
-    /// An offence was committed. Says whether to tell of it.
+    /// Records an offence of `peer`. Returns whether to report it now.
     pub(crate) fn note(&mut self, now: Instant, peer: PeerId, offence: Offence) -> bool {
-        let fresh = |count: &Count| now.saturating_duration_since(count.last) < MEMORY;
+        let fresh = |count: &Count| now.saturating_duration_since(count.last) < FORGET_AFTER;
         if self.0.len() >= OFFENDERS_MAX && !self.0.contains_key(&(peer, offence)) {
             self.0.retain(|_, count| fresh(count));
             if self.0.len() >= OFFENDERS_MAX {
@@ -72,7 +72,7 @@ mod tests {
         assert_eq!(told(&mut offences, now, Offence::ForgedOp, 63), 4);
         assert_eq!(told(&mut offences, now, Offence::OpFlood, 399), 0);
         assert_eq!(told(&mut offences, now, Offence::OpFlood, 1), 1);
-        let later = now + MEMORY;
+        let later = now + FORGET_AFTER;
         assert_eq!(told(&mut offences, later, Offence::OpFlood, 399), 0, "long ago is forgotten");
         assert_eq!(told(&mut offences, later, Offence::ForgedOp, 1), 1);
     }
@@ -83,7 +83,7 @@ mod tests {
         let peer = |number: u16| PeerId::from_key_bytes(std::array::from_fn(|at| number.to_be_bytes()[at % 2]));
         let told = (0..1_000).filter(|number| offences.note(now, peer(*number), Offence::ForgedOp)).count();
         assert_eq!((told, offences.0.len()), (OFFENDERS_MAX, OFFENDERS_MAX));
-        assert!(offences.note(now + MEMORY, peer(5_000), Offence::ForgedOp));
+        assert!(offences.note(now + FORGET_AFTER, peer(5_000), Offence::ForgedOp));
         assert_eq!(offences.0.len(), 1);
     }
 }

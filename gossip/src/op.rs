@@ -1,4 +1,4 @@
-//! Ops: what authors publish, signed once and passed on byte for byte.
+//! Ops: the messages that gossip spreads. Each is signed once by its author and forwarded byte for byte.
 
 use std::sync::{Arc, OnceLock};
 
@@ -40,7 +40,7 @@ pub enum Reason {
     Full,
 }
 
-/// Names an op: all ops of an author draw from one version counter.
+/// The unique id of an op. All ops of an author share one version counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpId {
     /// The peer that published the op.
@@ -60,10 +60,10 @@ pub enum Op {
     /// The author has lost touch with a peer.
     #[serde(rename = "s")]
     Suspicion(Claim),
-    /// The author has waited long enough for a refutation.
+    /// The author declares a peer dead, because no refutation came in time.
     #[serde(rename = "d")]
     Death(Claim),
-    /// The author, or a person through it, tells the whole mesh something.
+    /// A user event that the author broadcasts to the whole mesh.
     #[serde(rename = "e")]
     UserEvent(UserEvent),
 }
@@ -71,7 +71,7 @@ pub enum Op {
 /// One peer's statement about another: a suspicion or a death.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// The op's id; its author accuses.
+    /// The op's id. Its author is the accuser.
     #[serde(rename = "i")]
     pub id: OpId,
     /// The peer that the claim is about.
@@ -85,13 +85,13 @@ pub struct Claim {
 /// A user's message to the whole mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserEvent {
-    /// The op's id, by which it is told once only.
+    /// The op's id, used to deliver the event only once.
     #[serde(rename = "i")]
     pub id: OpId,
     /// The name of the event: 1 to [`EVENT_NAME_BYTES_MAX`] bytes.
     #[serde(rename = "n")]
     pub name: String,
-    /// Anything more: at most [`EVENT_PAYLOAD_BYTES_MAX`] bytes.
+    /// The content of the event: at most [`EVENT_PAYLOAD_BYTES_MAX`] bytes.
     #[serde(rename = "p")]
     pub payload: String,
 }
@@ -105,16 +105,16 @@ pub enum UserEventError {
     /// The payload is too long.
     #[error("an event's payload has at most 512 bytes")]
     Payload,
-    /// This node has published too many of late.
+    /// This node has exceeded its rate limit for events.
     #[error("too many events: a node may publish 4 a second, and 32 at once")]
     TooMany,
 }
 
 impl UserEvent {
-    /// Whether name and payload keep their bounds.
+    /// Checks `name` and `payload` against their limits.
     ///
     /// # Errors
-    /// [`UserEventError`] says which does not.
+    /// [`UserEventError`] says which of the two is invalid.
     pub fn check(name: &str, payload: &str) -> Result<(), UserEventError> {
         if name.is_empty() || name.len() > EVENT_NAME_BYTES_MAX || name.contains(char::is_control) {
             return Err(UserEventError::Name);
@@ -134,7 +134,7 @@ impl Op {
         }
     }
 
-    /// Itself, if it keeps the bounds of its kind.
+    /// Returns the op if it is within the limits of its kind.
     fn within_bounds(self) -> Result<Self, Reason> {
         let within = match &self {
             Self::Row(row) => row_is_within_bounds(row),
@@ -160,8 +160,7 @@ fn row_is_within_bounds(row: &Row) -> bool {
         && row.tracks.keys().map(TrackEntry::budget).sum::<usize>() <= TRACKS_BUDGET_BYTES
 }
 
-/// An op with its author's signature, as it travels. Clones are one and the same, and the op is
-/// decoded and checked once at most.
+/// An encoded op with its author's signature. Clones share the data, so the op is decoded and checked at most once.
 #[derive(Clone)]
 pub struct SignedOp(Arc<Inner>);
 
@@ -199,13 +198,13 @@ impl SignedOp {
         Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into(), extension: OnceLock::new() }))
     }
 
-    /// A row as it is shown to this node itself, with what only it was told. It has no bytes and is never sent.
+    /// Wraps a row for local use, with track entries that only this node has received. It has no encoding and is never sent.
     pub(crate) fn shown(row: Row) -> Self {
         let op = Ok(Op::Row(row)).into();
         Self(Arc::new(Inner { bytes: Box::default(), signature: [0; 64], op, extension: None.into() }))
     }
 
-    /// The op, or why the bytes are none within the bounds. Nothing is said of the signature.
+    /// The decoded op, or the reason why it is malformed or out of bounds. Does not verify the signature.
     pub(crate) fn read(&self) -> Result<&Op, Reason> {
         self.0.op.get_or_init(|| decode(&self.0.bytes)).as_ref().map_err(|reason| *reason)
     }
@@ -233,7 +232,7 @@ impl SignedOp {
         keys.verify(author, &Signed::op(mesh, &self.0.bytes), &self.0.signature)
     }
 
-    /// Bytes that it takes in a message, about.
+    /// The approximate size of the op in a message, in bytes.
     pub(crate) fn wire_bytes(&self) -> usize {
         self.0.bytes.len() + 72
     }

@@ -1,4 +1,4 @@
-//! This node's own row: when it is published.
+//! This node's own row, and the timing of its publications.
 
 use std::{
     collections::BTreeMap,
@@ -12,9 +12,9 @@ use crate::{
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LibraryDigest, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, tag_fits},
 };
 
-/// Least mean interval between publications, however urgent: half the rate that peers accept from one author.
+/// Minimum average interval between publications, even urgent ones: half the rate that peers accept from one author.
 const URGENT_INTERVAL: Duration = Duration::from_millis(100);
-/// Publications that may go out faster than that after a pause.
+/// Burst size: the number of publications that may exceed that rate after a pause.
 const URGENT_BURST: u32 = 20;
 
 /// Delay before a lost place is published: most repairs are done by then.
@@ -29,7 +29,7 @@ pub(crate) const EXTENSION_BYTES_MAX: usize = 232 + 4 + crate::extension::TOPICS
 /// The part of the own row that the node sets; gossip adds id, version and presence.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RowBody {
-    /// The node's name for people.
+    /// The node's human-readable name.
     pub label: Option<Label>,
     /// Listener addresses, best first.
     pub addresses: Vec<String>,
@@ -39,17 +39,17 @@ pub struct RowBody {
     pub capacity: u16,
     /// Slots free.
     pub free: u16,
-    /// Whether it relays tracks that it does not follow.
+    /// Whether the node relays tracks that it does not follow.
     pub relay: RelayPolicy,
     /// The node's places in the tracks that the row lists.
     pub tracks: BTreeMap<TrackName, TrackEntry>,
-    /// All tracks in which it has a place, if those are not all.
+    /// A digest of all the node's tracks, if `tracks` does not list them all.
     pub more: TrackDigest,
-    /// Grows when others are to hear at once of something that only `more` says.
+    /// A counter. Raising it publishes the row at once, for an urgent change that shows only in `more`.
     pub news: u64,
     /// The digest of the node's library.
     pub library: Option<LibraryDigest>,
-    /// Bytes a second that its uplink carries, if that was measured.
+    /// The node's upload bandwidth in bytes a second, if measured.
     pub uplink: Option<u64>,
 }
 
@@ -73,13 +73,13 @@ impl RowBody {
         }
     }
 
-    /// The trees in which it has a place, as far as others' choices hang on it.
+    /// The trees that the node is attached to, with the fields that other nodes' choice of a parent depends on.
     fn places(&self) -> impl Iterator<Item = (&TrackName, Option<PeerId>, u64, Role, bool)> {
         let attached = self.tracks.iter().filter(|(_, entry)| entry.depth.is_some());
         attached.map(|(track, entry)| (track, entry.origin, entry.epoch, entry.role, entry.free > 0))
     }
 
-    /// The row, without what others would refuse it for: what is too long or too much is left out.
+    /// Builds the row. Omits whatever exceeds a limit, since peers would reject the row otherwise.
     pub(crate) fn to_row(&self, id: OpId, presence: Presence) -> Row {
         let addresses = self.addresses.iter().filter(|address| address.len() <= ADDRESS_BYTES_MAX);
         let tags = self.tags.iter().filter(|(key, value)| tag_fits(key, value));
@@ -105,7 +105,7 @@ impl RowBody {
             uplink: self.uplink,
             more: Some(self.more.clone()),
         });
-        // Each part keeps its bound; together they may still be too large. Tracks alone never are.
+        // Each field is within its limit, but the whole row may still be too large. The tracks alone always fit.
         loop {
             let bytes = encode(&op).len();
             let Op::Row(mut row) = op else { unreachable!("made as a row") };
@@ -117,7 +117,7 @@ impl RowBody {
     }
 }
 
-/// Leaves something out: first what peers find out by asking. `false`: there is nothing more.
+/// Shrinks `row` by one step, beginning with tracks, which peers can query. Returns `false` if nothing is left to remove.
 fn shorten(row: &mut Row) -> bool {
     let said = row.more.as_mut().filter(|more| !more.is_empty());
     said.is_some_and(|more| row.tracks.pop_last().is_some() || more.fold())
@@ -130,15 +130,15 @@ fn shorten(row: &mut Row) -> bool {
 enum Change {
     /// New addresses, a new place in a tree, the first free slot or the last one taken. Other nodes wait for such news.
     Urgent,
-    /// A place is lost: often another is found a moment later.
+    /// The node has lost its place in a tree, and will often find another a moment later.
     Setback,
-    /// Only where it stands in trees, or a wish: others can do without for a while, and more is likely to follow.
+    /// Only the node's positions in trees or its wanted tracks have changed. That can wait, and more changes are likely.
     Placement,
     /// A change by the node's user.
     Other,
 }
 
-/// Limits how often the own row goes out, without ever swallowing its last change.
+/// Rate-limits the publications of the own row. The last change is always published.
 #[derive(Debug)]
 pub(crate) struct OwnRow {
     pub(crate) body: RowBody,
@@ -149,8 +149,8 @@ pub(crate) struct OwnRow {
     /// Time since which the row differs from the published one.
     changed: Option<Instant>,
     due: Option<Instant>,
-    /// Time at which all publications so far would have ended at the pace of [`URGENT_INTERVAL`].
-    paid_at: Option<Instant>,
+    /// The rate limiter's virtual clock. Each publication advances it by [`URGENT_INTERVAL`].
+    rate_clock: Option<Instant>,
 }
 
 impl OwnRow {
@@ -162,14 +162,14 @@ impl OwnRow {
             published: None,
             changed: None,
             due: None,
-            paid_at: None,
+            rate_clock: None,
         }
     }
 
     pub(crate) fn update(&mut self, now: Instant, body: RowBody, interval: Duration) {
         self.body = body;
         let ahead_max = URGENT_INTERVAL * (URGENT_BURST - 1);
-        let ready_at = self.paid_at.and_then(|at| at.checked_sub(ahead_max)).map_or(now, |at| at.max(now));
+        let ready_at = self.rate_clock.and_then(|at| at.checked_sub(ahead_max)).map_or(now, |at| at.max(now));
         let Some((published, extension, published_at)) = &self.published else {
             self.due = Some(now);
             return;
@@ -194,14 +194,14 @@ impl OwnRow {
         self.due
     }
 
-    /// The row is going out now.
+    /// Records that the row is published now.
     pub(crate) fn publish(&mut self, now: Instant) {
         self.published = Some((self.body.clone(), self.extension.clone(), now));
-        self.paid_at = Some(self.paid_at.map_or(now, |at| at.max(now)) + URGENT_INTERVAL);
+        self.rate_clock = Some(self.rate_clock.map_or(now, |at| at.max(now)) + URGENT_INTERVAL);
         (self.changed, self.due) = (None, None);
     }
 
-    /// The row goes out as soon as possible, changed or not.
+    /// Makes a publication due now, even if the row has not changed.
     pub(crate) const fn hurry(&mut self, now: Instant) {
         self.due = Some(now);
     }

@@ -1,12 +1,12 @@
 //! A bounded set of recently seen numbers.
 
-/// Most numbers of a generation; there are two.
+/// Maximum number of entries in each of the two generations.
 const GENERATION: usize = 4_096;
-/// Places of a generation, of 4 bytes each, taken when the first number comes.
+/// Size of a generation's hash table, in slots of 4 bytes. Allocated at the first insertion.
 const PLACES: usize = 2 * GENERATION;
 
-/// The last numbers seen: at least [`GENERATION`] of them, at most twice as many. A number never seen
-/// is taken for one of them once in about 2^31 times.
+/// A set of the last numbers seen: at least [`GENERATION`] of them, at most twice as many. The false-positive rate is about
+/// 1 in 2^31.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     young: Generation,
@@ -17,17 +17,17 @@ pub(crate) struct Recent {
 #[derive(Debug, Default)]
 struct Generation {
     len: usize,
-    /// By the low half of a number its high half; 0 where there is none.
+    /// The slots, indexed by a number's low half. Each holds the number's high half, or 0 if it is empty.
     places: Vec<u32>,
 }
 
 impl Recent {
-    /// Whether a number, which has to be well mixed, was seen.
+    /// Whether `number` was seen recently. Numbers must be evenly distributed, like hashes.
     pub(crate) fn contains(&self, number: u64) -> bool {
         self.young.contains(number) || self.old.contains(number)
     }
 
-    /// Returns whether it was not seen lately.
+    /// Inserts `number`. Returns whether it is new.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
         let new = !self.contains(number);
         if self.young.len == GENERATION {

@@ -30,9 +30,9 @@ pub struct Row {
     pub incarnation: u64,
     /// Grows with each op of the owner within an incarnation.
     pub version: u64,
-    /// Whether the owner is there or has said goodbye.
+    /// Whether the owner is in the mesh or has left.
     pub presence: Presence,
-    /// The peer's name for people.
+    /// The peer's human-readable name.
     pub label: Option<Label>,
     /// Listener addresses as multiaddrs, without the `/p2p/…` part; best first.
     pub addresses: Vec<String>,
@@ -49,33 +49,33 @@ pub struct Row {
     pub tracks: BTreeMap<TrackName, TrackEntry>,
     /// The peer's library, if it offers one.
     pub library: Option<LibraryDigest>,
-    /// Bytes a second that the peer's uplink carries, if it was ever full.
+    /// The peer's upload bandwidth in bytes a second. It is known only once the uplink has been saturated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// All tracks in which the peer has a place, if `tracks` does not hold them all. `None`: a peer that lists all.
+    /// A digest of all the peer's tracks, if `tracks` does not list them all. `None` if the peer always lists all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub more: Option<TrackDigest>,
 }
 
-/// Whether the owner of a row is there.
+/// Whether the owner of a row is in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Presence {
-    /// The owner is there.
+    /// The owner is in the mesh.
     Alive,
-    /// The owner has said goodbye.
+    /// The owner has announced that it leaves.
     Left,
 }
 
-/// Whether a peer relays tracks that it does not follow; the greater is asked first.
+/// Whether a peer relays tracks that it does not follow. Peers with a greater variant are asked first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayPolicy {
     /// The peer never relays a track that it does not follow.
     Never,
-    /// The peer relays when a seeker asks that has found every slot of the track taken.
+    /// The peer relays on the request of a node that has found every slot of the track taken.
     #[default]
     WhenAsked,
-    /// As [`RelayPolicy::WhenAsked`], and it is asked before those.
+    /// As [`RelayPolicy::WhenAsked`], but the peer is asked before peers with that policy.
     Always,
 }
 
@@ -96,7 +96,7 @@ pub struct TrackEntry {
     pub children: u16,
     /// Slots that a new child of this track could get now.
     pub free: u16,
-    /// Whether the peer is a member for others' sake alone.
+    /// Whether the peer only relays the track, without a subscriber of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub volunteer: bool,
 }
@@ -123,7 +123,7 @@ pub struct LibraryDigest {
 }
 
 impl Row {
-    /// Slots that are free over all tracks, as far as that can be true.
+    /// The free slots over all tracks, capped at the capacity.
     #[must_use]
     pub fn believed_free(&self) -> u16 {
         self.free.min(self.capacity)
@@ -135,7 +135,7 @@ impl Row {
         self.tracks.contains_key(track) || self.may_say(TrackKey::of(track), Said::Here)
     }
 
-    /// Whether this may be so of a track that the row does not list.
+    /// Whether the row's digest may contain the statement `said` about `track`.
     #[must_use]
     pub fn may_say(&self, track: TrackKey, said: Said) -> bool {
         self.more.as_ref().is_some_and(|more| more.may_say(track, said))

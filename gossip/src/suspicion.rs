@@ -1,8 +1,7 @@
-//! Suspicions: peers with whom somebody has lost touch, and how long they have to refute.
+//! Suspicions: peers with which a node has lost contact, and their deadlines for a refutation.
 //!
-//! The time shrinks with the number of independent accusers, as in Lifeguard
-//! (<https://arxiv.org/abs/1707.00788>): with none but the first it is the longest, and it falls
-//! with the logarithm of the confirmations to the shortest.
+//! The timeout shrinks with the number of independent accusers, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). It is
+//! longest with one accuser, and falls to the minimum with the logarithm of the number of confirmations.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +19,11 @@ const SUSPECTS_MAX: usize = 4096;
 /// The time that a suspect has to refute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SuspicionConfig {
-    /// With enough confirmations.
+    /// The timeout with enough confirmations.
     pub min: Duration,
-    /// With none.
+    /// The timeout without confirmations.
     pub max: Duration,
-    /// Confirmations that bring the time down to `min`; more are not passed on.
+    /// Number of confirmations that reduce the timeout to `min`. Further ones are not forwarded.
     pub confirmations: u32,
     /// Extra wait of nodes that only heard of the suspicion, drawn from once to twice this value. Without it the whole
     /// mesh would certify the death at once.
@@ -32,7 +31,7 @@ pub struct SuspicionConfig {
 }
 
 impl SuspicionConfig {
-    /// The times of a node that is `factor` times slower than it should be.
+    /// The same settings with all timeouts multiplied by `factor`.
     pub(crate) fn slowed(self, factor: u32) -> Self {
         Self { min: self.min * factor, max: self.max * factor, hearsay: self.hearsay * factor, ..self }
     }
@@ -57,8 +56,8 @@ struct Suspicion {
     accusation: SignedOp,
     /// Whether this node lost touch itself.
     own: bool,
-    /// Direct evidence has shown that the suspect is there; kept so that the same accusation does
-    /// not raise it again.
+    /// Whether direct evidence has shown that the suspect is alive. The record stays, so that the same accusation does not
+    /// raise the suspicion again.
     cleared: bool,
     since: Instant,
     /// This node's extra wait if it only heard of the suspicion.
@@ -66,7 +65,7 @@ struct Suspicion {
     deadline: Instant,
 }
 
-/// A peer under suspicion, to look at.
+/// A read-only view of a suspicion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suspected {
     /// The first few peers that lost touch with the suspect.
@@ -94,7 +93,7 @@ pub(crate) struct Suspicions {
 }
 
 impl Suspicions {
-    /// Takes an accusation against an incarnation of a peer. `own`: this node is the accuser.
+    /// Records an accusation against an incarnation of a peer. `own` says whether this node is the accuser.
     pub(crate) fn accuse(
         &mut self,
         now: Instant,
@@ -143,7 +142,7 @@ impl Suspicions {
         Accused { raised, news: !enough && (raised || !known) }
     }
 
-    /// The suspicion under which a peer is.
+    /// The suspicion of `peer`, unless it is cleared.
     pub(crate) fn of(&self, peer: &PeerId) -> Option<Suspected> {
         let suspicion = self.suspects.get(peer).filter(|suspicion| !suspicion.cleared)?;
         let accusers = suspicion.accusers.iter().copied().collect();
@@ -155,7 +154,7 @@ impl Suspicions {
         self.suspects.get(peer).map(|suspicion| &suspicion.accusation)
     }
 
-    /// The peer is there after all. Returns whether it was under suspicion.
+    /// Clears the suspicion of `peer`, which has proved to be alive. Returns whether the peer was suspected.
     pub(crate) fn clear(&mut self, now: Instant, config: &SuspicionConfig, peer: &PeerId) -> bool {
         let Some(suspicion) = self.suspects.get_mut(peer).filter(|suspicion| !suspicion.cleared) else {
             return false;
@@ -163,13 +162,13 @@ impl Suspicions {
         suspicion.cleared = true;
         suspicion.own = false;
         self.deadlines.remove(&(suspicion.deadline, *peer));
-        // Long enough for the accusation to have gone round.
+        // Keep the record until the accusation has spread through the mesh.
         suspicion.deadline = now + 4 * config.max;
         self.deadlines.insert((suspicion.deadline, *peer));
         true
     }
 
-    /// Forgets a suspicion, for it is settled.
+    /// Removes the suspicion of `peer`.
     pub(crate) fn forget(&mut self, peer: &PeerId) {
         if let Some(suspicion) = self.suspects.remove(peer) {
             self.deadlines.remove(&(suspicion.deadline, *peer));
@@ -180,8 +179,7 @@ impl Suspicions {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Takes a suspicion whose time is over: the peer, its incarnation, and whether it is to be
-    /// declared dead.
+    /// Removes an expired suspicion. Returns the peer, its incarnation, and whether to declare it dead.
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<(PeerId, u64, bool)> {
         let (at, peer) = *self.deadlines.first()?;
         if at > now {
@@ -192,7 +190,7 @@ impl Suspicions {
         Some((peer, suspicion.incarnation, !suspicion.cleared))
     }
 
-    /// Grants every suspect more time: this node was not listening.
+    /// Postpones every deadline by `by`, a time in which this node did not process messages.
     pub(crate) fn extend(&mut self, by: Duration) {
         self.deadlines.clear();
         for (peer, suspicion) in &mut self.suspects {

@@ -27,16 +27,16 @@ impl Default for LinkSettings {
     }
 }
 
-/// The numbers of a tree.
+/// The settings of a tree, such as its limits and timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Peers that the origin feeds directly.
+    /// Maximum number of peers that the origin feeds directly.
     pub root_slots: u16,
     /// Greatest depth of any node; at most [`PATH_MAX`](crate::PATH_MAX).
     pub max_depth: u8,
     /// Slots that only repairs may take; effectively at most a quarter of the capacity.
     pub repair_slots: u16,
-    /// No peer is believed to have more slots than this.
+    /// Cap on the number of slots that a peer's row is trusted to have.
     pub capacity_ceiling: u16,
     /// The settings that this node sends to its children.
     pub settings: LinkSettings,
@@ -53,17 +53,17 @@ pub struct Config {
     pub repair_timeout: Duration,
     /// Time for which a peer that refused is not asked again, unless its row changes.
     pub refused_for: Duration,
-    /// First and longest wait before looking again when nobody can be asked.
+    /// First and longest backoff of a search that has no candidate to ask.
     pub backoff: (Duration, Duration),
     /// Candidates asked in a row before the backoff.
     pub burst: u32,
-    /// An origin that was heard of within this is alive.
+    /// The origin counts as alive if it was heard of within this time.
     pub origin_fresh: Duration,
     /// Time that a shed child has to find another parent.
     pub shed_patience: Duration,
     /// Time that the children of a leaving node have to find other parents.
     pub leave_patience: Duration,
-    /// A move that gains this many levels is made at once.
+    /// Minimum gain in levels for which a node moves at once.
     pub move_gain: u8,
     /// Time for which a move that gains one level must have been possible.
     pub one_level_patience: Duration,
@@ -73,14 +73,14 @@ pub struct Config {
     pub look_pause: Duration,
     /// Least interval between scans of the table for backups and better places.
     pub upkeep_pause: Duration,
-    /// A node whose fragment is not attached again after this looks for a parent by itself.
+    /// Time after which a node in a detached fragment looks for a parent by itself.
     pub stalled_patience: Duration,
     /// First and longest wait before another volunteer is asked while every slot is taken.
     pub summon_backoff: (Duration, Duration),
     /// Time after which an unused volunteer leaves.
     pub volunteer_patience: Duration,
-    /// Whether a parent that brings nothing is doubted, and somebody else tried beside it. Off by default: trees without
-    /// objects have nothing to doubt.
+    /// Whether to test a parent that delivers nothing, by a trial of a second parent. Off by default, since a tree without
+    /// objects has nothing to test.
     pub doubts: bool,
     /// The rules on who may publish and follow the track.
     pub rules: Arc<Rules>,

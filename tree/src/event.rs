@@ -10,11 +10,11 @@ use crate::RefuseReason;
 /// An event in a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// This node has a parent, or another one.
+    /// This node has a new parent.
     Attached {
         /// The parent.
         parent: PeerId,
-        /// The former parent, if it was held until now.
+        /// The former parent, if this node was attached to it until now.
         from: Option<PeerId>,
         /// Distance from the origin.
         depth: u8,
@@ -22,7 +22,7 @@ pub enum Event {
         reason: MoveReason,
         /// Candidates asked.
         tries: u32,
-        /// From the decision to the open stream.
+        /// The time from the start of the search to the open stream.
         took: Duration,
     },
     /// This node has lost its parent.
@@ -44,7 +44,7 @@ pub enum Event {
         /// Why.
         reason: DetachReason,
     },
-    /// A child was told to go elsewhere.
+    /// A child was told to find another parent.
     ChildShed {
         /// The child.
         child: PeerId,
@@ -74,17 +74,17 @@ pub enum MoveReason {
     Joined,
     /// The link or the data stream of the parent broke, or the parent ended the session.
     ParentLost,
-    /// Nothing was heard of the parent for a moment.
+    /// The parent was silent for a moment.
     ParentSilent,
     /// The table says that the parent is gone.
     ParentGone,
     /// A place nearer to the origin is free.
     MovedUp,
-    /// The parent asked it to go.
+    /// The parent asked this node to find another parent.
     Shed,
     /// The track was published anew.
     OriginChanged,
-    /// The parent brought nothing, and is given up if another brings something meanwhile.
+    /// The parent delivered nothing. It is replaced if another peer delivers objects meanwhile.
     Withheld,
     /// The node's fragment has found no parent for a long time.
     Stalled,
@@ -92,7 +92,7 @@ pub enum MoveReason {
     Loop,
     /// The node's depth exceeded the limit.
     TooDeep,
-    /// The track became striped, and a node called this one to its place.
+    /// The track became striped, and another node invited this node to its new position.
     Called,
 }
 
@@ -115,12 +115,12 @@ impl fmt::Display for MoveReason {
     }
 }
 
-/// Why a child was told to go elsewhere.
+/// Why a child was told to find another parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShedFor {
-    /// The capacity of the node was lowered: the slot pool counts it.
+    /// The node's capacity was lowered. The slot pool tracks children that are shed for this reason.
     Capacity,
-    /// The node's uplink does not carry it.
+    /// The node's uplink has no bandwidth for the child.
     Link,
     /// A peer that can relay takes the place of a child that cannot.
     Newcomer,
@@ -146,14 +146,14 @@ pub enum DetachReason {
     LinkDown,
     /// The parent was silent for too long.
     Silent,
-    /// The parent kept to itself what another brought. Only the child says so, and not to the parent.
+    /// The parent withheld objects that another peer delivered. Used only by the child, and never sent.
     #[serde(skip)]
     Withheld,
     /// The data stream broke or was refused.
     StreamClosed,
-    /// The parent was found to pass on what the origin has not published.
+    /// The parent forwarded objects that the origin has not published.
     Forged,
-    /// The child has another parent. Not sent any more: a child that moves says on the stream that it leaves.
+    /// The child has another parent. Not sent: a child that moves announces that on the data stream.
     Moved,
     /// The child does not need the slot that was reserved for it.
     Cancelled,
@@ -163,15 +163,15 @@ pub enum DetachReason {
     OriginLeft,
     /// One of the two follows another publication.
     OriginChanged,
-    /// The parent lowered its capacity, or needs the slot for somebody who feeds others.
+    /// The parent lowered its capacity, or needs the slot for a peer that can relay.
     Shed,
-    /// The child came back and asked anew.
+    /// The child sent a new join request.
     Superseded,
-    /// The child stands in its own root path.
+    /// The child is in its own root path.
     Loop,
     /// The child's subtree reaches below the depth limit.
     TooDeep,
-    /// The rules of the one who says so do not let the child follow the track, or its origin publish it.
+    /// The sender's rules forbid the child to follow the track, or the origin to publish it.
     Forbidden,
 }
 
@@ -197,7 +197,7 @@ impl fmt::Display for DetachReason {
     }
 }
 
-/// Why nobody feeds a node.
+/// Why a node has no working parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StuckReason {
     /// No live peer publishes the track.

@@ -56,15 +56,15 @@ pub trait Links {
 pub enum Input {
     /// This node publishes the track.
     Publish {
-        /// Greater than that of any earlier publication.
+        /// The epoch; must be greater than that of any earlier publication.
         epoch: u64,
     },
     /// The publication is complete: children are still served and accepted.
     EndPublish,
     /// This node wants the track.
     Subscribe,
-    /// This node relays the track for others' sake, until nobody needs it. Nothing happens if it has a
-    /// part in the track already; [`Input::Subscribe`] makes an ordinary member of it.
+    /// This node relays the track for other nodes, until none needs it. Ignored if the node is in the track already.
+    /// [`Input::Subscribe`] turns a volunteer into an ordinary member.
     Volunteer,
     /// This node no longer wants the track: hand the children over, then [`Output::Left`].
     Unsubscribe,
@@ -105,7 +105,7 @@ pub enum Input {
         /// The dialled peer.
         peer: PeerId,
     },
-    /// Nothing was heard of the parent for a moment. `Heard`, `Lost` or `LinkDown` follows.
+    /// The parent has been silent for a moment. `Heard`, `Lost` or `LinkDown` follows.
     Silent {
         /// The parent.
         peer: PeerId,
@@ -138,7 +138,7 @@ pub enum Input {
     ParentOpened {
         /// The parent.
         peer: PeerId,
-        /// The ticket that it gave.
+        /// The ticket that the parent issued.
         ticket: u64,
     },
     /// The data stream from a parent broke or was refused.
@@ -147,10 +147,10 @@ pub enum Input {
         peer: PeerId,
         /// The ticket that the parent issued for this stream.
         ticket: u64,
-        /// Why, for people.
+        /// The reason, in human-readable form.
         reason: String,
     },
-    /// A peer was found to lie about the track: it is left, and not asked for long.
+    /// A peer has forged data of the track. It is dropped as a parent, and excluded for a long time.
     Lied {
         /// The peer.
         peer: PeerId,
@@ -163,7 +163,7 @@ pub enum Input {
     Load(Load),
     /// The node's uplink carries at most `children_max` children of this track. Further ones are shed at once.
     Fit {
-        /// Most children.
+        /// The maximum number of children.
         children_max: u16,
         /// Bytes a second that the uplink carries, if that was measured.
         uplink: Option<u64>,
@@ -173,8 +173,7 @@ pub enum Input {
         /// The child.
         peer: PeerId,
     },
-    /// These rules hold from now on: children that may not follow the track go, and so does an origin that may not
-    /// publish it.
+    /// New access rules. Children that may not follow the track are dropped, and so is an origin that may not publish it.
     Rules(Arc<Rules>),
     /// The node shuts down: hand the children over, then [`Output::Left`].
     Leave,
@@ -200,13 +199,13 @@ pub enum Output {
     Open {
         /// The parent.
         parent: PeerId,
-        /// The ticket to show.
+        /// The ticket to present to the parent.
         ticket: u64,
         /// The epoch of the publication.
         epoch: u64,
         /// The publisher.
         origin: PeerId,
-        /// Distance from it, with this parent.
+        /// This node's distance from the origin below this parent.
         depth: u8,
         /// The parent's settings for this edge.
         settings: LinkSettings,
@@ -217,8 +216,8 @@ pub enum Output {
         parent: PeerId,
         /// The ticket of the session.
         ticket: u64,
-        /// Whether it may still owe this node something. If not, tell it so on the stream, once those here have consumed
-        /// what any other parent had when its stream opened: it need not keep anything then.
+        /// Whether the parent must still keep objects for this node. If not, release the parent on the stream, once the
+        /// local readers have consumed what any other parent held when its stream opened.
         owed: bool,
     },
     /// Feed a child.
@@ -228,20 +227,20 @@ pub enum Output {
         /// The ticket of the session.
         ticket: u64,
     },
-    /// Feed a child only what the others leave, or like them again.
+    /// Lower a child's priority, so that it gets only spare bandwidth, or restore its priority.
     Defer {
         /// The child.
         child: PeerId,
         /// The ticket of the session.
         ticket: u64,
-        /// Whether it comes last.
+        /// Whether the child has the lower priority.
         deferred: bool,
     },
     /// Refuse the stream that a child opened.
     Reject {
         /// The child.
         child: PeerId,
-        /// The ticket that it showed.
+        /// The ticket that the child presented.
         ticket: u64,
     },
     /// Stop feeding a child and close its stream, without an answer.
@@ -251,10 +250,10 @@ pub enum Output {
         /// The ticket of the session.
         ticket: u64,
     },
-    /// [`Tree::entry`](crate::Tree::entry) says something else now.
+    /// The value of [`Tree::entry`](crate::Tree::entry) has changed.
     RowChanged,
     /// An event for logs and views.
     Event(Event),
-    /// This node has no part in the track any more; nothing more will come.
+    /// This node has left the track. No further output follows.
     Left,
 }

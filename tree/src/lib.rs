@@ -15,10 +15,10 @@
 //! 4. After [`Output::Left`], drop the tree.
 //!
 //! # Loops
-//! A node's *root path* lists its ancestors, topmost first. A parent refuses whoever stands in its
-//! current root path, path changes are pushed down at once, and whoever sees itself in its own path
-//! detaches. A path that does not begin at the origin belongs to a *fragment*: its nodes stay
-//! together and wait for their top to find a parent, and accept nobody meanwhile.
+//! A node's *root path* lists its ancestors, topmost first. A parent refuses any peer in its current root path, path changes
+//! are pushed down at once, and a node that finds itself in its own path detaches. A path that does not begin at the origin
+//! belongs to a *fragment*. Its nodes stay together, wait for the topmost one to find a parent, and accept no children
+//! meanwhile.
 //!
 //! # Volunteers
 //! A node that finds every slot of the track taken asks members that do not follow it, one at a time,
@@ -30,11 +30,12 @@
 //! at once, and dials a listed peer only after a random delay that grows with the crowd.
 //!
 //! # Sites
-//! Where rows name several sites, a tree enters each site once. Inside a site the shallowest parent with room is chosen as ever.
+//! If rows name several sites, a tree enters each site once. Inside a site the shallowest parent with room is chosen, as
+//! usual.
 //!
 //! # Parents that withhold objects
-//! When nothing has come for longer than usual, somebody else is opened beside the parent. What that one brings and the
-//! parent does not ([`Input::Brought`]), the parent has withheld: it is given up and named.
+//! After an unusually long pause, a node opens a stream from a second parent. If that stream delivers objects
+//! ([`Input::Brought`]) and the first parent does not, the first parent is dropped and reported.
 //!
 //! # Tracks that take most of an uplink
 //! Several nodes in a row feed one more child together: see [`Stripes`].

@@ -13,15 +13,15 @@ pub struct Load {
     /// Bytes a second that each child is sent; 0 while unknown.
     #[serde(rename = "r", default)]
     pub rate: u64,
-    /// Most children that each node may feed, whatever its link carries: few if the track takes all that there is, none
-    /// if the link of the node that is told so is too slow.
+    /// Limit on each node's children, whatever its bandwidth. It is small for an unpaced track, and 0 if the link of the
+    /// receiving node is too slow.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub children_max: Option<u16>,
     /// The best measured uplink from the sender up to the origin, in bytes a second. A node without a measurement
     /// assumes it for itself; one slow relay says nothing about the nodes below.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// Whether the publisher's uplink seems to be full: its children may soon be sent on to others.
+    /// Whether the publisher's uplink seems to be full, so that it may soon shed children.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
     /// How the track is striped, if it is.
@@ -30,7 +30,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Whether the track is published as fast as it goes, and so takes all that a link carries.
+    /// Whether the track is unpaced: published at full speed, so that it uses all the bandwidth of a link.
     #[must_use]
     pub fn takes_all(&self) -> bool {
         self.children_max.is_some_and(|most| most > 0)
@@ -73,5 +73,5 @@ pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
 /// Share of an uplink that the children of a paced track may take; the rest lets them catch up.
 pub const SHARE: f64 = 0.7;
-/// A single child may take more.
+/// Share of an uplink that a single child may take.
 pub const SHARE_ALONE: f64 = 0.95;

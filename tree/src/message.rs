@@ -23,13 +23,13 @@ pub const CALLED_MAX: usize = 4096;
 pub enum Message {
     /// A request to a candidate to feed the sender.
     Join {
-        /// Chosen by the asker; comes back in the answer.
+        /// The request id, chosen by the asker and echoed in the response.
         request: u64,
         /// The publication that the asker follows; a parent that follows an older one refuses.
         source: Option<Source>,
         /// Levels below the asker; 0 if it has no children.
         height: u8,
-        /// First object id that the asker needs; `None` takes whatever comes.
+        /// First object id that the asker needs; `None` accepts any start.
         need: Option<u64>,
         /// The asker has lost its parent, or is about to: slots kept for repairs may be taken.
         repair: bool,
@@ -39,9 +39,9 @@ pub enum Message {
     },
     /// The answer to a `Join`: a slot is reserved, and the data stream may be opened.
     Accept {
-        /// The number of the `Join`.
+        /// The request id of the `Join`.
         request: u64,
-        /// Names the reservation, later the session.
+        /// Identifies the reservation, and later the session.
         ticket: u64,
         /// The asker's root path: origin first, the sender last.
         path: Vec<PeerId>,
@@ -51,12 +51,12 @@ pub enum Message {
         origin_age_ms: u64,
         /// Other children of the sender.
         backups: Vec<PeerId>,
-        /// Authoritative for this link.
+        /// The parent's settings, which are binding for this edge.
         settings: LinkSettings,
     },
     /// The negative answer to a `Join`.
     Refuse {
-        /// The number of the `Join`.
+        /// The request id of the `Join`.
         request: u64,
         /// Why.
         reason: RefuseReason,
@@ -83,9 +83,9 @@ pub enum Message {
     },
     /// The new height of the sender's subtree, sent to its parent.
     Height {
-        /// 0 if it has no children.
+        /// The levels below the sender; 0 if it has no children.
         height: u8,
-        /// The last node of the longest branch below; `None`: the sender, or it is not known.
+        /// The deepest node below the sender; `None` if that is the sender itself, or unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last: Option<PeerId>,
     },
@@ -108,7 +108,7 @@ pub enum Message {
     },
     /// The answer to a `Summon`.
     Summoned {
-        /// Why the track is not relayed; `None`: it is, and the row will tell when there is room.
+        /// The reason for a refusal. `None` if the peer relays the track; its row will show when it has a free slot.
         refused: Option<Unwilling>,
     },
     /// A notice to a follower of a striped track that the sender keeps a place for it. Sent only to peers whose rows
@@ -170,7 +170,7 @@ pub enum RefuseReason {
     Full,
     /// The asker's subtree would reach below the depth limit.
     TooDeep,
-    /// The asker is its ancestor.
+    /// The asker is an ancestor of the peer.
     Ancestor,
     /// The peer's ring no longer holds the object that the asker needs.
     Behind,
@@ -199,13 +199,13 @@ impl fmt::Display for RefuseReason {
     }
 }
 
-/// A message that no honest peer sends. The sender is at fault; it changes nothing.
+/// A message that no honest peer sends. The sender is at fault, and the message has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed tree message: {0}")]
 pub struct Malformed(pub &'static str);
 
 impl Message {
-    /// Checks the bounds that decoding does not.
+    /// Checks the limits that decoding does not enforce.
     ///
     /// # Errors
     /// [`Malformed`] with the first bound that is broken.

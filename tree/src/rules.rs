@@ -1,12 +1,11 @@
-//! Who may publish and who may follow which track, by the word of the node's own user.
+//! Access rules, set by the node's user: which peers may publish and which may follow each track.
 //!
-//! Each node goes by its own rules and tells nobody: it follows no publication of an origin that may not publish, and
-//! takes no child that may not follow. Where all nodes have the same rules, nothing passes that they forbid, whatever a
-//! node without them does.
+//! Each node enforces its own rules and does not share them. It follows no origin that may not publish, and accepts no child
+//! that may not follow. If all nodes have the same rules, a node that ignores them cannot get forbidden traffic through.
 //!
-//! A rule is a line of text: `PATTERN: publish=WHO subscribe=WHO`. The pattern is the name of a track, or the beginning
-//! of names and a `*`. WHO is `all`, `none`, or a list with commas of peer ids, `tag:KEY` and `tag:KEY=VALUE`; what a rule
-//! does not say is `all`. Of several rules the first that matches a track decides, and without one everybody may.
+//! A rule is a line of text: `PATTERN: publish=WHO subscribe=WHO`. The pattern is a track name, or a prefix followed by `*`.
+//! WHO is `all`, `none`, or a comma-separated list of peer ids, `tag:KEY` and `tag:KEY=VALUE`; an omitted right is `all`.
+//! The first rule that matches a track decides. If none matches, everything is allowed.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -106,7 +105,7 @@ enum Who {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Member {
     Peer(PeerId),
-    /// With this value, or any.
+    /// A tag key with the required value; `None` matches any value.
     Tag(String, Option<String>),
 }
 
@@ -132,13 +131,13 @@ pub enum RuleError {
     /// The colon after the pattern is missing.
     #[error("a rule is \"PATTERN: publish=WHO subscribe=WHO\"")]
     NoPattern,
-    /// The pattern is neither a track's name nor a beginning of one and a star.
+    /// The pattern is neither a track name nor a prefix followed by `*`.
     #[error("{0:?} is neither a track's name nor the beginning of names and a *")]
     Pattern(String),
     /// A part is neither `publish=WHO` nor `subscribe=WHO`, or comes twice.
     #[error("{0:?} is neither publish=WHO nor subscribe=WHO, or comes twice")]
     Right(String),
-    /// A name in a list is none.
+    /// A list item is neither a peer id nor a valid tag.
     #[error("{0:?} is neither all, none, a peer id, tag:KEY nor tag:KEY=VALUE")]
     Who(String),
     /// The rule is longer than [`RULE_BYTES_MAX`].
@@ -173,7 +172,7 @@ impl FromStr for Rule {
     }
 }
 
-/// The rights of a rule; there may be spaces around their commas and equals signs.
+/// Splits `rights` into one string per right. Spaces around commas and equals signs are dropped.
 fn words(rights: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in rights.split_whitespace() {
@@ -193,7 +192,7 @@ impl FromStr for Pattern {
         let Some(prefix) = text.strip_suffix('*') else {
             return text.parse().map(Self::Name).map_err(|_| wrong());
         };
-        // Some name has to begin so.
+        // The prefix must be the start of some valid track name.
         let begun = format!("{prefix}x");
         let possible = prefix.len() < TRACK_MAX && TrackName::new(&begun).is_ok();
         if possible { Ok(Self::Prefix(prefix.to_owned())) } else { Err(wrong()) }
@@ -221,7 +220,7 @@ impl FromStr for Member {
             return text.parse().map(Self::Peer).map_err(|_| wrong());
         };
         let (key, value) = tag.split_once('=').map_or((tag, None), |(key, value)| (key, Some(value)));
-        // As tags are: a rule about one that no peer can have would shut everybody out.
+        // Apply the limits of tags: a rule about an impossible tag would exclude every peer.
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'/' | b'-');
         let fits = (1..=TAG_KEY_BYTES_MAX).contains(&key.len())
             && key.bytes().all(plain)
@@ -230,7 +229,7 @@ impl FromStr for Member {
     }
 }
 
-/// As much of a text as a message shows.
+/// The first 80 characters of `text`, for an error message.
 fn excerpt(text: &str) -> String {
     text.chars().take(80).collect()
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_gossip::PeerId;
 
-/// One count for all trees of a node. A slot is a peer that is fed, whatever the number of its tracks: what hundreds of
-/// small tracks cost is their bytes, which the node's uplink measures. Strict at every instant: no other peer is admitted
-/// while `used ≥ capacity`, where `used` counts children and reservations alike.
+/// The slots that all trees of a node share. Each fed peer takes one slot, whatever its number of tracks: many small tracks
+/// cost only bandwidth, which is measured separately. The limit is strict: no new peer is admitted while `used ≥ capacity`,
+/// where `used` counts children and reservations alike.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotPool {
     capacity: u16,
-    /// The peers that have a slot, and of how many tracks each is a child.
+    /// The peers that hold a slot, each with the number of tracks on which it is a child.
     peers: BTreeMap<PeerId, u32>,
     /// The peers that are shed because the capacity was lowered.
     shedding: BTreeSet<PeerId>,
@@ -48,14 +48,14 @@ impl SlotPool {
         self.free().saturating_sub(self.effective_repair_slots(repair_slots))
     }
 
-    /// Whether a peer has a slot already, and keeps it: another track costs none.
+    /// Whether `peer` holds a slot and is not being shed. Another track for such a peer needs no further slot.
     #[must_use]
     pub fn is_held_by(&self, peer: &PeerId) -> bool {
         self.peers.contains_key(peer) && !self.shedding.contains(peer)
     }
 
-    /// Offers another number of slots. Tell every tree with [`Input::CapacityChanged`](crate::Input::CapacityChanged),
-    /// twice: a peer that one tree sends away has to go from the others as well.
+    /// Changes the capacity. Then pass [`Input::CapacityChanged`](crate::Input::CapacityChanged) to every tree twice,
+    /// because a peer that one tree sheds must be shed by the others too.
     pub const fn set_capacity(&mut self, capacity: u16) {
         self.capacity = capacity;
     }
@@ -65,7 +65,7 @@ impl SlotPool {
         repair_slots.min(self.capacity / 4)
     }
 
-    /// Takes a slot for one more track of a peer. `false`: there is none.
+    /// Takes a slot for `peer`, or adds a track to the slot that it holds. Returns `false` if no slot is free.
     #[must_use]
     pub(crate) fn take(&mut self, peer: PeerId) -> bool {
         let free = self.is_held_by(&peer) || (self.free() > 0 && !self.shedding.contains(&peer));
@@ -75,7 +75,7 @@ impl SlotPool {
         free
     }
 
-    /// A peer is a child of one track less.
+    /// Removes one track from the slot of `peer`, and frees the slot after the last track.
     pub(crate) fn release(&mut self, peer: &PeerId) {
         debug_assert!(self.peers.contains_key(peer), "more slots are released than were taken");
         if let Some(tracks) = self.peers.get_mut(peer) {
@@ -87,23 +87,23 @@ impl SlotPool {
         }
     }
 
-    /// Peers that have to go and were not told yet.
+    /// The number of peers beyond the capacity that have not been shed yet.
     pub(crate) fn overflow(&self) -> u16 {
         self.used().saturating_sub(self.shedding.len() as u16).saturating_sub(self.capacity)
     }
 
-    /// Peers that were told to go although there is room for them again.
-    pub(crate) fn reprieve(&self) -> u16 {
+    /// The number of shed peers for which there is room again.
+    pub(crate) fn excess_shed(&self) -> u16 {
         let shedding = self.shedding.len() as u16;
         (self.capacity.saturating_add(shedding)).saturating_sub(self.used()).min(shedding)
     }
 
-    /// Whether a slot is free once a peer is a child of one track less.
-    pub(crate) fn hangs_on_one_track(&self, peer: &PeerId) -> bool {
+    /// Whether `peer` is a child on exactly one track, so that dropping it there frees its slot.
+    pub(crate) fn has_single_track(&self, peer: &PeerId) -> bool {
         self.peers.get(peer) == Some(&1)
     }
 
-    /// Whether a peer was told to go, by any tree.
+    /// Whether any tree has shed `peer` because the capacity was lowered.
     pub(crate) fn is_shedding(&self, peer: &PeerId) -> bool {
         self.shedding.contains(peer)
     }
@@ -166,9 +166,9 @@ mod tests {
         pool.set_capacity(2);
         assert_eq!(pool.overflow(), 2);
         pool.shed(peer(0));
-        assert_eq!((pool.overflow(), pool.reprieve()), (1, 0));
+        assert_eq!((pool.overflow(), pool.excess_shed()), (1, 0));
         assert!(!pool.take(peer(0)), "it is to go");
         pool.set_capacity(4);
-        assert_eq!((pool.overflow(), pool.reprieve()), (0, 1));
+        assert_eq!((pool.overflow(), pool.excess_shed()), (0, 1));
     }
 }

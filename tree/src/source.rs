@@ -38,7 +38,7 @@ pub(crate) struct OriginAge {
     at: Instant,
 }
 
-/// Ages beyond this are all the same.
+/// Cap on the origin's age.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 impl OriginAge {
@@ -55,7 +55,7 @@ impl OriginAge {
         self.at + limit.saturating_sub(self.age)
     }
 
-    /// Having heard of the origin is a fact that later, older news does not undo.
+    /// Keeps the smaller of the two ages, so that an outdated report cannot undo a newer one.
     pub(crate) fn merge(&mut self, now: Instant, other: Self) {
         if other.at(now) < self.at(now) {
             *self = other;

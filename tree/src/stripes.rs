@@ -17,10 +17,10 @@ pub struct Stripes {
     /// Lenders that a fork needs, as the origin says.
     #[serde(rename = "l")]
     pub lenders: u8,
-    /// Whether the track is live: then a node takes the place that it is called to even if it misses objects by that.
+    /// Whether the track is live. If so, a called node moves to its new place even if it misses objects.
     #[serde(rename = "v")]
     pub live: bool,
-    /// Whether nodes are being called to new places. Meanwhile nobody is sent away.
+    /// Whether nodes are being called to new places. No child is shed meanwhile.
     #[serde(rename = "c")]
     pub calling: bool,
     /// The number of consecutive nodes, from the sender upwards, that could lend.
@@ -32,7 +32,7 @@ pub struct Stripes {
 }
 
 impl Stripes {
-    /// Bytes a second that a fork and each of its `lenders` send of a track of `rate`.
+    /// Bytes a second that a fork, and each of its `lenders`, sends for a track of `rate` bytes a second.
     #[must_use]
     pub const fn sent(lenders: u8, rate: u64) -> u64 {
         rate.saturating_add(rate / (lenders as u64 + 1))

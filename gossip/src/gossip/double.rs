@@ -1,12 +1,12 @@
-//! Another node with the same key: a data directory was copied. Each of the two finds rows of its own id that it has not
-//! written, and outbids them; the other does the same.
+//! Detects a second node with the same key, as after a data directory was copied. Each of the two receives rows with its own
+//! id that it has not written, and raises its incarnation above theirs.
 
 use std::time::{Duration, Instant};
 
-/// Rows that a node may meet which it does not remember: its data directory may be an old copy of its own.
-const OWN_MAX: u32 = 2;
+/// Number of unknown rows with this node's id that are tolerated: its data directory may be restored from an old copy.
+const UNKNOWN_ROWS_MAX: u32 = 2;
 /// Interval between answers to another node with the same key. Each answer costs a write to disk.
-const PAUSE: Duration = Duration::from_secs(10);
+const OUTBID_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The evidence of another node with this node's key.
 #[derive(Debug, Default)]
@@ -18,17 +18,17 @@ pub(super) struct Double {
 /// The reaction to a row with this node's id that this node has not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Verdict {
-    /// Rise above it.
+    /// Whether to raise this node's incarnation above that of the row.
     pub(super) outbid: bool,
-    /// Another node has the same key.
+    /// Whether to report that another node has the same key.
     pub(super) double: bool,
 }
 
 impl Double {
-    /// A row came.
+    /// Records a row with this node's id that this node has not written, and returns how to react.
     pub(super) fn note(&mut self, now: Instant) -> Verdict {
-        let double = self.rows >= OWN_MAX;
-        let outbid = !double || self.answered.is_none_or(|at| now.saturating_duration_since(at) >= PAUSE);
+        let double = self.rows >= UNKNOWN_ROWS_MAX;
+        let outbid = !double || self.answered.is_none_or(|at| now.saturating_duration_since(at) >= OUTBID_INTERVAL);
         if outbid {
             self.rows = self.rows.saturating_add(1);
             self.answered = double.then_some(now);

@@ -17,19 +17,19 @@ use crate::{PeerId, message::Message};
 const FAR_FEEDS: usize = 2;
 
 impl Gossip {
-    /// Links that are to feed this node: one less in a mesh so large that each copy counts.
+    /// The target number of links that feed this node: one less in a large mesh, where duplicates are costly.
     pub(super) fn feeds(&self) -> usize {
         let large = self.table.live_len() > self.config.table_rows_max / 2;
         if large { self.config.feeds.saturating_sub(1).max(1) } else { self.config.feeds }
     }
 
-    /// Grafts the chosen feeds; without any, links until enough feed this node.
+    /// Grafts the chosen feeds. If none are chosen, grafts pruned links until enough links feed this node.
     pub(super) fn find_feeds(&mut self) {
         let kept = self.feeds_by_site();
         for peer in self.push.keep(&kept) {
             self.graft(peer);
         }
-        while let Some(peer) = kept.is_empty().then(|| self.push.lacks_feed(self.feeds(), &mut self.rng)).flatten() {
+        while let Some(peer) = kept.is_empty().then(|| self.push.link_to_graft(self.feeds(), &mut self.rng)).flatten() {
             self.graft(peer);
         }
     }
@@ -43,10 +43,10 @@ impl Gossip {
         }
     }
 
-    /// The number of feeds that must have brought an op of `author` before a copy prunes the link to `from`.
+    /// The number of feeds that must have delivered an op of `author` before a duplicate prunes the link to `from`.
     pub(super) fn feeds_before_prune(&self, from: &PeerId, author: &PeerId) -> usize {
         let is_second_way = || self.table.is_far(&self.me, from) && self.table.is_near(from, author);
-        if self.push.keeps_any() && is_second_way() { 1 } else { self.feeds() }
+        if self.push.has_chosen_feeds() && is_second_way() { 1 } else { self.feeds() }
     }
 
     pub(super) fn graft(&mut self, peer: PeerId) {

@@ -1,4 +1,4 @@
-//! Suspicions and deaths: what is said of peers with whom somebody lost touch.
+//! Failure detection: suspicions and death certificates for peers with which a node has lost contact.
 
 use std::time::{Duration, Instant};
 
@@ -11,38 +11,38 @@ use crate::{
     table::Status,
 };
 
-/// Most that a node may be behind.
+/// Upper limit of the lateness score in `Health`.
 const BEHIND_MAX: u32 = 8;
 
-/// How well this node keeps time, as Lifeguard's local health (<https://arxiv.org/abs/1707.00788>):
-/// who is late itself hears refutations late, and gives suspects more time.
+/// This node's local health, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). A node whose timers run late also
+/// processes refutations late, so it gives suspects more time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Health {
-    /// 0 while its timers run on time.
+    /// The lateness score: 0 while this node's timers run on time.
     behind: u32,
-    better_at: Instant,
+    recover_at: Instant,
 }
 
 impl Health {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { behind: 0, better_at: now }
+        Self { behind: 0, recover_at: now }
     }
 
-    /// A timer ran; after a `period` without a late one all is a little better.
+    /// Records a timer run. A `late` run raises the score by one; each `period` without a late run lowers it by one.
     pub(super) fn on_timer(&mut self, now: Instant, late: bool, period: Duration) {
         if late {
             self.behind = (self.behind + 1).min(BEHIND_MAX);
-        } else if now >= self.better_at {
+        } else if now >= self.recover_at {
             self.behind = self.behind.saturating_sub(1);
         } else {
             return;
         }
-        self.better_at = now + period;
+        self.recover_at = now + period;
     }
 }
 
 impl Gossip {
-    pub(super) fn stop_sparing(&mut self, now: Instant, peer: PeerId) {
+    pub(super) fn apply_deferred_death(&mut self, now: Instant, peer: PeerId) {
         let before = self.table.status(&peer);
         self.table.unspare(now, peer);
         if before.is_some_and(Status::is_live) && self.table.status(&peer) == Some(Status::Dead) {
@@ -52,9 +52,8 @@ impl Gossip {
         }
     }
 
-    /// This node has lost touch with a peer. It says so unless enough others have: more would say
-    /// nothing new.
-    pub(super) fn lose_touch(&mut self, now: Instant, peer: PeerId) {
+    /// Raises a suspicion of `peer`, with which this node has lost contact. It is not sent if there are enough accusers.
+    pub(super) fn raise_suspicion(&mut self, now: Instant, peer: PeerId) {
         if self.presence == Presence::Left {
             return;
         }
@@ -76,7 +75,7 @@ impl Gossip {
         Claim { id: self.next_id(), suspect, suspect_incarnation }
     }
 
-    /// A peer is there after all. Returns whether it was under suspicion.
+    /// Clears the suspicion of `peer`, which has proved to be alive. Returns whether the peer was suspected.
     pub(super) fn clear_suspicion(&mut self, now: Instant, peer: PeerId) -> bool {
         let cleared = self.suspicions.clear(now, &self.patience(), &peer);
         if cleared {
@@ -86,7 +85,7 @@ impl Gossip {
         cleared
     }
 
-    /// Tells a peer what is said of it, so that it refutes without delay.
+    /// Sends `peer` the accusation against it, so that it can refute at once.
     pub(super) fn tell_accusation(&mut self, peer: PeerId) {
         if let Some(signed) = self.suspicions.accusation(&peer) {
             let message = Message::Ops(vec![signed.clone()]);
@@ -104,7 +103,7 @@ impl Gossip {
         let patience = self.patience();
         let accused = self.suspicions.accuse(now, &patience, claim, signed, own, &mut self.rng);
         if accused.raised && !own && self.push.is_linked(&suspect) {
-            // Our own link says that it is there.
+            // This node's own link shows that the suspect is alive.
             self.suspicions.clear(now, &patience, &suspect);
             self.tell_accusation(suspect);
         } else if accused.raised {

@@ -1,4 +1,4 @@
-//! The machine that keeps the table.
+//! The gossip state machine, which maintains the peer table.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -39,7 +39,7 @@ use user_events::UserEvents;
 use versions::Versions;
 use wanted::Wanted;
 
-/// The machine that keeps the table.
+/// The gossip state machine, which maintains the peer table.
 pub struct Gossip {
     me: PeerId,
     incarnation: u64,
@@ -48,7 +48,7 @@ pub struct Gossip {
     config: Config,
     keys: Arc<dyn Keys>,
     rng: fastrand::Rng,
-    /// Drawn at the start, and told to nobody.
+    /// A secret hash seed, drawn at startup.
     salt: u64,
     table: PeerTable,
     own: OwnRow,
@@ -58,15 +58,15 @@ pub struct Gossip {
     suspicions: Suspicions,
     health: Health,
     sync_at: Instant,
-    /// Links that came up while this node was fed: when to compare tables over them.
+    /// Deferred table comparisons, each with its due time, for links that came up while this node had enough feeds.
     late_syncs: BTreeSet<(Instant, PeerId)>,
-    bury_at: Instant,
+    sweep_at: Instant,
     rates: Rates,
-    /// Comparisons of a large table that this node may still take part in.
+    /// The rate limit for comparisons of a large table.
     comparisons: Tokens,
-    /// The newest known versions of the peers that have no place in the table.
+    /// The newest known versions of the peers that are not in the table.
     outside: Versions,
-    /// Suspicions of such peers that were passed on.
+    /// The forwarded suspicions of peers that are not in the table.
     passed_on: Recent,
     user_events: UserEvents,
     wanted: Wanted,
@@ -77,13 +77,13 @@ pub struct Gossip {
 
 /// Range of the delay before tables are compared over a new link, if other links feed this node.
 const LATE_SYNC: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
-/// Comparisons of a table that is not described whole, a second, and how many at once. Each takes some 40 KB while much changes,
-/// and in a crowd hundreds want one of the node that all are linked to.
-const COMPARISONS: (u32, u32) = (10, 50);
-/// Most comparisons that wait; beyond it they are made at once.
+/// Rate limit for comparisons of a large table: (per second, burst). Each takes about 40 KB while many rows change, and
+/// hundreds of peers may request one from the same node.
+const COMPARISON_RATE: (u32, u32) = (10, 50);
+/// Maximum number of deferred table comparisons. Further ones run at once.
 const LATE_SYNCS_MAX: usize = 1024;
 /// Interval between sweeps for expired tombstones.
-const BURY_INTERVAL: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 impl std::fmt::Debug for Gossip {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -92,7 +92,7 @@ impl std::fmt::Debug for Gossip {
 }
 
 impl Gossip {
-    /// A node that knows nobody yet.
+    /// Creates the state machine with an empty peer table.
     #[must_use]
     pub fn new(me: LocalPeer, config: Config, keys: Arc<dyn Keys>, mut rng: fastrand::Rng, now: Instant) -> Self {
         let sync_at = now + draw(&mut rng, config.sync_interval);
@@ -114,9 +114,9 @@ impl Gossip {
             health: Health::new(now),
             sync_at,
             late_syncs: BTreeSet::new(),
-            bury_at: now + BURY_INTERVAL,
+            sweep_at: now + SWEEP_INTERVAL,
             rates: Rates::new(salt),
-            comparisons: Tokens::new(now, COMPARISONS),
+            comparisons: Tokens::new(now, COMPARISON_RATE),
             outside: Versions::new(salt),
             passed_on: Recent::default(),
             user_events: UserEvents::new(now, salt),
@@ -133,7 +133,7 @@ impl Gossip {
         &self.table
     }
 
-    /// The suspicion under which a peer is, if it is under one.
+    /// The current suspicion of `peer`, if any.
     #[must_use]
     pub fn suspicion(&self, peer: &PeerId) -> Option<Suspected> {
         self.suspicions.of(peer)
@@ -145,7 +145,7 @@ impl Gossip {
         self.incarnation
     }
 
-    /// Takes what happened.
+    /// Processes one input.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         match input {
             Input::LinkUp { peer } => {
@@ -155,22 +155,22 @@ impl Gossip {
             Input::LinkDown { peer, graceful } => {
                 if self.push.remove_link(&peer) {
                     self.find_feeds();
-                    self.stop_sparing(now, peer);
+                    self.apply_deferred_death(now, peer);
                     if !graceful {
-                        self.lose_touch(now, peer);
+                        self.raise_suspicion(now, peer);
                     }
-                    self.give_up_place();
+                    self.evict_if_over_limit();
                 }
             }
             Input::Unreachable { peer } => {
                 if !self.push.is_linked(&peer) {
-                    self.lose_touch(now, peer);
+                    self.raise_suspicion(now, peer);
                 }
             }
             Input::Message { from, message } => self.on_message(now, from, message),
             Input::Update(body) => {
                 self.own.update(now, body, self.config.row_interval);
-                self.consider_asking(now);
+                self.update_want_timer(now);
             }
             Input::Leave => {
                 self.presence = Presence::Left;
@@ -181,12 +181,13 @@ impl Gossip {
         self.push_if_due(now);
     }
 
-    /// A peer has said itself, or this node of itself, which part it has in tracks that its row does not list; `None`: none.
+    /// Records the entries that `peer` (which may be this node) has reported for tracks that its row does not list. An entry
+    /// of `None` means that the peer is not in that track.
     pub fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) {
         self.table.take_parts(now, peer, parts);
     }
 
-    /// As [`Input::Update`], for a row with an extension. A `relaxed` row holds changes of depths and counts back for seconds.
+    /// As [`Input::Update`], for a row with an extension. If `relaxed`, changes of depths and counts are delayed by seconds.
     #[doc(hidden)]
     pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
         (self.own.extension, self.own.relaxed) = (Some(extension), relaxed);
@@ -198,10 +199,10 @@ impl Gossip {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let late_sync = self.late_syncs.first().map(|(at, _)| *at);
         let optional = [self.push.due(), self.own.due(), self.suspicions.deadline(), late_sync, self.wanted.at];
-        optional.into_iter().flatten().chain([self.sync_at, self.bury_at]).min()
+        optional.into_iter().flatten().chain([self.sync_at, self.sweep_at]).min()
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         let late = self.poll_timeout().map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
         let starved = late > self.config.starved;
@@ -216,24 +217,24 @@ impl Gossip {
         }
         if self.sync_at <= now {
             self.sync_at = now + draw(&mut self.rng, self.config.sync_interval);
-            self.consider_asking(now);
+            self.update_want_timer(now);
             if let Some(peer) = self.rng.choice(self.push.links().collect::<Vec<_>>()) {
                 let message = self.shared(now).root();
                 self.send(peer, message);
-                self.retell(now, peer);
+                self.resend_events(now, peer);
             }
         }
         self.open_late_syncs(now);
         self.ask_if_due(now);
-        if self.bury_at <= now {
-            self.bury_at = now + BURY_INTERVAL;
-            self.bury(now);
+        if self.sweep_at <= now {
+            self.sweep_at = now + SWEEP_INTERVAL;
+            self.sweep_tombstones(now);
         }
         self.publish_if_due(now);
         self.push_if_due(now);
     }
 
-    /// The next thing to do.
+    /// Takes the next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -244,14 +245,14 @@ impl Gossip {
         if !message.is_within_bounds() {
             return;
         }
-        // Late words of a link that broke prove nothing.
+        // A late message from a link that is already down does not prove that the peer is alive.
         if self.push.is_linked(&from) && self.clear_suspicion(now, from) {
             self.tell_accusation(from);
         }
         let answers = match message {
             Message::Ops(ops) => return self.apply_all(now, from, &ops),
             Message::Root(sum) if self.may_compare(now) => self.shared(now).answer_root(sum).into_iter().collect(),
-            // There will be another one.
+            // Rate-limited: a later round repeats the comparison.
             Message::Root(_) => return,
             Message::Buckets(sums) => self.shared(now).answer_buckets(&sums),
             Message::Digest(digest) => self.shared(now).answer_digest(&digest),
@@ -273,17 +274,17 @@ impl Gossip {
     }
 
     fn shared(&mut self, now: Instant) -> Shared<'_> {
-        self.table.hush(now, self.config.tombstone_life / 2);
+        self.table.stop_sharing(now, self.config.tombstone_life / 2);
         let slice = self.is_full().then(|| self.rng.u8(..));
         Shared::new(&self.table, self.config.full_digest_max).sliced(slice)
     }
 
     fn may_compare(&mut self, now: Instant) -> bool {
-        self.table.len() <= self.config.full_digest_max || self.comparisons.take(now, COMPARISONS)
+        self.table.len() <= self.config.full_digest_max || self.comparisons.take(now, COMPARISON_RATE)
     }
 
     fn on_link_up(&mut self, now: Instant, peer: PeerId) {
-        let has_feeds = self.push.keeps_any() || self.push.feeding() >= self.feeds();
+        let has_feeds = self.push.has_chosen_feeds() || self.push.feeding() >= self.feeds();
         let fed = has_feeds && self.table.status(&peer) == Some(Status::Alive);
         self.push.add_link(peer);
         self.clear_suspicion(now, peer);
@@ -292,8 +293,8 @@ impl Gossip {
         if !fed || self.late_syncs.len() >= LATE_SYNCS_MAX {
             return self.open_sync(now, peer);
         }
-        // A node that is fed lacks nothing that could not wait. In a crowd that joins a tree, tables
-        // differ all the time, and a comparison with everybody at once would drown the parents.
+        // This node has enough feeds, so the comparison can wait. While a crowd joins a tree, tables always differ, and
+        // comparing with every peer at once would overload the parents.
         self.push.prune(now, &peer);
         self.send(peer, Message::Prune);
         self.late_syncs.insert((now + draw(&mut self.rng, LATE_SYNC), peer));
@@ -308,7 +309,7 @@ impl Gossip {
             if self.may_compare(now) {
                 let message = self.shared(now).root();
                 self.send(peer, message);
-                self.retell(now, peer);
+                self.resend_events(now, peer);
             } else {
                 self.late_syncs.insert((now + draw(&mut self.rng, LATE_SYNC), peer));
             }
@@ -318,10 +319,10 @@ impl Gossip {
     fn open_sync(&mut self, now: Instant, peer: PeerId) {
         let message = self.shared(now).opening();
         self.send(peer, message);
-        self.retell(now, peer);
+        self.resend_events(now, peer);
     }
 
-    /// Sends the own row: who is linked gets a place in the fullest table.
+    /// Sends this node's row to `peer`. Even a full table admits the row of a linked peer.
     fn introduce(&mut self, peer: PeerId) {
         if let Some(signed) = self.table.entry(&self.me).and_then(Entry::signed_row) {
             let message = Message::Ops(vec![signed.clone()]);
@@ -380,8 +381,8 @@ impl Gossip {
 
     fn push_if_due(&mut self, now: Instant) {
         let (table, me) = (&self.table, &self.me);
-        // A node that leaves, or has no near link to pass its ops on, tells every link itself.
-        let spares = self.presence == Presence::Alive && self.push.keeps_any();
+        // A node that is leaving, or has no near link to forward its ops, sends them on every link.
+        let spares = self.presence == Presence::Alive && self.push.has_chosen_feeds();
         let far_site = |peer: &PeerId| table.site(peer).filter(|_| spares && table.is_far(me, peer));
         for (peer, news) in self.push.take_due(now, me, far_site) {
             for message in ops_messages(news) {
@@ -398,10 +399,10 @@ impl Gossip {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Forgets tombstones whose life is over, and the oldest of more than twice the live rows.
-    fn bury(&mut self, now: Instant) {
+    /// Removes expired tombstones, and the oldest ones if there are more than twice as many as live rows.
+    fn sweep_tombstones(&mut self, now: Instant) {
         if self.table.forget(now, self.config.tombstone_life) {
-            // A peer that was forgotten may come back with the very row that was heard of it then.
+            // A removed peer may return with the same row, which must not be dropped as a duplicate.
             self.push.forget_heard();
         }
     }

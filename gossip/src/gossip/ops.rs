@@ -1,4 +1,4 @@
-//! Ops: which are news, and what they change.
+//! Incoming ops: deduplication, verification, and their effect on the table.
 
 use std::{cmp::Ordering, time::Instant};
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Gossip {
-    /// Takes an op, and passes it on if it is news.
+    /// Applies an op, and forwards it if it is new.
     pub fn apply(&mut self, now: Instant, from: Option<PeerId>, signed: SignedOp) -> Applied {
         match signed.read() {
             Ok(op) => self.apply_marked(now, from, op, &signed, mark(self.salt, &op.id())),
@@ -20,10 +20,10 @@ impl Gossip {
         }
     }
 
-    /// Takes the ops of a message.
+    /// Applies the ops of one message.
     pub(super) fn apply_all(&mut self, now: Instant, from: PeerId, ops: &[SignedOp]) {
-        // What is known of a crowd's ops lies anywhere in memory. Looked up in a row, it is fetched side by side: a
-        // simulated crowd of a thousand takes 7 % longer without.
+        // Prefetch: the state for these ops is scattered in memory, and consecutive lookups overlap their cache misses.
+        // Without this, a simulation of a thousand nodes takes 7 % longer.
         let readable = ops.iter().filter_map(|signed| Some((signed, signed.op()?)));
         let marked: Vec<_> = readable.map(|(signed, op)| (signed, op, mark(self.salt, &op.id()))).collect();
         let full = self.is_full();
@@ -33,7 +33,7 @@ impl Gossip {
         for (signed, op, mark) in marked {
             let applied = self.apply_marked(now, Some(from), op, signed, mark);
             if applied == Applied::Rejected(Reason::BadSignature) {
-                // Nothing else that it says is worth the time.
+                // Skip the rest of a message that contains a forged op.
                 break;
             }
         }
@@ -41,16 +41,16 @@ impl Gossip {
 
     fn apply_marked(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp, mark: u64) -> Applied {
         let author = op.id().author;
-        // Most of what comes in is a copy, and most copies end here. Who introduces itself may have been
-        // heard of and not have got a place in a table that is full.
-        let asked_for = || matches!(op, Op::Row(row) if self.is_asked_for(row));
+        // Most incoming ops are duplicates, and most of those stop here. An op from its own author is always checked: a full
+        // table may have seen the row before without storing it.
+        let asked_for = || matches!(op, Op::Row(row) if self.is_requested_origin(row));
         let copy = from != Some(author) && self.push.has_heard(mark) && !asked_for();
         let applied = if copy { Applied::AlreadySeen } else { self.take(now, from, op, signed) };
         if let (Some(from), Applied::Rejected(reason)) = (from, applied) {
             self.note_offence(now, from, author, reason);
         }
         if let Some(from) = from {
-            self.judge_feed(now, from, &author, mark, applied);
+            self.prune_or_graft(now, from, &author, mark, applied);
         }
         applied
     }
@@ -68,14 +68,14 @@ impl Gossip {
         }
     }
 
-    /// Prunes a link that brings what enough others have brought, and grafts one that brings by
-    /// anti-entropy what the others should have pushed.
-    fn judge_feed(&mut self, now: Instant, from: PeerId, author: &PeerId, mark: u64, applied: Applied) {
+    /// Prunes a link that delivers an op after enough other links. Grafts a link that delivers, by anti-entropy, an op that
+    /// the feeds should have pushed.
+    fn prune_or_graft(&mut self, now: Instant, from: PeerId, author: &PeerId, mark: u64, applied: Applied) {
         match applied {
-            Applied::Applied if self.push.on_first(now, &from, author, mark) => self.graft(from),
+            Applied::Applied if self.push.on_new_op(now, &from, author, mark) => self.graft(from),
             Applied::AlreadySeen | Applied::Stale => {
                 let feeds = self.feeds_before_prune(&from, author);
-                if self.push.on_copy(now, &from, author, mark, feeds) {
+                if self.push.on_duplicate(now, &from, author, mark, feeds) {
                     self.send(from, Message::Prune);
                 }
             }
@@ -91,20 +91,20 @@ impl Gossip {
         let outside = self.is_full() && *subject(op) != self.me && entry.and_then(Entry::status).is_none();
         let news = if outside { self.is_news_outside(op) } else { self.is_news(op, entry) };
         let contradiction = entry.and_then(|entry| contradiction(op, entry)).cloned();
-        // What is known need not be verified.
+        // Known ops need no signature check.
         if news != Applied::Applied {
             self.contradict(from, contradiction);
             return news;
         }
         let (author, rate) = (op.id().author, self.config.author_rate);
-        // To verify is what a flood costs, and would be for nothing.
+        // Check the rate first: verifying signatures is the main cost of a flood.
         if from.is_some() && !self.rates.allow(now, &author, rate) {
             return Applied::Rejected(Reason::RateLimited);
         }
         if !signed.is_signed_by(&author, &self.config.mesh, &*self.keys) {
             return Applied::Rejected(Reason::BadSignature);
         }
-        // What is forged takes nothing from whom it names.
+        // Charge the author only after verification, so that forged ops cannot use up its tokens.
         if from.is_some() {
             self.rates.take(now, &author, rate);
         }
@@ -133,13 +133,13 @@ impl Gossip {
             }
             Op::Suspicion(claim) => return self.take_suspicion(now, claim, signed),
             Op::Death(claim) => self.take_death(now, claim, signed),
-            // Events are in no table; they were taken above.
+            // User events are not stored in the table; they were handled above.
             Op::UserEvent(_) => {}
         }
         Applied::Applied
     }
 
-    /// Whether it speaks of a dead peer that is not known, of whom there are enough.
+    /// Whether `op` would add a tombstone for an unknown peer although the tombstone limit is reached.
     fn lacks_room_for(&self, op: &Op) -> bool {
         let (tombstones, most) = self.table.tombstones();
         let dead = match op {
@@ -160,7 +160,7 @@ impl Gossip {
         }
     }
 
-    /// `Applied` if it is. `entry`: what is held of the op's subject.
+    /// Checks whether `op` is new, and returns `Applied` if so. `entry` is the table's entry for the op's subject.
     fn is_news(&self, op: &Op, entry: Option<&Entry>) -> Applied {
         match op {
             Op::Row(row) => {
@@ -208,7 +208,7 @@ impl Gossip {
         }
     }
 
-    /// Raises this node's incarnation above `incarnation`, under which another node has spoken of it.
+    /// Raises this node's incarnation above `incarnation`, which another node has used in an op about this node.
     fn outbid(&mut self, now: Instant, incarnation: u64) {
         self.incarnation = incarnation.saturating_add(1).min(INCARNATION_MAX);
         self.version = 0;

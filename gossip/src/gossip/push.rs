@@ -16,23 +16,23 @@ use crate::{
     op::{Op, OpId, SignedOp},
 };
 
-/// Most news waiting to be pushed; beyond it the oldest is left to anti-entropy.
+/// Maximum number of ops that wait to be pushed. Beyond it the oldest is dropped, and left to anti-entropy.
 const PENDING_MAX: usize = 4096;
-/// Places for ops of which it is remembered who brought them, of 16 bytes each.
+/// Size of the cache that records which links delivered each op. An entry takes 16 bytes.
 const HEARD_MAX: usize = 4096;
-/// Links that are pushed news at once. A node that everybody is linked to, as the publisher of a track that hundreds ask for,
-/// would send its uplink full with it. The others get it [`LATER`]: most have it from one another by then, and ask this node to
-/// be silent.
+/// Maximum number of links that get new ops at once. Without a limit, a node with hundreds of links, such as a popular
+/// publisher, would fill its uplink. The other links get the ops [`PUSH_DELAY`]: by then most have them from other peers, and
+/// prune this node.
 const PROMPT_MAX: usize = 16;
-/// See [`PROMPT_MAX`].
-const LATER: Duration = Duration::from_millis(500);
+/// Delay of pushes to the links beyond [`PROMPT_MAX`].
+const PUSH_DELAY: Duration = Duration::from_millis(500);
 /// Time after a prune in which ops may still be in flight on the link.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
-/// A link, as far as pushing goes. The two directions know nothing of each other.
+/// The push state of one link. The two directions are independent.
 #[derive(Debug, Default)]
 struct Link {
-    /// The bit that stands for it in [`Heard`]; 0 beyond 64 links, and what it brings is not remembered.
+    /// The link's bit in the masks of [`Heard`]. It is 0 beyond 64 links, and such a link's deliveries are not recorded.
     seat: u64,
     /// The peer has pruned this node, and gets at most this node's own ops.
     silenced: bool,
@@ -48,20 +48,20 @@ struct Link {
 #[derive(Debug)]
 pub(super) struct News {
     pub(super) author: PeerId,
-    /// See [`mark`].
+    /// The hash of the op's id; see [`mark`].
     pub(super) mark: u64,
     pub(super) op: SignedOp,
 }
 
-/// The links and what waits to go out over them.
+/// The push state of all links, and the queue of outgoing ops.
 #[derive(Debug)]
 pub(super) struct Push {
     links: BTreeMap<PeerId, Link>,
-    /// The seats of the links that are not pruned.
+    /// The bit mask of the links that are not pruned.
     feeding: u64,
-    keeps_any: bool,
+    has_chosen_feeds: bool,
     pending: VecDeque<News>,
-    /// News that the delayed links have not got yet.
+    /// Ops that have not been sent to the delayed links yet.
     held: VecDeque<News>,
     held_until: Option<Instant>,
     heard: Heard,
@@ -76,7 +76,7 @@ impl Push {
         Self {
             links: BTreeMap::new(),
             feeding: 0,
-            keeps_any: false,
+            has_chosen_feeds: false,
             pending: VecDeque::new(),
             held: VecDeque::new(),
             held_until: None,
@@ -86,7 +86,7 @@ impl Push {
         }
     }
 
-    /// A link that is new feeds, and is fed.
+    /// Adds a link to `peer`. Both directions start unpruned.
     pub(super) fn add_link(&mut self, peer: PeerId) {
         self.remove_link(&peer);
         let taken = self.links.values().fold(0, |taken, link| taken | link.seat);
@@ -96,7 +96,7 @@ impl Push {
         self.feeding |= seat;
     }
 
-    /// Returns whether there was one.
+    /// Removes the link to `peer`. Returns whether it existed.
     pub(super) fn remove_link(&mut self, peer: &PeerId) -> bool {
         let Some(link) = self.links.remove(peer) else {
             return false;
@@ -116,31 +116,31 @@ impl Push {
 
     // --- Feeds -------------------------------------------------------------------------------
 
-    /// A link asks not to be pushed what others wrote.
+    /// Handles a prune from `peer`: stops forwarding other nodes' ops to it.
     pub(super) fn silence(&mut self, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             link.silenced = true;
         }
     }
 
-    /// A link asks to be pushed everything again. Returns whether it was not.
+    /// Handles a graft from `peer`: forwards all ops to it again. Returns whether the peer had pruned this node.
     pub(super) fn unsilence(&mut self, peer: &PeerId) -> bool {
         self.links.get_mut(peer).is_some_and(|link| std::mem::take(&mut link.silenced))
     }
 
-    /// Whether a link brought an op lately that was news.
+    /// Whether the op with the hash `mark` was recently received and applied.
     pub(super) fn has_heard(&self, mark: u64) -> bool {
         self.heard.by(mark).is_some()
     }
 
-    /// Nothing was heard lately.
+    /// Clears the cache of recently received ops.
     pub(super) fn forget_heard(&mut self) {
         self.heard.places.fill((0, 0));
     }
 
     /// Notes that a link brought a new op. Returns whether that link was pruned long ago, which means that the feeding
     /// links have missed the op.
-    pub(super) fn on_first(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
+    pub(super) fn on_new_op(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
         self.heard.insert(mark);
         let Some(link) = self.links.get(from).filter(|_| author != from) else {
             return false;
@@ -149,10 +149,16 @@ impl Push {
         link.pruned.is_some_and(|at| now.saturating_duration_since(at) > IN_FLIGHT)
     }
 
-    /// A link brought an op that was known. Returns whether to prune it, at most once until
-    /// [`Push::graft`]: `feeds` others that feed this node brought it before. An author is no
-    /// bringer of what it wrote.
-    pub(super) fn on_copy(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64, feeds: usize) -> bool {
+    /// Records that `from` delivered a duplicate. Prunes that link and returns `true` if at least `feeds` other feeds
+    /// delivered the op first; this happens at most once until [`Push::graft`]. Deliveries by the op's author do not count.
+    pub(super) fn on_duplicate(
+        &mut self,
+        now: Instant,
+        from: &PeerId,
+        author: &PeerId,
+        mark: u64,
+        feeds: usize,
+    ) -> bool {
         let Some(link) = self.links.get(from).filter(|_| author != from) else {
             return false;
         };
@@ -165,30 +171,30 @@ impl Push {
     }
 
     /// Whether the feeds are chosen, rather than the winners of a race.
-    pub(super) const fn keeps_any(&self) -> bool {
-        self.keeps_any
+    pub(super) const fn has_chosen_feeds(&self) -> bool {
+        self.has_chosen_feeds
     }
 
     /// Makes `peers` the chosen feeds. Returns those that must be grafted.
     pub(super) fn keep(&mut self, peers: &BTreeSet<PeerId>) -> Vec<PeerId> {
-        self.keeps_any = !peers.is_empty();
+        self.has_chosen_feeds = !peers.is_empty();
         self.links.iter_mut().for_each(|(peer, link)| link.kept = peers.contains(peer));
         self.links.iter().filter(|(_, link)| link.kept && link.pruned.is_some()).map(|(peer, _)| *peer).collect()
     }
 
-    /// All links: the chosen feeds, the other feeds, then the rest, each in an order that `salt` draws.
+    /// All links: the chosen feeds, the other feeds, then the rest. Each group is shuffled by `salt`.
     pub(super) fn links_by_merit(&self, salt: u64) -> Vec<PeerId> {
         let mut links: Vec<_> = self.links.iter().collect();
         links.sort_by_cached_key(|(peer, link)| (!link.kept, link.pruned.is_some(), mix_peer(salt, peer)));
         links.into_iter().map(|(peer, _)| *peer).collect()
     }
 
-    /// Links that feed this node.
+    /// The number of links that feed this node.
     pub(super) fn feeding(&self) -> usize {
         self.links.values().filter(|link| link.pruned.is_none()).count()
     }
 
-    /// This node asks a link not to feed it.
+    /// Marks the link to `peer` as pruned by this node.
     pub(super) fn prune(&mut self, now: Instant, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             link.pruned = Some(now);
@@ -196,7 +202,7 @@ impl Push {
         }
     }
 
-    /// This node asks a link to feed it again.
+    /// Marks the link to `peer` as a feed again.
     pub(super) fn graft(&mut self, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             link.pruned = None;
@@ -204,8 +210,8 @@ impl Push {
         }
     }
 
-    /// A link that is to feed this node again, for fewer than `feeds` do.
-    pub(super) fn lacks_feed(&self, feeds: usize, rng: &mut fastrand::Rng) -> Option<PeerId> {
+    /// A random pruned link to graft, if fewer than `feeds` links feed this node.
+    pub(super) fn link_to_graft(&self, feeds: usize, rng: &mut fastrand::Rng) -> Option<PeerId> {
         let pruned: Vec<PeerId> =
             self.links.iter().filter(|(_, link)| link.pruned.is_some()).map(|(peer, _)| *peer).collect();
         if self.links.len() - pruned.len() >= feeds { None } else { rng.choice(pruned) }
@@ -223,7 +229,7 @@ impl Push {
         self.due.get_or_insert(earliest);
     }
 
-    /// Everything goes out as soon as possible.
+    /// Makes all queued ops due now, including those for the delayed links.
     pub(super) const fn hurry(&mut self, now: Instant) {
         (self.due, self.held_until) = (Some(now), Some(now));
     }
@@ -248,7 +254,7 @@ impl Push {
             batches = self.batches(&pending, me, true, &far_site);
             if self.links.values().any(|link| !link.prompt) {
                 self.held.extend(pending);
-                self.held_until.get_or_insert(now + LATER);
+                self.held_until.get_or_insert(now + PUSH_DELAY);
                 let over = self.held.len().saturating_sub(PENDING_MAX);
                 self.held.drain(..over);
             }
@@ -262,7 +268,7 @@ impl Push {
         batches
     }
 
-    /// The part of `news` for each prompt link, or for each delayed link.
+    /// Builds a batch from `news` for each prompt link or, if `prompt` is false, for each delayed link.
     fn batches<'a>(
         &self,
         news: &VecDeque<News>,
@@ -289,7 +295,7 @@ impl Push {
         links.filter_map(batch).collect()
     }
 
-    /// All links have got everything: from now on those are prompt that want the most.
+    /// Chooses the prompt links anew, preferring peers that have not pruned this node. Called when no op is queued.
     fn choose_prompt(&mut self) {
         let mut places = PROMPT_MAX;
         for silenced in [false, true] {
@@ -301,7 +307,7 @@ impl Push {
     }
 }
 
-/// Leaves out rows that were replaced meanwhile.
+/// Drops each row that a later row of the same author replaces.
 fn newest(news: VecDeque<News>) -> VecDeque<News> {
     let mut authors = BTreeSet::new();
     let is_newest = |news: &News| !matches!(news.op.op(), Some(Op::Row(_))) || authors.insert(news.author);
@@ -314,7 +320,7 @@ fn newest(news: VecDeque<News>) -> VecDeque<News> {
 /// which costs at most a redundant copy.
 #[derive(Debug)]
 struct Heard {
-    /// By mark; taken when the first op comes.
+    /// Pairs of an op's hash and a mask of links, indexed by the hash. Allocated at the first op.
     places: Vec<(u64, u64)>,
 }
 
@@ -324,7 +330,7 @@ impl Heard {
         self.places[place(mark)] = (mark, 0);
     }
 
-    /// A link brought it. Returns who did before.
+    /// Records that the link with the bit `seat` delivered the op. Returns the mask of the links that delivered it earlier.
     fn bring(&mut self, mark: u64, seat: u64) -> u64 {
         match self.places.get_mut(place(mark)) {
             Some((known, by)) if *known == mark => std::mem::replace(by, *by | seat),
@@ -337,7 +343,7 @@ impl Heard {
         self.places.get(place(mark)).filter(|(known, _)| *known == mark).map(|(_, by)| *by)
     }
 
-    /// Another link is to have the seat.
+    /// Clears the bit `seat` in all entries, so that another link can reuse it.
     fn forget(&mut self, seat: u64) {
         self.places.iter_mut().for_each(|(_, by)| *by &= !seat);
     }
@@ -347,7 +353,7 @@ const fn place(mark: u64) -> usize {
     mark as usize % HEARD_MAX
 }
 
-/// A number that stands for an op. Nobody who does not know the salt finds two ops of the same.
+/// A salted hash of an op's id. Collisions cannot be constructed without the salt.
 pub(super) fn mark(salt: u64, id: &OpId) -> u64 {
     mix(mix_peer(salt, &id.author), [id.incarnation, id.version])
 }
@@ -391,13 +397,13 @@ mod tests {
             assert!(sent.iter().all(|(to, sent)| *to < peer(16) && *sent == [version]));
         }
         assert!(push.due() > Some(now));
-        let sent = versions(push.take_due(now + 2 * LATER, &me, |_| None));
+        let sent = versions(push.take_due(now + 2 * PUSH_DELAY, &me, |_| None));
         assert_eq!(sent.len(), 40 - PROMPT_MAX);
         assert!(sent.iter().all(|(to, sent)| *to >= peer(16) && *sent == [2]));
         assert_eq!(push.due(), None);
         // From now on those are first that want everything.
-        push.queue(now + 3 * LATER, Duration::ZERO, row(3));
-        assert_eq!(push.take_due(now + 3 * LATER, &me, |_| None).len(), PROMPT_MAX);
+        push.queue(now + 3 * PUSH_DELAY, Duration::ZERO, row(3));
+        assert_eq!(push.take_due(now + 3 * PUSH_DELAY, &me, |_| None).len(), PROMPT_MAX);
     }
 
     #[test]
@@ -406,17 +412,17 @@ mod tests {
         let mut push = Push::new();
         (0..70).for_each(|index| push.add_link(peer(index)));
         assert!(!push.has_heard(of(&OP)));
-        assert!(!push.on_first(now, &peer(69), &OP.author, of(&OP)));
+        assert!(!push.on_new_op(now, &peer(69), &OP.author, of(&OP)));
         assert!(push.has_heard(of(&OP)));
         // Those without a seat count for nothing.
-        assert!(!push.on_copy(now, &peer(68), &OP.author, of(&OP), 1));
-        assert!(!push.on_copy(now, &peer(0), &OP.author, of(&OP), 1));
-        assert!(push.on_copy(now, &peer(1), &OP.author, of(&OP), 1));
+        assert!(!push.on_duplicate(now, &peer(68), &OP.author, of(&OP), 1));
+        assert!(!push.on_duplicate(now, &peer(0), &OP.author, of(&OP), 1));
+        assert!(push.on_duplicate(now, &peer(1), &OP.author, of(&OP), 1));
         // Who gets the seat of another did not bring what that one brought.
         assert!(push.remove_link(&peer(0)));
         push.add_link(peer(100));
-        assert!(!push.on_copy(now, &peer(2), &OP.author, of(&OP), 1));
-        assert!(push.on_copy(now, &peer(3), &OP.author, of(&OP), 1));
+        assert!(!push.on_duplicate(now, &peer(2), &OP.author, of(&OP), 1));
+        assert!(push.on_duplicate(now, &peer(3), &OP.author, of(&OP), 1));
     }
 
     #[test]
@@ -424,14 +430,14 @@ mod tests {
         let now = Instant::now();
         let mut push = Push::new();
         (1..3).for_each(|index| push.add_link(peer(index)));
-        push.on_first(now, &peer(1), &OP.author, of(&OP));
-        assert!(push.on_copy(now, &peer(2), &OP.author, of(&OP), 1));
+        push.on_new_op(now, &peer(1), &OP.author, of(&OP));
+        assert!(push.on_duplicate(now, &peer(2), &OP.author, of(&OP), 1));
         let next = |version| OpId { version, ..OP };
-        assert!(!push.on_first(now, &peer(2), &OP.author, of(&next(2))), "it was under way");
-        assert!(!push.on_first(now + 2 * IN_FLIGHT, &peer(1), &OP.author, of(&next(3))));
-        assert!(push.on_first(now + 2 * IN_FLIGHT, &peer(2), &OP.author, of(&next(4))));
+        assert!(!push.on_new_op(now, &peer(2), &OP.author, of(&next(2))), "it was under way");
+        assert!(!push.on_new_op(now + 2 * IN_FLIGHT, &peer(1), &OP.author, of(&next(3))));
+        assert!(push.on_new_op(now + 2 * IN_FLIGHT, &peer(2), &OP.author, of(&next(4))));
         assert!(
-            !push.on_first(now + 2 * IN_FLIGHT, &peer(2), &peer(2), of(&OpId { author: peer(2), ..OP })),
+            !push.on_new_op(now + 2 * IN_FLIGHT, &peer(2), &peer(2), of(&OpId { author: peer(2), ..OP })),
             "its own"
         );
     }

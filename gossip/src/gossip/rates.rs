@@ -4,21 +4,21 @@ use std::time::Instant;
 
 use crate::{PeerId, mix::mix_peer};
 
-/// Size of the hash table of authors, 32 bytes each. Two authors that collide reset each other's bucket. That is
-/// acceptable: a limit for each name cannot slow a flood under many names anyway.
+/// Size of the hash table of authors, with entries of 32 bytes. Two authors that collide reset each other's bucket. That is
+/// acceptable: a limit per id cannot slow a flood from many ids anyway.
 const PLACES: usize = 1024;
 
 /// A token bucket for each author; an op takes a token.
 #[derive(Debug)]
 pub(super) struct Rates {
     salt: u64,
-    /// By a hash of the author; taken when the first one comes.
+    /// The buckets, indexed by a hash of the author. Allocated at first use.
     places: Vec<Option<Bucket>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
-    /// The other half of the author's hash.
+    /// The upper half of the author's hash, to detect collisions.
     author: u32,
     tokens: Tokens,
 }
@@ -36,20 +36,19 @@ impl Rates {
         Self { salt, places: Vec::new() }
     }
 
-    /// Whether the place of an author was ever taken: a look at it fetches it from memory.
+    /// Whether the hash table slot of `author` is occupied. Used to prefetch that slot.
     pub(super) fn is_taken(&self, author: &PeerId) -> bool {
         self.places.get(self.place_of(author).0).is_some_and(Option::is_some)
     }
 
-    /// Whether an author, who gets `rate` tokens a second and has `burst` at most, has one left. Changes nothing: it may be
-    /// somebody else who speaks in its name.
+    /// Whether `author` has a token left; `rate` is (tokens per second, burst). Takes no token, since the op may be forged.
     pub(super) fn allow(&self, now: Instant, author: &PeerId, rate: (u32, u32)) -> bool {
         let (place, author) = self.place_of(author);
         let bucket = self.places.get(place).and_then(Option::as_ref).filter(|bucket| bucket.author == author);
         bucket.is_none_or(|bucket| bucket.tokens.filled(now, rate).left > 0)
     }
 
-    /// Takes a token of an author. Returns whether there was one.
+    /// Takes a token from the bucket of `author`. Returns whether one was available.
     pub(super) fn take(&mut self, now: Instant, author: &PeerId, rate: (u32, u32)) -> bool {
         let (place, author) = self.place_of(author);
         self.places.resize(PLACES, None);
@@ -68,19 +67,19 @@ impl Rates {
 }
 
 impl Tokens {
-    /// As many as there can be. `rate`: how many come a second, and the most.
+    /// A full bucket. `rate` is (tokens per second, burst).
     pub(super) const fn new(now: Instant, rate: (u32, u32)) -> Self {
         Self { left: rate.1, filled: now }
     }
 
-    /// Takes one. Returns whether there was one.
+    /// Takes a token. Returns whether one was available.
     pub(super) fn take(&mut self, now: Instant, rate: (u32, u32)) -> bool {
         let filled = self.filled(now, rate);
         *self = Self { left: filled.left.saturating_sub(1), ..filled };
         filled.left > 0
     }
 
-    /// With what has come since.
+    /// The bucket with the tokens that have accrued since the last refill.
     fn filled(self, now: Instant, (rate, burst): (u32, u32)) -> Self {
         let since = now.saturating_duration_since(self.filled);
         match u32::try_from(since.as_millis() * u128::from(rate) / 1000).unwrap_or(burst) {

@@ -1,9 +1,8 @@
-//! User events: what a person tells the whole mesh, once.
+//! User events: one-time broadcasts from a user to the whole mesh.
 //!
-//! They are in no table. Each node passes an event on when it hears it first, and keeps it for
-//! [`LIFE`] to give it to the neighbour that it compares tables with, for that one may have missed it.
-//! A node that has just started keeps none: what is news to it may be old, and would live on for as
-//! long as nodes join.
+//! Events are not stored in the table. A node forwards an event when it first receives it, keeps it for [`RETENTION`], and
+//! resends it with each table comparison in case the peer has missed it. A node that has just started keeps no events of
+//! others: they may be old, and would otherwise circulate for as long as nodes join.
 
 use std::{
     collections::VecDeque,
@@ -19,15 +18,15 @@ use crate::{
 };
 
 /// Time for which an event is kept for peers that may have missed it.
-const LIFE: Duration = Duration::from_secs(30);
-/// Most events kept, of at most about 1 KiB each; beyond it the oldest is let go.
+const RETENTION: Duration = Duration::from_secs(30);
+/// Maximum number of events kept, each of at most about 1 KiB. Beyond it the oldest is dropped.
 const KEPT_MAX: usize = 64;
-/// Events that this node publishes: a second, and at once. Half of what others take of an author.
+/// Rate limit for this node's own events: (per second, burst). Half of what other nodes accept from one author.
 const OWN_RATE: (u32, u32) = (4, 32);
-/// Events taken of one author.
+/// Rate limit for the events accepted from one author: (per second, burst).
 const AUTHOR_RATE: (u32, u32) = (8, 64);
 
-/// The user events of late.
+/// The recent user events and their rate limits.
 #[derive(Debug)]
 pub(super) struct UserEvents {
     started: Instant,
@@ -38,7 +37,7 @@ pub(super) struct UserEvents {
 }
 
 impl UserEvents {
-    /// None yet. The salt is secret.
+    /// Creates the state without events. `salt` must be secret.
     pub(super) fn new(now: Instant, salt: u64) -> Self {
         Self {
             started: now,
@@ -50,7 +49,7 @@ impl UserEvents {
     }
 
     fn expire(&mut self, now: Instant) {
-        while self.kept.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) >= LIFE) {
+        while self.kept.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) >= RETENTION) {
             self.kept.pop_front();
         }
     }
@@ -65,10 +64,10 @@ impl UserEvents {
 }
 
 impl Gossip {
-    /// Tells the whole mesh, this node included: an [`Output::UserEvent`] comes out at every node.
+    /// Broadcasts a user event: every node, including this one, emits an [`Output::UserEvent`].
     ///
     /// # Errors
-    /// [`UserEventError`]: nothing was told.
+    /// [`UserEventError`] if the event is invalid or exceeds the rate limit. Nothing is sent then.
     pub fn tell(&mut self, now: Instant, name: String, payload: String) -> Result<UserEvent, UserEventError> {
         UserEvent::check(&name, &payload)?;
         if !self.user_events.own_rate.take(now, &self.me, OWN_RATE) {
@@ -77,12 +76,12 @@ impl Gossip {
         let event = UserEvent { id: self.next_id(), name, payload };
         let signed = SignedOp::sign(Op::UserEvent(event.clone()), &self.config.mesh, &*self.keys);
         self.user_events.seen.insert(mark(self.salt, &event.id));
-        self.take_news(now, &event, signed);
+        self.deliver_event(now, &event, signed);
         self.push_if_due(now);
         Ok(event)
     }
 
-    /// Takes an event that came in.
+    /// Verifies and delivers a received event, unless it is a duplicate or exceeds its author's rate.
     pub(super) fn take_user_event(&mut self, now: Instant, event: &UserEvent, signed: &SignedOp) -> Applied {
         let mark = mark(self.salt, &event.id);
         if event.id.author == self.me || self.user_events.seen.contains(mark) {
@@ -96,21 +95,21 @@ impl Gossip {
         }
         self.user_events.rates.take(now, &event.id.author, AUTHOR_RATE);
         self.user_events.seen.insert(mark);
-        self.take_news(now, event, signed.clone());
+        self.deliver_event(now, event, signed.clone());
         Applied::Applied
     }
 
-    fn take_news(&mut self, now: Instant, event: &UserEvent, signed: SignedOp) {
+    fn deliver_event(&mut self, now: Instant, event: &UserEvent, signed: SignedOp) {
         self.outputs.push_back(Output::UserEvent(event.clone()));
         self.push_later(now, &signed);
-        let young = now.saturating_duration_since(self.user_events.started) < LIFE;
+        let young = now.saturating_duration_since(self.user_events.started) < RETENTION;
         if event.id.author == self.me || !young {
             self.user_events.keep(now, signed);
         }
     }
 
-    /// Gives a peer the events that it may have missed.
-    pub(super) fn retell(&mut self, now: Instant, peer: PeerId) {
+    /// Resends the recent events to `peer`, which may have missed them.
+    pub(super) fn resend_events(&mut self, now: Instant, peer: PeerId) {
         self.user_events.expire(now);
         if !self.user_events.kept.is_empty() {
             let ops = self.user_events.kept.iter().map(|(_, signed)| signed.clone()).collect();

@@ -1,14 +1,13 @@
-//! The newest that was heard of each peer that has no place in the table.
+//! A cache of the newest row version of each peer that is not in the table.
 //!
-//! Whoever passes on the rows of peers that it does not hold must know which of them it has passed
-//! on: a row that is news again at everyone goes round for ever, and drowns the newer one.
+//! A node that forwards rows without storing them must remember which ones it has forwarded. Otherwise an old row would look
+//! new at every node, circulate forever, and crowd out the newer row.
 
 use crate::{PeerId, mix::mix_peer};
 
-/// Peers that fall on the same places; the one noted first makes room.
+/// Entries per set of the cache. A full set evicts the entry that was updated longest ago.
 const WAYS: usize = 8;
-/// Places, of 16 bytes each, taken when the first peer is noted. Of a mesh with more peers than that,
-/// some rows may be passed on twice.
+/// Size of the cache, in entries of 16 bytes; allocated at first use. In a larger mesh some rows may be forwarded twice.
 const PLACES: usize = 16 * 1024;
 
 /// The newest known version of each peer that has no place in the table.
@@ -18,29 +17,29 @@ pub(super) struct Versions {
     places: Vec<[Place; WAYS]>,
 }
 
-/// A peer, by half a hash, with its newest incarnation and version.
+/// A cache entry: half of a peer's hash, with the peer's newest incarnation and version.
 #[derive(Debug, Clone, Copy, Default)]
 struct Place {
     peer: u32,
-    /// Versions beyond this are taken for the same.
+    /// The row's version, saturated at `u32::MAX`.
     version: u32,
     incarnation: u64,
 }
 
 impl Versions {
-    /// Nothing was heard. The salt is secret.
+    /// Creates an empty cache. `salt` must be secret.
     pub(super) const fn new(salt: u64) -> Self {
         Self { salt, places: Vec::new() }
     }
 
-    /// The newest incarnation and version that was noted, if it is remembered.
+    /// The newest recorded incarnation and version of `peer`, if they are still cached.
     pub(super) fn newest(&self, peer: &PeerId) -> Option<(u64, u32)> {
         let (set, peer) = self.locate(peer);
         let place = self.places.get(set)?.iter().find(|place| place.peer == peer)?;
         Some((place.incarnation, place.version))
     }
 
-    /// Notes it if it is newer. Returns whether it is, as far as is remembered.
+    /// Records the incarnation and version of `peer` if they are newer than the cached ones. Returns whether they were.
     pub(super) fn note(&mut self, peer: &PeerId, incarnation: u64, version: u32) -> bool {
         let (set, peer) = self.locate(peer);
         self.places.resize(PLACES / WAYS, Default::default());
@@ -61,7 +60,7 @@ impl Versions {
     }
 }
 
-/// The version of a row as it is noted.
+/// A row's version as the cache stores it: saturated to 32 bits.
 pub(super) fn version_of(version: u64) -> u32 {
     u32::try_from(version).unwrap_or(u32::MAX)
 }

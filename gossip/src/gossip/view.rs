@@ -14,13 +14,13 @@ use crate::{
     table::Publication,
 };
 
-/// A newcomer that is neither linked nor useful gets a place with the chance of one in this number.
-const LUCKY: u8 = 16;
-/// The version noted for a dead incarnation, so that none of its rows is news.
+/// A full table admits one in this many new peers that are neither linked nor useful.
+const ADMIT_ONE_IN: u8 = 16;
+/// The version recorded for a dead incarnation, so that none of its rows counts as new.
 const DEAD: u32 = u32::MAX;
-/// Rows looked at to find one that may go.
+/// Maximum number of rows sampled to find one to evict.
 const PROBES_MAX: usize = 32;
-/// For each track, possible parents have priority for one in this many places.
+/// For each track, possible parents have priority until they fill the table's limit divided by this number.
 const FEEDERS: usize = 4;
 
 impl Gossip {
@@ -29,13 +29,13 @@ impl Gossip {
         self.table.live_len() > self.config.table_rows_max
     }
 
-    /// Whether an op about a peer outside is news: each copy would be again, and go round for ever.
+    /// Checks whether an op about a peer outside the table is new. Without this check duplicates would circulate forever.
     pub(super) fn is_news_outside(&self, op: &Op) -> Applied {
         let known = |peer| self.outside.newest(peer).unwrap_or_default();
         match op {
             Op::Row(row) => {
                 let (row_is, known) = ((row.incarnation, version_of(row.version)), known(&row.peer));
-                // What was passed on when it was of no use may get a place now.
+                // A row that was only forwarded before may be useful now, and is then stored.
                 let wanted = row_is == known && self.is_wanted(row);
                 if row_is > known || wanted { Applied::Applied } else { Applied::AlreadySeen }
             }
@@ -45,7 +45,7 @@ impl Gossip {
         }
     }
 
-    /// Takes an op about a peer outside: its row may get a place.
+    /// Handles an op about a peer outside the table: forwards the op once, and may admit the peer's row.
     pub(super) fn take_outside(&mut self, now: Instant, op: &Op, signed: &SignedOp) {
         let first = match op {
             Op::Row(row) => {
@@ -75,8 +75,8 @@ impl Gossip {
         row.presence == Presence::Alive && (self.push.is_linked(&row.peer) || self.is_useful(row))
     }
 
-    /// Whether it says what there is to follow, now or later (an origin says so once, and nobody would
-    /// tell a node that begins to follow after that), or could feed this node, which has not enough such.
+    /// Whether `row` is that of an origin, or of a possible parent for a track that has too few. Origins are always useful:
+    /// they announce a track only once, and this node may subscribe later.
     fn is_useful(&self, row: &Row) -> bool {
         row.tracks.iter().any(|(track, entry)| entry.role != Role::Member || self.lacks_feeders(row.peer, track, entry))
     }
@@ -94,18 +94,18 @@ impl Gossip {
     /// can be evicted, a linked peer or the origin of a track that this node looks for may exceed the table's limit.
     fn make_room(&mut self, row: &Row) -> bool {
         let wanted = self.is_wanted(row);
-        if row.presence != Presence::Alive || (!wanted && self.rng.u8(..LUCKY) != 0) {
+        if row.presence != Presence::Alive || (!wanted && self.rng.u8(..ADMIT_ONE_IN) != 0) {
             return false;
         }
         let Some(victim) = self.draw_victim(wanted) else {
-            return self.push.is_linked(&row.peer) || self.is_asked_for(row);
+            return self.push.is_linked(&row.peer) || self.is_requested_origin(row);
         };
         self.evict(victim);
         true
     }
 
-    /// A link is gone, and its peer may have had a place beyond the bound.
-    pub(super) fn give_up_place(&mut self) {
+    /// Evicts a peer if the table exceeds its limit after a link has closed. Only linked peers may exceed the limit.
+    pub(super) fn evict_if_over_limit(&mut self) {
         if self.table.live_len() > self.config.table_rows_max + 1 + self.push.links().count()
             && let Some(victim) = self.draw_victim(true)
         {
@@ -121,9 +121,9 @@ impl Gossip {
         self.table.remove(&peer);
     }
 
-    /// Whether it publishes what this node follows or wants: without its row there is nothing to follow. Of several
-    /// only the newest counts, so that there are no more such than tracks.
-    fn is_origin_here(&self, row: &Row) -> bool {
+    /// Whether `row` is the origin of a track that this node follows or wants, and so must not be evicted. Only the newest
+    /// origin of a track counts, so at most one row per track is protected.
+    fn is_needed_origin(&self, row: &Row) -> bool {
         let newest = |track: &TrackName| self.table.publications(track).next_back().map(|(_, origin, _)| origin);
         let here = |(track, entry): (&TrackName, &TrackEntry)| {
             entry.role == Role::Origin && self.own.body.tracks.contains_key(track) && newest(track) == Some(row.peer)
@@ -131,12 +131,13 @@ impl Gossip {
         row.tracks.iter().any(here)
     }
 
-    /// A peer that is neither linked nor useful; if none is found, and a useful one may go, that.
+    /// Draws a peer to evict that is neither linked nor useful. If none is found and `or_useful` is set, returns a useful
+    /// one.
     fn draw_victim(&mut self, or_useful: bool) -> Option<PeerId> {
         let mut useful = None;
         for _ in 0..PROBES_MAX {
             let row = self.table.sample_live(&mut self.rng)?;
-            if row.peer == self.me || self.push.is_linked(&row.peer) || self.is_origin_here(row) {
+            if row.peer == self.me || self.push.is_linked(&row.peer) || self.is_needed_origin(row) {
                 continue;
             }
             if !self.is_useful(row) {

@@ -1,12 +1,11 @@
-//! Anti-entropy: two tables find what one of them lacks.
+//! Anti-entropy: two nodes compare their tables and exchange the missing entries.
 //!
-//! One sum says whether they differ at all, which is most often the end of it. Where they do, a
-//! small table is described entry by entry; a large one by a sum a bucket first, so that two tables
-//! that are nearly equal exchange little more than the sums. Tombstones are part of it until half
-//! their life is over.
+//! One checksum shows whether the tables differ; usually they do not. If they do, a small table is sent as a digest of all
+//! entries. A large one is first sent as one checksum per bucket, so nearly equal tables exchange little more than the
+//! checksums. Tombstones are included for the first half of their lifetime.
 //!
-//! Tables that are full hold different samples and never agree: each describes a slice, drawn at
-//! random, and gets only what is newer of those whom both hold.
+//! Full tables hold different samples of the mesh and never agree. Each node then sends a digest of a random slice, and gets
+//! updates only for the peers that both tables hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,17 +16,17 @@ use crate::{
     table::{Entry, PeerTable, bucket},
 };
 
-/// The table as it is shared: [`PeerTable::hush`] was told the time.
+/// The view of the table for anti-entropy. Call [`PeerTable::stop_sharing`] first, to exclude old tombstones.
 #[derive(Debug)]
 pub(crate) struct Shared<'a> {
     table: &'a PeerTable,
-    /// A table up to this size is described entry by entry.
+    /// Maximum table size for a digest of all entries.
     full_max: usize,
     /// The first bucket of the slice that is described, if the table is full.
     slice: Option<u8>,
 }
 
-/// Buckets of a slice, of 256, and rows: whichever is more.
+/// Minimum size of a slice: in buckets (of 256), and in rows. The larger of the two applies.
 const SLICE: (usize, usize) = (32, 64);
 
 impl<'a> Shared<'a> {
@@ -40,17 +39,17 @@ impl<'a> Shared<'a> {
         Self { slice, ..self }
     }
 
-    /// How to begin with somebody whose table is likely the same.
+    /// The first message to a peer whose table is probably the same.
     pub(crate) fn root(&self) -> Message {
         self.slice_digest().unwrap_or_else(|| Message::Root(self.table.root()))
     }
 
-    /// How to begin with somebody whose table is likely another.
+    /// The first message to a peer whose table probably differs.
     pub(crate) fn opening(&self) -> Message {
         if self.table.len() <= self.full_max { self.full_digest() } else { self.root() }
     }
 
-    /// The answer to the other's sum.
+    /// The response to the peer's root checksum; `None` if the tables agree.
     pub(crate) fn answer_root(&self, theirs: u64) -> Option<Message> {
         let sums = || Message::Buckets(self.table.bucket_sums().to_vec());
         let small = self.table.len() <= self.full_max;
@@ -76,7 +75,7 @@ impl<'a> Shared<'a> {
         Digest { buckets, entries, reply, full: self.slice.is_some() }
     }
 
-    /// The answer to the other's sums: digests of the buckets that differ.
+    /// The response to the peer's bucket checksums: digests of the buckets that differ.
     pub(crate) fn answer_buckets(&self, theirs: &[u64]) -> Vec<Message> {
         let sums = (0..=u8::MAX).zip(self.table.bucket_sums().iter().zip(theirs));
         let differ = sums.filter(|(_, (ours, theirs))| ours != theirs);
@@ -104,13 +103,13 @@ impl<'a> Shared<'a> {
         digests.into_iter().map(Message::Digest).collect()
     }
 
-    /// The answer to the other's digest: what it lacks, and what we have if we lack something.
+    /// The response to the peer's digest: the ops that the peer lacks, and this node's digest if this node lacks any.
     pub(crate) fn answer_digest(&self, theirs: &Digest) -> Vec<Message> {
         let covered: Option<BTreeSet<u8>> = theirs.buckets.as_ref().map(|buckets| buckets.iter().copied().collect());
         let covers = |peer: &PeerId| covered.as_ref().is_none_or(|covered| covered.contains(&bucket(peer)));
         let known: BTreeMap<&PeerId, &DigestEntry> = theirs.entries.iter().map(|entry| (&entry.0, entry)).collect();
         let mut lacking_there = Vec::new();
-        // Silent tombstones too if the other speaks of the peer: they contradict.
+        // Include tombstones that are no longer shared if the digest names their peers: they correct outdated rows.
         let shared = self.table.shared().filter(|(peer, _)| !theirs.full && covers(peer) && !known.contains_key(peer));
         let named = known.keys().filter_map(|peer| Some((*peer, self.table.entry(peer)?)));
         for (peer, entry) in shared.chain(named) {
@@ -134,7 +133,7 @@ impl<'a> Shared<'a> {
             None => self.slice.is_none(),
         };
         if theirs.reply && theirs.entries.iter().any(lacks_here) {
-            // What a full table does not name it does not hold, or will name another time.
+            // A full table wants only the peers that its digest names. It does not hold the others, or names them later.
             let mine =
                 self.table.shared().filter(|(peer, _)| covers(peer) && (!theirs.full || known.contains_key(peer)));
             let entries = mine.map(digest_entry).take(DIGEST_ENTRIES_MAX).collect();

@@ -63,9 +63,9 @@ fn tombstones_leave_the_sum_when_they_fall_silent() {
     let start = Instant::now();
     let (without, mut with) = (table(9, start), table(9, start));
     merge(&mut with, start, 9, 1, Presence::Left);
-    with.hush(start + Duration::from_secs(9), Duration::from_secs(10));
+    with.stop_sharing(start + Duration::from_secs(9), Duration::from_secs(10));
     assert_ne!(with.root(), without.root());
-    with.hush(start + Duration::from_secs(10), Duration::from_secs(10));
+    with.stop_sharing(start + Duration::from_secs(10), Duration::from_secs(10));
     assert_eq!(with.root(), without.root());
     // It is remembered, and a later word of it is still a tombstone's.
     merge(&mut with, start + Duration::from_secs(11), 9, 2, Presence::Left);

@@ -20,22 +20,22 @@ pub(crate) struct Entry {
 struct Rare {
     death: Option<SignedOp>,
     suspect: bool,
-    /// Certified dead while a link to it works: it is about to refute, or the link to break. The
-    /// trees above that link must not break for a certificate from beyond a healed partition.
+    /// The peer is certified dead, but its link to this node works: soon it will refute, or the link will break. A
+    /// certificate from the other side of a healed partition must not break the trees that use the link.
     spared: bool,
     /// Time at which the peer died or left; its tombstone ages from then.
     buried: Option<Instant>,
     /// The tombstone is so old that it is no longer shared.
     silent: bool,
-    /// The row with the peer's part in tracks that it does not list, as far as that was asked for.
+    /// The row, extended by the peer's reported entries for tracks that the signed row does not list.
     shown: Option<SignedOp>,
 }
 
-/// Tracks of a peer that are remembered beside those of its row: about 1 MiB.
+/// Maximum number of unlisted tracks that are stored for one peer: about 1 MiB.
 pub(super) const PARTS_MAX: usize = 4096;
 
 impl Entry {
-    /// The row, with what else is known of the peer's tracks.
+    /// The row, including the known entries for tracks that the signed row does not list.
     pub(crate) fn row(&self) -> Option<&Row> {
         self.shown_row()?.row()
     }
@@ -49,7 +49,7 @@ impl Entry {
         self.row.as_ref()
     }
 
-    /// The extension of the row, if the row has one and still counts.
+    /// The extension of the row, if it has one and the peer is live.
     pub(super) fn extension(&self) -> Option<&RowExtension> {
         self.row.as_ref().filter(|_| self.is_live())?.extension()
     }
@@ -59,7 +59,7 @@ impl Entry {
         self.row.as_ref().and_then(SignedOp::row).is_some_and(|row| row.tracks.contains_key(track))
     }
 
-    /// The row, if it still counts.
+    /// The row, if the peer is live.
     pub(super) fn live_row(&self) -> Option<&SignedOp> {
         self.shown_row().filter(|_| self.is_live())
     }
@@ -87,12 +87,12 @@ impl Entry {
         self.rare.as_ref()?.buried
     }
 
-    /// Whether others are told of it.
+    /// Whether anti-entropy includes this entry.
     pub(crate) fn is_shared(&self) -> bool {
         self.rare.as_ref().is_none_or(|rare| !rare.silent)
     }
 
-    pub(super) fn hush(&mut self) {
+    pub(super) fn stop_sharing(&mut self) {
         self.rare.get_or_insert_default().silent = true;
     }
 
@@ -112,7 +112,7 @@ impl Entry {
         })
     }
 
-    /// Takes a row if it is news.
+    /// Stores the row if it is newer than the stored one. Returns whether it was.
     pub(super) fn take_row(&mut self, signed: SignedOp) -> bool {
         let Some(row) = signed.row() else {
             return false;
@@ -123,14 +123,14 @@ impl Entry {
         }
         let outlived = self.death_incarnation() < Some(row.incarnation);
         if let Some(rare) = self.rare.as_deref_mut() {
-            // A suspicion names an incarnation; this one was not accused.
+            // A suspicion applies to one incarnation, so a newer incarnation ends it.
             rare.suspect &= row.incarnation <= known.0;
             if outlived {
-                // A death of an earlier life says nothing any more.
+                // The death certificate of an earlier incarnation is obsolete.
                 (rare.death, rare.spared) = (None, false);
             }
         }
-        // An entry stays as it was last known while the digest names its track. So does the answer of a member whose row is sparse.
+        // Keep the last known entry of an unlisted track while the digest names it, or if a sparse member has reported it.
         let sparse = signed.extension().is_some_and(RowExtension::is_sparse);
         let has_digest = row.more.as_ref().is_some_and(|more| !more.is_empty());
         let lives_on = row.incarnation == known.0 && row.presence == Presence::Alive;
@@ -146,7 +146,7 @@ impl Entry {
         true
     }
 
-    /// Takes the peer's part in tracks that its row does not list, as it says itself; `None`: it has none.
+    /// Stores the entries that the peer reports for unlisted tracks; `None` removes one. Returns whether any was new.
     pub(super) fn take_parts(&mut self, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
         let (Some(listed), Some(shown)) = (self.signed_row().and_then(SignedOp::row), self.row()) else {
             return false;
@@ -173,7 +173,7 @@ impl Entry {
         true
     }
 
-    /// Shows the row with `parts` in place of all that was known of their tracks.
+    /// Overrides the row's entries for the tracks in `parts`, in the local view only.
     pub(super) fn overlay(&mut self, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) -> bool {
         let mut known = self.row().map(|row| row.tracks.clone()).unwrap_or_default();
         known.extend(parts);
@@ -181,7 +181,7 @@ impl Entry {
         true
     }
 
-    /// Shows the row with `parts` in addition to the tracks that it lists.
+    /// Sets the local view of the row to the signed row plus `parts`.
     fn show(&mut self, parts: BTreeMap<TrackName, TrackEntry>) {
         let row = self.row.as_ref().and_then(SignedOp::row).filter(|_| !parts.is_empty());
         let shown = row.map(|row| {
@@ -194,7 +194,8 @@ impl Entry {
         }
     }
 
-    /// Takes a death certificate if it is news. `spare`: a live peer becomes a suspect only.
+    /// Stores a death certificate if it is new, and returns whether it was. With `spare`, a live peer only becomes a
+    /// suspect.
     pub(super) fn take_death(&mut self, signed: SignedOp, spare: bool) -> bool {
         let Some(Op::Death(claim)) = signed.op() else {
             return false;
@@ -220,7 +221,7 @@ impl Entry {
         self.rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.spared))
     }
 
-    /// Brings the burial in line with the status.
+    /// Sets or clears the tombstone's time to match the status.
     pub(super) fn settle(&mut self, now: Instant) {
         if !self.is_live() {
             self.rare.get_or_insert_default().buried.get_or_insert(now);

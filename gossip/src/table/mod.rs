@@ -1,9 +1,8 @@
 //! The peer table: for each peer the greatest row and the greatest death certificate.
 //!
-//! Both merge by taking the greater, a row by (incarnation, version), a certificate by the
-//! incarnation (who certified it makes no difference): a join of two chains, so that merging commutes, associates and is
-//! idempotent. What a peer is follows from the two: dead if the certificate covers the row's
-//! incarnation, left if the row says so, alive otherwise. Suspicion is local and changes no row.
+//! A merge keeps the greater value: rows compare by (incarnation, version), certificates by incarnation alone. So merging is
+//! commutative, associative and idempotent. A peer's status follows from the two: left if the row says so, dead if the
+//! certificate covers the row's incarnation, alive otherwise. Suspicion is local and changes no row.
 
 mod entry;
 mod sites;
@@ -41,12 +40,12 @@ pub enum Status {
     Suspect,
     /// The peer was declared dead.
     Dead,
-    /// The peer has left in order.
+    /// The peer has left gracefully.
     Left,
 }
 
 impl Status {
-    /// Whether its row still counts.
+    /// Whether the peer is alive or only suspected.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
@@ -70,11 +69,11 @@ pub(crate) struct Merged {
     pub(crate) after: Option<Status>,
 }
 
-/// Entries that a draw of a live row looks at.
-const DRAWN_AMONG: usize = 64;
+/// Number of consecutive entries among which a random sample chooses.
+const SAMPLE_WINDOW: usize = 64;
 
 impl PeerTable {
-    /// An empty table. The salt is secret, and decides in which order equal candidates of a track come.
+    /// An empty table. `salt` must be secret; it breaks ties between equal candidates of a track.
     #[must_use]
     pub fn new(salt: u64) -> Self {
         Self { derived: Derived::new(salt), ..Self::default() }
@@ -103,7 +102,7 @@ impl PeerTable {
         self.entries.get(peer).and_then(Entry::row)
     }
 
-    /// All rows with what their owners are thought to be, in the order of their ids.
+    /// All rows with the status of their owners, in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (Status, &Row)> {
         self.entries.values().filter_map(|entry| Some((entry.status()?, entry.row()?)))
     }
@@ -114,13 +113,13 @@ impl PeerTable {
         self.revision
     }
 
-    /// Live peers.
+    /// The number of live peers.
     #[must_use]
     pub const fn live_len(&self) -> usize {
         self.derived.live
     }
 
-    /// Live peers whose rows do not list all their tracks.
+    /// The number of live peers whose rows do not list all their tracks.
     #[must_use]
     pub const fn digests(&self) -> usize {
         self.derived.digests
@@ -140,14 +139,14 @@ impl PeerTable {
         self.extension(peer).is_some_and(RowExtension::is_sparse)
     }
 
-    /// Live peers whose rows are [sparse](Self::is_sparse).
+    /// The number of live peers whose rows are [sparse](Self::is_sparse).
     #[doc(hidden)]
     #[must_use]
     pub const fn sparse_len(&self) -> usize {
         self.derived.sparse
     }
 
-    /// Live peers whose rows have no extension.
+    /// The number of live peers whose rows have no extension.
     #[doc(hidden)]
     #[must_use]
     pub const fn legacy_len(&self) -> usize {
@@ -161,7 +160,7 @@ impl PeerTable {
         self.entries.get(peer).is_some_and(|entry| entry.lists(track))
     }
 
-    /// Shows a peer's row with `parts` in place of all that was known of their tracks. For copies that are only looked at.
+    /// Overrides the entries of `peer` for the tracks in `parts`. Meant for copies of the table that are only displayed.
     #[doc(hidden)]
     pub fn overlay(&mut self, now: Instant, peer: PeerId, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) {
         if self.live(&peer).is_some() {
@@ -169,13 +168,13 @@ impl PeerTable {
         }
     }
 
-    /// Everything held, tombstones included.
+    /// The number of entries, tombstones included.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether nothing is held.
+    /// Whether the table has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -186,14 +185,14 @@ impl PeerTable {
     pub fn sample_live(&self, rng: &mut fastrand::Rng) -> Option<&Row> {
         let place = |peer: &PeerId| u128::from_be_bytes(*peer.key_bytes().first_chunk().expect("an id has 32 bytes"));
         let (least, greatest) = (place(self.entries.first_key_value()?.0), place(self.entries.last_key_value()?.0));
-        // Beyond the greatest is the gap before the least.
+        // Extend the range by one average gap, which wraps around to the least id.
         let gap = (greatest - least) / (self.entries.len() as u128 - 1).max(1);
         let mut start = [0; 32];
         start[..16].copy_from_slice(&rng.u128(least..=greatest.saturating_add(gap)).to_be_bytes());
         let start = PeerId::from_key_bytes(start);
         // The first id after `start` would be drawn in proportion to the gap before it. Over many ids the gaps even out.
         let mut circle = self.entries.range(start..).chain(self.entries.range(..start));
-        let drawn = circle.nth(rng.usize(..self.entries.len().min(DRAWN_AMONG)));
+        let drawn = circle.nth(rng.usize(..self.entries.len().min(SAMPLE_WINDOW)));
         let near = drawn.filter(|(_, entry)| entry.is_live());
         let far = || self.iter_live().nth(rng.usize(..self.derived.live.max(1)));
         near.and_then(|(_, entry)| entry.row()).or_else(far)
@@ -210,19 +209,19 @@ impl PeerTable {
         self.derived.tracks.publication(track, epoch, origin)
     }
 
-    /// Merges an op that is a row. Returns whether it was news.
+    /// Merges an op that carries a row. Returns whether the row was new.
     pub fn merge_row(&mut self, now: Instant, signed: SignedOp) -> bool {
         let peer = signed.row().map(|row| row.peer);
         peer.is_some_and(|peer| self.change(now, peer, |entry| entry.take_row(signed)))
     }
 
-    /// Takes the part of a peer in tracks that its row does not list; `None`: it has none. Only the peer itself is to be
-    /// believed. What is taken goes with the row, or when the row denies it. Returns whether it was news.
+    /// Stores the entries of `peer` for tracks that its row does not list; `None` removes one. They must come from the peer
+    /// itself, and last until its row is removed or contradicts them. Returns whether any was new.
     pub(crate) fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
         self.entries.contains_key(&peer) && self.change(now, peer, |entry| entry.take_parts(parts))
     }
 
-    /// Merges an op that is the row of a peer, and says what that changed.
+    /// Merges the row of `peer`, and returns the peer's status before and after.
     pub(crate) fn take_row(&mut self, now: Instant, peer: PeerId, signed: SignedOp) -> Merged {
         let mut merged = Merged::default();
         self.change(now, peer, |entry| {
@@ -234,8 +233,8 @@ impl PeerTable {
         merged
     }
 
-    /// Merges an op that is a death certificate. Returns whether it was news. `spare`: a live peer
-    /// becomes a suspect only, until [`PeerTable::unspare`].
+    /// Merges a death certificate, and returns whether it was new. With `spare`, a live peer only becomes a suspect, until
+    /// [`PeerTable::unspare`].
     pub(crate) fn merge_death(&mut self, now: Instant, signed: SignedOp, spare: bool) -> bool {
         let Some(Op::Death(claim)) = signed.op() else {
             return false;
@@ -257,7 +256,7 @@ impl PeerTable {
         }
     }
 
-    /// Tombstones held, and how many there may be: twice the live rows, at least 64.
+    /// The number of tombstones, and their limit: twice the live rows, at least 64.
     pub(crate) fn tombstones(&self) -> (usize, usize) {
         (self.derived.tombstones.len(), (2 * self.derived.live).max(64))
     }
@@ -279,14 +278,14 @@ impl PeerTable {
         }
     }
 
-    /// Tombstones of this age are no longer told others.
-    pub(crate) fn hush(&mut self, now: Instant, age: Duration) {
+    /// Stops sharing the tombstones that are at least `age` old.
+    pub(crate) fn stop_sharing(&mut self, now: Instant, age: Duration) {
         let is_due = |at: &Instant| now.saturating_duration_since(*at) >= age;
         while let Some((_, peer)) = self.derived.tombstones.oldest_shared().filter(|(at, _)| is_due(at))
             && let Some(entry) = self.entries.get_mut(&peer)
         {
             self.derived.subtract(peer, entry);
-            entry.hush();
+            entry.stop_sharing();
             self.derived.add(peer, entry);
         }
     }
@@ -304,17 +303,17 @@ impl PeerTable {
         self.len() < before
     }
 
-    /// The sum over all entries that are shared.
+    /// The checksum of all shared entries.
     pub(crate) const fn root(&self) -> u64 {
         self.derived.sums.root()
     }
 
-    /// The same, a bucket at a time.
+    /// The checksum of the shared entries in each bucket.
     pub(crate) fn bucket_sums(&self) -> &[u64] {
         self.derived.sums.buckets()
     }
 
-    /// The entries that others are told of.
+    /// The entries that anti-entropy includes.
     pub(crate) fn shared(&self) -> impl Iterator<Item = (&PeerId, &Entry)> {
         self.entries.iter().filter(|(_, entry)| entry.is_shared())
     }

@@ -49,7 +49,7 @@ impl PeerTable {
         self.derived.sites.0.get(self.has_sites().then(|| self.site(peer))??)
     }
 
-    /// Whether two peers are in the same one of several sites.
+    /// Whether the mesh has several sites, and `a` and `b` are in the same site.
     #[must_use]
     pub fn is_near(&self, a: &PeerId, b: &PeerId) -> bool {
         self.site_members(a).is_some_and(|members| members.contains(b))

@@ -1,7 +1,7 @@
-//! Sums over the shared part of a table, by which two nodes see at once whether they agree.
+//! Checksums of the shared entries of a table, by which two nodes see at once whether their tables agree.
 //!
-//! Each entry has a hash of its key and its versions; a bucket's sum adds up those of its entries,
-//! and the root those of all. A sum hangs on no order, so a change costs a subtraction and an addition.
+//! Each entry has a hash of its key and its versions. A bucket's checksum is the sum of its entries' hashes, and the root is
+//! the sum of all. Order does not matter, so a change costs one subtraction and one addition.
 
 use crate::{
     PeerId,

@@ -67,7 +67,7 @@ fn random_table(seed: u64) -> PeerTable {
             1 => table.set_suspect(now, peer(index), rng.bool()),
             2 => table.unspare(now, peer(index)),
             3 if rng.bool() => table.remove(&peer(index)),
-            4 => table.hush(now, Duration::from_secs(10)),
+            4 => table.stop_sharing(now, Duration::from_secs(10)),
             5 => drop(table.forget(now, Duration::from_secs(20))),
             6 | 7 => {
                 let told = random_row(&mut rng, index);

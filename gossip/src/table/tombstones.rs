@@ -1,4 +1,4 @@
-//! The dead and the departed by the time of their burial: those whose time is over come first.
+//! The tombstones of dead and departed peers, oldest first.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -33,7 +33,7 @@ impl Tombstones {
         self.silent.first().or(self.shared.first()).copied()
     }
 
-    /// The oldest who is spoken of.
+    /// The oldest tombstone that is still shared.
     pub(super) fn oldest_shared(&self) -> Option<(Instant, PeerId)> {
         self.shared.first().copied()
     }

@@ -13,7 +13,7 @@ use std::{
 
 use crate::{PeerId, Role, Row, TrackEntry, TrackName, mix::mix_peer, op::SignedOp};
 
-/// One publication of a track, as the live rows tell.
+/// One publication of a track, according to the live rows.
 #[derive(Debug, Clone, Default)]
 pub struct Publication {
     published: bool,
@@ -22,37 +22,37 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// Whether its origin is live and still has it.
+    /// Whether the origin is live and still serves this publication.
     #[must_use]
     pub const fn is_published(&self) -> bool {
         self.published
     }
 
-    /// Live rows that are attached to it.
+    /// The number of live peers that are attached to this publication.
     #[must_use]
     pub const fn attached(&self) -> usize {
         self.attached
     }
 
-    /// Rows with a slot free.
+    /// The number of attached peers with a free slot.
     #[must_use]
     pub fn candidates(&self) -> usize {
         self.candidates.len()
     }
 
-    /// The least depth from this one on at which somebody has a slot free.
+    /// The least depth, at or beyond `depth`, at which a peer has a free slot.
     #[must_use]
     pub fn depth_from(&self, depth: u8) -> Option<u8> {
         let from = Candidate::bound(rank(depth, false, 0, 0));
         self.candidates.range(from..).next().map(Candidate::depth)
     }
 
-    /// The rows at a depth that have a slot for anybody, those with the fewest children first.
+    /// The rows at `depth` that have a slot for an ordinary join, those with the fewest children first.
     pub fn open_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
         self.ranks(rank(depth, false, 0, 0)..=rank(depth, false, u16::MAX, u32::MAX))
     }
 
-    /// The rows that have a slot for anybody, down to depth `deepest`; the shallowest first.
+    /// The rows that have a slot for an ordinary join, down to depth `deepest`; the shallowest first.
     #[doc(hidden)]
     pub fn open_down_to(&self, deepest: u8) -> impl Iterator<Item = &Row> {
         let depths = std::iter::successors(self.depth_from(0), |depth| self.depth_from(depth.checked_add(1)?));
@@ -71,11 +71,11 @@ impl Publication {
     }
 }
 
-/// A row with its place in the order: 16 bytes, for the row itself is shared.
+/// A row with its sort key. It takes 16 bytes, since the row itself is shared.
 #[derive(Debug, Clone)]
 struct Candidate {
     rank: u64,
-    /// `None` comes before all rows of the rank.
+    /// `None` is a range bound, which sorts before all rows of the same rank.
     row: Option<SignedOp>,
 }
 
@@ -118,7 +118,7 @@ const fn rank(depth: u8, reserved: bool, load: u16, tie: u32) -> u64 {
     (depth as u64) << 56 | (reserved as u64) << 48 | (load as u64) << 32 | tie as u64
 }
 
-/// All publications: of one track next to one another, by epoch and origin.
+/// All publications, sorted by track, epoch and origin.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrackIndex {
     salt: u64,
@@ -144,7 +144,7 @@ impl TrackIndex {
         self.publications.get(&(track.clone(), epoch, origin))
     }
 
-    /// Takes a live row in.
+    /// Adds a live row to the index.
     pub(super) fn insert(&mut self, signed: &SignedOp) {
         for (row, track, entry) in parts(signed) {
             let Some(origin) = entry.publisher(row.peer) else {
@@ -169,7 +169,7 @@ impl TrackIndex {
             let Some(publication) = self.publications.get_mut(&key) else {
                 continue;
             };
-            // Nobody but its origin publishes it.
+            // Only the origin's row sets `published`, so only its removal clears the flag.
             publication.published &= entry.role == Role::Member;
             publication.attached -= usize::from(entry.depth.is_some());
             if let Some(candidate) = candidate(self.salt, signed, row, entry) {
@@ -181,7 +181,7 @@ impl TrackIndex {
         }
     }
 
-    /// Everything in it, to be compared.
+    /// A snapshot of the index, for comparisons in tests.
     #[cfg(test)]
     pub(super) fn picture(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let candidates = |publication: &Publication| {
@@ -193,7 +193,7 @@ impl TrackIndex {
     }
 }
 
-/// The parts of a row that name a publication and have a place in it.
+/// The track entries of a row in which the peer is the origin or is attached.
 fn parts(signed: &SignedOp) -> impl Iterator<Item = (&Row, &TrackName, &TrackEntry)> {
     let row = signed.row();
     let entries = row.into_iter().flat_map(|row| row.tracks.iter().map(move |(track, entry)| (row, track, entry)));
@@ -203,7 +203,7 @@ fn parts(signed: &SignedOp) -> impl Iterator<Item = (&Row, &TrackName, &TrackEnt
 fn candidate(salt: u64, signed: &SignedOp, row: &Row, entry: &TrackEntry) -> Option<Candidate> {
     let depth = entry.depth?;
     let reserved = entry.free == 0;
-    // The low half is as good as the high one.
+    // The hash is well mixed, so its low half is enough.
     let tie = mix_peer(salt, &row.peer) as u32;
     let rank = rank(depth, reserved, entry.children, tie);
     (row.believed_free() > 0).then(|| Candidate { rank, row: Some(signed.clone()) })

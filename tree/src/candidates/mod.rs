@@ -15,10 +15,10 @@ use banyan_gossip::{
 
 use crate::{Config, Links, Source, message::PATH_MAX};
 
-/// Weight lost per level.
+/// Factor on a candidate's weight for each level of depth.
 const LEVEL_FACTOR: f64 = 0.25;
-/// A link of this round-trip time weighs half.
-const RTT_HALF: Duration = Duration::from_millis(10);
+/// Round-trip time at which a candidate's weight is halved.
+const HALF_WEIGHT_RTT: Duration = Duration::from_millis(10);
 /// The round-trip time assumed for a peer without a link.
 const RTT_UNKNOWN: Duration = Duration::from_millis(1);
 /// Factor on the weight of a linked peer in a repair or a crowd, since a dial takes longer than a refusal. Also the
@@ -27,7 +27,7 @@ const LINKED_FACTOR: f64 = 4.0;
 
 /// Candidates that are weighed for each one drawn.
 const POOL_FACTOR: usize = 3;
-/// Most candidates read in a walk, more than can be used up at a time.
+/// Maximum number of candidates read in one walk: more than can be excluded at a time.
 const READ_MAX: usize = 1_024;
 
 /// Rows that a sample looks at.
@@ -38,8 +38,8 @@ pub(crate) const SAMPLES: usize = 32;
 pub(crate) enum Eligibility {
     /// The peer may be asked.
     Open,
-    /// The peer has refused lately, cannot be reached, or is the parent already.
-    UsedUp,
+    /// The peer has refused recently, is unreachable, or is the parent already.
+    Excluded,
     /// The peer is a child of this node.
     Below,
 }
@@ -52,19 +52,19 @@ pub(crate) struct Query<'a> {
     pub(crate) config: &'a Config,
     pub(crate) peers: &'a PeerTable,
     pub(crate) links: &'a dyn Links,
-    /// Levels below the seeker.
+    /// The height of this node's subtree.
     pub(crate) height: u8,
     /// Greatest depth that a candidate may have.
     pub(crate) deepest: u8,
-    /// Slots kept for repairs may be taken.
+    /// Whether slots that are reserved for repairs may be taken.
     pub(crate) repair: bool,
     /// Candidates fed through this peer come last: it is gone, or about to go.
     pub(crate) avoid: Option<PeerId>,
-    /// Candidates that come last are better than none.
-    pub(crate) desperate: bool,
-    /// Peers without a link are passed over.
+    /// Whether to fall back on doubtful candidates if there is no other.
+    pub(crate) allow_doubtful: bool,
+    /// Whether to skip peers without a link.
     pub(crate) linked_only: bool,
-    /// Peers of other sites are passed over.
+    /// If set, peers of other sites are skipped.
     pub(crate) site: Option<&'a str>,
     pub(crate) eligibility: &'a dyn Fn(&Row) -> Eligibility,
 }
@@ -87,24 +87,24 @@ pub(crate) struct Survey {
     pub(crate) drawn: Vec<PeerId>,
     /// Whether a live peer publishes the source.
     pub(crate) origin_live: bool,
-    /// Whether anybody is attached to it, this node not counted.
+    /// Whether any other node is attached to the source.
     pub(crate) attached: bool,
-    /// Whether a free slot was passed over for being so deep that the seeker's subtree does not fit.
+    /// Whether a free slot was skipped because this node's subtree would exceed the depth limit there.
     pub(crate) too_deep: bool,
-    /// Whether one was for being used up for now.
+    /// Whether a free slot was skipped because its peer is excluded for now.
     pub(crate) used_up: bool,
-    /// Whether one was because this node feeds it, directly or not.
+    /// Whether a free slot was skipped because its peer is a descendant of this node.
     pub(crate) below: bool,
 }
 
-/// How a candidate is fed, as far as the rows tell.
+/// The state of a candidate's path to the origin, according to the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Chain {
-    /// By the origin, or by somebody unknown.
+    /// The path reaches the origin, or a peer whose position is unknown.
     Clean,
-    /// By the peer to avoid, or by somebody who is not attached.
+    /// The path includes the peer to avoid, or a peer that is not attached.
     Doubtful,
-    /// By this node.
+    /// The path includes this node.
     Below,
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     let origin_live = publication.is_published() && query.source.origin != query.me;
     let mut survey = Survey { origin_live, attached: others > 0, ..Survey::default() };
     let (clean, doubtful) = walk(query, publication, count * POOL_FACTOR, &mut survey);
-    let pool = if clean.is_empty() && query.desperate { doubtful } else { clean };
+    let pool = if clean.is_empty() && query.allow_doubtful { doubtful } else { clean };
     // ln(u)/w sorts as u^(1/w) does and does not underflow. 1 - u is never 0.
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
     let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
@@ -131,7 +131,8 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     survey
 }
 
-/// Whether the origin could feed the whole mesh itself. Then there is no herd to spread; and on Wi-Fi a relay takes the air twice.
+/// Whether the origin has slots for the whole mesh. Then no load needs spreading, and on Wi-Fi a relay would double the
+/// airtime.
 fn origin_has_room_for_all(query: &Query<'_>) -> bool {
     let entry = query.peers.live(&query.source.origin).and_then(|row| row.tracks.get(query.track));
     let slots = entry.map_or(0, |entry| usize::from(entry.free) + usize::from(entry.children));
@@ -164,10 +165,16 @@ fn is_attached(query: &Query<'_>) -> bool {
 }
 
 /// Candidates with their weights.
-type Weighed = Vec<(f64, PeerId)>;
+type WeightedPeers = Vec<(f64, PeerId)>;
 
-/// The first candidates that fit: up to `most` whose chain is clean, and as many that are doubtful.
-fn walk(query: &Query<'_>, publication: &Publication, most: usize, survey: &mut Survey) -> (Weighed, Weighed) {
+/// Collects the first suitable candidates: up to `most` with a clean path to the origin, and up to `most` with a doubtful
+/// one.
+fn walk(
+    query: &Query<'_>,
+    publication: &Publication,
+    most: usize,
+    survey: &mut Survey,
+) -> (WeightedPeers, WeightedPeers) {
     let (mut clean, mut doubtful) = (Vec::new(), Vec::new());
     for row in feeders(query) {
         match consider(query, row, survey) {
@@ -206,10 +213,10 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, survey: &mut 
     (clean, doubtful)
 }
 
-/// Whether a peer offers no slot of the track although it has more than it keeps for repairs: its uplink carries no further
-/// child, not in a repair either.
+/// Whether a peer's uplink is full: the peer offers no slot on this track, although it has more free slots than it reserves
+/// for repairs. Such a peer accepts no child, even in a repair.
 fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
-    // An origin may have a limit of its own. The others measure nothing on a track that takes all there is.
+    // An origin may just have its own child limit. Members count without a measurement, which unpaced tracks do not give.
     let is_full = |entry: &TrackEntry| entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member);
     row.free > query.config.repair_slots && row.tracks.get(query.track).is_some_and(is_full)
 }
@@ -225,14 +232,14 @@ fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
     })
 }
 
-/// How a candidate is fed and what it weighs; `None` and a note if it cannot be asked.
+/// The state of a candidate's path, and its weight. `None` if it cannot be asked; an exclusion is noted in `survey`.
 fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain, f64)> {
     if row.peer == query.me || !query.is_in_site(&row.peer) || query.linked_only && !query.links.linked(&row.peer) {
         return None;
     }
     match (query.eligibility)(row) {
         Eligibility::Open => {}
-        Eligibility::UsedUp => {
+        Eligibility::Excluded => {
             survey.used_up = true;
             return None;
         }
@@ -246,19 +253,19 @@ fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain,
     Some((chain, weight(query, row)?))
 }
 
-/// With what weight a candidate is drawn; `None` if it has no place in the tree.
+/// A candidate's weight in the draw; `None` if it is not attached to the tree.
 pub(crate) fn weight(query: &Query<'_>, row: &Row) -> Option<f64> {
     let entry = row.tracks.get(query.track)?;
     let feeds = query.links.feeders().contains(&row.peer);
     let free = match entry.free.min(row.believed_free()).min(query.config.capacity_ceiling) {
         0 if feeds => 1.0,
-        // What is left of the peer's slots it keeps for repairs.
+        // The peer's remaining slots are reserved for repairs.
         0 => LEVEL_FACTOR,
         free => f64::from(free),
     };
     let linked = query.links.linked(&row.peer);
     let rtt = query.links.rtt(&row.peer).unwrap_or(RTT_UNKNOWN);
-    let nearness = RTT_HALF.as_secs_f64() / (RTT_HALF + rtt).as_secs_f64();
+    let nearness = HALF_WEIGHT_RTT.as_secs_f64() / (HALF_WEIGHT_RTT + rtt).as_secs_f64();
     let warm = if feeds || linked && (query.repair || query.peers.is_sparse(&query.me)) { LINKED_FACTOR } else { 1.0 };
     Some(free * LEVEL_FACTOR.powi(i32::from(entry.depth?)) * nearness * warm)
 }
@@ -284,7 +291,7 @@ pub(crate) fn chain(query: &Query<'_>, candidate: PeerId) -> Chain {
             };
         };
         let Some(TrackEntry { depth: Some(_), parent: Some(parent), .. }) = row.tracks.get(query.track) else {
-            // Who does not list the track may have a place in it all the same.
+            // A peer may be in the track although its row does not list the track.
             let unknown = !row.tracks.contains_key(query.track) && may_have(query.peers, row, query.track);
             return if unknown { Chain::Clean } else { Chain::Doubtful };
         };
@@ -298,7 +305,7 @@ pub(crate) fn may_have(peers: &PeerTable, row: &Row, track: &TrackName) -> bool 
     row.may_have(track) || peers.is_sparse(&row.peer)
 }
 
-/// The greatest publication of a track that a live peer offers, of those whose origins count.
+/// The greatest publication of `track` by a live origin for which `counts` returns `true`.
 pub(crate) fn greatest_source(
     peers: &PeerTable,
     track: &TrackName,

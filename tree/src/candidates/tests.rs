@@ -108,7 +108,7 @@ impl Mesh {
             deepest: u8::MAX,
             repair: false,
             avoid: None,
-            desperate: true,
+            allow_doubtful: true,
             linked_only: false,
             site: None,
             eligibility: &eligibility,
@@ -233,7 +233,7 @@ fn subtree_of_the_lost_parent_comes_last() {
     mesh.member(21, 3, 20, 3);
     let avoid = |query: &mut Query<'_>| query.avoid = Some(peer(10));
     assert_eq!(mesh.drawn(avoid), [peer(20), peer(21)], "better than nobody");
-    assert_eq!(mesh.drawn(|query| (query.avoid, query.desperate) = (Some(peer(10)), false)), []);
+    assert_eq!(mesh.drawn(|query| (query.avoid, query.allow_doubtful) = (Some(peer(10)), false)), []);
     mesh.member(30, 4, 31, 1);
     assert_eq!(mesh.drawn(avoid), [peer(30)]);
 }
@@ -254,7 +254,7 @@ fn rows_that_go_in_a_circle_end_the_walk() {
     mesh.member(10, 2, 11, 3);
     mesh.member(11, 3, 10, 3);
     assert_eq!(mesh.drawn(|_| {}), [peer(10), peer(11)], "doubtful, but the parent decides");
-    assert_eq!(mesh.drawn(|query| query.desperate = false), []);
+    assert_eq!(mesh.drawn(|query| query.allow_doubtful = false), []);
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn slots_kept_for_repairs_do_not_hide_open_ones_below_them() {
 #[test]
 fn a_walk_reads_a_bounded_number_of_rows_and_no_more_can_be_used_up() {
     let mut mesh = Mesh::new(0);
-    let used_up = |row: &Row| if row.peer < peer(2_000) { Eligibility::UsedUp } else { Eligibility::Open };
+    let used_up = |row: &Row| if row.peer < peer(2_000) { Eligibility::Excluded } else { Eligibility::Open };
     let survey = |mesh: &Mesh| {
         mesh.ask(
             |_| {},

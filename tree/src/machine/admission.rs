@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// An orphan may take the slot of its lost parent if that parent has been silent towards this node for this long.
-const UNHEARD: Duration = Duration::from_millis(200);
+const SILENT_AFTER: Duration = Duration::from_millis(200);
 
 /// The fields of a `Join` message.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +51,7 @@ impl Tree {
                 self.calls.give_up(from);
                 let entry = cx.peers.live(&from).and_then(|row| row.tracks.get(&self.track));
                 if reason == RefuseReason::Full && entry.is_none_or(|entry| entry.depth.is_none()) {
-                    self.turned_away = Some(now);
+                    self.refused_full_at = Some(now);
                 }
                 let try_instead = match reason {
                     RefuseReason::Full | RefuseReason::Leaving => self.try_instead(now, cx, from),
@@ -65,19 +65,19 @@ impl Tree {
     /// Whether a peer can relay this track: it offers slots, its link is not known to be slow, and its uplink, if
     /// measured, carries a child. `None` for a peer without a row.
     pub(super) fn may_feed(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> Option<bool> {
-        cx.peers.live(peer).map(|row| row.capacity > 0 && self.carries_one(now, cx, peer))
+        cx.peers.live(peer).map(|row| row.capacity > 0 && self.uplink_carries_child(now, cx, peer))
     }
 
-    /// Whether the link of a peer carries a child of this track, as far as that is known.
-    fn carries_one(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
+    /// Whether the uplink of `peer` can carry one child of this track, as far as is known.
+    fn uplink_carries_child(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
         let uplink = cx.peers.live(peer).and_then(|row| row.uplink);
         uplink.is_none_or(|uplink| self.load.fits_alone(uplink)) && !self.is_slow(now, peer)
     }
 
-    /// The silent child whose place its orphan may take when only the uplink is full. A chain has no other place, and
-    /// the orphan's claim ends before the link to a host without power times out.
+    /// The joiner's lost parent, if it is a silent child of this node and only the uplink is full: the joiner may replace
+    /// it. A chain has no other place, and the orphan's claim expires before the link to a dead host times out.
     fn silent_child(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
-        let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + UNHEARD);
+        let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + SILENT_AFTER);
         join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && cx.slots.free().min(self.free_root_slots()) > 0)
     }
 
@@ -85,7 +85,7 @@ impl Tree {
     /// take every slot in reach. A displaced leaf displaces nobody, so the process ends. Failing a leaf, a far child may
     /// [yield](Self::yields_to_near).
     fn leaf_to_replace(&self, now: Instant, cx: &Context<'_>, newcomer: &PeerId, join: &Join) -> Option<PeerId> {
-        let feeds = join.height > 0 && self.carries_one(now, cx, newcomer);
+        let feeds = join.height > 0 && self.uplink_carries_child(now, cx, newcomer);
         if !feeds && self.may_feed(now, cx, newcomer) != Some(true) || cx.slots.is_shedding(newcomer) {
             return None;
         }
@@ -93,11 +93,11 @@ impl Tree {
         // capacity.
         let passes_on = cx.slots.used() <= cx.slots.capacity();
         let frees = |peer: &PeerId| {
-            cx.slots.free() > 0 || cx.slots.is_held_by(newcomer) || passes_on && cx.slots.hangs_on_one_track(peer)
+            cx.slots.free() > 0 || cx.slots.is_held_by(newcomer) || passes_on && cx.slots.has_single_track(peer)
         };
         let useless = |(peer, child): &(&PeerId, &Child)| {
-            // The children of a peer whose link carries nobody must move anyway; the newcomer may be one of them.
-            let left_soon = !self.carries_one(now, cx, peer) && child.height <= join.height.saturating_add(1);
+            // A peer whose uplink carries no child must shed its children anyway; the newcomer may be one of them.
+            let left_soon = !self.uplink_carries_child(now, cx, peer) && child.height <= join.height.saturating_add(1);
             let leaf = child.is_open() && (child.height == 0 || left_soon) && child.shed.is_none();
             leaf && self.may_feed(now, cx, peer) == Some(false) && frees(peer)
         };
@@ -118,7 +118,7 @@ impl Tree {
             }
             return true;
         }
-        self.tell_to_go(leaf, vec![newcomer], ShedFor::Newcomer);
+        self.send_shed(leaf, vec![newcomer], ShedFor::Newcomer);
         self.end_child(cx, leaf, DetachReason::Shed, true);
         cx.slots.take(newcomer)
     }
@@ -165,7 +165,7 @@ impl Tree {
             && self.fitting > 0
             && self.staying() < 2;
         let is_expected = self.calls.awaits(&from) || stands_in && self.awaited_calls() == 0;
-        let free = if is_expected { free.min(self.free_root_slots()) } else { self.free_of(free) };
+        let free = if is_expected { free.min(self.free_root_slots()) } else { self.cap_free_slots(free) };
         if free == 0 { Err(RefuseReason::Full) } else { Ok(source) }
     }
 
@@ -181,7 +181,7 @@ impl Tree {
 
     /// Slots of this track that a new child could take now.
     pub(super) fn free_slots(&self, cx: &Context<'_>, repair: bool) -> u16 {
-        self.free_of(self.free_in_pool(cx, repair))
+        self.cap_free_slots(self.free_in_pool(cx, repair))
     }
 
     fn free_in_pool(&self, cx: &Context<'_>, repair: bool) -> u16 {
@@ -189,7 +189,7 @@ impl Tree {
     }
 
     /// The part of `free` slots that this track may take.
-    fn free_of(&self, free: u16) -> u16 {
+    fn cap_free_slots(&self, free: u16) -> u16 {
         free.min(self.admitted_max().saturating_sub(self.staying() + self.awaited_calls())).min(self.free_root_slots())
     }
 
@@ -231,7 +231,7 @@ impl Tree {
             instead_of,
             lost: join.lost.or_else(|| self.listed_parent(cx, &from).filter(|_| join.repair)),
             leased,
-            told: None,
+            last_pulse: None,
         };
         self.children.insert(from, child);
         let message = Message::Accept {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{Context, DetachReason, Event, MoveReason, Output, RefuseReason, Right, Source, StuckReason};
 
-/// Whether an answer belongs to an open request.
+/// Whether a response matches a pending request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expected {
     Now,
@@ -47,7 +47,7 @@ impl Tree {
             RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => SHORT_EXCLUSION,
             // The origin may gain a leaf meanwhile, whose place this node can take.
             RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => SHORT_EXCLUSION,
-            _ => self.unless_urgent(self.config.refused_for),
+            _ => self.cap_if_urgent(self.config.refused_for),
         };
         let expected = self.expects(from, request);
         if expected != Expected::Not {
@@ -107,9 +107,9 @@ impl Tree {
 
     /// Matches an answer with the open request or a timed-out one.
     fn expects(&mut self, from: PeerId, request: u64) -> Expected {
-        let late = self.upstream.late.iter().position(|late| *late == (from, request));
+        let late = self.upstream.timed_out.iter().position(|late| *late == (from, request));
         if let Some(index) = late {
-            self.upstream.late.remove(index);
+            self.upstream.timed_out.remove(index);
         }
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             None | Some(Phase::Opening(_)) => Expected::Not,
@@ -119,7 +119,7 @@ impl Tree {
         }
     }
 
-    /// Goes on after an answer that cannot be used.
+    /// Continues the search after an unusable response.
     fn resume(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some(attempt) = self.upstream.attempt.as_mut() {
             attempt.phase = Phase::Waiting { until: now };
@@ -138,7 +138,7 @@ impl Tree {
         }
         let deadline = now + self.config.open_timeout;
         match self.opening_mut() {
-            // The old parent may only be busy. It is heard again, or lost, within moments.
+            // The old parent may only be busy. Within moments it either responds again or counts as lost.
             Some(opening) if silent => {
                 (opening.trial, opening.deadline) = (Some(now), deadline);
             }
@@ -146,7 +146,7 @@ impl Tree {
         }
     }
 
-    /// Makes the peer whose stream works the parent; the former one is given up.
+    /// Makes the candidate whose stream is open the parent, and closes the session with the former parent.
     pub(super) fn adopt_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.take() else {
             return;
@@ -159,10 +159,10 @@ impl Tree {
         let fits = opening.path.len() + usize::from(self.height()) <= usize::from(self.config.max_depth);
         if !fits {
             self.upstream.attempt = Some(Attempt { phase: Phase::Opening(opening), ..attempt });
-            return self.fail_target(now, cx);
+            return self.fail_candidate(now, cx);
         }
         let former = self.parent();
-        self.part_from_parent();
+        self.release_parent();
         // The new parent may have been a child before.
         self.end_child(cx, peer, DetachReason::Superseded, false);
         let depth = u8::try_from(opening.path.len()).unwrap_or(u8::MAX);
@@ -178,9 +178,9 @@ impl Tree {
             shed: None,
         });
         self.upstream.last_depth = Some(depth);
-        self.upstream.told_height = attempt.told_height;
+        self.upstream.reported_height = attempt.reported_height;
         (self.upstream.lost, self.upstream.stuck, self.upstream.failures) = (None, None, 0);
-        self.upstream.late.clear();
+        self.upstream.timed_out.clear();
         self.summons = Summons::default();
         self.begin_pause(now);
         self.on_moved(now, attempt.reason);
@@ -195,7 +195,7 @@ impl Tree {
         if let Some(load) = opening.load {
             self.on_load(now, cx, load);
         }
-        self.on_came(now, cx);
+        self.continue_calls(now, cx);
         if let Some(try_instead) = opening.shed {
             self.on_shed(now, cx, peer, try_instead);
         }

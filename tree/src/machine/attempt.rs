@@ -1,4 +1,4 @@
-//! One search for a parent: choose, connect, ask, open; next, if that fails.
+//! One search for a parent: choose a candidate, connect, send a join, open the stream; on failure try the next candidate.
 //!
 //! One request is outstanding at a time. The former parent, if it is still there, is given up only
 //! when the stream of the new one works.
@@ -33,19 +33,19 @@ pub(super) struct Attempt {
     /// The number of candidates that no longer held the needed object.
     pub(super) behind: u32,
     /// No peer holds the needed object: any start will do, and the gap is reported.
-    pub(super) any_object: bool,
+    pub(super) accepts_gap: bool,
     /// The reason why the last candidate failed.
     pub(super) last_failure: Option<StuckReason>,
     /// The subtree height that was sent to the current candidate.
-    pub(super) told_height: u8,
-    /// The drawn time from which peers without a link may be asked.
+    pub(super) reported_height: u8,
+    /// The random time from which peers without a link may be dialled.
     pub(super) dials_from: Option<Instant>,
     /// The entry of this node's site, as a far peer has named it.
     pub(super) referral: Option<PeerId>,
 }
 
 impl Attempt {
-    /// Whether the node can do without another parent.
+    /// Whether the search is optional: the node can stay with its current parent.
     pub(super) const fn is_optional(&self) -> bool {
         matches!(self.reason, MoveReason::MovedUp | MoveReason::Withheld)
     }
@@ -54,11 +54,11 @@ impl Attempt {
 /// The phase of a search.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// Nobody can be asked.
+    /// No candidate is available; the search waits.
     Waiting { until: Instant },
-    /// A link is awaited.
+    /// A link to the candidate is being set up.
     Connecting { peer: PeerId, until: Instant },
-    /// An answer is awaited.
+    /// The join request is sent, and its response is pending.
     Asked { peer: PeerId, request: u64, until: Instant },
     /// A slot is reserved, the data stream is being opened, or on trial.
     Opening(Box<Opening>),
@@ -80,7 +80,7 @@ pub(super) struct Opening {
     /// The next object at the start of a trial beside an idle parent, and whether the candidate has delivered that
     /// object.
     pub(super) known: u64,
-    pub(super) brings: bool,
+    pub(super) has_delivered: bool,
     /// The peers named in a `Shed` that came before the stream opened.
     pub(super) shed: Option<Vec<PeerId>>,
     /// The load from a pulse that came before the stream opened.
@@ -89,7 +89,7 @@ pub(super) struct Opening {
     pub(super) fresh: bool,
 }
 
-/// Most hints kept.
+/// Maximum number of suggested peers that a search keeps.
 pub(super) const HINTS_MAX: usize = 16;
 /// Most timed-out requests whose answers are still used.
 const LATE_MAX: usize = 4;
@@ -99,7 +99,7 @@ const CONNECT_IN_REPAIR: Duration = Duration::from_millis(500);
 /// another node's place.
 const ANSWER_IN_CHAIN: Duration = Duration::from_millis(300);
 /// The round-trip time assumed for a link without a measurement.
-const RTT_GRANT: Duration = Duration::from_millis(100);
+const RTT_ASSUMED: Duration = Duration::from_millis(100);
 
 impl Phase {
     pub(super) fn deadline(&self) -> Instant {
@@ -122,7 +122,7 @@ impl Phase {
 impl Tree {
     // --- Begin and end -----------------------------------------------------------------------
 
-    /// Looks for a parent, or goes on looking for a new reason.
+    /// Starts a search for a parent, or continues the running search with a new `reason`.
     pub(super) fn seek(&mut self, now: Instant, cx: &mut Context<'_>, reason: MoveReason) {
         self.seek_among(now, cx, reason, Vec::new());
     }
@@ -158,9 +158,9 @@ impl Tree {
                 drawn: VecDeque::new(),
                 deepest,
                 behind: 0,
-                any_object: false,
+                accepts_gap: false,
                 last_failure: None,
-                told_height: 0,
+                reported_height: 0,
                 dials_from: None,
                 referral: None,
             });
@@ -175,7 +175,7 @@ impl Tree {
         (attempt.burst, attempt.dials_from) = (0, None);
         match &mut attempt.phase {
             Phase::Waiting { .. } => self.next_try(now, cx),
-            Phase::Asked { until, .. } => *until = (*until).min(now + self.config.repair_timeout + RTT_GRANT),
+            Phase::Asked { until, .. } => *until = (*until).min(now + self.config.repair_timeout + RTT_ASSUMED),
             Phase::Opening(opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
             Phase::Connecting { .. } | Phase::Opening(_) => {}
         }
@@ -183,16 +183,16 @@ impl Tree {
 
     /// Cancels the search, and releases a slot that a candidate has reserved.
     pub(super) fn cancel_attempt(&mut self, cx: &Context<'_>) {
-        self.upstream.late.clear();
+        self.upstream.timed_out.clear();
         if let Some(Attempt { phase: Phase::Opening(opening), .. }) = self.upstream.attempt.take() {
-            self.give_back(cx, &opening);
+            self.release_opening(cx, &opening);
         }
     }
 
-    fn give_back(&mut self, cx: &Context<'_>, opening: &Opening) {
+    fn release_opening(&mut self, cx: &Context<'_>, opening: &Opening) {
         // The parent that was silent for a moment feeds this node as before.
         if opening.trial.is_some() && self.upstream.parent.is_some() {
-            return self.part_from(opening.peer, opening.ticket);
+            return self.release_session(opening.peer, opening.ticket);
         }
         self.push(Output::Close { parent: opening.peer, ticket: opening.ticket, owed: true });
         self.decline(cx, opening, DetachReason::Cancelled);
@@ -251,20 +251,20 @@ impl Tree {
             return;
         };
         let repair = self.is_repair(reason);
-        let rtt = cx.links.rtt(&peer).unwrap_or(RTT_GRANT);
+        let rtt = cx.links.rtt(&peer).unwrap_or(RTT_ASSUMED);
         let patience = match reason {
             MoveReason::Shed if self.load.takes_all() => ANSWER_IN_CHAIN + rtt,
             _ if repair => self.config.repair_timeout + rtt,
             _ => self.config.join_timeout,
         };
-        self.upstream.late.retain(|(asked, _)| *asked != peer);
+        self.upstream.timed_out.retain(|(asked, _)| *asked != peer);
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
         attempt.tries += 1;
-        attempt.told_height = height;
+        attempt.reported_height = height;
         attempt.phase = Phase::Asked { peer, request, until: now + patience };
-        let need = if attempt.any_object { None } else { need };
+        let need = if attempt.accepts_gap { None } else { need };
         // A new request ends the former session at that peer.
         self.close_given_up(Some(peer));
         let lost = self.upstream.lost.filter(|lost| cx.links.silent(lost) || !cx.links.linked(lost));
@@ -284,7 +284,7 @@ impl Tree {
     }
 
     /// Gives up the current candidate, and tries the next.
-    pub(super) fn fail_target(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn fail_candidate(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
@@ -295,24 +295,24 @@ impl Tree {
             attempt.hints = named.clone().into();
         }
         if let Phase::Asked { peer, request, .. } = phase {
-            self.upstream.late.push_back((peer, request));
-            if self.upstream.late.len() > LATE_MAX {
-                self.upstream.late.pop_front();
+            self.upstream.timed_out.push_back((peer, request));
+            if self.upstream.timed_out.len() > LATE_MAX {
+                self.upstream.timed_out.pop_front();
             }
         }
         if let Some(peer) = phase.peer() {
             attempt.last_failure = Some(StuckReason::Unreachable);
-            self.upstream.exclude(now, peer, self.unless_urgent(self.config.refused_for), NotAsked::Unreachable);
+            self.upstream.exclude(now, peer, self.cap_if_urgent(self.config.refused_for), NotAsked::Unreachable);
         }
         if let Phase::Opening(opening) = phase {
-            self.give_back(cx, &opening);
+            self.release_opening(cx, &opening);
         }
         self.next_try(now, cx);
     }
 
     pub(super) fn on_connect_failed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
-            Some(Phase::Connecting { peer: wanted, .. }) if *wanted == peer => self.fail_target(now, cx),
+            Some(Phase::Connecting { peer: wanted, .. }) if *wanted == peer => self.fail_candidate(now, cx),
             _ => {}
         }
     }
@@ -322,10 +322,10 @@ impl Tree {
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.phase.deadline() <= now => match attempt.phase {
                 Phase::Waiting { .. } => self.scan_table(now, cx),
-                Phase::Opening(ref opening) if opening.trial.is_some() && doubts => self.judge_parent(now, cx),
+                Phase::Opening(ref opening) if opening.trial.is_some() && doubts => self.conclude_trial(now, cx),
                 // The silent parent was neither heard nor lost: the candidate on trial takes over.
                 Phase::Opening(ref opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
-                _ => self.fail_target(now, cx),
+                _ => self.fail_candidate(now, cx),
             },
             _ => {}
         }

@@ -16,12 +16,12 @@ use crate::{
 pub(super) struct Backups {
     pub(super) list: Vec<PeerId>,
     /// Peers that were dialled or have failed, and the time before which they are not dialled again.
-    asked: BTreeMap<PeerId, Instant>,
+    redial_at: BTreeMap<PeerId, Instant>,
     /// Whether the last scan found no backup of a fast track among the linked peers.
-    lacked: bool,
+    found_none: bool,
 }
 
-/// Most entries of [`Backups::asked`].
+/// Most entries of [`Backups::redial_at`].
 const ASKED_MAX: usize = 64;
 
 /// Factor on a backup's weight for each level. Depth counts less here than in an ordinary choice, and free slots count
@@ -33,7 +33,7 @@ impl Tree {
     pub(super) fn on_backup_lost(&mut self, now: Instant, peer: PeerId) {
         if let Some(index) = self.backups.list.iter().position(|backup| *backup == peer) {
             self.backups.list.remove(index);
-            self.backups.asked.insert(peer, now + self.config.refused_for);
+            self.backups.redial_at.insert(peer, now + self.config.refused_for);
             self.wake_upkeep(now);
         }
     }
@@ -54,8 +54,8 @@ impl Tree {
         ranked.into_iter().map(|(.., peer)| peer).collect()
     }
 
-    /// Drops backups that became useless, and fills up: the grandparent, peers drawn from the table
-    /// that are not fed by the parent, and siblings if there is nobody else.
+    /// Drops unusable backups and refills the list: with the grandparent, then peers from the table that the parent does not
+    /// feed, then siblings if there is no other peer.
     pub(super) fn refresh_backups(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.is_in_crowd(cx) && !self.is_fast() {
             return self.backups.list.clear();
@@ -66,9 +66,10 @@ impl Tree {
         };
         let wanted = usize::from(parent.settings.backups).min(BACKUPS_MAX);
         let deepest = self.upstream.last_depth.unwrap_or(u8::MAX);
-        // In a crowd everybody would dial the same few listed peers. Linked ones serve, and one is dialled if there are none.
+        // In a crowd all nodes would dial the same few listed peers. So use linked peers, and dial one only if there is
+        // none.
         let has_linked = self.backups.list.iter().any(|peer| cx.links.linked(peer));
-        let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.lacked));
+        let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.found_none));
         let linked_only = in_crowd && (has_linked || !has_waited);
         let wanted = if in_crowd && !linked_only { wanted.min(1) } else { wanted };
         // Backups are in the parent's site, so a repair adds no crossing. The grandparent is the way out of a site.
@@ -113,7 +114,7 @@ impl Tree {
             clean.truncate(wanted);
         }
         if linked_only && clean.is_empty() {
-            self.backups.lacked = true;
+            self.backups.found_none = true;
             self.wake_upkeep(now);
         }
         self.backups.list = clean;
@@ -143,7 +144,7 @@ impl Tree {
             || constraints.linked_only && !cx.links.linked(&peer);
         let failed = !cx.links.linked(&peer)
             && !self.backups.list.contains(&peer)
-            && self.backups.asked.get(&peer).is_some_and(|until| *until > now);
+            && self.backups.redial_at.get(&peer).is_some_and(|until| *until > now);
         if unusable || failed {
             return None;
         }
@@ -157,11 +158,11 @@ impl Tree {
     }
 
     fn warm_backups(&mut self, now: Instant, cx: &Context<'_>, others: Vec<PeerId>) {
-        self.backups.asked.retain(|_, until| *until > now);
+        self.backups.redial_at.retain(|_, until| *until > now);
         for peer in self.backups.list.clone().into_iter().chain(others) {
-            let asked = self.backups.asked.contains_key(&peer);
-            if !cx.links.linked(&peer) && !asked && self.backups.asked.len() < ASKED_MAX {
-                self.backups.asked.insert(peer, now + self.config.refused_for);
+            let asked = self.backups.redial_at.contains_key(&peer);
+            if !cx.links.linked(&peer) && !asked && self.backups.redial_at.len() < ASKED_MAX {
+                self.backups.redial_at.insert(peer, now + self.config.refused_for);
                 self.push(Output::Connect { peer });
             }
         }

@@ -16,17 +16,18 @@ use super::{Tree, children::Shed, sites};
 use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
 
 /// Duration of the call phase: for each level of the tree, and in total.
-const CALLING_OF_LEVEL: Duration = Duration::from_millis(300);
-const CALLING_FOR: Duration = Duration::from_secs(8);
+const CALL_PHASE_PER_LEVEL: Duration = Duration::from_millis(300);
+const CALL_PHASE_MAX: Duration = Duration::from_secs(8);
 /// Timeout for a called peer, after which the next one is called instead.
-const COME_WITHIN: Duration = Duration::from_millis(1_500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Time for which the rows must show surplus entries before a chain is rebuilt. It doubles while rebuilding does not help.
 const REGROUP_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(300));
-/// The lenders in the load of a chain during its calls, which travel with [`Stripes`]. No node has that many, so none forks.
+/// The lender count that a plain chain puts into [`Stripes`] to carry its calls. No node has that many lenders, so none
+/// forks.
 const NO_FORKS: u8 = u8::MAX;
 
-/// The calls that this node has made and received.
+/// The calls (invitations to a new position in the tree) that this node has sent and received.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     /// Time at which this node last began to call.
@@ -38,11 +39,11 @@ pub(super) struct Calls {
     /// The call that this node follows: the caller, the load there, and the peers that belong below this node.
     heard: Option<(PeerId, Load, Vec<PeerId>)>,
     made: Vec<Call>,
-    /// Peers that did not come and were moved to the end of the list, once each.
-    put_back: BTreeSet<PeerId>,
+    /// Peers that did not follow their call and were moved to the end of the list, once each.
+    requeued: BTreeSet<PeerId>,
 }
 
-/// The origin's watch on the order of the sites in a chain.
+/// The origin's state for rebuilding a chain that enters a site more than once.
 #[derive(Debug, Default)]
 pub(super) struct Regrouping {
     /// Time since which the rows show surplus entries.
@@ -53,7 +54,7 @@ pub(super) struct Regrouping {
     chain: Option<Stripes>,
 }
 
-/// A place that is kept for a peer.
+/// A pending call: a place that is reserved for a peer.
 #[derive(Debug)]
 struct Call {
     peer: PeerId,
@@ -82,7 +83,7 @@ impl Calls {
     }
 
     fn is_recent(&self, now: Instant) -> bool {
-        self.last.is_some_and(|at| now < at + CALLING_FOR)
+        self.last.is_some_and(|at| now < at + CALL_PHASE_MAX)
     }
 }
 
@@ -93,7 +94,7 @@ impl Tree {
         self.load.stripes.is_some_and(|stripes| stripes.calling)
     }
 
-    /// Places that are kept for peers which have not asked yet.
+    /// The number of places reserved for called peers that have not sent a join yet.
     pub(super) fn awaited_calls(&self) -> u16 {
         self.calls.made.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
     }
@@ -124,7 +125,7 @@ impl Tree {
         }
     }
 
-    /// The lenders that each fork needs, if the track is striped.
+    /// The number of lenders that each fork needs, if the track is striped.
     #[doc(hidden)]
     #[must_use]
     pub fn lenders_of_forks(&self) -> Option<u8> {
@@ -151,7 +152,7 @@ impl Tree {
         let stripes = self.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
         let chain = self.load.stripes.is_none().then_some(chain);
         self.regrouping = Regrouping { since: None, tries: (tries + 1, sites), chain };
-        self.stepped = now;
+        self.step_time = now;
         self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
         self.call_all(now, cx, stripes.lenders);
         self.settle(now, cx);
@@ -161,7 +162,7 @@ impl Tree {
         let followers = self.followers(cx);
         let levels = Stripes::depth(lenders, followers.len()) as u32;
         self.call_below(now, cx, followers);
-        self.calls.until = Some(now + CALLING_FOR.min(CALLING_OF_LEVEL * levels));
+        self.calls.until = Some(now + CALL_PHASE_MAX.min(CALL_PHASE_PER_LEVEL * levels));
     }
 
     /// All followers of the track, the deepest first. Unattached ones come last: they hold no objects to feed others
@@ -180,27 +181,29 @@ impl Tree {
 
     /// Splits `peers`, which belong below this node, among its places, and calls the first of each part.
     fn call_below(&mut self, now: Instant, cx: &Context<'_>, mut peers: Vec<PeerId>) {
-        self.children.keys().copied().collect::<Vec<_>>().iter().for_each(|child| self.let_wait(now, child));
+        self.children.keys().copied().collect::<Vec<_>>().iter().for_each(|child| self.defer_until_called(now, child));
         self.count_slots_to_lend(cx);
         let mut listed = BTreeSet::from([self.me]);
         // A node of an earlier build, whose row has no digest, would not understand the call.
         peers.retain(|peer| listed.insert(*peer) && cx.peers.live(peer).is_some_and(|row| row.more.is_some()));
         // Own children go early, which frees this uplink; and the first of them need not move.
         peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
-        let places = if self.is_narrow() { self.narrow_children_max() } else { self.whole_children() };
+        let places = if self.is_narrow() { self.narrow_children_max() } else { self.unstriped_children_max() };
         // At least one place, even on a narrow uplink: nobody else would call these peers.
         let places = usize::from(places.max(1).min(cx.slots.capacity())).min(peers.len());
         self.calls = Calls { last: Some(now), ..Calls::default() };
-        for mut branch in sites::deal(cx.peers, &self.me, peers, places) {
+        for mut branch in sites::split_into_branches(cx.peers, &self.me, peers, places) {
             branch.sort_by_key(|peer| self.may_feed(now, cx, peer) != Some(true));
             self.call_first(now, cx, branch);
         }
     }
 
     /// Defers a child until another node calls it. Meanwhile the child gets the bandwidth that the called peers leave.
-    fn let_wait(&mut self, now: Instant, child: &PeerId) {
+    fn defer_until_called(&mut self, now: Instant, child: &PeerId) {
         if let Some(child) = self.children.get_mut(child) {
-            child.shed.get_or_insert(Shed { until: now + CALLING_FOR + self.config.shed_patience, why: ShedFor::Link });
+            child
+                .shed
+                .get_or_insert(Shed { until: now + CALL_PHASE_MAX + self.config.shed_patience, why: ShedFor::Link });
         }
     }
 
@@ -215,10 +218,10 @@ impl Tree {
         if !cx.links.linked(&peer) {
             self.push(Output::Connect { peer });
         }
-        self.calls.made.push(Call { peer, below, is_sent: false, is_declined: false, until: now + COME_WITHIN });
+        self.calls.made.push(Call { peer, below, is_sent: false, is_declined: false, until: now + CALL_TIMEOUT });
     }
 
-    /// Called after every step: sends the calls whose links are up, and replaces peers that do not come.
+    /// Called after every step: sends the calls whose links are up, and replaces peers that decline or time out.
     pub(super) fn tend_calls(&mut self, now: Instant, cx: &Context<'_>) {
         let Some(source) = self.source.filter(|_| self.is_calling() && self.leaving.is_none()) else {
             return self.calls.made.clear();
@@ -226,11 +229,11 @@ impl Tree {
         for mut call in self.calls.made.extract_if(.., |call| call.is_declined || call.until <= now).collect::<Vec<_>>()
         {
             if call.is_declined || !self.children.contains_key(&call.peer) {
-                self.let_wait(now, &call.peer);
-                call.below.extend(self.calls.put_back.insert(call.peer).then_some(call.peer));
+                self.defer_until_called(now, &call.peer);
+                call.below.extend(self.calls.requeued.insert(call.peer).then_some(call.peer));
                 self.call_first(now, cx, call.below);
             } else if self.children.get(&call.peer).is_some_and(|child| !child.is_open()) {
-                self.calls.made.push(Call { until: now + COME_WITHIN / 4, ..call });
+                self.calls.made.push(Call { until: now + CALL_TIMEOUT / 4, ..call });
             }
         }
         while let Some(call) = self.calls.made.iter_mut().find(|call| !call.is_sent && cx.links.linked(&call.peer)) {
@@ -273,7 +276,7 @@ impl Tree {
         match self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
             Some(parent) => {
                 parent.shed = None;
-                self.on_came(now, cx);
+                self.continue_calls(now, cx);
             }
             None => self.seek_among(now, cx, MoveReason::Called, vec![from]),
         }
@@ -284,7 +287,7 @@ impl Tree {
         let Some(attempt) = self.upstream.attempt.as_mut() else { return };
         if let Some(caller) = attempt.hints.pop_front().filter(|_| attempt.burst == 0) {
             let stripes = self.calls.heard.as_ref().and_then(|(_, load, _)| load.stripes);
-            attempt.any_object = stripes.is_some_and(|stripes| stripes.live);
+            attempt.accepts_gap = stripes.is_some_and(|stripes| stripes.live);
             return self.approach(now, cx, caller);
         }
         self.cancel_attempt(cx);
@@ -297,7 +300,7 @@ impl Tree {
     }
 
     /// Called when this node has a parent. If a call led here, calls the peers that belong below this node.
-    pub(super) fn on_came(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn continue_calls(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some((_, load, below)) = self.calls.heard.take().filter(|(caller, ..)| self.parent() == Some(*caller)) {
             self.on_load(now, cx, load);
             self.call_below(now, cx, below);

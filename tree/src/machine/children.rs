@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use super::{Tree, pulses::Told};
+use super::{Tree, pulses::PulseContent};
 use crate::{Context, DetachReason, Event, Message, Output, ShedFor};
 
 /// One child, or a slot reserved for one.
@@ -26,9 +26,9 @@ pub(super) struct Child {
     pub(super) instead_of: Option<PeerId>,
     /// The parent that this child had lost when it came.
     pub(super) lost: Option<PeerId>,
-    /// Whether the child takes pulses as leases, and the content of its last one.
+    /// Whether the child treats a pulse as a lease, valid until the next one; and the content of the last pulse sent.
     pub(super) leased: bool,
-    pub(super) told: Option<Told>,
+    pub(super) last_pulse: Option<PulseContent>,
 }
 
 /// The stage of a child's session.
@@ -80,7 +80,7 @@ impl Tree {
         self.children.values().any(|child| child.is_open() && child.lost == Some(*lost))
     }
 
-    /// Whether a peer is a child that was not told to go.
+    /// Whether `peer` is a child that is not shed.
     pub(super) fn stays(&self, peer: &PeerId) -> bool {
         self.children.get(peer).is_some_and(|child| child.shed.is_none())
     }
@@ -128,7 +128,7 @@ impl Tree {
         child.stage = Stage::Open;
         let leaf = child.instead_of.take();
         if let Some(leaf) = leaf.filter(|leaf| self.children.get(leaf).is_some_and(|child| child.shed.is_some())) {
-            self.tell_to_go(leaf, vec![peer], ShedFor::Newcomer);
+            self.send_shed(leaf, vec![peer], ShedFor::Newcomer);
         }
         // The children of a new fork must borrow at once.
         self.next_pulse = self.next_pulse.filter(|_| !self.is_narrow()).or(Some(now));
@@ -190,7 +190,7 @@ impl Tree {
             self.shed_child(now, cx, peer, try_instead, ShedFor::Capacity);
         }
         for (peer, child) in self.children.iter_mut().filter(|(_, child)| child.is_shed_for(ShedFor::Capacity)) {
-            if !cx.slots.is_shedding(peer) || cx.slots.reprieve() > 0 {
+            if !cx.slots.is_shedding(peer) || cx.slots.excess_shed() > 0 {
                 child.shed = None;
                 cx.slots.unshed(peer);
             }
@@ -217,10 +217,10 @@ impl Tree {
         if why == ShedFor::Capacity {
             cx.slots.shed(peer);
         }
-        self.tell_to_go(peer, try_instead, why);
+        self.send_shed(peer, try_instead, why);
     }
 
-    pub(super) fn tell_to_go(&mut self, child: PeerId, try_instead: Vec<PeerId>, reason: ShedFor) {
+    pub(super) fn send_shed(&mut self, child: PeerId, try_instead: Vec<PeerId>, reason: ShedFor) {
         self.event(Event::ChildShed { child, to: try_instead.clone(), reason });
         self.send(child, Message::Shed { try_instead });
     }

@@ -22,7 +22,7 @@ pub(super) struct Constraints<'a> {
     pub(super) repair: bool,
     pub(super) deepest: u8,
     pub(super) avoid: Option<PeerId>,
-    pub(super) desperate: bool,
+    pub(super) allow_doubtful: bool,
     pub(super) linked_only: bool,
     pub(super) site: Option<&'a str>,
 }
@@ -30,12 +30,20 @@ pub(super) struct Constraints<'a> {
 impl Constraints<'_> {
     /// Constraints that every attached peer with a slot meets.
     pub(super) const fn any(source: Source) -> Self {
-        Self { source, repair: true, deepest: u8::MAX, avoid: None, desperate: true, linked_only: false, site: None }
+        Self {
+            source,
+            repair: true,
+            deepest: u8::MAX,
+            avoid: None,
+            allow_doubtful: true,
+            linked_only: false,
+            site: None,
+        }
     }
 }
 
 /// Candidates drawn from the table at a time.
-const DRAWN: usize = 8;
+const DRAW_SIZE: usize = 8;
 /// Named peers that a shed node asks before it draws candidates from the table.
 const NAMED_TRIES: u32 = 3;
 /// Most candidates asked for an optional move.
@@ -69,7 +77,7 @@ impl Tree {
             }
             // A file with a gap is useless, and a shed node is still fed while it searches.
             let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
-            let gives_in = attempt.behind >= BEHIND_MAX && !attempt.any_object && !takes_no_gap;
+            let gives_in = attempt.behind >= BEHIND_MAX && !attempt.accepts_gap && !takes_no_gap;
             let restraint = self.restraint(now, cx);
             let confined = self.confined_until(now, cx);
             let retry = confined.map(|until| until.min(now + sites::RETRY));
@@ -83,12 +91,12 @@ impl Tree {
             let Some(attempt) = self.upstream.attempt.as_mut() else {
                 return;
             };
-            if attempt.behind == 0 || attempt.any_object || takes_no_gap {
+            if attempt.behind == 0 || attempt.accepts_gap || takes_no_gap {
                 return self.back_off(now, cx, reason);
             }
             // No peer holds the needed object: continue with a gap.
-            attempt.any_object = true;
-            self.upstream.forgive_behind();
+            attempt.accepts_gap = true;
+            self.upstream.clear_behind_exclusions();
         }
     }
 
@@ -96,7 +104,7 @@ impl Tree {
     /// more peers may be eligible. An optional search is ended instead, and tried again later.
     fn wait_for_scope(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
         match self.upstream.attempt.as_mut() {
-            Some(attempt) if attempt.reason == MoveReason::Withheld => self.end_doubt(now, cx),
+            Some(attempt) if attempt.reason == MoveReason::Withheld => self.abandon_trial(now, cx),
             Some(attempt) if attempt.reason == MoveReason::MovedUp => {
                 self.upstream.attempt = None;
                 self.retry_move(now);
@@ -108,7 +116,7 @@ impl Tree {
 
     /// No candidate is left for now: backs off, or ends an optional search.
     fn back_off(&mut self, now: Instant, cx: &mut Context<'_>, reason: StuckReason) {
-        let (first, longest) = (self.config.backoff.0, self.unless_urgent(self.config.backoff.1));
+        let (first, longest) = (self.config.backoff.0, self.cap_if_urgent(self.config.backoff.1));
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
@@ -117,7 +125,7 @@ impl Tree {
             return;
         }
         if attempt.reason == MoveReason::Withheld {
-            return self.end_doubt(now, cx);
+            return self.abandon_trial(now, cx);
         }
         let full = backoff((first, longest), self.upstream.failures);
         // Table changes end a wait early, so a young search may have failed many times.
@@ -163,7 +171,7 @@ impl Tree {
             Some(MoveReason::MovedUp) => self.site_of_moves(cx),
             _ => cx.peers.site(&self.me).filter(|_| confined),
         };
-        // Each refusal names peers further down. A shed node has time, and does not follow these names to the bottom.
+        // Each refusal suggests deeper peers. A shed node has time, so it does not follow these hints to the bottom.
         let astray = |attempt: &Attempt| attempt.reason == MoveReason::Shed && attempt.burst >= NAMED_TRIES;
         let astray = self.upstream.attempt.as_ref().is_some_and(astray);
         if let Some(peer) = if astray { None } else { self.next_hint(now, cx, linked_only, site) } {
@@ -176,13 +184,13 @@ impl Tree {
         }
         let mut survey = self.survey_by_site(now, cx, restraint, site);
         if survey.drawn.is_empty() {
-            let own = self.own_slot(now, cx, &survey);
+            let own = self.recovered_parent(now, cx, &survey);
             let knock = match site {
-                Some(_) => self.knock_in_site(now, cx).filter(|peer| !linked_only || cx.links.linked(peer)),
-                None => self.may_displace(now, cx, &survey).filter(|_| !linked_only),
+                Some(_) => self.full_peer_in_site(now, cx).filter(|peer| !linked_only || cx.links.linked(peer)),
+                None => self.origin_as_fallback(now, cx, &survey).filter(|_| !linked_only),
             };
             let peer = self.next_hint(now, cx, linked_only, site).or(own).or(knock);
-            return peer.ok_or_else(|| self.why_nobody(cx, &survey));
+            return peer.ok_or_else(|| self.stuck_reason(cx, &survey));
         }
         let peer = survey.drawn.remove(0);
         if let Some(attempt) = self.upstream.attempt.as_mut() {
@@ -210,21 +218,22 @@ impl Tree {
     }
 
     /// A near peer to ask although the table shows no free slot in the site.
-    fn knock_in_site(&self, now: Instant, cx: &Context<'_>) -> Option<PeerId> {
+    fn full_peer_in_site(&self, now: Instant, cx: &Context<'_>) -> Option<PeerId> {
         let attempt = self.upstream.attempt.as_ref().filter(|attempt| !attempt.is_optional() || self.is_merging())?;
         let mut peers = attempt.referral.into_iter().chain(self.near_without_room(now, cx));
         peers.find(|peer| self.may_ask(now, cx, *peer))
     }
 
-    /// The parent that was given up as silent and has been heard again. Its row counts this node's slot as taken.
-    fn own_slot(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
+    /// The parent that was given up as silent, if it responds again. It may look full, as its row still counts this node's
+    /// slot.
+    fn recovered_parent(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
         (survey.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
     }
 
     /// The origin, if every slot is taken and this node can feed others. The origin may replace a leaf that cannot, or
     /// name peers that can do so.
-    fn may_displace(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
+    fn origin_as_fallback(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let feeds = cx.slots.capacity() > 0 || !self.children.is_empty();
         let only_better = self.upstream.attempt.as_ref()?.reason == MoveReason::MovedUp;
         let origin = self.source?.origin;
@@ -233,7 +242,7 @@ impl Tree {
         (feeds && open && !only_better && survey.origin_live && all_full).then_some(origin)
     }
 
-    /// Draws candidates of `site`. Without one, a node that has a site tries its own, then the origin's, then all.
+    /// Draws candidates from `site`. If that is `None`, a node with a site tries its own site, then the origin's, then all.
     fn survey_by_site(
         &mut self,
         now: Instant,
@@ -248,7 +257,8 @@ impl Tree {
         if !near.drawn.is_empty() {
             return near;
         }
-        // In a crowd each offer of a far member would make another entry, so only the origin's is taken before this node's turn.
+        // In a crowd each offer of a far member would add an entry. So until it may dial, this node accepts only the
+        // origin's.
         let restraint = restraint.map(|restraint| Restraint { deepest: 0, ..restraint });
         let beside_origin = self.source.and_then(|source| cx.peers.site(&source.origin));
         let first = self.survey(now, cx, restraint, beside_origin);
@@ -267,12 +277,12 @@ impl Tree {
             repair: self.is_repair(attempt.reason),
             deepest: attempt.deepest.min(restraint.map_or(u8::MAX, |restraint| restraint.deepest)),
             avoid: if only_better || goes_down { None } else { self.parent().or(self.upstream.lost) },
-            desperate: !only_better && site.is_none(),
+            allow_doubtful: !only_better && site.is_none(),
             linked_only: restraint.is_some(),
             site,
         };
         let mut rng = self.rng.fork();
-        let survey = self.with_query(now, cx, constraints, |query| candidates::survey(query, DRAWN, &mut rng));
+        let survey = self.with_query(now, cx, constraints, |query| candidates::survey(query, DRAW_SIZE, &mut rng));
         // Without a live origin no candidate is of use.
         if survey.origin_live { survey } else { Survey::default() }
     }
@@ -296,7 +306,7 @@ impl Tree {
             deepest: constraints.deepest,
             repair: constraints.repair,
             avoid: constraints.avoid,
-            desperate: constraints.desperate,
+            allow_doubtful: constraints.allow_doubtful,
             linked_only: constraints.linked_only,
             site: constraints.site,
             eligibility: &eligibility,
@@ -310,7 +320,7 @@ impl Tree {
             || self.upstream.is_excluded(now, cx.peers, &peer)
             || cx.links.silent(&peer)
         {
-            Eligibility::UsedUp
+            Eligibility::Excluded
         } else {
             Eligibility::Open
         }
@@ -338,7 +348,7 @@ impl Tree {
         fits && hosts && depth <= attempt.deepest && chain != Chain::Below
     }
 
-    fn why_nobody(&self, cx: &Context<'_>, survey: &Survey) -> StuckReason {
+    fn stuck_reason(&self, cx: &Context<'_>, survey: &Survey) -> StuckReason {
         let attempt = self.upstream.attempt.as_ref();
         if !survey.origin_live && self.is_source_forbidden(cx) {
             StuckReason::OriginForbidden

@@ -18,13 +18,14 @@ use crate::{Context, MoveReason};
 
 /// Time in which the number of seekers that may dial doubles: long enough for a row that says "full" to spread.
 pub const DOUBLING: Duration = Duration::from_millis(250);
-/// Least and most seekers that dial at once, whatever the number of free slots. A slow host takes 15 ms for a handshake.
+/// Minimum and maximum number of seekers that dial at once. A slow host takes 15 ms for a handshake.
 const FIRST_DIALS: (u16, u16) = (4, 16);
-/// A seeker that may not dial yet takes offers from depth 1 at once, and from one level deeper after each such time.
+/// A seeker that may not dial yet accepts offers from depth 1 at once, and from one level deeper after each such interval.
 const LEVEL_WAIT: Duration = Duration::from_millis(80);
-/// From this share of linked peers that want a track, one of them is likely to have it soon.
-const DENSE: f64 = 0.5;
-/// The dials that a node makes for such tracks in a second double with each such time that a track has waited.
+/// A track is in dense demand if at least this share of the linked peers want it. One of them is then likely to have it
+/// soon.
+const DENSE_DEMAND: f64 = 0.5;
+/// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
 /// How long the orphan of a slow track waits for offers of linked peers before it dials anybody.
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
@@ -33,7 +34,7 @@ const FAST_STREAK: u8 = 4;
 const FAST_GAP: Duration = Duration::from_millis(300);
 const FAST_FOR: Duration = Duration::from_secs(10);
 
-/// How many linked peers are to tell this node their places in the track.
+/// The linked peers from which this node requests offers: their positions in the track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Offers {
     /// None: the node has a parent, and the track is slow.
@@ -41,7 +42,7 @@ pub enum Offers {
     None,
     /// A few: the node seeks a parent, or keeps backups for a fast track.
     Few,
-    /// All: the few had no place for it.
+    /// All: the first few peers had no free slot.
     All,
 }
 
@@ -65,10 +66,10 @@ pub(super) struct Restraint {
 }
 
 impl Crowd {
-    /// New objects have come, `pause` after the last ones. Returns whether the track has become fast by that.
+    /// Records objects that arrived `pause` after the previous ones. Returns whether the track has just become fast.
     pub(super) fn on_objects(&mut self, now: Instant, pause: Duration) -> bool {
         self.streak = if pause <= FAST_GAP { self.streak.saturating_add(1) } else { 0 };
-        // Renewed at half time only: each change moves a timer.
+        // Renew only after half the period, since each change moves a timer.
         let is_renewed = self.streak >= FAST_STREAK && self.fast_until.is_none_or(|until| until < now + FAST_FOR / 2);
         is_renewed && self.fast_until.replace(now + FAST_FOR).is_none()
     }
@@ -89,14 +90,14 @@ impl Tree {
         }
     }
 
-    /// Of `links` linked peers, `askers` ask about the track. Their share estimates the size of the crowd.
+    /// Records that `askers` of the `links` linked peers ask about the track. Their share estimates the size of the crowd.
     #[doc(hidden)]
     pub fn set_demand(&mut self, askers: usize, links: usize) {
-        // Half a peer more: a few links that do not ask prove little about a large mesh.
+        // Add half a peer: a few links without demand prove little about a large mesh.
         self.crowd.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
     }
 
-    /// A linked peer has told of a new place: its refusal no longer counts.
+    /// Records a new offer from a linked peer, which cancels that peer's earlier refusal.
     #[doc(hidden)]
     pub fn note_offer(&mut self, peer: &PeerId) {
         self.upstream.forget_refusal(peer);
@@ -109,32 +110,32 @@ impl Tree {
         self.upstream.lost
     }
 
-    /// Moves to a peer that feeds this node on another track, if one accepts: the parent needs the slot for somebody else.
+    /// Frees this node's slot at its parent, by moving to a peer that feeds this node on another track, if one accepts.
     #[doc(hidden)]
     pub fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut others: Vec<PeerId> = cx.links.feeders().to_vec();
         others.retain(|peer| self.parent() != Some(*peer));
         self.rng.shuffle(&mut others);
         if self.upstream.attempt.is_none() && !others.is_empty() {
-            self.stepped = now;
+            self.step_time = now;
             self.seek_among(now, cx, MoveReason::MovedUp, others);
             self.settle(now, cx);
         }
     }
 
-    /// Whether a pause of a few hundred milliseconds would be noticed.
+    /// Whether the track is so busy that a pause of a few hundred milliseconds would be noticed.
     #[doc(hidden)]
     #[must_use]
     pub fn is_fast(&self) -> bool {
         self.crowd.fast_until.is_some() || !self.load.is_light()
     }
 
-    /// Whether this node's row is sparse, as those of the other members then are as a rule.
+    /// Whether this node's row is sparse. If so, the rows of the other members usually are too.
     pub(super) fn is_in_crowd(&self, cx: &Context<'_>) -> bool {
         cx.peers.is_sparse(&self.me)
     }
 
-    /// The limits of the search; `None` if it may ask anybody.
+    /// The current limits of the search; `None` if it may ask any peer.
     pub(super) fn restraint(&mut self, now: Instant, cx: &Context<'_>) -> Option<Restraint> {
         let attempt = self.upstream.attempt.as_ref().filter(|_| self.source.is_some() && self.is_in_crowd(cx))?;
         let (optional, is_repair) = (attempt.is_optional(), self.is_repair(attempt.reason));
@@ -142,17 +143,18 @@ impl Tree {
             return None;
         }
         let (waited, drawn) = (now.saturating_duration_since(attempt.started), attempt.dials_from);
-        // Everybody may want the same better place, and nobody shows it by asking.
+        // Assume full demand: all nodes may want the same better place, and optional moves send no requests that show it.
         let demand = if optional { 1.0 } else { self.crowd.demand };
         let mut from = drawn.unwrap_or_else(|| {
             let rank = self.rng.f64() * demand * cx.peers.live_len() as f64;
             let turn = DOUBLING.mul_f64((rank / f64::from(self.listed_room(cx))).max(1.0).log2());
             // Tracks that begin in the same step do not see each other's dials.
-            let apart = if demand >= DENSE && !optional { LEVEL_WAIT.mul_f64(self.rng.f64()) } else { Duration::ZERO };
+            let apart =
+                if demand >= DENSE_DEMAND && !optional { LEVEL_WAIT.mul_f64(self.rng.f64()) } else { Duration::ZERO };
             now + turn + apart + if is_repair { OFFERS_WAIT } else { Duration::ZERO }
         });
         let allowed = waited.div_duration_f64(DIALS_DOUBLING).floor().exp2();
-        if from <= now && demand >= DENSE && f64::from(cx.links.recent_dials(now)) >= allowed {
+        if from <= now && demand >= DENSE_DEMAND && f64::from(cx.links.recent_dials(now)) >= allowed {
             from = now + DOUBLING.mul_f64(0.5 + self.rng.f64());
         }
         self.upstream.attempt.as_mut()?.dials_from = Some(from);

@@ -20,7 +20,7 @@ use crate::{
     candidates::{self, Chain, Query},
 };
 
-/// Candidates that are explained at most; the best come first.
+/// Maximum number of candidates in an explanation; the best come first.
 pub const CANDIDATES_MAX: usize = 64;
 
 /// Past events of a tree that are remembered.

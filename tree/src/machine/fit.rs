@@ -9,7 +9,7 @@ use crate::{Context, Load, ShedFor};
 
 /// Time for which a child with a slow link may not relay.
 const SLOW_FOR: Duration = Duration::from_secs(60);
-/// See [`Tree::unless_urgent`].
+/// Longest wait of an urgent search; see [`Tree::cap_if_urgent`].
 const URGENT_WAIT: Duration = Duration::from_millis(500);
 
 impl Tree {
@@ -19,7 +19,7 @@ impl Tree {
         self.load
     }
 
-    /// Whether the track takes most of the uplinks above.
+    /// Whether the track is *tight*: it takes most of the upload bandwidth of this node's ancestors.
     pub(super) fn is_tight(&self) -> bool {
         let is_heavy = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
         is_heavy || self.load.takes_all() || self.load.stripes.is_some()
@@ -33,7 +33,7 @@ impl Tree {
 
     /// Shortens a search's `wait` on a tight track. The tree may have only one free place, and until this node has it,
     /// the parent's uplink is overfull or the claim on a reliable track runs out.
-    pub(super) fn unless_urgent(&self, wait: Duration) -> Duration {
+    pub(super) fn cap_if_urgent(&self, wait: Duration) -> Duration {
         let is_urgent = self.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
         if is_urgent { wait.min(URGENT_WAIT) } else { wait }
     }
@@ -41,7 +41,7 @@ impl Tree {
     /// Whether this node has refused an unattached peer for lack of a slot since `then`.
     #[must_use]
     pub fn turned_away_since(&self, then: Instant) -> bool {
-        self.turned_away.is_some_and(|at| at >= then)
+        self.refused_full_at.is_some_and(|at| at >= then)
     }
 
     /// The number of children that are not shed, reservations included.
@@ -55,7 +55,7 @@ impl Tree {
     pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
         let before = std::mem::replace(&mut self.load, load);
         if before.uplink.is_none() {
-            self.rest_while_fitting(now);
+            self.postpone_moves(now);
         }
         let was_calling = before.stripes.is_some_and(|stripes| stripes.calling);
         if was_calling && !self.is_calling() {
@@ -79,7 +79,7 @@ impl Tree {
         self.children.get(child).is_some_and(|child| child.slow_until.is_some_and(|until| until > now))
     }
 
-    /// The load that `child` is told.
+    /// The load to report to `child`.
     pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
         let (uplink, stripes) = (self.uplink.max(self.load.uplink), self.stripes_below());
         let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
@@ -105,7 +105,7 @@ impl Tree {
         }
     }
 
-    /// Most children of this track, by what the uplink carries and what the origin says.
+    /// The maximum number of children on this track, by the uplink's bandwidth and the origin's limit.
     #[must_use]
     pub fn children_max(&self) -> u16 {
         if self.is_narrow() {
@@ -114,14 +114,15 @@ impl Tree {
         self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
     }
 
-    /// The limit for admitting another child. Until the node has shared its uplink out, the estimate of the nodes above sets it.
+    /// The child limit for admissions. Until this node has a limit or a measurement of its own, its ancestors' uplink sets
+    /// it.
     pub(super) fn admitted_max(&self) -> u16 {
         let inherited =
             self.load.uplink.filter(|_| self.fitting == u16::MAX && self.uplink.is_none() && !self.is_narrow());
         self.children_max().min(inherited.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
     }
 
-    /// The node's uplink carries `children_max` children of this track.
+    /// Applies a new limit: the node's uplink carries `children_max` children of this track.
     pub(super) fn on_fit(&mut self, now: Instant, cx: &mut Context<'_>, children_max: u16, uplink: Option<u64>) {
         let before = std::mem::replace(&mut self.uplink, uplink);
         self.fitting = children_max;

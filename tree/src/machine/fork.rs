@@ -7,8 +7,8 @@ use banyan_gossip::PeerId;
 use super::{Tree, children::Child};
 use crate::{Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes};
 
-/// Time for which a fork may lack a lender before it sheds a child. A repair above the fork causes short lacks.
-const SHORT_FOR: Duration = Duration::from_millis(200);
+/// Time for which a fork may lack a lender before it sheds a child. A repair above the fork removes lenders briefly.
+const MISSING_LENDER_GRACE: Duration = Duration::from_millis(200);
 /// Interval between dials of a lender.
 const DIAL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -35,35 +35,36 @@ impl Tree {
     /// Whether the track is striped, and this node's uplink carries one child of it but not two.
     #[must_use]
     pub fn is_narrow(&self) -> bool {
-        self.load.stripes.is_some() && self.whole_children() == 1
+        self.load.stripes.is_some() && self.unstriped_children_max() == 1
     }
 
-    /// The levels below this node, by the delay that they may add to a reliable track. Those of a striped one count threefold:
-    /// its links are busy only while something waits at forks and lenders.
+    /// The height of this node's subtree, weighted by the delay that it may add to a reliable track. Levels of a striped
+    /// track count threefold, because its links are busy only while data is queued at forks and lenders.
     #[must_use]
     pub fn delay_levels(&self) -> u8 {
         self.height().saturating_mul(if self.load.stripes.is_some() { 3 } else { 1 })
     }
 
     /// The number of children that the uplink carries without lenders.
-    pub(super) fn whole_children(&self) -> u16 {
+    pub(super) fn unstriped_children_max(&self) -> u16 {
         let carried = || self.uplink.or(self.load.uplink).map_or(1, |uplink| self.load.fitting_into(uplink));
         self.load.children_max.unwrap_or_else(carried).max(self.is_origin().into())
     }
 
     /// Most children of a [narrow](Self::is_narrow) node.
     pub(super) fn narrow_children_max(&self) -> u16 {
-        let forks = |stripes: Stripes| self.spare_above(stripes) >= stripes.lenders && self.carries_more();
+        let forks = |stripes: Stripes| self.spare_above(stripes) >= stripes.lenders && self.uplink_carries_stripes();
         self.fitting.min(1) * if self.load.stripes.is_some_and(forks) { 2 } else { 1 }
     }
 
-    /// The number of nodes right above that could lend. Stripes from outside a site would be copies beside the entry's.
+    /// The number of direct ancestors that could lend. 0 at a site's entry, where stripes from outside would be extra
+    /// copies.
     fn spare_above(&self, stripes: Stripes) -> u8 {
         if self.fork.is_entry { 0 } else { stripes.spare }
     }
 
     /// Whether the uplink carries what a fork or a lender sends, as far as that is known.
-    fn carries_more(&self) -> bool {
+    fn uplink_carries_stripes(&self) -> bool {
         let lenders = self.load.stripes.map_or(0, |stripes| stripes.lenders);
         self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
     }
@@ -72,7 +73,7 @@ impl Tree {
     pub(super) fn stripes_below(&self) -> Option<Stripes> {
         let stripes = self.load.stripes?;
         let (spare, called) = (self.spare_above(stripes).min(LENDERS_MAX), self.awaited_calls());
-        let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.carries_more();
+        let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.uplink_carries_stripes();
         // A shed child is fed until it has gone, unless it only waits for its call.
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
         Some(Stripes {
@@ -90,7 +91,7 @@ impl Tree {
         self.fork.has_slots_to_lend = allowed && cx.slots.free().saturating_add(leaving) >= LENDER_SLOTS;
     }
 
-    /// With every pulse of a striped track: links to the lenders, and no more children than they allow.
+    /// Called with every pulse of a striped track: dials the lenders, and sheds children if there are too few lenders.
     pub(super) fn tend_fork(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.count_slots_to_lend(cx);
         let unlinked: Vec<PeerId> = self.lenders().iter().copied().filter(|peer| !cx.links.linked(peer)).collect();
@@ -100,7 +101,7 @@ impl Tree {
         }
         let short = self.staying() > self.children_max() && self.children.values().all(Child::is_open);
         self.fork.short_since = (short && !self.is_calling()).then(|| self.fork.short_since.unwrap_or(now));
-        if self.fork.short_since.take_if(|since| now >= *since + SHORT_FOR).is_some() {
+        if self.fork.short_since.take_if(|since| now >= *since + MISSING_LENDER_GRACE).is_some() {
             self.fit_children(now, cx);
         }
     }

@@ -36,7 +36,7 @@ impl Tree {
         let mut ranked: Vec<Ranked> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(rank).collect();
         ranked.sort_unstable_by(|a, b| b.cmp(a));
-        // The best near child leads: the other near ones can only move below it.
+        // The best near child comes first, since the other near children can only move below it.
         let is_near_relay = |child: &Ranked| child.feeds && child.open && cx.peers.is_near(&self.me, &child.peer);
         if let Some(index) = ranked.iter().position(is_near_relay) {
             ranked[..=index].rotate_right(1);
@@ -62,7 +62,7 @@ impl Tree {
             let has_place_near = |of: &&PeerId| places.free.values().any(|(peer, _)| cx.peers.is_near(of, peer));
             let near = [&child.peer, &self.me].into_iter().find(has_place_near).copied();
             let (level, named) = places.take(|peer| near.is_none_or(|near| cx.peers.is_near(&near, peer)));
-            let named = if named.is_empty() { self.elsewhere(now, cx, child.peer) } else { named };
+            let named = if named.is_empty() { self.fallback_parents(now, cx, child.peer) } else { named };
             self.shed_child(now, cx, child.peer, named, ShedFor::Link);
             places.add(level, &child);
         }
@@ -81,7 +81,7 @@ impl Tree {
     }
 
     /// Peers for a child that has no place here or below: this node's parent and siblings.
-    fn elsewhere(&mut self, now: Instant, cx: &Context<'_>, child: PeerId) -> Vec<PeerId> {
+    fn fallback_parents(&mut self, now: Instant, cx: &Context<'_>, child: PeerId) -> Vec<PeerId> {
         let Some(parent) = self.upstream.parent.as_ref() else {
             return self.try_instead(now, cx, child);
         };

@@ -49,7 +49,7 @@ impl Tree {
         self.end_all_children(cx, reason);
         self.cancel_attempt(cx);
         if alone {
-            self.part_from_parent();
+            self.release_parent();
         }
         if let Some(parent) = self.upstream.parent.take() {
             self.close_parent(cx, &parent, DetachReason::Leaving);

@@ -56,8 +56,8 @@ pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
 /// The part of this node in the tree of one track.
 ///
-/// Getters show how things stand after the last step; `handle_*` take steps; `poll_*` say what has
-/// to be done and when. The [crate's documentation](crate) says in which order to call them.
+/// Getters return the state after the last step, `handle_*` methods run a step, and `poll_*` methods return the outputs and
+/// the next timeout. The [crate's documentation](crate) says in which order to call them.
 #[derive(Debug)]
 pub struct Tree {
     me: PeerId,
@@ -88,7 +88,7 @@ pub struct Tree {
     fitting: u16,
     uplink: Option<u64>,
     /// Time at which this node last refused an unattached peer for lack of a slot.
-    turned_away: Option<Instant>,
+    refused_full_at: Option<Instant>,
     /// Whether this node only relays the track, without a subscriber of its own.
     volunteer: bool,
     /// Time at which an unused volunteer leaves.
@@ -102,7 +102,7 @@ pub struct Tree {
     last_scan: Option<Instant>,
     malformed: u64,
     /// Start time of the current step.
-    stepped: Instant,
+    step_time: Instant,
     recent: Recent,
     outputs: VecDeque<Output>,
     // The values that were last reported to the driver and to the children.
@@ -154,7 +154,7 @@ impl Tree {
             load: Load::default(),
             fitting: u16::MAX,
             uplink: None,
-            turned_away: None,
+            refused_full_at: None,
             volunteer: false,
             idle_until: None,
             next_pulse: None,
@@ -163,7 +163,7 @@ impl Tree {
             scan_at: None,
             last_scan: None,
             malformed: 0,
-            stepped: now,
+            step_time: now,
             recent: Recent::default(),
             outputs: VecDeque::new(),
             shown: None,
@@ -174,12 +174,12 @@ impl Tree {
 
     // --- Steps -------------------------------------------------------------------------------
 
-    /// Takes one input.
+    /// Processes one input.
     pub fn handle_input(&mut self, now: Instant, cx: &mut Context<'_>, input: Input) {
         if self.left {
             return;
         }
-        self.stepped = now;
+        self.step_time = now;
         match input {
             Input::Publish { epoch } => self.on_publish(now, cx, epoch),
             Input::EndPublish => {
@@ -247,7 +247,7 @@ impl Tree {
         if self.left {
             return;
         }
-        self.stepped = now;
+        self.step_time = now;
         self.crowd.fast_until.take_if(|until| *until <= now);
         self.expire_children(now, cx);
         if self.next_pulse.is_some_and(|at| at <= now) {
@@ -313,7 +313,7 @@ impl Tree {
                     deadline,
                     trial: None,
                     known: 0,
-                    brings: false,
+                    has_delivered: false,
                     shed: None,
                     load: None,
                     fresh: true,
@@ -379,7 +379,7 @@ impl Tree {
         }
     }
 
-    /// Scans the table for urgent news: a newer publication, or a candidate for a waiting search.
+    /// Scans the table for urgent changes: a newer publication, or a candidate for a waiting search.
     fn scan_table(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.scan_at = None;
         self.last_scan = Some(now);
@@ -392,7 +392,7 @@ impl Tree {
 
     /// Ends every step: reports changes to the parent, the children and the driver.
     fn settle(&mut self, now: Instant, cx: &mut Context<'_>) {
-        self.watch_need(now);
+        self.update_idle_timer(now);
         self.leave_when_alone(now, cx);
         if self.left {
             self.state = State::Idle;
@@ -403,14 +403,14 @@ impl Tree {
         }
         self.tend_calls(now, cx);
         self.defer_children();
-        self.tell_children(cx);
-        self.tell_parent();
+        self.send_path_if_changed(cx);
+        self.send_height_if_changed();
         self.watch_lease(now);
         self.tend_pulses(now);
         let state = self.current_state(now);
         if state == State::Stalled && self.state != state {
             self.event(Event::Stuck { reason: StuckReason::OriginSilent });
-            // A smaller publication, if there is one, is followed now that this one is silent.
+            // This publication is silent: scan the table for an older one to follow.
             self.scan_at = Some(now);
         }
         self.state = state;
@@ -423,7 +423,7 @@ impl Tree {
         }
     }
 
-    fn tell_children(&mut self, cx: &Context<'_>) {
+    fn send_path_if_changed(&mut self, cx: &Context<'_>) {
         let Some(source) = self.source else {
             return;
         };
@@ -443,7 +443,7 @@ impl Tree {
         self.pushed = Some((source, path));
     }
 
-    // --- What the parts share ----------------------------------------------------------------
+    // --- Shared helpers ----------------------------------------------------------------------
 
     fn push(&mut self, output: Output) {
         self.outputs.push_back(output);
@@ -454,7 +454,7 @@ impl Tree {
     }
 
     fn event(&mut self, event: Event) {
-        self.recent.note(self.stepped, &event);
+        self.recent.note(self.step_time, &event);
         self.push(Output::Event(event));
     }
 

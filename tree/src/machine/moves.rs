@@ -30,7 +30,7 @@ pub(super) struct Moves {
 const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Pause of optional moves while a tree is fitted to its uplinks.
-const FITTING: Duration = Duration::from_secs(5);
+const FITTING_PAUSE: Duration = Duration::from_secs(5);
 
 /// Uplinks that carry at most this many children of a track determine the shape of its tree.
 const FEW_CHILDREN: u16 = 8;
@@ -61,14 +61,14 @@ impl Tree {
         if reason == MoveReason::MovedUp {
             self.moves.not_before = now + self.config.move_pause;
         }
-        self.rest_while_fitting(now);
+        self.postpone_moves(now);
         self.moves.one_level = None;
         self.moves.parent_gone = None;
         // Choose backups at once: the new parent may fail next.
         self.moves.upkeep_at = Some(now);
     }
 
-    /// A move was due, and this node has not drawn the right to dial: the move stays due.
+    /// Keeps a move due, and retries it later, because this node may not dial yet.
     pub(super) fn retry_move(&mut self, now: Instant) {
         self.moves.one_level = Some(now);
         self.wake_upkeep(now);
@@ -76,9 +76,9 @@ impl Tree {
 
     /// Delays optional moves of a node that has just moved, alone or with its parent. While a tree is fitted to its
     /// uplinks, many places look free but are planned for shed children.
-    pub(super) fn rest_while_fitting(&mut self, now: Instant) {
+    pub(super) fn postpone_moves(&mut self, now: Instant) {
         if self.load.uplink.is_some() {
-            self.moves.not_before = self.moves.not_before.max(now + FITTING);
+            self.moves.not_before = self.moves.not_before.max(now + FITTING_PAUSE);
         }
     }
 
@@ -101,7 +101,7 @@ impl Tree {
             return;
         }
         self.refresh_backups(now, cx);
-        self.doubt_parent(now, cx);
+        self.check_parent_gone(now, cx);
         if self.upstream.attempt.is_none() && self.is_attached() && self.is_fresh(now) && !self.is_merging() {
             self.consider_moving_up(now, cx);
         }
@@ -109,7 +109,7 @@ impl Tree {
 
     /// Seeks another parent, while keeping the present one, if the table keeps saying that the parent is gone although
     /// its link is up.
-    fn doubt_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
+    fn check_parent_gone(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(parent) = self.parent() else {
             return;
         };
@@ -200,7 +200,7 @@ impl Tree {
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8, linked_only: bool) -> bool {
         let site = self.site_of_moves(cx);
         let constraints =
-            Constraints { source, repair: false, deepest, avoid: None, desperate: false, linked_only, site };
+            Constraints { source, repair: false, deepest, avoid: None, allow_doubtful: false, linked_only, site };
         let mut rng = self.rng.clone();
         let ask = |query: &candidates::Query<'_>| candidates::survey(query, 1, &mut rng);
         !self.with_query(now, cx, constraints, ask).drawn.is_empty()

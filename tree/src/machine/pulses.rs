@@ -12,7 +12,7 @@ use super::Tree;
 use crate::{LinkSettings, Load, Message, source::OriginAge};
 
 /// The content of a pulse: whether the origin is alive, and the load.
-pub(super) type Told = (bool, Option<Load>);
+pub(super) type PulseContent = (bool, Option<Load>);
 
 impl LinkSettings {
     /// Whether the parent's pulses are leases.
@@ -48,11 +48,11 @@ impl Tree {
         let open = self.children.iter().filter(|(_, child)| child.is_open());
         let due = open.filter_map(|(peer, child)| {
             let told = (fresh, self.load_for(now, peer));
-            let is_due = if child.leased && light { child.told != Some(told) } else { heartbeat };
+            let is_due = if child.leased && light { child.last_pulse != Some(told) } else { heartbeat };
             is_due.then_some((*peer, told))
         });
         for (peer, told) in due.collect::<Vec<_>>() {
-            self.children.entry(peer).and_modify(|child| child.told = Some(told));
+            self.children.entry(peer).and_modify(|child| child.last_pulse = Some(told));
             self.send(peer, self.pulse_message(now, &peer));
         }
     }
@@ -85,7 +85,7 @@ impl Tree {
         }
     }
 
-    /// Called after every step: the age of the origin stands still under a lease, and starts from zero when the lease ends.
+    /// Called after every step: holds the origin's age at zero under a lease, so that it counts from the lease's end.
     pub(super) fn watch_lease(&mut self, now: Instant) {
         let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.settings.leases() && parent.fresh);
         let vouched = leased && self.is_attached();

@@ -21,9 +21,9 @@ use crate::{
     candidates::{self, Chain},
 };
 
-/// Time for which a search stays in its site: that of an orphan, and any other. An orphan's claim lasts 1.5 s.
-const PATIENCE_IN_REPAIR: Duration = Duration::from_millis(600);
-const PATIENCE: Duration = Duration::from_millis(1_500);
+/// Time for which an orphan's search, and any other search, stays in its own site. An orphan's claim lasts 1.5 s.
+const IN_SITE_REPAIR_TIMEOUT: Duration = Duration::from_millis(600);
+const IN_SITE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between requests to a near peer that is not attached yet.
 pub(super) const RETRY: Duration = Duration::from_millis(25);
 /// Time for which a referral is remembered. An asker that comes back within it has found no place in its site.
@@ -32,13 +32,13 @@ const REFERRED_FOR: Duration = Duration::from_secs(10);
 const REFERRALS_MAX: usize = 256;
 /// First and longest pause between a surplus entry's tries to move into its site.
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
-/// Time that a surplus entry leaves the origin to put a chain in order, which takes one pass instead of a move for each entry.
+/// Time that a surplus entry waits for the origin to reorder a chain, which takes one pass instead of one move per entry.
 const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(4);
 
 /// A node's state about sites, for one publication.
 #[derive(Debug, Default)]
 pub(super) struct Sites {
-    /// Askers that were referred to a child in their site: to which one, and when.
+    /// For each referred peer: the child in its site that it was referred to, and the time.
     referrals: BTreeMap<PeerId, (PeerId, Instant)>,
     /// While this node is a surplus entry: the time of its next try to move, and the number of tries.
     merge: Option<(Instant, u32)>,
@@ -73,18 +73,19 @@ impl Tree {
         entries.filter(|(row, entry)| entry.depth.is_some() && Source::of(row.peer, entry) == self.source)
     }
 
-    /// Whether a row says that its owner can feed others, now or once a child has gone.
+    /// Whether a row shows that its owner can relay: it has a free slot or a child, and enough bandwidth.
     fn can_feed(&self, row: &Row, entry: &TrackEntry) -> bool {
         let carries = entry.role != Role::Member || row.uplink.is_none_or(|uplink| self.load.fits_alone(uplink));
         carries && entry.free.saturating_add(entry.children) > 0
     }
 
-    /// The entries of the site of `peer` that can feed others, the one that stays first. The origin counts as one.
+    /// The entries of the site of `peer` that can relay, sorted so that the one to keep is first. The origin counts as an
+    /// entry.
     fn entries_near(&self, peers: &PeerTable, peer: &PeerId) -> Vec<PeerId> {
         let enters =
             |entry: &TrackEntry| entry.role != Role::Member || entry.parent.is_some_and(|of| peers.is_far(peer, &of));
         let entries = self.attached_near(peers, peer).filter(|(row, entry)| enters(entry) && self.can_feed(row, entry));
-        // The shallowest is below no other entry.
+        // The shallowest entry cannot be a descendant of another entry.
         let mut ranked: Vec<_> = entries.map(|(row, entry)| (entry.depth, row.peer)).collect();
         ranked.sort_unstable();
         ranked.into_iter().map(|(_, peer)| peer).collect()
@@ -102,7 +103,7 @@ impl Tree {
     pub(super) fn confined_until(&self, now: Instant, cx: &Context<'_>) -> Option<Instant> {
         let attempt = self.upstream.attempt.as_ref().filter(|attempt| !attempt.is_optional() && self.has_site(cx))?;
         let is_orphan = self.is_repair(attempt.reason) && attempt.reason != MoveReason::Shed;
-        let until = attempt.started + if is_orphan { PATIENCE_IN_REPAIR } else { PATIENCE };
+        let until = attempt.started + if is_orphan { IN_SITE_REPAIR_TIMEOUT } else { IN_SITE_TIMEOUT };
         let is_referred = attempt.referral.is_some_and(|peer| !self.is_unreachable(now, cx, &peer));
         (now < until && (is_referred || !self.near_feeders(now, cx, attempt).is_empty())).then_some(until)
     }
@@ -112,7 +113,7 @@ impl Tree {
         cx.links.silent(peer) || why.is_some_and(|(why, _)| !matches!(why, NotAsked::Refused(_)))
     }
 
-    /// The near peers whose paths to the origin are whole and which can feed others, with a free slot or without.
+    /// The near peers that can relay and have an intact path to the origin, whether or not they have a free slot.
     fn near_feeders(&self, now: Instant, cx: &Context<'_>, attempt: &Attempt) -> Vec<PeerId> {
         let Some(source) = self.source else { return Vec::new() };
         let former = self.parent().or(self.upstream.lost);
@@ -160,12 +161,13 @@ impl Tree {
         self.scan_at = Some(self.scan_at.map_or(again, |at| at.min(again)));
     }
 
-    /// Whether this node is a surplus entry, whose optional search is one for any place in its site.
+    /// Whether this node is a surplus entry. Its optional search then accepts any place in its own site.
     pub(super) const fn is_merging(&self) -> bool {
         self.sites.merge.is_some()
     }
 
-    /// The site in which an optional move must end, if any. A move never adds a crossing, nor moves one to another link.
+    /// The site in which an optional move must end, if any. A move never adds a hop between sites, or shifts one to another
+    /// link.
     pub(super) fn site_of_moves<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
         let beside = self.parent().filter(|_| !self.is_merging()).unwrap_or(self.me);
         cx.peers.site(&beside).filter(|_| self.has_site(cx))
@@ -209,9 +211,10 @@ impl Tree {
             && !self.children.keys().any(is_near_relay)
     }
 
-    /// The path to a far child does not carry the track. If the narrow link is this site's own, which all far children share,
-    /// another site can feed the child. So the child is sent to the site before its own in the order of names: the sites end in
-    /// a chain, in which each link carries one copy each way. Returns whether the child was sent away.
+    /// Called when the path to the far `child` is too slow for the track. If the bottleneck is this site's own link, which
+    /// all far children share, another site can feed the child. So the child is sent to the site before its own in the order
+    /// of names. The sites then form a chain, in which each link carries one copy each way. Returns whether the child was
+    /// shed.
     #[doc(hidden)]
     pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };
@@ -227,16 +230,21 @@ impl Tree {
         let before = peers.sites().take_while(|(other, _)| *other < site).filter_map(|(_, members)| members.first());
         let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
         let Some(entry) = entries.filter(is_beside).last() else { return false };
-        self.stepped = now;
+        self.step_time = now;
         self.shed_child(now, cx, child, vec![entry], ShedFor::Link);
         self.settle(now, cx);
         true
     }
 }
 
-/// Deals `peers` out to `places` branches. A site other than that of `me` goes into one branch as a whole, behind the members of
-/// the own site. Without sites the peers are dealt in turn.
-pub(super) fn deal(table: &PeerTable, me: &PeerId, peers: Vec<PeerId>, places: usize) -> Vec<Vec<PeerId>> {
+/// Distributes `peers` among `places` branches. Each site other than that of `me` goes into one branch as a whole, after the
+/// members of the own site. Without sites the distribution is round-robin.
+pub(super) fn split_into_branches(
+    table: &PeerTable,
+    me: &PeerId,
+    peers: Vec<PeerId>,
+    places: usize,
+) -> Vec<Vec<PeerId>> {
     let (far, near): (Vec<_>, Vec<_>) =
         peers.into_iter().partition(|peer| has_site(table, peer) && table.is_far(me, peer));
     let mut sites: BTreeMap<Option<&str>, Vec<PeerId>> = BTreeMap::new();

@@ -24,21 +24,21 @@ pub(super) struct Upstream {
     pub(super) attempt: Option<Attempt>,
     /// The parent that was lost, until there is another.
     pub(super) lost: Option<PeerId>,
-    /// The session with a parent that was given up as silent. It is closed in order once another parent feeds this
-    /// node, so that a parent that was only slow releases its claim.
+    /// The session with a parent that was given up as silent. It is closed gracefully once another parent feeds this node,
+    /// so that a parent that was only slow releases its claim.
     pub(super) given_up: Option<(PeerId, u64)>,
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
     /// Peers not to be asked for now.
     pub(super) exclusions: BTreeMap<PeerId, Exclusion>,
-    /// Requests whose answers came too late, but may still come.
-    pub(super) late: VecDeque<(PeerId, u64)>,
+    /// Join requests that have timed out, but whose responses may still arrive.
+    pub(super) timed_out: VecDeque<(PeerId, u64)>,
     /// Searches that found no candidate; sets the backoff.
     pub(super) failures: u32,
     /// The reason why there is no parent.
     pub(super) stuck: Option<StuckReason>,
     /// The subtree height that was last sent to the parent.
-    pub(super) told_height: u8,
+    pub(super) reported_height: u8,
 }
 
 /// The session with the parent.
@@ -105,14 +105,14 @@ pub(super) struct Exclusion {
 
 /// Most excluded peers, about 100 bytes each.
 pub(crate) const EXCLUSIONS_MAX: usize = 512;
-/// Exclusion of a parent whose link or stream broke, unless the parent reconnects. It is short for meshes that have no
-/// other candidate.
-const BROKEN_FOR: Duration = Duration::from_millis(200);
+/// Time for which a parent whose link or stream broke is excluded, unless it reconnects. It is short, since a mesh may have
+/// no other candidate.
+const BROKEN_EXCLUSION: Duration = Duration::from_millis(200);
 /// Timeout for opening a stream after its parent has shed this node. On a full uplink such a stream may starve for
 /// seconds.
-const SHED_OPENING: Duration = Duration::from_millis(200);
-/// Exclusion of a peer that has lied.
-const LIED_FOR: Duration = Duration::from_secs(600);
+const SHED_OPEN_TIMEOUT: Duration = Duration::from_millis(200);
+/// Time for which a peer that has forged data is excluded.
+const LIAR_EXCLUSION: Duration = Duration::from_secs(600);
 
 impl Upstream {
     /// Excludes `peer` until its row changes, or for `period` at most.
@@ -175,23 +175,23 @@ impl Upstream {
     }
 
     /// Ends the exclusions of peers that no longer held the needed object.
-    pub(super) fn forgive_behind(&mut self) {
+    pub(super) fn clear_behind_exclusions(&mut self) {
         self.exclusions.retain(|_, exclusion| exclusion.why != NotAsked::Refused(RefuseReason::Behind));
     }
 }
 
 impl Tree {
-    /// Closes a session in which the parent owes nothing. Only the stream carries that news, so the parent cannot see
-    /// the end of the session before the release of its claim.
-    pub(super) fn part_from(&mut self, parent: PeerId, ticket: u64) {
+    /// Closes a session whose parent need not keep any objects. Only the stream signals that, so the parent cannot see the
+    /// session end before its claim is released.
+    pub(super) fn release_session(&mut self, parent: PeerId, ticket: u64) {
         self.push(Output::Close { parent, ticket, owed: false });
     }
 
     /// Closes the session with the parent, or with the given-up parent: there are never both.
-    pub(super) fn part_from_parent(&mut self) {
+    pub(super) fn release_parent(&mut self) {
         let session = self.upstream.parent.take().map(|parent| (parent.peer, parent.ticket));
         if let Some((parent, ticket)) = session.or_else(|| self.upstream.given_up.take()) {
-            self.part_from(parent, ticket);
+            self.release_session(parent, ticket);
         }
     }
 
@@ -223,10 +223,16 @@ impl Tree {
         self.upstream.lost = Some(parent.peer);
         match detach {
             DetachReason::Forged => {}
-            DetachReason::LinkDown => self.upstream.exclude(now, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
+            DetachReason::LinkDown => self.upstream.exclude(now, parent.peer, BROKEN_EXCLUSION, NotAsked::Lost(detach)),
             // The peer is skipped while its link is silent, and is an ordinary candidate afterwards.
             DetachReason::Silent => self.upstream.given_up = Some((parent.peer, parent.ticket)),
-            _ => self.upstream.exclude_while_row_stands(now, cx.peers, parent.peer, BROKEN_FOR, NotAsked::Lost(detach)),
+            _ => self.upstream.exclude_while_row_stands(
+                now,
+                cx.peers,
+                parent.peer,
+                BROKEN_EXCLUSION,
+                NotAsked::Lost(detach),
+            ),
         }
         // Ask the grandparent, even if it was full a moment ago. Where uplinks carry one child, the parent's place may
         // be the only one, and in a crowd the only one that this node knows of. The orphans of an entry meet there.
@@ -244,7 +250,7 @@ impl Tree {
             self.close_given_up(Some(peer));
         }
         if self.upstream.attempt.as_ref().and_then(|attempt| attempt.phase.peer()) == Some(peer) {
-            self.fail_target(now, cx);
+            self.fail_candidate(now, cx);
         }
     }
 
@@ -294,13 +300,13 @@ impl Tree {
         if self.is_session(peer, ticket) {
             self.lose_parent(now, cx, DetachReason::StreamClosed, MoveReason::ParentLost);
         } else if self.is_opening(peer, ticket) {
-            self.fail_target(now, cx);
+            self.fail_candidate(now, cx);
         }
     }
 
-    /// Ends every relation with a peer that has lied.
+    /// Excludes a peer that has forged data, and drops it as parent, candidate and backup.
     pub(super) fn on_lied(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
-        self.upstream.exclude(now, peer, LIED_FOR, NotAsked::Lied);
+        self.upstream.exclude(now, peer, LIAR_EXCLUSION, NotAsked::Lied);
         self.on_backup_lost(now, peer);
         self.on_upstream_gone(now, cx, peer, DetachReason::Forged);
     }
@@ -318,7 +324,7 @@ impl Tree {
         } else if self.is_session(from, ticket) {
             self.lose_parent(now, cx, reason, MoveReason::ParentLost);
         } else if self.is_opening(from, ticket) {
-            self.fail_target(now, cx);
+            self.fail_candidate(now, cx);
         }
     }
 
@@ -331,7 +337,7 @@ impl Tree {
             // On a full link the `Shed` may come before the first object.
             if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
                 opening.shed = Some(try_instead);
-                opening.deadline = opening.deadline.min(now + SHED_OPENING);
+                opening.deadline = opening.deadline.min(now + SHED_OPEN_TIMEOUT);
             }
             return;
         };
@@ -366,26 +372,26 @@ impl Tree {
                 if attached {
                     self.upstream.last_depth = u8::try_from(path.len()).ok();
                 }
-                // A move up of an ancestor is no part of fitting.
+                // An ancestor that moves up is no sign that the tree is being fitted to its uplinks.
                 let moved = parent.path != path && path.len() >= parent.path.len();
                 (parent.path, parent.siblings) = (path, siblings);
                 if moved {
-                    self.rest_while_fitting(now);
+                    self.postpone_moves(now);
                 }
             }
         } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
             (opening.path, opening.siblings) = (path, siblings);
             if looped || too_deep || !attached {
-                self.fail_target(now, cx);
+                self.fail_candidate(now, cx);
             }
         }
     }
 
     /// Tells the parent the height of this subtree, and its deepest node.
-    pub(super) fn tell_parent(&mut self) {
+    pub(super) fn send_height_if_changed(&mut self) {
         let height = self.height();
-        if let Some(peer) = self.parent().filter(|_| self.upstream.told_height != height) {
-            self.upstream.told_height = height;
+        if let Some(peer) = self.parent().filter(|_| self.upstream.reported_height != height) {
+            self.upstream.reported_height = height;
             let last = self.last_below();
             self.send(peer, Message::Height { height, last });
         }

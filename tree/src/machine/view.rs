@@ -133,10 +133,10 @@ impl Tree {
         upstream.chain(self.children.keys().copied()).chain(self.backups.list.iter().copied()).collect()
     }
 
-    /// Checks what must hold after every step.
+    /// Checks the invariants that must hold after every step.
     ///
     /// # Panics
-    /// If something does not hold, with a sentence that says what.
+    /// If an invariant is violated. The message names it.
     pub fn assert_invariants(&self) {
         assert!(!self.children.contains_key(&self.me), "a node is not its own child");
         assert!(!self.root_path().contains(&self.me), "a node does not stand in its own root path");

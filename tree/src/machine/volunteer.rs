@@ -52,7 +52,7 @@ impl Tree {
     }
 
     /// Whether this node seeks a parent because it has none, or is shed.
-    fn is_starving(&self) -> bool {
+    fn needs_new_parent(&self) -> bool {
         let seeks = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason != MoveReason::MovedUp);
         seeks && self.upstream.parent.as_ref().is_none_or(|parent| parent.shed.is_some())
     }
@@ -60,7 +60,7 @@ impl Tree {
     pub(super) fn on_volunteer_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.summons.at.is_some_and(|at| at <= now) {
             self.summons.at = None;
-            if self.is_starving() {
+            if self.needs_new_parent() {
                 self.summon(now, cx);
             }
         }
@@ -138,7 +138,7 @@ impl Tree {
     }
 
     /// Sets the time at which a volunteer without children, or without a parent, leaves.
-    pub(super) fn watch_need(&mut self, now: Instant) {
+    pub(super) fn update_idle_timer(&mut self, now: Instant) {
         let idle = self.children.is_empty() || !self.is_attached();
         let watched = self.volunteer && self.part == Part::Member && self.leaving.is_none() && idle;
         self.idle_until = watched.then(|| self.idle_until.unwrap_or(now + self.config.volunteer_patience));

@@ -17,19 +17,19 @@ use crate::{Context, DetachReason, Event, MoveReason, State};
 const GRACE: Duration = Duration::from_millis(300);
 /// Longest wait of a trial for a new object.
 const TRIAL: Duration = Duration::from_secs(1);
-/// The shortest pause that starts a trial, and the addition for each level of depth.
-const PAUSE: Duration = Duration::from_secs(1);
-const PAUSE_OF_LEVEL: Duration = Duration::from_millis(250);
+/// The shortest pause that starts a trial, and the extra time for each level of depth.
+const TRIAL_AFTER: Duration = Duration::from_secs(1);
+const TRIAL_AFTER_PER_LEVEL: Duration = Duration::from_millis(250);
 /// A pause is unusual if it is this many times as long as the recent ones.
-const USUAL: u32 = 4;
+const UNUSUAL_FACTOR: u32 = 4;
 /// Longest pause that counts as usual.
 const USUAL_MAX: Duration = Duration::from_secs(60);
 /// Fruitless trials after which trials become rare.
 const TRIALS: u32 = 4;
-/// Interval between rare trials: for each peer, and at least.
-const RARE_OF_PEER: Duration = Duration::from_secs(4);
-const RARE: Duration = Duration::from_secs(60);
-/// Exclusion of a parent that has withheld objects.
+/// Interval between rare trials: the time per peer in the table, and the minimum.
+const RARE_INTERVAL_PER_PEER: Duration = Duration::from_secs(4);
+const RARE_INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// Time for which a parent that has withheld objects is excluded.
 const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
 
 /// The history of the pauses between objects.
@@ -85,10 +85,11 @@ impl Tree {
             self.pauses.at = None;
         } else if self.pauses.at.is_none() {
             let depth = u32::from(self.upstream.last_depth.unwrap_or(0));
-            let usual = (PAUSE + PAUSE_OF_LEVEL * depth).max((USUAL * self.pauses.usual).min(USUAL_MAX));
+            let usual =
+                (TRIAL_AFTER + TRIAL_AFTER_PER_LEVEL * depth).max((UNUSUAL_FACTOR * self.pauses.usual).min(USUAL_MAX));
             let patience = match self.pauses.fruitless {
                 fruitless if fruitless < TRIALS => usual * (1 << fruitless),
-                _ => RARE.max(RARE_OF_PEER * u32::try_from(cx.peers.len()).unwrap_or(u32::MAX)),
+                _ => RARE_INTERVAL_MIN.max(RARE_INTERVAL_PER_PEER * u32::try_from(cx.peers.len()).unwrap_or(u32::MAX)),
             };
             self.pauses.at = Some(match self.pauses.fruitless {
                 0 => self.pauses.since + patience,
@@ -124,23 +125,23 @@ impl Tree {
         }
     }
 
-    /// The stream of a ticket has brought objects up to `next`.
+    /// Records that the stream with `ticket` has delivered objects up to `next`.
     pub(super) fn on_brought(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
         let of_parent = self.upstream.parent.as_ref().is_some_and(|parent| parent.ticket == ticket);
         let Some(opening) = self.opening_mut().filter(|opening| opening.trial.is_some() && next > opening.known) else {
             return;
         };
-        if opening.ticket == ticket && !opening.brings {
-            (opening.brings, opening.deadline) = (true, now + GRACE);
+        if opening.ticket == ticket && !opening.has_delivered {
+            (opening.has_delivered, opening.deadline) = (true, now + GRACE);
         } else if of_parent && self.doubts() {
-            self.end_doubt(now, cx);
+            self.abandon_trial(now, cx);
         }
     }
 
     /// Ends the trial: replaces the parent if only the candidate has delivered.
-    pub(super) fn judge_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if !self.opening().is_some_and(|opening| opening.brings) {
-            return self.end_doubt(now, cx);
+    pub(super) fn conclude_trial(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if !self.opening().is_some_and(|opening| opening.has_delivered) {
+            return self.abandon_trial(now, cx);
         }
         if let Some(parent) = self.parent() {
             self.event(Event::Detached { parent, reason: DetachReason::Withheld });
@@ -150,7 +151,7 @@ impl Tree {
     }
 
     /// Ends a trial that found no new object, or no candidate.
-    pub(super) fn end_doubt(&mut self, now: Instant, cx: &Context<'_>) {
+    pub(super) fn abandon_trial(&mut self, now: Instant, cx: &Context<'_>) {
         self.cancel_attempt(cx);
         self.pauses.fruitless = self.pauses.fruitless.saturating_add(1);
         self.pauses.tried = now;
