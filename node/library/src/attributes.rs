@@ -1,4 +1,4 @@
-//! The attributes that a copy keeps of files: dates, and modes that keep other users out.
+//! File attributes that a copy of a package preserves: modification times, and modes that deny other users access.
 //!
 //! Attributes are no part of a manifest, so they do not change a package's id. They travel beside it and are not
 //! verified: wrong ones can only misdate files or make them private.
@@ -31,7 +31,7 @@ pub(crate) const fn is_private(mode: u32) -> bool {
     mode & 0o777 != 0 && mode & 0o044 != 0o044
 }
 
-/// The folders above these paths, each once.
+/// The set of all ancestor folders of `paths`.
 pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let mut folders = BTreeSet::new();
     for path in paths {
@@ -43,7 +43,7 @@ pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeS
     folders
 }
 
-/// The id under which peers are asked for the attributes of a package, as if for a manifest; and the reverse.
+/// Maps a package id to the id under which its attributes are requested, like a manifest. The mapping is its own inverse.
 #[must_use]
 pub fn request_id(package: PackageId) -> PackageId {
     PackageId(package.0.map(|byte| !byte))
@@ -59,7 +59,7 @@ impl Attributes {
         let place = |path: &PackagePath| {
             let plain = path_of(dir, path.as_str());
             let is_plain = store.metadata(&plain).is_ok_and(|found| found.is_some_and(|it| it.kind != Kind::Other));
-            // Otherwise a link leads to it, or it is spelt otherwise.
+            // Otherwise the path goes through a link, or is spelt differently on the disk.
             if is_plain { Some(plain) } else { scan::place(store, dir, path).ok() }
         };
         for (index, file) in (0..).zip(manifest.files()) {
@@ -85,7 +85,7 @@ impl Attributes {
         Ok(attributes)
     }
 
-    /// As CBOR.
+    /// Encodes the attributes as CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -93,7 +93,7 @@ impl Attributes {
         bytes
     }
 
-    /// Reads attributes; `None`: they are malformed, or not those of this manifest's files and folders.
+    /// Decodes attributes. `None` if they are malformed or do not match the files and folders of `manifest`.
     #[must_use]
     pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
         let files = manifest.files();
@@ -109,13 +109,13 @@ impl Attributes {
         fits.then_some(attributes)
     }
 
-    /// The size if every file and folder is private.
+    /// Maximum encoded size in bytes, reached if every file and folder is private.
     fn bytes_max(manifest: &Manifest) -> usize {
         let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
         128 + 20 * manifest.files().len() + folders.iter().map(|folder| folder.len() + 10).sum::<usize>()
     }
 
-    /// Restricts the private files and folders of a download in `dir`; `place` says where a file is.
+    /// Applies the private modes to a download in `dir`. `place` maps a file's index to its path in the store.
     pub(crate) fn restrict<S: Store>(
         &self,
         store: &S,

@@ -1,4 +1,4 @@
-//! The authors of a package, which decide the package that an update may take.
+//! The authors of a package, which determine the packages that are accepted as its updates.
 //!
 //! An author is a node in whose library a user made the package's folder by hand. Nodes that fetch the package remember
 //! its authors and pass them on. Nothing is signed: this guards against accidents, not against peers that lie.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::transaction::LibraryId;
 
-/// Most authors that are remembered and told of a package. It has several if the same files were copied by hand.
+/// Maximum number of authors stored and sent for a package. A package has several if its files were copied by hand.
 pub const AUTHORS_MAX: usize = 16;
 
 /// A node and its library. Either identifies the author: a node may get a new id, and a folder may be made anew.
@@ -23,7 +23,7 @@ pub struct Author {
 }
 
 impl Author {
-    /// The node `peer` with the package in this library.
+    /// The author that is node `peer` with the library `library`.
     #[must_use]
     pub const fn new(peer: PeerId, library: LibraryId) -> Self {
         Self { peer, library: library.0 }
@@ -34,7 +34,7 @@ impl Author {
     }
 }
 
-/// A peer's answer to the question who made a package, as CBOR.
+/// Encodes the response to a request for a package's authors, as CBOR.
 #[must_use]
 pub fn encode(authors: &[Author]) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -42,14 +42,14 @@ pub fn encode(authors: &[Author]) -> Vec<u8> {
     bytes
 }
 
-/// Reads such an answer. One that is malformed or too long names nobody.
+/// Decodes a list of authors. A malformed or overlong list gives an empty one.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Vec<Author> {
     let authors: Option<Vec<Author>> = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok();
     authors.filter(|authors| authors.len() <= AUTHORS_MAX).unwrap_or_default()
 }
 
-/// Adds authors that are not in `known` yet, as far as there is room.
+/// Adds the authors in `more` that `known` lacks, up to `AUTHORS_MAX`.
 pub fn merge(known: &mut Vec<Author>, more: impl IntoIterator<Item = Author>) {
     for author in more {
         if known.len() < AUTHORS_MAX && !known.contains(&author) {
@@ -63,7 +63,7 @@ pub fn merge(known: &mut Vec<Author>, more: impl IntoIterator<Item = Author>) {
 pub struct Provenance {
     /// The authors; empty if only nodes of version 0.1.0 have the package, since they name none.
     pub authors: Vec<Author>,
-    /// Peers that offer all of it now.
+    /// Peers that currently offer the complete package.
     pub holders: Vec<PeerId>,
 }
 
@@ -72,12 +72,12 @@ pub struct Provenance {
 pub struct Current {
     /// The package's authors and holders.
     pub provenance: Provenance,
-    /// Peers that had it when it was fetched, and are in the mesh now.
+    /// Peers that had the package when this node fetched it, and are still in the mesh.
     pub sources: Vec<PeerId>,
 }
 
 impl Current {
-    /// Whether an update may take `other`, whose version compares to the current one as `version` says.
+    /// Whether `other` is acceptable as an update. `version` is the ordering of its version relative to the current one.
     #[must_use]
     pub fn accepts(&self, other: &Provenance, version: Ordering) -> bool {
         let Provenance { authors, holders } = &self.provenance;
@@ -87,12 +87,12 @@ impl Current {
         };
         match version {
             Ordering::Less => false,
-            // Only the author's own folder tells which of the two is the later one.
+            // With equal versions, the later package is the one that the author itself now offers.
             Ordering::Equal => {
                 let is_withdrawn = !authors.iter().any(|author| holders.contains(&author.peer));
                 is_withdrawn && other.authors.iter().any(|it| is_ours(it) && other.holders.contains(&it.peer))
             }
-            // Nothing is known that could speak against it.
+            // No author or source is known that `other` could be checked against.
             Ordering::Greater if authors.is_empty() && self.sources.is_empty() => true,
             Ordering::Greater if !other.authors.is_empty() => other.authors.iter().any(is_ours),
             Ordering::Greater if authors.is_empty() => other.holders.iter().any(|peer| self.sources.contains(peer)),

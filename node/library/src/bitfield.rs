@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::piece::Piece;
 
-/// A set of pieces of a package with a known number of them. Takes a bit for each, at most 400 KiB.
+/// A bitset over the pieces of one package. Takes one bit per piece, at most 400 KiB.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PieceSet {
     words: Box<[u64]>,
@@ -20,13 +20,13 @@ pub struct PieceSet {
 pub struct InvalidPieceSet(pub u32);
 
 impl PieceSet {
-    /// None of this many pieces.
+    /// The empty set for a package of `len` pieces.
     #[must_use]
     pub fn empty(len: u32) -> Self {
         Self { words: vec![0; len.div_ceil(64) as usize].into(), len, count: 0 }
     }
 
-    /// All of this many pieces.
+    /// The set of all `len` pieces of a package.
     #[must_use]
     pub fn full(len: u32) -> Self {
         let mut set = Self { words: vec![u64::MAX; len.div_ceil(64) as usize].into(), len, count: len };
@@ -60,13 +60,13 @@ impl PieceSet {
         self.count == self.len
     }
 
-    /// Whether the piece is in the set; one that the package does not have never is.
+    /// Whether `piece` is in the set; `false` if it is out of range.
     #[must_use]
     pub fn contains(&self, piece: Piece) -> bool {
         self.words.get(piece.0 as usize / 64).is_some_and(|word| word >> (piece.0 % 64) & 1 == 1)
     }
 
-    /// Puts a piece into the set. Says whether it is new there; one that the package does not have is not.
+    /// Inserts `piece`. Returns `false` if it was already in the set or is out of range.
     pub fn insert(&mut self, piece: Piece) -> bool {
         let new = piece.0 < self.len && !self.contains(piece);
         if new {
@@ -76,7 +76,7 @@ impl PieceSet {
         new
     }
 
-    /// Takes a piece out of the set. Says whether it was there.
+    /// Removes `piece`. Returns whether it was in the set.
     pub fn remove(&mut self, piece: Piece) -> bool {
         let there = self.contains(piece);
         if there {
@@ -102,7 +102,7 @@ impl PieceSet {
     pub(super) fn both_from(&self, other: &Self, from: u32) -> impl Iterator<Item = Piece> {
         let words = self.words.len().min(other.words.len()) as u32;
         let start = (from / 64).min(words);
-        // The word in which it starts comes last again, for its lower bits.
+        // The start word is visited again at the end, for its bits below `from`.
         let low = move |at: u32| if at == start { (1 << (from % 64)) - 1 } else { 0 };
         let head = (start..words).map(move |at| (at, !low(at)));
         let tail = (0..words.min(start + 1)).map(move |at| (at, if at == start { low(at) } else { u64::MAX }));
@@ -120,10 +120,10 @@ impl PieceSet {
         bytes
     }
 
-    /// Reads a set of pieces of a package that has this many.
+    /// Decodes a set for a package of `len` pieces.
     ///
     /// # Errors
-    /// [`InvalidPieceSet`] if the bytes are fewer or more, or hold other pieces.
+    /// [`InvalidPieceSet`] if `bytes` has the wrong length, or a bit beyond the last piece is set.
     pub fn from_bytes(bytes: &[u8], len: u32) -> Result<Self, InvalidPieceSet> {
         if bytes.len() != len.div_ceil(8) as usize {
             return Err(InvalidPieceSet(len));

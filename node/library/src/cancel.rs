@@ -1,21 +1,21 @@
-//! A way to stop what runs on another thread.
+//! Cancellation of an operation that runs on another thread.
 
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
 
-/// Asks a running operation to stop. Clones ask the same one.
+/// A cancellation token. Clones share the same flag.
 #[derive(Debug, Clone, Default)]
 pub struct Cancel(Arc<AtomicBool>);
 
 impl Cancel {
-    /// Asks. Whatever is decided already is finished all the same.
+    /// Requests cancellation. An operation that is already committed still finishes.
     pub fn cancel(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether somebody has asked.
+    /// Whether cancellation was requested.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.load(Ordering::Relaxed)

@@ -1,19 +1,19 @@
-//! The journal of a download: which pieces are on the disk for good.
+//! The journal of a download: the record of which pieces are durable on the disk.
 //!
-//! A piece is written down only after its bytes are durable, so what the journal says need not be
-//! hashed again. The file is a header that names the package, then records that are only appended:
+//! A piece is recorded only after its bytes are durable, so recorded pieces need not be hashed again. The file is a
+//! header that names the package, then records that are only appended:
 //! the length of the payload (u32 LE), ranges of pieces (first, count: u32 LE each), and 16 bytes of
 //! a hash over package, place and payload. Reading ends at the first record that is not whole.
 //!
-//! Each record tells of a piece that none before it told of, which bounds the file.
+//! Each record adds at least one new piece, which bounds the file's size.
 
 use std::time::{Duration, Instant};
 
 use super::{bitfield::PieceSet, manifest::PackageId, piece::Piece};
 
-/// Bytes after which what was written is made durable.
+/// Bytes written after which a checkpoint is due.
 pub const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
-/// Time after which what was written is made durable.
+/// Time from the first unsynced write after which a checkpoint is due.
 pub const CHECKPOINT_AFTER: Duration = Duration::from_secs(2);
 
 const MAGIC: &[u8; 8] = b"banyanJ1";
@@ -33,7 +33,7 @@ pub fn bytes_max(pieces: u32) -> u64 {
     HEADER_BYTES as u64 + u64::from(pieces) * (4 + RANGE_BYTES + HASH_BYTES) as u64
 }
 
-/// The record that goes to `offset`. `pieces` are sorted; no record says nothing.
+/// Encodes the record to write at `offset`. `pieces` must be sorted. Without pieces the result is empty.
 #[must_use]
 pub fn record(package: PackageId, offset: u64, pieces: impl IntoIterator<Item = Piece>) -> Vec<u8> {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
@@ -53,7 +53,7 @@ pub fn record(package: PackageId, offset: u64, pieces: impl IntoIterator<Item = 
     [&len.to_le_bytes()[..], &payload, &hash].concat()
 }
 
-/// The pieces that a journal tells of, as far as it is whole. One of another package tells of none.
+/// The pieces recorded in `journal`, up to the first damaged record. Empty if the journal is another package's.
 #[must_use]
 pub fn read(package: PackageId, pieces: u32, journal: &[u8]) -> PieceSet {
     let mut found = PieceSet::empty(pieces);
@@ -84,16 +84,16 @@ fn hash(package: PackageId, offset: u64, payload: &[u8]) -> [u8; HASH_BYTES] {
     *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
-/// Says when what was written is to be made durable.
+/// Tracks when the written pieces are due to be synced.
 #[derive(Debug, Default)]
 pub struct Checkpoint {
     bytes: u64,
-    /// Time at which the first of these pieces was written.
+    /// Time at which the first unsynced piece was written.
     since: Option<Instant>,
 }
 
 impl Checkpoint {
-    /// Nothing written.
+    /// A tracker with no unsynced pieces.
     #[must_use]
     pub const fn new() -> Self {
         Self { bytes: 0, since: None }
@@ -105,12 +105,12 @@ impl Checkpoint {
         self.since.get_or_insert(now);
     }
 
-    /// All was made durable.
+    /// Records that all written pieces are durable.
     pub const fn on_durable(&mut self) {
         *self = Self::new();
     }
 
-    /// Whether it is time.
+    /// Whether a checkpoint is due.
     #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
         self.bytes >= CHECKPOINT_BYTES || self.poll_timeout().is_some_and(|due| due <= now)

@@ -1,65 +1,65 @@
-//! How fast a node serves packages while it feeds live tracks: what is live comes first.
+//! Rate limiting of package uploads while the node relays live tracks, which have priority.
 //!
-//! Who feeds a live track says how long its objects waited for the way to the child. When they waited long, packages
-//! are sent at less than the rate so far from then on, and at more and more while nothing waits, slowly near the rate at
-//! which they waited: as TCP shares a link, but with the track's objects in the place of lost packets. Without a live track packages go as fast as
-//! they can. A child that is slow whatever is done about it holds up packages for a while only.
+//! The sender of a live track reports how long its objects were queued for a child. A long delay cuts the rate of
+//! packages. Without delays the rate grows again, slowly near the rate of the last delay. This resembles TCP congestion
+//! control, with queueing delay in place of packet loss. Without a live track, packages are not limited. A child that
+//! stays slow at any package rate throttles packages only for a while.
 
 use std::time::{Duration, Instant};
 
 /// Longest acceptable wait of a live object.
-const LONG: Duration = Duration::from_millis(10);
+const LIVE_WAIT_MAX: Duration = Duration::from_millis(10);
 /// Factor on the rate of packages after a long wait, and at the start of a track whose needs are unknown.
-const CUT: f64 = 0.5;
-const CUT_FIRST: f64 = 0.25;
+const CUT_FACTOR: f64 = 0.5;
+const CUT_FACTOR_FIRST: f64 = 0.25;
 /// Least interval between cuts: the time that a cut needs to take effect.
 const CUT_EVERY: Duration = Duration::from_millis(100);
 /// Relative growth of the rate each second while no object waits. It is slower near the rate of the last wait, so that
 /// this rate is not hit again and again.
 const GROWTH: f64 = 0.4;
 const GROWTH_NEAR: f64 = 0.02;
-/// The share of that rate from which the growth is slower.
-const NEAR: f64 = 0.75;
+/// The fraction of the rate at the last wait above which the growth is slower.
+const NEAR_CEILING_FRACTION: f64 = 0.75;
 /// Least rate, in bytes a second.
 const RATE_MIN: f64 = 256.0 * 1024.0;
 /// If objects wait for this long at the least rate, packages are not the cause.
-const VAIN: Duration = Duration::from_secs(3);
-/// Time for which that finding holds.
-const VAIN_FOR: Duration = Duration::from_secs(10);
+const INEFFECTIVE_AFTER: Duration = Duration::from_secs(3);
+/// Time for which the rate is not cut after packages were found not to be the cause.
+const CUTS_SUSPENDED_FOR: Duration = Duration::from_secs(10);
 /// Time without a live object after which packages are no longer paced.
-const FORGET: Duration = Duration::from_secs(2);
+const LIVE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The period over which the present rate is measured.
 const WINDOW: Duration = Duration::from_millis(200);
-/// Longest wait.
+/// Maximum delay imposed on package data.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The rate of one node's packages, to all peers.
+/// The rate limiter for a node's package uploads to all peers.
 #[derive(Debug)]
 pub struct Pace {
-    /// Bytes a second; nothing while it is not limited.
+    /// The limit in bytes per second; `None` while unlimited.
     rate: Option<f64>,
-    /// The rate at which objects of live tracks waited last.
+    /// The package rate at which live objects last waited too long.
     ceiling: f64,
-    /// Bytes a second that went in the last window, and the window that is under way.
+    /// Bytes per second sent in the last completed measurement window.
     measured: f64,
     window: (Instant, u64),
     /// Time at which all bytes so far would have been sent at the rate.
     due: Instant,
-    /// A live track was fed.
-    fed: Option<Instant>,
-    /// The rate was changed.
+    /// Time at which an object of a live track was last sent.
+    last_live_at: Option<Instant>,
+    /// Time at which the rate was last cut.
     cut: Instant,
     grown: Instant,
-    /// Time since which objects wait although the rate is the least.
-    vain_since: Option<Instant>,
-    vain_until: Instant,
+    /// Time since which objects have been waiting although the rate is at its minimum.
+    ineffective_since: Option<Instant>,
+    cuts_suspended_until: Instant,
 }
 
 impl Pace {
-    /// Not limited.
+    /// A pacer that starts without a limit.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
-        let (rate, fed, vain_since) = (None, None, None);
+        let (rate, last_live_at, ineffective_since) = (None, None, None);
         let window = (now, 0);
         Self {
             rate,
@@ -67,35 +67,36 @@ impl Pace {
             measured: 0.0,
             window,
             due: now,
-            fed,
+            last_live_at,
             cut: now,
             grown: now,
-            vain_since,
-            vain_until: now,
+            ineffective_since,
+            cuts_suspended_until: now,
         }
     }
 
     /// Notes that objects of a live track were sent to a child after a wait of `waited`.
     pub fn handle_live(&mut self, now: Instant, waited: Duration) {
-        let begins = self.fed.replace(now).is_none_or(|fed| now.saturating_duration_since(fed) >= FORGET);
-        let long = waited >= LONG;
+        let begins =
+            self.last_live_at.replace(now).is_none_or(|at| now.saturating_duration_since(at) >= LIVE_IDLE_TIMEOUT);
+        let long = waited >= LIVE_WAIT_MAX;
         if !long {
-            self.vain_since = None;
+            self.ineffective_since = None;
         }
         let since = now.saturating_duration_since(self.cut);
-        if (begins || long && since >= CUT_EVERY) && now >= self.vain_until && self.is_sending(now) {
+        if (begins || long && since >= CUT_EVERY) && now >= self.cuts_suspended_until && self.is_sending(now) {
             self.cut = now;
             let before = self.rate.unwrap_or(self.measured);
             if long {
                 self.ceiling = before;
             }
-            let rate = (before * if begins { CUT_FIRST } else { CUT }).max(RATE_MIN);
+            let rate = (before * if begins { CUT_FACTOR_FIRST } else { CUT_FACTOR }).max(RATE_MIN);
             self.rate = Some(rate);
             if rate > RATE_MIN {
-                self.vain_since = None;
-            } else if now.saturating_duration_since(*self.vain_since.get_or_insert(now)) >= VAIN {
-                (self.rate, self.vain_since) = (None, None);
-                self.vain_until = now + VAIN_FOR;
+                self.ineffective_since = None;
+            } else if now.saturating_duration_since(*self.ineffective_since.get_or_insert(now)) >= INEFFECTIVE_AFTER {
+                (self.rate, self.ineffective_since) = (None, None);
+                self.cuts_suspended_until = now + CUTS_SUSPENDED_FOR;
             }
         }
     }
@@ -103,12 +104,12 @@ impl Pace {
     /// The delay before `bytes` of a package may be sent.
     pub fn handle_bulk(&mut self, now: Instant, bytes: u64) -> Duration {
         self.measure(now, bytes);
-        if self.fed.is_none_or(|fed| now.saturating_duration_since(fed) >= FORGET) {
+        if self.last_live_at.is_none_or(|at| now.saturating_duration_since(at) >= LIVE_IDLE_TIMEOUT) {
             (self.rate, self.ceiling) = (None, f64::INFINITY);
         }
         let Some(rate) = &mut self.rate else { return Duration::ZERO };
         let grown = self.grown.max(self.cut + CUT_EVERY);
-        let growth = if *rate < self.ceiling * NEAR { GROWTH } else { GROWTH_NEAR };
+        let growth = if *rate < self.ceiling * NEAR_CEILING_FRACTION { GROWTH } else { GROWTH_NEAR };
         *rate *= 1.0 + growth * now.saturating_duration_since(grown).min(WAIT_MAX).as_secs_f64();
         self.grown = now;
         let wait = self.due.saturating_duration_since(now).min(WAIT_MAX);
@@ -116,10 +117,10 @@ impl Pace {
         wait
     }
 
-    /// Most bytes to send in one go, while the rate is limited: a live object would wait behind more, however seldom that is sent.
+    /// Maximum bytes to send at once while the rate is limited. A larger burst would delay live objects even at a low rate.
     #[must_use]
     pub fn burst_bytes(&self) -> Option<usize> {
-        self.rate.map(|rate| (rate * LONG.as_secs_f64() / 2.0) as usize)
+        self.rate.map(|rate| (rate * LIVE_WAIT_MAX.as_secs_f64() / 2.0) as usize)
     }
 
     /// Whether packages were sent lately.
@@ -166,7 +167,7 @@ mod tests {
             };
             if live {
                 let full = carried(Duration::from_millis(200)) > room;
-                pace.handle_live(*now, if full { 2 * LONG } else { Duration::ZERO });
+                pace.handle_live(*now, if full { 2 * LIVE_WAIT_MAX } else { Duration::ZERO });
             }
             *now += STEP;
         }

@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 pub const PATH_BYTES_MAX: usize = 4096;
 /// Longest part of a path, in bytes.
 pub const PART_BYTES_MAX: usize = 255;
-/// First parts that no path of a package has: what a node keeps beside a package's files goes there. They are
-/// compared without case, and whatever begins with [`OWN_PREFIX`] is the node's, too.
+/// Top-level names that are reserved for the node's own data beside a package's files. They are compared ignoring case.
+/// Names that begin with [`OWN_PREFIX`] are reserved too.
 pub const RESERVED_ROOTS: [&str; 1] = ["local"];
 /// The prefix of the names of a node's own files and folders.
 pub const OWN_PREFIX: &str = ".banyan";
 /// The name of the empty file that stands for an empty folder in a manifest.
 pub const EMPTY_FOLDER: &str = ".banyan-folder";
 
-/// Device names of Windows, which means them whatever the extension.
+/// Device names on Windows, which are reserved with any extension.
 const DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 
 /// A valid path of a file in a package: parts separated by `/`, below the package's folder on every system. Ordered by
@@ -94,11 +94,11 @@ impl PackagePath {
         self.0.strip_suffix(EMPTY_FOLDER)?.strip_suffix('/')
     }
 
-    /// Whether Windows, and disks that are made for it, cannot hold the name, or take it for a name of the node's. A
-    /// package may have such names, but cannot be fetched there.
+    /// Whether Windows file systems cannot store the name, or may confuse it with one of the node's own names. A
+    /// package may have such names, but cannot be fetched to such a disk.
     #[must_use]
     pub fn is_foreign_to_windows(&self) -> bool {
-        self.0.contains([':', '?', '*', '<', '>', '|', '"']) || self.parts().next().is_some_and(is_short_own)
+        self.0.contains([':', '?', '*', '<', '>', '|', '"']) || self.parts().next().is_some_and(is_reserved_short_name)
     }
 
     /// Whether the first part belongs to the node and not to the package: [`RESERVED_ROOTS`], [`OWN_PREFIX`].
@@ -134,9 +134,9 @@ fn check_part(part: &str) -> Result<(), PathRule> {
     }
 }
 
-/// Whether Windows may take a name for the short form of one that begins with [`OWN_PREFIX`]: `BANYAN~1`, or where many
-/// are alike `BA`, four hexadecimal digits, `~1`.
-fn is_short_own(name: &str) -> bool {
+/// Whether `name` may be the Windows 8.3 short form of a name that begins with [`OWN_PREFIX`]: `BANYAN~1`, or the
+/// hashed form of `BA`, four hexadecimal digits and `~1`.
+fn is_reserved_short_name(name: &str) -> bool {
     let Some((stem, _)) = name.split_once('~') else { return false };
     let is_hashed = stem.len() == 6
         && stem.get(..2).is_some_and(|start| start.eq_ignore_ascii_case("BA"))
@@ -167,10 +167,10 @@ pub struct Collision(pub PackagePath, pub PackagePath);
 /// parts that differ in case alone or in how a character is composed (NFC, NFD), neither of files nor of folders.
 ///
 /// # Errors
-/// [`Collision`] with the first two that cannot.
+/// [`Collision`] with the first two paths that collide.
 pub fn check_collisions<'a>(paths: impl IntoIterator<Item = &'a PackagePath>) -> Result<(), Collision> {
     let mut folded: Vec<(String, &PackagePath)> = paths.into_iter().map(|path| (fold(path.as_str()), path)).collect();
-    // Ordered by their parts, whatever lies in one folder is in one run, and a file is before what lies below it.
+    // Sorted by parts, the paths in one folder are adjacent, and a path comes before the paths below it.
     folded.sort_unstable_by(|(a, _), (b, _)| by_parts(a, b));
     for pair in folded.windows(2) {
         let [(a, path_a), (b, path_b)] = pair else { unreachable!("windows of two") };
@@ -194,7 +194,7 @@ fn by_parts(a: &str, b: &str) -> Ordering {
     a.split('/').cmp(b.split('/'))
 }
 
-/// Without case and composition, as far as systems ignore them.
+/// Folds case and Unicode composition, so that names which some file systems treat as equal compare equal.
 pub(super) fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
@@ -202,7 +202,7 @@ pub(super) fn fold(text: &str) -> String {
     let normalizer = DecomposingNormalizerBorrowed::new_nfd();
     let folded: String =
         normalizer.normalize(text).chars().flat_map(char::to_uppercase).flat_map(char::to_lowercase).collect();
-    // Cases may come apart differently.
+    // Case mapping can change the decomposition, so normalize again.
     normalizer.normalize(&folded).into_owned()
 }
 

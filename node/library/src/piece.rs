@@ -1,4 +1,4 @@
-//! Pieces: what is fetched, checked and remembered as a whole.
+//! Pieces: the unit in which packages are fetched, verified and journaled.
 //!
 //! A piece is 1 MiB of one file, the last one of a file the rest of it; an empty file has none. The pieces of a
 //! package are numbered through all its files, in the manifest's order. A piece is a subtree of its file's
@@ -13,7 +13,7 @@ use super::manifest::Manifest;
 
 /// Bytes of a piece.
 pub const PIECE_BYTES: u32 = 1024 * 1024;
-/// [`PIECE_BYTES`] as a size of files.
+/// [`PIECE_BYTES`] as a `u64`, for file offsets.
 const PIECE: u64 = PIECE_BYTES as u64;
 
 /// The hash of a file or of a piece.
@@ -50,7 +50,7 @@ pub enum PieceError {
         /// The number of bytes received.
         found: usize,
     },
-    /// The piece has other bytes.
+    /// The bytes do not match the piece's hash.
     #[error("piece {0} does not match its hash")]
     Hash(u32),
 }
@@ -61,10 +61,10 @@ pub const fn count(file_bytes: u64) -> u64 {
     file_bytes.div_ceil(PIECE)
 }
 
-/// Checks that these bytes are the piece.
+/// Verifies `bytes` against the size and hash of `piece`.
 ///
 /// # Errors
-/// [`PieceError`] if they are not.
+/// [`PieceError`] if they do not match.
 pub fn verify(manifest: &Manifest, piece: Piece, bytes: &[u8]) -> Result<(), PieceError> {
     let at = manifest.locate(piece).ok_or(PieceError::NoSuchPiece(piece.0))?;
     if bytes.len() != at.bytes as usize {
@@ -97,15 +97,16 @@ pub struct FileHashes {
 /// Hashes a file and its pieces in one pass. Keeps 32 bytes a piece.
 #[derive(Debug, Default)]
 pub struct FileHasher {
-    /// The piece that is not complete.
+    /// The hasher of the current piece.
     hasher: Hasher,
     bytes: u64,
-    /// Complete ones. The first waits in the hasher for the second, because it may be all.
+    /// Hashes of the finished pieces. A piece is finished only once more bytes follow, as a sole piece is hashed as the
+    /// root.
     pieces: Vec<Hash>,
 }
 
 impl FileHasher {
-    /// Nothing hashed yet.
+    /// A hasher for a new file.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -127,7 +128,7 @@ impl FileHasher {
         }
     }
 
-    /// The hashes of all that was added.
+    /// The hashes of all bytes that were added.
     #[must_use]
     pub fn finish(mut self) -> FileHashes {
         if self.pieces.is_empty() {
@@ -145,7 +146,7 @@ pub(super) fn merge(pieces: &[Hash]) -> Hash {
     merge_subtrees_root(&merge_subtree(left), &merge_subtree(right), Mode::Hash).into()
 }
 
-/// Goes at most 32 levels deep.
+/// The hash of a subtree of pieces. Recurses at most 32 levels deep.
 fn merge_subtree(pieces: &[Hash]) -> Hash {
     if let [piece] = pieces {
         return *piece;
@@ -154,7 +155,7 @@ fn merge_subtree(pieces: &[Hash]) -> Hash {
     merge_subtrees_non_root(&merge_subtree(left), &merge_subtree(right), Mode::Hash)
 }
 
-/// The left subtree is the largest full one that leaves something to the right.
+/// Splits `pieces` as BLAKE3 does: the left subtree gets the largest power of two that is less than the total.
 const fn halves(pieces: &[Hash]) -> (&[Hash], &[Hash]) {
     pieces.split_at(pieces.len().div_ceil(2).next_power_of_two())
 }

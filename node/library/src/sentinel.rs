@@ -65,15 +65,15 @@ impl Title {
         if sentinel.len() > SENTINEL_BYTES_MAX {
             return Err(TitleError::Large);
         }
-        let text = to_bytes_of_ascii(sentinel)?;
+        let text = to_ascii_compatible(sentinel)?;
         let field = |key| values(&text, key).next().transpose();
         Self::new(&field("name")?.unwrap_or_else(|| folder.to_owned()), &field("version")?.unwrap_or_default())
     }
 }
 
-/// The patterns that the lines `unpack=…` of a sentinel list, with commas between them. `None`: it has no such line.
+/// The comma-separated patterns in the sentinel's `unpack=…` lines. `None` if it has no such line.
 pub(crate) fn unpack_patterns(sentinel: &[u8]) -> Result<Option<Vec<String>>, TitleError> {
-    let text = to_bytes_of_ascii(sentinel)?;
+    let text = to_ascii_compatible(sentinel)?;
     let lines: Vec<String> = values(&text, "unpack").collect::<Result<_, _>>()?;
     let patterns =
         lines.iter().flat_map(|line| line.split(',')).map(|it| it.trim().trim_matches('"').replace('\\', "/"));
@@ -103,8 +103,8 @@ fn without_comment(value: &[u8]) -> &[u8] {
     value
 }
 
-/// The text without a byte-order mark, in an encoding in which ASCII is as it is.
-fn to_bytes_of_ascii(bytes: &[u8]) -> Result<Cow<'_, [u8]>, TitleError> {
+/// Converts the text to an ASCII-compatible encoding, without a byte-order mark.
+fn to_ascii_compatible(bytes: &[u8]) -> Result<Cow<'_, [u8]>, TitleError> {
     let from_utf16 = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
         let (units, []) = bytes.as_chunks() else { return Err(TitleError::Encoding) };
         let chars = char::decode_utf16(units.iter().copied().map(number));
@@ -122,8 +122,8 @@ fn to_bytes_of_ascii(bytes: &[u8]) -> Result<Cow<'_, [u8]>, TitleError> {
     }
 }
 
-/// Text in UTF-8 or Windows-1252. Nothing says which code page it is, so that what does not look like a western
-/// language, or like damaged UTF-8, is refused.
+/// Decodes UTF-8 or Windows-1252. The code page is not declared, so text is refused if it does not look like a western
+/// language, or if it looks like damaged UTF-8.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TitleError> {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return Ok(text.into());
@@ -131,7 +131,7 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TitleError> {
     let text = decode_windows_1252(bytes);
     let foreign = text.chars().filter(|char| !char.is_ascii()).count();
     let own = text.chars().filter(char::is_ascii_alphanumeric).count();
-    // Half of each letter of Japanese names.
+    // In Shift JIS, the first byte of each katakana letter decodes to this character.
     let is_japanese = text.contains('ƒ');
     if foreign > own || is_japanese || !bytes.utf8_chunks().all(|chunk| chunk.valid().is_ascii()) {
         return Err(TitleError::Encoding);
@@ -152,7 +152,7 @@ fn decode_windows_1252(bytes: &[u8]) -> String {
     bytes.iter().map(char).collect()
 }
 
-/// Whether a file of this name is meant as the sentinel `sentinel`: Windows and people do not mind case.
+/// Whether `name` equals `sentinel`, ignoring ASCII case as Windows does.
 #[must_use]
 pub fn is_called(name: &str, sentinel: &str) -> bool {
     name.eq_ignore_ascii_case(sentinel)
@@ -161,7 +161,7 @@ pub fn is_called(name: &str, sentinel: &str) -> bool {
 /// Checks the name of a sentinel: one file in the package's folder.
 ///
 /// # Errors
-/// [`TitleError::Name`] if it is none.
+/// [`TitleError::Name`] if the name is invalid.
 pub fn check_name(name: &str) -> Result<PackagePath, TitleError> {
     let path = PackagePath::new(name).ok().filter(|path| path.parts().count() == 1 && !path.is_reserved());
     path.ok_or_else(|| TitleError::Name(name.chars().take(160).collect()))

@@ -1,14 +1,14 @@
-//! What two nodes say to each other about their libraries: the protocol `library/1`.
+//! The wire format of the protocol `library/1`.
 //!
-//! A stream belongs to the one that opened it: it asks, the other answers. A frame is its kind (a byte), the length
-//! of what follows (u32 BE), and that:
+//! The node that opens a stream sends the requests, and the other node responds. A frame is its kind (a byte), the
+//! length of its body (u32 BE), and the body:
 //! - control: an [`Ask`] or an [`Answer`] as CBOR;
-//! - chunk: the id of what it answers (u64 BE), then bytes of it, after [`Answer::Blob`] has said how many come;
+//! - chunk: the request's id (u64 BE), then bytes of the response, whose size [`Answer::Blob`] has announced;
 //! - block: a [`Block`], then bytes of the piece, as they lie on the disk;
 //! - zeros: a [`Block`], then how many bytes of the piece are zero (u32 BE), which are not sent.
 //!
-//! Ids are chosen by who asks, and grow. Requests for pieces are answered one after the other, and the pieces of
-//! each in order. Every frame is bounded.
+//! The requester chooses the ids, in increasing order. Requests for pieces are answered one after the other, and the
+//! pieces of each in order. Every frame has a size limit.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -22,15 +22,15 @@ pub const HEAD_BYTES: usize = 5;
 pub const CONTROL_BYTES_MAX: u32 = 64 * 1024;
 /// Largest chunk, without its id.
 pub const CHUNK_BYTES: usize = 128 * 1024;
-/// Most ranges of an [`Answer::Has`].
+/// Maximum number of ranges in an [`Answer::Has`].
 pub const RANGES_MAX: usize = 4096;
-/// Most peers that an offer names.
+/// Maximum number of peers that an offer names.
 pub const OFFER_PEERS_MAX: usize = 64;
-/// Bytes of a block before those of the piece.
+/// Size of a block's header, in bytes.
 pub const BLOCK_HEAD_BYTES: usize = 16;
 /// Bytes of a block of zeros.
 pub const ZEROS_BYTES: usize = BLOCK_HEAD_BYTES + 4;
-/// Bytes of a chunk before those of what it is a part of.
+/// Size of a chunk's header, in bytes.
 pub const CHUNK_HEAD_BYTES: usize = 8;
 
 /// The peer has violated the protocol.
@@ -55,7 +55,7 @@ pub enum WireError {
 pub enum Kind {
     /// A message.
     Control,
-    /// Bytes of something that was asked for.
+    /// A part of a blob.
     Chunk,
     /// Bytes of a piece.
     Block,
@@ -63,7 +63,7 @@ pub enum Kind {
     Zeros,
 }
 
-/// How a frame begins.
+/// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
     /// The frame's kind.
@@ -79,21 +79,21 @@ pub enum Ask {
     Catalog(u64, #[serde(with = "serde_bytes")] [u8; 32]),
     /// The manifest of a package. Answered by a blob.
     Manifest(u64, PackageId),
-    /// The pieces that are there of a package, now and as they come. Answered by a blob, a set of pieces, and then
-    /// by [`Answer::Has`].
+    /// Subscribes to the set of pieces that the peer has of a package. Answered by a blob with the current set, and
+    /// then by [`Answer::Has`] as pieces arrive.
     Follow(u64, PackageId),
-    /// No more of [`Ask::Follow`].
+    /// Ends an [`Ask::Follow`] subscription.
     Unfollow(u64),
     /// Pieces of a package: the first, and how many.
     Pieces(u64, PackageId, u32, u32),
-    /// Not this piece of a request.
+    /// Cancels one piece of a request.
     Cancel(u64, u32),
-    /// Take this package. Answered by [`Answer::Push`] whenever the state changes, and by [`Answer::Has`] as pieces
-    /// come, until [`Ask::Unfollow`].
+    /// Offers a package to the peer. Answered by [`Answer::Push`] whenever the state changes, and by [`Answer::Has`] as
+    /// pieces arrive, until [`Ask::Unfollow`].
     Push(u64, Offer),
     /// All targets are ready: install the pushed package.
     Install(u64),
-    /// Do not take it any more, and remove what has come, unless it is in place.
+    /// Cancels a push. The peer removes the fetched data, unless the package is already in place.
     Withdraw(u64),
 }
 
@@ -108,7 +108,7 @@ pub struct Offer {
     pub version: String,
     /// Whether to install it, but not before [`Ask::Install`].
     pub install: bool,
-    /// Others that it is pushed to, which have parts of it soon; at most [`OFFER_PEERS_MAX`].
+    /// Other targets of the push, which will soon have pieces of the package; at most [`OFFER_PEERS_MAX`].
     pub peers: Vec<PeerId>,
 }
 
@@ -117,7 +117,7 @@ pub struct Offer {
 pub enum PushState {
     /// The peer is fetching.
     Fetching,
-    /// All is there, and waits for [`Ask::Install`].
+    /// The peer has all pieces, and waits for [`Ask::Install`].
     Ready,
     /// The package is in place, and installed if that was asked.
     Done,
@@ -132,9 +132,9 @@ pub enum PushState {
 pub enum Answer {
     /// The request's id, and the number of bytes that follow in chunks.
     Blob(u64, u64),
-    /// More pieces are there: ranges, by the first and the one after the last.
+    /// The peer has new pieces, given as half-open ranges.
     Has(u64, Vec<(u32, u32)>),
-    /// Nothing more comes by a request; what is missing is not there.
+    /// The end of the response to a request. The peer does not have the pieces that it has not sent.
     End(u64),
     /// The request is not served; the peer may ask again after the given milliseconds.
     Busy(u64, u32),
@@ -144,7 +144,7 @@ pub enum Answer {
     Push(u64, PushState),
 }
 
-/// How a block begins.
+/// The header of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Block {
     /// The request.
@@ -194,12 +194,12 @@ fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, WireError> {
 }
 
 impl Ask {
-    /// Appends it as a frame.
+    /// Appends the request to `out` as a frame.
     pub fn put(&self, out: &mut Vec<u8>) {
         put_control(out, self);
     }
 
-    /// Reads it from what follows the head of a frame.
+    /// Decodes a request from the body of a control frame.
     ///
     /// # Errors
     /// [`WireError::Malformed`].
@@ -214,12 +214,12 @@ impl Ask {
 }
 
 impl Answer {
-    /// Appends it as a frame.
+    /// Appends the answer to `out` as a frame.
     pub fn put(&self, out: &mut Vec<u8>) {
         put_control(out, self);
     }
 
-    /// Reads it from what follows the head of a frame.
+    /// Decodes an answer from the body of a control frame.
     ///
     /// # Errors
     /// [`WireError::Malformed`].
@@ -252,7 +252,7 @@ impl Block {
         out.extend_from_slice(&bytes.to_be_bytes());
     }
 
-    /// Reads how many bytes are zero.
+    /// Decodes the byte count of a zeros frame.
     ///
     /// # Errors
     /// [`WireError::Length`].
@@ -269,7 +269,7 @@ impl Block {
         out.extend_from_slice(&self.offset.to_be_bytes());
     }
 
-    /// Reads it.
+    /// Decodes a block's header.
     #[must_use]
     pub fn decode(bytes: [u8; BLOCK_HEAD_BYTES]) -> Self {
         let number = u128::from_be_bytes(bytes);
@@ -285,7 +285,7 @@ pub struct Blob {
 }
 
 impl Blob {
-    /// Announces that `bytes` will come, of at most `most` allowed.
+    /// Sets the blob's announced size to `bytes`, which must not exceed `most`.
     ///
     /// # Errors
     /// [`WireError::Unasked`]: the blob is too large, or was announced before.
@@ -295,10 +295,10 @@ impl Blob {
         Ok(())
     }
 
-    /// Some of them.
+    /// Appends a chunk.
     ///
     /// # Errors
-    /// [`WireError::Unasked`]: more than was said.
+    /// [`WireError::Unasked`]: the blob exceeds its announced size.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), WireError> {
         if self.bytes.len() + bytes.len() > self.expected.unwrap_or(0) {
             return Err(WireError::Unasked("more bytes than were announced"));
@@ -307,7 +307,7 @@ impl Blob {
         Ok(())
     }
 
-    /// All of them, once they are there.
+    /// Takes the blob's bytes. `None` until all have arrived.
     pub fn take(&mut self) -> Option<Vec<u8>> {
         (self.expected? == self.bytes.len()).then(|| std::mem::take(&mut self.bytes))
     }

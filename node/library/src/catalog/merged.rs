@@ -10,28 +10,28 @@ use banyan_gossip::{LibraryDigest, PeerId};
 use super::{Catalog, CatalogError, Entry, Holding, digest};
 use crate::manifest::{Manifest, PackageId};
 
-/// Most peers whose catalogs are held.
+/// Maximum number of peers whose catalogs are stored.
 pub const PEERS_MAX: usize = 4096;
-/// Most packages in all catalogs that are held, each counted for each peer that offers it: about 300 MiB at worst,
-/// usually a quarter of it.
+/// Maximum total entries in all stored catalogs; a package counts once per peer that offers it. They take about 300 MiB
+/// at worst, usually a quarter of that.
 pub const MERGED_ENTRIES_MAX: usize = 500_000;
 
-/// Why a catalog was not taken; nothing changed.
+/// The reason why a catalog was rejected. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
-    /// No peer announces a catalog with this digest, or no more: nobody is at fault, unless it was asked for by
-    /// this digest.
+    /// No peer currently announces a catalog with this digest. The sender is at fault only if the catalog was requested
+    /// by this digest.
     #[error("no peer announces this catalog")]
     Unknown,
-    /// The peer that announces it is at fault.
+    /// The catalog is invalid; the peer that announces it is at fault.
     #[error(transparent)]
     Invalid(#[from] CatalogError),
-    /// The peer announces it with another revision than it has.
+    /// The revision that the peer announces differs from the one in the catalog.
     #[error("the catalog has revision {found}, announced was {announced}")]
     Revision {
-        /// In the row.
+        /// The revision in the peer's row.
         announced: u64,
-        /// In the catalog.
+        /// The revision in the catalog.
         found: u64,
     },
     /// The catalogs of all peers have more than [`MERGED_ENTRIES_MAX`] packages.
@@ -43,35 +43,35 @@ pub enum TakeError {
 #[derive(Debug)]
 pub struct MergedCatalog {
     me: PeerId,
-    peers: BTreeMap<PeerId, Held>,
-    /// Packages in all of them.
+    peers: BTreeMap<PeerId, PeerCatalog>,
+    /// Total number of entries in all stored catalogs.
     entries: usize,
 }
 
 #[derive(Debug)]
-struct Held {
+struct PeerCatalog {
     /// The digest in the peer's newest row.
     announced: LibraryDigest,
-    /// The catalog, maybe one from before, and what was announced of it.
+    /// The last accepted catalog, which may be outdated, and the digest under which it was announced.
     catalog: Option<(LibraryDigest, Arc<Catalog>)>,
-    /// The announced one is refused: it is not asked for again.
+    /// Whether the announced catalog was rejected. It is not requested again.
     refused: bool,
-    /// The announced catalog found no room. It is fetched again when another one shrinks or goes.
+    /// Whether the announced catalog exceeded the entry limit. It is fetched again when another one shrinks or is removed.
     full: bool,
 }
 
-/// A title that somebody offers.
+/// A title that at least one node offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedTitle {
     /// The title's name.
     pub name: String,
-    /// Peers that have all of some version of it, without this node.
+    /// Number of other peers that have a complete copy of any version.
     pub peers: usize,
     /// The title's versions, sorted by version and package.
     pub versions: Vec<ListedVersion>,
 }
 
-/// A version of a title. Two packages that call themselves the same are two of them.
+/// A version of a title. Different packages with the same name and version are listed separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedVersion {
     /// The version.
@@ -80,9 +80,9 @@ pub struct ListedVersion {
     pub package: PackageId,
     /// Bytes of all its files.
     pub bytes: u64,
-    /// Number of its files.
+    /// Other peers that have the complete package.
     pub files: u32,
-    /// Peers that have all of it, without this node.
+    /// Other peers that have a part of the package.
     pub peers: Vec<PeerId>,
     /// Peers that have a part of it, without this node.
     pub partial: Vec<PeerId>,
@@ -91,14 +91,14 @@ pub struct ListedVersion {
 }
 
 impl MergedCatalog {
-    /// Nothing is known.
+    /// An empty merged catalog for the node `me`.
     #[must_use]
     pub const fn new(me: PeerId) -> Self {
         Self { me, peers: BTreeMap::new(), entries: 0 }
     }
 
-    /// The newest row of a peer says this of its catalog, or the peer is gone. Of rows the newest is the one that
-    /// gossip has: a peer that lost its disk may begin with a smaller revision.
+    /// Records the catalog digest in the newest gossip row of `peer`; `None` removes the peer. The row counts even if
+    /// its revision is lower than before, as after a peer has lost its disk.
     pub fn handle_row(&mut self, peer: PeerId, library: Option<LibraryDigest>) {
         let Some(announced) = library.filter(|_| peer != self.me) else {
             if let Some(held) = self.peers.remove(&peer) {
@@ -113,10 +113,10 @@ impl MergedCatalog {
             Some(held) => (held.announced, held.refused, held.full) = (announced, false, false),
             None if full => return,
             None => {
-                self.peers.insert(peer, Held { announced, catalog: None, refused: false, full: false });
+                self.peers.insert(peer, PeerCatalog { announced, catalog: None, refused: false, full: false });
             }
         }
-        // Another peer may offer the same. What is wrong with it shows when it is fetched.
+        // Reuse an identical catalog of another peer. Any error is reported later, when the catalog is fetched.
         if let Some(same) = self.known(digest) {
             let _ = self.take(digest, &same);
         }
@@ -132,7 +132,7 @@ impl MergedCatalog {
         wanted
     }
 
-    /// A catalog that was fetched. It takes the place of what the peers had that announce it.
+    /// Stores a fetched catalog for all peers that announce it, replacing their previous catalogs.
     ///
     /// # Errors
     /// [`TakeError`]: nothing changed, and the catalog is not wanted any more, unless nobody announced it.
@@ -192,8 +192,8 @@ impl MergedCatalog {
         catalogs.filter_map(move |(peer, catalog)| Some((*peer, catalog.entry(package)?.holding)))
     }
 
-    /// A former holder of the package that now offers another one under `name`. `None` if there is none, or if one of
-    /// `had` still has the package or may come back with it.
+    /// A peer in `had`, the former holders of `package`, that now offers another package under `name`. `None` if there
+    /// is none, or if a former holder still has `package` or may come back with it.
     #[must_use]
     pub fn replaced(&self, package: PackageId, name: &str, had: &BTreeSet<PeerId>) -> Option<PeerId> {
         let mut replaced = None;
@@ -210,14 +210,14 @@ impl MergedCatalog {
         replaced
     }
 
-    /// The peers that offer a package with another size than it has.
+    /// The peers that advertise the package with a size that differs from the one in `manifest`.
     pub fn misstating(&self, manifest: &Manifest) -> impl Iterator<Item = PeerId> {
         let entries = self.peers.iter().filter_map(|(peer, held)| Some((peer, held.catalog()?.entry(manifest.id())?)));
         entries.filter(|(_, entry)| !entry.is_of_size(manifest)).map(|(peer, _)| *peer)
     }
 
-    /// Every title that this node or a peer offers, by name, with every version. What one peer calls a package
-    /// does not change what others call it.
+    /// All titles that this node or a peer offers, sorted by name, with all versions. A package that peers name
+    /// differently is listed under each name.
     #[must_use]
     pub fn titles(&self, own: &Catalog) -> Vec<ListedTitle> {
         let mut titles: BTreeMap<&str, BTreeMap<(&str, PackageId), ListedVersion>> = BTreeMap::new();
@@ -235,7 +235,7 @@ impl MergedCatalog {
                     here: None,
                 });
                 match peer {
-                    // What is here was checked.
+                    // Prefer the local entry's sizes, which are verified.
                     None => (listed.bytes, listed.files, listed.here) = (entry.bytes, entry.files, Some(entry.holding)),
                     Some(peer) if entry.holding == Holding::Partial => listed.partial.push(peer),
                     Some(peer) => listed.peers.push(peer),
@@ -251,12 +251,12 @@ impl MergedCatalog {
     }
 }
 
-impl Held {
+impl PeerCatalog {
     fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.catalog.as_ref().map(|(_, catalog)| catalog)
     }
 
-    /// Packages in it.
+    /// Number of entries in the stored catalog.
     fn count(&self) -> usize {
         self.catalog().map_or(0, |catalog| catalog.entries().len())
     }

@@ -16,7 +16,7 @@ use super::{
     sentinel::Title,
 };
 
-/// Most packages of a catalog.
+/// Maximum number of packages in a catalog.
 pub const ENTRIES_MAX: usize = 16_384;
 /// Largest catalog, in bytes; in memory it takes a few times as much.
 pub const CATALOG_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -27,11 +27,11 @@ const FORMAT: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Holding {
-    /// Some pieces, and more are coming.
+    /// The node has some pieces and is fetching the rest.
     Partial,
-    /// All of it.
+    /// The node has the complete package.
     Complete,
-    /// All of it, and it is installed.
+    /// The node has the complete package and has installed it.
     Installed,
 }
 
@@ -69,7 +69,7 @@ pub enum CatalogError {
     /// The packages are out of order, or one appears twice.
     #[error("the catalog is not sorted at {0}")]
     Unsorted(PackageId),
-    /// A package has a title that is none, or more files than there can be.
+    /// An entry has an invalid title or too many files.
     #[error("the catalog has an entry that is not valid: {0}")]
     Entry(PackageId),
 }
@@ -97,7 +97,7 @@ impl Entry {
         bytes.len()
     }
 
-    /// Whether it says the size that the package has.
+    /// Whether the entry's byte and file counts match `manifest`.
     #[must_use]
     pub fn is_of_size(&self, manifest: &Manifest) -> bool {
         (self.bytes, self.files as usize) == (manifest.bytes(), manifest.files().len())
@@ -108,17 +108,17 @@ impl Catalog {
     /// The catalog with these packages, in any order. `revision` grows with each change of a node's catalog.
     ///
     /// # Errors
-    /// [`CatalogError`] if they are too many, or one is there twice.
+    /// [`CatalogError`] if there are too many entries, or a package appears twice.
     pub fn new(revision: u64, mut entries: Vec<Entry>) -> Result<Self, CatalogError> {
         entries.sort_unstable_by_key(|entry| entry.package);
         let catalog = Self { revision, entries }.checked()?;
         if catalog.encode().len() > CATALOG_BYTES_MAX { Err(CatalogError::Large) } else { Ok(catalog) }
     }
 
-    /// The catalog with as many of these packages as fit, the first ones before the others. All are different.
+    /// A catalog of as many leading `entries` as fit the limits. The entries must name distinct packages.
     #[must_use]
     pub fn fitting(revision: u64, entries: Vec<Entry>) -> Self {
-        // The format, the revision and the number of packages.
+        // Reserve bytes for the format, the revision and the number of packages.
         let mut bytes = 16;
         let fits = |entry: &Entry| {
             bytes += entry.encoded_bytes();
@@ -182,7 +182,7 @@ impl Catalog {
         LibraryDigest { revision: self.revision, digest: digest(&self.encode()) }
     }
 
-    /// Grows with each change.
+    /// The revision, which increases with each change.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -202,19 +202,19 @@ impl Catalog {
     }
 }
 
-/// The digest of a catalog that is encoded.
+/// The digest of an encoded catalog.
 fn digest(bytes: &[u8]) -> [u8; 32] {
     *blake3::hash(bytes).as_bytes()
 }
 
-/// The packages that a node announces and serves: all, unless some are named.
+/// The packages that a node may announce and serve. An empty list allows all, unless `strict` is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AllowList {
-    /// Names of titles, in any version.
+    /// Allowed title names, in any version.
     pub names: BTreeSet<String>,
-    /// Packages.
+    /// Allowed package ids.
     pub packages: BTreeSet<PackageId>,
-    /// Whether nothing is allowed when nothing is named.
+    /// Whether an empty list allows nothing instead of everything.
     pub strict: bool,
 }
 

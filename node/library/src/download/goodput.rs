@@ -1,13 +1,13 @@
-//! What a source delivers: bytes a second while something is asked of it.
+//! The goodput of a source: bytes per second while it has requests outstanding.
 
 use std::time::{Duration, Instant};
 
-/// A sample takes this much busy time.
+/// Busy time covered by one sample.
 const SAMPLE: Duration = Duration::from_millis(100);
-/// How fast the average follows a source that became faster, and one that became slower: what is asked of a
-/// source that fails has to be taken back soon.
-const RISE: Duration = Duration::from_millis(400);
-const FALL: Duration = Duration::from_millis(200);
+/// Time constants of the average for a rising and a falling rate. It falls faster, so that requests to a failing source
+/// are cancelled soon.
+const RISE_TIME_CONSTANT: Duration = Duration::from_millis(400);
+const FALL_TIME_CONSTANT: Duration = Duration::from_millis(200);
 
 /// An exponentially weighted moving average.
 #[derive(Debug, Clone, Default)]
@@ -15,17 +15,18 @@ pub(super) struct Goodput {
     rate: Option<f64>,
     sample_bytes: u64,
     sample_time: Duration,
-    /// Since when time counts, while it does.
+    /// Start of the busy time that is not yet in `sample_time`; `None` while idle.
     busy_since: Option<Instant>,
 }
 
 impl Goodput {
-    /// Bytes came.
+    /// Counts received bytes.
     pub(super) const fn add(&mut self, bytes: u32) {
         self.sample_bytes += bytes as u64;
     }
 
-    /// Time passed; from now on it counts or does not.
+    /// Accounts for the time up to `now`, and updates the rate if a sample is complete. `busy`: whether the time from
+    /// now on counts.
     pub(super) fn settle(&mut self, now: Instant, busy: bool) {
         if let Some(since) = self.busy_since {
             self.sample_time += now.saturating_duration_since(since);
@@ -39,19 +40,19 @@ impl Goodput {
         self.rate = Some(match self.rate {
             None => sample,
             Some(rate) => {
-                let inertia = if sample > rate { RISE } else { FALL };
+                let inertia = if sample > rate { RISE_TIME_CONSTANT } else { FALL_TIME_CONSTANT };
                 sample + (rate - sample) * (-seconds / inertia.as_secs_f64()).exp()
             }
         });
         (self.sample_bytes, self.sample_time) = (0, Duration::ZERO);
     }
 
-    /// Bytes a second, at least 1; nothing before the first sample.
+    /// Bytes per second, at least 1; `None` before the first sample.
     pub(super) fn rate(&self) -> Option<f64> {
         self.rate.map(|rate| rate.max(1.0))
     }
 
-    /// How long this many bytes take.
+    /// The time needed to receive `bytes` at the current rate.
     pub(super) fn time(&self, bytes: u64) -> Option<Duration> {
         self.rate().map(|rate| Duration::from_secs_f64((bytes as f64 / rate).min(1e9)))
     }

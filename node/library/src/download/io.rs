@@ -1,4 +1,4 @@
-//! What goes into a download and what comes out, and its numbers.
+//! The inputs, outputs and settings of a download.
 
 use std::{ops::Range, time::Duration};
 
@@ -6,20 +6,20 @@ use banyan_gossip::PeerId;
 
 use crate::{bitfield::PieceSet, piece::Piece};
 
-/// The numbers of a download.
+/// The settings of a download.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// A span takes a source about this long.
+    /// Target transfer time of a span (a run of pieces in one request).
     pub span: Duration,
-    /// Spans asked of a source at a time; at least 2, or it waits for each request.
+    /// Spans outstanding per source; at least 2, so that the source is not idle between requests.
     pub pipeline: u32,
-    /// Most bytes asked for or waiting for the disk; at least a piece.
+    /// Maximum bytes that are requested or waiting for the disk; at least one piece.
     pub window_bytes: u64,
-    /// Bytes asked of a source whose rate is not known.
+    /// Bytes to request from a source whose rate is not known yet.
     pub first_bytes: u64,
-    /// Duplicates may be one part in this many of the package; a piece at least.
+    /// Divisor of the duplicate budget: the package's size divided by this may arrive twice, and at least one piece.
     pub duplicates: u64,
-    /// How often sources are looked at while something is on its way.
+    /// Interval at which sources are checked while requests are outstanding.
     pub tick: Duration,
 }
 
@@ -36,144 +36,142 @@ impl Default for Config {
     }
 }
 
-/// Names a request of a job; grows.
+/// The id of a request within a download. Ids increase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What happened.
+/// An event for a download to handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// A peer can be asked. Known peers are replaced, unless they were left out.
+    /// A peer is available as a source. This resets a known source, unless it is quarantined.
     SourceUp {
-        /// Who.
+        /// The peer.
         source: PeerId,
-        /// What it has.
+        /// The pieces that the peer has.
         have: PieceSet,
     },
     /// A source has more pieces than before.
     SourceHas {
-        /// Who.
+        /// The peer.
         source: PeerId,
-        /// Which; those that are known or do not exist are left out.
+        /// The new pieces. Those already known or out of range are ignored.
         pieces: Range<u32>,
     },
-    /// A source is gone, with all that it owes.
+    /// A source is gone; its outstanding requests are lost.
     SourceDown {
-        /// Who.
+        /// The peer.
         source: PeerId,
     },
-    /// Some bytes of a piece came; they are held until an output says what becomes of the piece.
+    /// Bytes of a piece have arrived. The caller buffers them until an output stores, discards or cancels the piece.
     Received {
-        /// From whom.
+        /// The sender.
         source: PeerId,
-        /// By which request.
+        /// The request that the bytes answer.
         request: RequestId,
-        /// Of which piece.
+        /// The piece that the bytes belong to.
         piece: Piece,
-        /// How many more.
+        /// The number of new bytes.
         bytes: u32,
     },
-    /// Nothing more comes by a request.
+    /// The response to a request has ended.
     Ended {
-        /// From whom.
+        /// The peer that responded.
         source: PeerId,
-        /// Which.
+        /// The request.
         request: RequestId,
-        /// Why.
+        /// The reason for the end.
         end: End,
     },
-    /// A source broke the protocol in a way that the shell sees; it is left out.
+    /// The caller has detected a protocol violation by a source, which is then quarantined.
     Misbehaved {
-        /// Who.
+        /// The peer.
         source: PeerId,
     },
     /// A piece was checked and written, after [`Output::Store`].
     Stored {
-        /// From whom it was.
+        /// The peer that sent the piece.
         source: PeerId,
-        /// Which.
+        /// The piece.
         piece: Piece,
     },
     /// A piece does not match its hash and was dropped, after [`Output::Store`].
     Corrupt {
-        /// From whom it was.
+        /// The peer that sent the piece.
         source: PeerId,
-        /// Which.
+        /// The piece.
         piece: Piece,
     },
-    /// A piece could not be written and was dropped, after [`Output::Store`]. Nothing is asked for until
-    /// [`Input::Resume`].
+    /// A piece could not be written and was dropped, after [`Output::Store`]. No requests are sent until [`Input::Resume`].
     StoreFailed {
-        /// Which.
+        /// The piece.
         piece: Piece,
     },
-    /// Gives up all that is asked for; nothing is asked for until [`Input::Resume`].
+    /// Cancels all outstanding requests; no new ones are sent until [`Input::Resume`].
     Pause,
-    /// Goes on.
+    /// Resumes a paused download.
     Resume,
 }
 
 /// Why a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// All that it asked for was sent, but for what was cancelled. What is missing all the same the source does
-    /// not have.
+    /// The source has sent all requested pieces that it has, except the cancelled ones.
     Sent,
-    /// The source has too much to do, and wants to be asked again after this long.
+    /// The source is overloaded; retry after this duration.
     Busy(Duration),
 }
 
-/// What to do.
+/// An action for the caller to carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Ask a source for pieces, which come in order.
     Request {
-        /// Whom.
+        /// The peer to send the request to.
         source: PeerId,
-        /// Names the request.
+        /// The id of the request.
         request: RequestId,
-        /// Which pieces, one or more.
+        /// The requested pieces, at least one.
         pieces: Range<u32>,
     },
-    /// Tell a source that a piece need not be sent, or not to its end.
+    /// Tell a source not to send a piece, or the rest of it.
     Cancel {
-        /// Whom.
+        /// The peer to notify.
         source: PeerId,
-        /// By which request it was asked for.
+        /// The request that includes the piece.
         request: RequestId,
-        /// Which piece.
+        /// The piece.
         piece: Piece,
     },
-    /// Check this piece, which is complete, and write it.
+    /// Verify and write a fully received piece.
     Store {
-        /// From whom it is.
+        /// The peer that sent the piece.
         source: PeerId,
-        /// By which request.
+        /// The request that the piece answers.
         request: RequestId,
-        /// Which.
+        /// The piece.
         piece: Piece,
     },
-    /// Drop this piece, which is complete, but here already.
+    /// Drop a fully received piece that is not needed.
     Discard {
-        /// From whom it is.
+        /// The peer that sent the piece.
         source: PeerId,
-        /// By which request.
+        /// The request that the piece answers.
         request: RequestId,
-        /// Which.
+        /// The piece.
         piece: Piece,
     },
-    /// Break off with a source; it is left out for the rest of the job.
+    /// Stop using a source for the rest of the download.
     Quarantine {
-        /// Whom.
+        /// The peer.
         source: PeerId,
-        /// What it did.
+        /// The reason.
         fault: Fault,
     },
     /// All pieces are stored.
     Complete,
 }
 
-/// What a source did.
+/// The reason why a source is quarantined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// It sent [`CORRUPT_MAX`](super::CORRUPT_MAX) pieces that do not match their hash.

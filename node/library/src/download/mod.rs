@@ -1,23 +1,24 @@
-//! Downloading a package: which piece is asked of whom, and when.
+//! Downloading a package: scheduling which piece is requested from which source, and when.
 //!
-//! [`Download`] is the machine of one job. Each source is asked for spans of pieces that it delivers in about a
-//! quarter of a second at its own measured rate, two at a time, so that a fast source never waits for a slow one;
-//! all that is asked for or waits for the disk fits into one window. Pieces that few sources have come first (Legout
-//! and others, "Rarest first and choke algorithms are enough", 2006), among equals in order, or at random
-//! while others fetch the package too. Near the end a source with nothing left to do takes over what others have not begun, and then
-//! repeats what they have, within a budget of duplicates.
+//! [`Download`] is the state machine of one job. It requests spans of pieces that a source delivers in about a quarter
+//! of a second at its measured rate, two spans at a time, so that a fast source never waits for a slow one. One window
+//! limits all bytes that are requested or waiting for the disk. The rarest pieces come first (Legout and others,
+//! "Rarest first and choke algorithms are enough", 2006). Equally rare ones go in order, or at random while other nodes
+//! fetch the package too. Near the end, an idle source takes over pieces that other sources have not begun, and then
+//! duplicates those that they have begun, within a budget of duplicates.
 //!
-//! A piece comes from one source as a whole, so a piece with a wrong hash names who sent it. A source that sends
-//! two of them, or what it was not asked for, is left out; until a piece of it was right no more than two are asked
-//! of it. One that stalls is noticed by its own rate, and what it owes is asked of others.
+//! Each piece comes from a single source, so a wrong hash identifies the sender. A source that sends two corrupt
+//! pieces, or an unrequested one, is quarantined. Until one of its pieces is verified, at most two are requested from
+//! it. A stall is detected relative to the source's own rate, and its outstanding pieces are requested from other
+//! sources.
 //!
 //! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
 //!
 //! # Driving it
 //! After each call of [`handle_input`](Download::handle_input) and [`handle_timeout`](Download::handle_timeout)
 //! carry out everything that [`poll_output`](Download::poll_output) gives, then wait until
-//! [`poll_timeout`](Download::poll_timeout) or the next input. The shell holds the bytes of pieces on their way in:
-//! at most [`Config::window_bytes`], and one piece a source that is being given up.
+//! [`poll_timeout`](Download::poll_timeout) or the next input. The caller buffers the bytes of incoming pieces: at most
+//! [`Config::window_bytes`], plus one cancelled piece per source.
 
 mod goodput;
 mod io;
@@ -53,9 +54,9 @@ use super::{
 pub use io::{Config, End, Fault, Input, Output, RequestId};
 pub use progress::{Progress, SourceProgress, SourceState, Why};
 
-/// Most sources of a job, counting those left out; and most that are gone after a wrong piece.
+/// Maximum number of sources of a job, including quarantined ones. Also limits the records of disconnected sources.
 pub const SOURCES_MAX: usize = 256;
-/// Wrong pieces after which a source is left out.
+/// Number of corrupt pieces after which a source is quarantined.
 pub const CORRUPT_MAX: u32 = 2;
 
 /// A job that fetches one package. Takes about 12 bytes a piece, and a bit a piece for each source.
@@ -65,30 +66,30 @@ pub struct Download {
     rng: fastrand::Rng,
     pieces: Pieces,
     sources: BTreeMap<PeerId, Source>,
-    /// Sources that are gone, and may have to be left out when they come back.
+    /// Records of disconnected sources with corrupt or unverified pieces, which may still lead to quarantine.
     gone: BTreeMap<PeerId, Record>,
-    /// Bytes of pieces that are waited for, as a whole each, by each request.
-    asked_bytes: u64,
+    /// Total size of the pending pieces. A piece counts in full, once for each request.
+    requested_bytes: u64,
     /// Bytes that came and were not needed.
     duplicate_bytes: u64,
-    /// All that comes.
+    /// The combined goodput of all sources.
     goodput: Goodput,
     /// Set while this node shares its site with others, and there are other sites.
     site: Option<Site>,
     next_request: u64,
     paused: bool,
     complete: bool,
-    /// Something happened since the last plan.
+    /// Whether the state has changed since requests were last planned.
     stale: bool,
-    ticked: Instant,
+    last_tick: Instant,
     outputs: VecDeque<Output>,
 }
 
 impl Download {
-    /// A job for a package with pieces of these sizes, of which some are stored.
+    /// A job for a package whose pieces have the given `sizes`, and of which the pieces in `stored` are on the disk.
     ///
     /// # Panics
-    /// If the set is that of another number of pieces.
+    /// If `stored` is a set for a different number of pieces.
     #[must_use]
     pub fn new(
         sizes: impl IntoIterator<Item = u32>,
@@ -104,7 +105,7 @@ impl Download {
             pieces: Pieces::new(sizes.into_iter().collect(), stored),
             sources: BTreeMap::new(),
             gone: BTreeMap::new(),
-            asked_bytes: 0,
+            requested_bytes: 0,
             duplicate_bytes: 0,
             goodput: Goodput::default(),
             site: None,
@@ -112,7 +113,7 @@ impl Download {
             paused: false,
             complete: false,
             stale: true,
-            ticked: now,
+            last_tick: now,
             outputs: VecDeque::new(),
         };
         download.goodput.settle(now, true);
@@ -136,13 +137,12 @@ impl Download {
     /// [`Config::window_bytes`].
     #[must_use]
     pub const fn in_flight_bytes(&self) -> u64 {
-        self.asked_bytes + self.pieces.arrived_bytes()
+        self.requested_bytes + self.pieces.arrived_bytes()
     }
 
-    /// Takes what happened. What a peer sends cannot make it fail: whatever does not fit is left out or held
-    /// against the peer.
+    /// Handles an event. No data from a peer can make this fail: invalid input is ignored, or counts as the peer's fault.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
-        // What happens most often seldom changes the plan.
+        // The two most frequent inputs seldom change the plan.
         self.stale |= !matches!(input, Input::Received { .. } | Input::SourceHas { .. });
         if let (Input::SourceUp { .. } | Input::SourceDown { .. }, Some(site)) = (&input, &mut self.site) {
             site.changed = true;
@@ -158,7 +158,7 @@ impl Download {
             Input::Corrupt { source, piece } => self.on_corrupt(now, source, piece),
             Input::StoreFailed { piece } => {
                 self.pieces.on_settled(piece.0, false);
-                // That says nothing of who sent it.
+                // A failed write is not the sender's fault.
                 let records = self.sources.values_mut().map(|source| &mut source.record).chain(self.gone.values_mut());
                 records.for_each(|record| record.unchecked = 0);
                 self.gone.retain(|_, record| !record.is_clean());
@@ -169,11 +169,11 @@ impl Download {
         }
     }
 
-    /// Looks at the sources; call it when [`poll_timeout`](Self::poll_timeout) is reached.
+    /// Updates rates, backoffs and stalls of the sources. Call it when [`poll_timeout`](Self::poll_timeout) is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.stale = true;
-        let late = now.saturating_duration_since(self.ticked + self.config.tick);
-        self.ticked = now;
+        let late = now.saturating_duration_since(self.last_tick + self.config.tick);
+        self.last_tick = now;
         self.goodput.settle(now, true);
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         for peer in peers {
@@ -181,7 +181,7 @@ impl Download {
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
             if late > self.config.tick {
-                source.on_held_up(now, late);
+                source.extend_stall_timer(now, late);
             }
             if source.backoff.is_some_and(|until| until <= now) {
                 source.backoff = None;
@@ -200,11 +200,11 @@ impl Download {
         if self.complete {
             return None;
         }
-        let tick = (self.asked_bytes > 0).then_some(self.ticked + self.config.tick);
+        let tick = (self.requested_bytes > 0).then_some(self.last_tick + self.config.tick);
         self.sources.values().filter_map(|source| source.backoff).chain(tick).chain(self.review_at()).min()
     }
 
-    /// What to do next. `now` is that of the input before.
+    /// The next action. `now` is the time of the preceding input.
     pub fn poll_output(&mut self, now: Instant) -> Option<Output> {
         if std::mem::take(&mut self.stale) {
             self.plan(now);
@@ -241,7 +241,7 @@ impl Download {
         }
     }
 
-    /// What it sent in part is lost; that it was left out, or may have to be, is remembered.
+    /// Removes a source and loses its partial pieces. A quarantine, or a record that may lead to one, is kept.
     fn on_source_down(&mut self, now: Instant, peer: PeerId) {
         self.give_up_all(now, peer);
         if let Some(source) = self.sources.get_mut(&peer) {
@@ -258,10 +258,10 @@ impl Download {
 
     fn on_received(&mut self, now: Instant, peer: PeerId, request: RequestId, piece: u32, bytes: u32) {
         if bytes == 0 {
-            // It would pass for a sign of life.
+            // An empty block must not reset the stall timer.
             return;
         }
-        // A source that is gone or left out may have sent this before it knew.
+        // Data from a removed or quarantined source may still be in flight; ignore it.
         let Some(source) = self.sources.get_mut(&peer).filter(|source| source.fault.is_none()) else { return };
         let Some(slot) = source.slots.get_mut(&(request, piece)) else {
             if request < source.since {
@@ -274,13 +274,13 @@ impl Download {
         if got > size {
             return self.quarantine(now, peer, Fault::Oversent);
         }
-        if source.waited_for().next().is_some_and(|(first, number, _)| (first, number) < (request, piece)) {
-            // It left out what was to come before.
+        if source.pending_pieces().next().is_some_and(|(first, number, _)| (first, number) < (request, piece)) {
+            // The source skipped a piece that was requested earlier.
             return self.quarantine(now, peer, Fault::Protocol);
         }
         let Some(slot) = source.slots.get_mut(&(request, piece)) else { return };
         slot.got = got;
-        source.on_heard(now, bytes);
+        source.on_bytes_received(now, bytes);
         self.goodput.add(bytes);
         if let Some(site) = &mut self.site {
             site.on_received(&peer, bytes);
@@ -298,14 +298,14 @@ impl Download {
         }
     }
 
-    /// A piece came as a whole.
+    /// Handles a fully received piece.
     fn on_piece(&mut self, now: Instant, source: PeerId, request: RequestId, number: u32, given_up: bool) {
         let piece = Piece(number);
         let bytes = u64::from(self.pieces.size(number));
         if !given_up {
-            self.asked_bytes -= bytes;
+            self.requested_bytes -= bytes;
         }
-        let needed = !self.pieces.is_here(number) && self.in_flight_bytes() + bytes <= self.config.window_bytes;
+        let needed = !self.pieces.is_received(number) && self.in_flight_bytes() + bytes <= self.config.window_bytes;
         if needed {
             self.pieces.on_arrived(number);
             self.settle(source, |record| record.unchecked += 1);
@@ -352,7 +352,7 @@ impl Download {
         }
     }
 
-    /// Changes what is known of a source's pieces, also of one that is gone.
+    /// Applies `change` to the record of a source, connected or not. Returns the updated record.
     fn settle(&mut self, peer: PeerId, change: impl FnOnce(&mut Record)) -> Record {
         if let Some(source) = self.sources.get_mut(&peer) {
             change(&mut source.record);
@@ -405,7 +405,7 @@ impl Download {
         peers.into_iter().for_each(|peer| self.give_up_all(now, peer));
     }
 
-    /// Leaves a source out, whether it is there, is gone or never came.
+    /// Excludes `peer` from the download, whether it is connected, disconnected or unknown.
     fn quarantine(&mut self, now: Instant, peer: PeerId, fault: Fault) {
         if !self.sources.contains_key(&peer) && self.sources.len() < SOURCES_MAX {
             self.add_source(now, peer, PieceSet::empty(0));
@@ -421,20 +421,20 @@ impl Download {
         self.outputs.push_back(Output::Quarantine { source: peer, fault });
     }
 
-    /// Checks that the counts are those of what is counted.
+    /// Asserts that the cached counters match the state that they summarize.
     #[cfg(test)]
     pub(crate) fn assert_invariants(&self) {
-        let waited_for = || self.sources.values().flat_map(Source::waited_for);
-        let asked: u64 = waited_for().map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum();
-        assert_eq!(self.asked_bytes, asked, "bytes asked for are those of the pieces waited for");
+        let pending_pieces = || self.sources.values().flat_map(Source::pending_pieces);
+        let asked: u64 = pending_pieces().map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum();
+        assert_eq!(self.requested_bytes, asked, "bytes asked for are those of the pieces waited for");
         assert!(self.in_flight_bytes() <= self.config.window_bytes, "what is asked for fits the window");
         for source in self.sources.values() {
-            let outstanding = source.waited_for().map(|(_, piece, got)| u64::from(self.pieces.size(piece) - got));
+            let outstanding = source.pending_pieces().map(|(_, piece, got)| u64::from(self.pieces.size(piece) - got));
             assert_eq!(source.outstanding, outstanding.sum::<u64>(), "each source's count is its own");
             assert!(source.fault.is_none() || source.slots.is_empty(), "nothing is asked of who is left out");
         }
-        for (_, piece, _) in waited_for() {
-            assert!(!self.pieces.is_here(piece), "nothing is asked for that is here");
+        for (_, piece, _) in pending_pieces() {
+            assert!(!self.pieces.is_received(piece), "nothing is asked for that is here");
             assert!((1..=2).contains(&self.pieces.requests(piece)), "at most two are asked for a piece");
         }
     }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::piece::PIECE_BYTES;
 
-/// The older half of the record is forgotten once it spans this time and this many bytes.
-const MEMORY: (Duration, u64) = (Duration::from_secs(2), 16 * PIECE_BYTES as u64);
-/// The least time that gives a rate.
+/// The byte and time counters are halved once they reach both this time and this many bytes.
+const DECAY_THRESHOLD: (Duration, u64) = (Duration::from_secs(2), 16 * PIECE_BYTES as u64);
+/// Minimum time over which a rate is computed.
 const SAMPLE: Duration = Duration::from_millis(10);
 
-/// Bytes brought, and the time in which there was something to bring.
+/// The bytes that a node has fetched, and the time during which it had pieces to fetch.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Pace {
     bytes: u64,
@@ -24,7 +24,7 @@ impl Pace {
     /// Time has passed in which the node had something to fetch.
     pub(super) fn work(&mut self, time: Duration) {
         self.time += time;
-        if self.time >= MEMORY.0 && self.bytes >= MEMORY.1 {
+        if self.time >= DECAY_THRESHOLD.0 && self.bytes >= DECAY_THRESHOLD.1 {
             (self.time, self.bytes) = (self.time / 2, self.bytes / 2);
         }
     }
@@ -38,8 +38,8 @@ impl Pace {
         (self.bytes > 0).then(|| self.bytes as f64 / self.time.max(SAMPLE).as_secs_f64())
     }
 
-    /// The rate if two more pieces have nearly arrived.
-    pub(super) fn rate_at_most(&self) -> f64 {
+    /// An upper bound of the rate, which assumes that two more pieces have nearly arrived.
+    pub(super) fn rate_upper_bound(&self) -> f64 {
         (self.bytes + 2 * u64::from(PIECE_BYTES)) as f64 / self.time.max(SAMPLE).as_secs_f64()
     }
 }

@@ -4,32 +4,32 @@ use std::ops::Range;
 
 use crate::{bitfield::PieceSet, piece::Piece};
 
-/// Candidates looked at for the rarest. A package of up to 4 GiB is looked at as a whole, a larger one from a
-/// random place on.
-const CANDIDATES: u32 = 4096;
+/// Maximum number of candidates examined to find the rarest piece. This covers a package of up to 4 GiB; a larger one
+/// is sampled from a random position.
+const CANDIDATES_MAX: u32 = 4096;
 
 /// Which of the rarest pieces comes next.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
-    /// This one if it is among them, so that disks read and write in one go.
+    /// Prefer this piece if it is among the rarest, so that disks read and write sequentially.
     After(Piece),
-    /// Any, each as likely. Nodes that fetch a package together would otherwise all ask for the piece after those that are
-    /// spread already, and the one source would send it to each of them.
+    /// Choose uniformly at random. Otherwise nodes that fetch a package together would all request the same next piece,
+    /// and the only source would send it to each of them.
     Scattered,
 }
 
-/// Takes about 12 bytes a piece.
+/// The state of each piece of a job. Takes about 12 bytes a piece.
 #[derive(Debug)]
 pub(super) struct Pieces {
     sizes: Box<[u32]>,
-    /// Sources that have it.
+    /// For each piece, the number of sources that have it.
     holders: Box<[u16]>,
-    /// Requests for it that were not given up.
+    /// For each piece, the number of pending requests.
     requests: Box<[u8]>,
     stored: PieceSet,
-    /// Here, but not stored.
+    /// Pieces that are received but not stored yet.
     arrived: PieceSet,
-    /// Neither here nor asked for.
+    /// Pieces that are neither received nor requested.
     pool: PieceSet,
     bytes: u64,
     stored_bytes: u64,
@@ -68,7 +68,7 @@ impl Pieces {
         &self.stored
     }
 
-    /// What is neither here nor asked for.
+    /// The pieces that are neither received nor requested.
     pub(super) const fn pool(&self) -> &PieceSet {
         &self.pool
     }
@@ -81,7 +81,7 @@ impl Pieces {
         self.stored_bytes
     }
 
-    /// Bytes here that wait for the disk.
+    /// Received bytes that wait for the disk.
     pub(super) const fn arrived_bytes(&self) -> u64 {
         self.arrived_bytes
     }
@@ -90,18 +90,18 @@ impl Pieces {
         self.requests[piece as usize]
     }
 
-    /// Whether the piece is here, stored or not.
-    pub(super) fn is_here(&self, piece: u32) -> bool {
+    /// Whether the piece has been received, stored or not.
+    pub(super) fn is_received(&self, piece: u32) -> bool {
         self.stored.contains(Piece(piece)) || self.arrived.contains(Piece(piece))
     }
 
-    /// A source has the piece now, or has it no more.
+    /// Records that a source has gained (`has`) or lost the piece.
     pub(super) fn on_holder(&mut self, piece: Piece, has: bool) {
         let holders = &mut self.holders[piece.0 as usize];
         *holders = if has { holders.saturating_add(1) } else { holders.saturating_sub(1) };
     }
 
-    /// Whether no second source has the piece: whoever was asked for it is the one to wait for.
+    /// Whether at most one source has the piece, so that a request for it cannot move to another source.
     pub(super) fn has_one_holder(&self, piece: u32) -> bool {
         self.holders[piece as usize] <= 1
     }
@@ -111,20 +111,20 @@ impl Pieces {
         self.pool.remove(Piece(piece));
     }
 
-    /// A request for the piece was given up or has brought it.
+    /// Records that a request for the piece was cancelled or fulfilled.
     pub(super) fn on_request_over(&mut self, piece: u32) {
         self.requests[piece as usize] -= 1;
         self.pool_if_wanted(piece);
     }
 
-    /// The piece is here.
+    /// Records that the piece was fully received.
     pub(super) fn on_arrived(&mut self, piece: u32) {
         self.arrived.insert(Piece(piece));
         self.arrived_bytes += u64::from(self.size(piece));
         self.pool.remove(Piece(piece));
     }
 
-    /// The piece that was here is stored, or is gone. Says whether it was here.
+    /// Records that a received piece was `stored` or dropped. Returns whether the piece was waiting for the disk.
     pub(super) fn on_settled(&mut self, piece: u32, stored: bool) -> bool {
         if !self.arrived.remove(Piece(piece)) {
             return false;
@@ -141,18 +141,18 @@ impl Pieces {
     }
 
     fn pool_if_wanted(&mut self, piece: u32) {
-        if self.requests(piece) == 0 && !self.is_here(piece) {
+        if self.requests(piece) == 0 && !self.is_received(piece) {
             self.pool.insert(Piece(piece));
         }
     }
 
-    /// Whether one of these is not stored.
+    /// Whether any piece in `have` is not stored yet.
     pub(super) fn lacks_any(&self, have: &PieceSet) -> bool {
         have.iter().any(|piece| !self.stored.contains(piece))
     }
 
-    /// The next pieces to ask a source for that has these: a run of the rarest, of at most this many bytes. Even one piece may be
-    /// too many bytes.
+    /// The next pieces to request from a source that has `have`: a run of the rarest, of at most `bytes`. `None` if
+    /// there is no candidate, or the first piece is already too large.
     pub(super) fn pick(
         &self,
         have: &PieceSet,
@@ -162,7 +162,7 @@ impl Pieces {
     ) -> Option<Range<u32>> {
         let rarity = |piece: &Piece| self.holders[piece.0 as usize];
         let from = rng.u32(0..self.pool.len().max(1));
-        let candidates = || self.pool.both_from(have, from).take(CANDIDATES as usize);
+        let candidates = || self.pool.both_from(have, from).take(CANDIDATES_MAX as usize);
         let rarest = candidates().min_by_key(rarity)?;
         let is_as_rare = |piece: &Piece| rarity(piece) <= rarity(&rarest);
         let first = match order {

@@ -1,4 +1,4 @@
-//! Who is asked for what: the part of [`Download`] that decides.
+//! Request scheduling: the part of [`Download`] that assigns pieces to sources.
 
 use std::time::{Duration, Instant};
 
@@ -10,33 +10,33 @@ use crate::{
     piece::{PIECE_BYTES, Piece},
 };
 
-/// What is not begun is taken over if the other needs this many times as long, and a bit. Some of it may be on its way
-/// all the same: when as much came twice as may, the other must need much longer.
-const STEAL: (f64, Duration) = (1.5, Duration::from_millis(50));
-const STEAL_LATE: (f64, Duration) = (2.0, Duration::from_millis(500));
-/// What is begun is repeated if the other needs this many times as long, and a bit.
-const REPEAT: (f64, Duration) = (2.0, Duration::from_millis(100));
-/// The least gain for which a source outside of the site takes over or repeats. Such sources mostly share one link, so that
-/// their rates change places, and every duplicate delays the whole site.
-const GAIN_OUTSIDE: Duration = Duration::from_secs(2);
-/// A source that needs longer for a piece than the job will take gets none, unless it is this quick.
-const WORTH: Duration = Duration::from_secs(1);
+/// Factor and margin by which a source must be slower for another to take over a piece that it has not begun. The piece
+/// may be in flight already, so a stricter threshold applies once the duplicate budget is spent.
+const TAKE_OVER_THRESHOLD: (f64, Duration) = (1.5, Duration::from_millis(50));
+const TAKE_OVER_THRESHOLD_STRICT: (f64, Duration) = (2.0, Duration::from_millis(500));
+/// Factor and margin by which a source must be slower for a piece that it has begun to be requested a second time.
+const DUPLICATE_THRESHOLD: (f64, Duration) = (2.0, Duration::from_millis(100));
+/// Minimum time saved for which a source outside the site takes over or duplicates a piece. Such sources mostly share
+/// one link, so their rates fluctuate against each other, and every duplicate delays the whole site.
+const OUTSIDE_GAIN_MIN: Duration = Duration::from_secs(2);
+/// A source that delivers a piece within this time is always used, even if the rest of the job would finish sooner.
+const FAST_PIECE_TIME: Duration = Duration::from_secs(1);
 
-/// Silences in a row, each twice as long as the one before, after which a source is asked anew for what only it has.
+/// Consecutive stalls, each with twice the timeout, after which even pieces that only this source has are requested again.
 const STALLS_MAX: u32 = 3;
 
-/// A piece that another source was asked for.
+/// A piece that is pending at a slower source.
 #[derive(Clone, Copy)]
 struct Overdue {
     source: PeerId,
     request: RequestId,
     piece: u32,
-    /// How long the other source needs for it.
+    /// Estimated time until the slower source delivers the piece.
     time: Duration,
 }
 
 impl Download {
-    /// Fills the window: the sources with the least share of what should be asked of them come first.
+    /// Fills the window with requests, starting with the sources that are furthest below their target.
     pub(super) fn plan(&mut self, now: Instant) {
         if self.paused || self.complete {
             return;
@@ -45,7 +45,7 @@ impl Download {
         for (peer, target) in self.room() {
             // A source is asked when a span is due, not for each piece.
             while self.sources[&peer].outstanding < target && self.sources[&peer].is_ready() {
-                let asked = self.ask(now, peer, target) || self.take_over(now, peer);
+                let asked = self.request_span(now, peer, target) || self.take_over(now, peer);
                 if !asked && !self.repeat(now, peer) {
                     break;
                 }
@@ -53,8 +53,8 @@ impl Download {
         }
     }
 
-    /// Sources that should be asked for more, with the bytes that should be asked of each. Together these are at
-    /// most the window, but for sources that get a piece although their share is less.
+    /// The sources that have room for more requests, each with its target of outstanding bytes. The targets are scaled
+    /// to fit the window, but a source gets one piece even if its target is smaller.
     fn room(&self) -> Vec<(PeerId, u64)> {
         let ready = || self.sources.iter().filter(|(_, source)| source.is_ready());
         let wanted: u64 = ready().map(|(_, source)| source.target(&self.config)).sum();
@@ -69,14 +69,15 @@ impl Download {
         room.into_iter().map(|(peer, _, target)| (peer, target)).collect()
     }
 
-    /// Asks a source for a span that nobody was asked for. A span is at most what is due, or a piece.
-    fn ask(&mut self, now: Instant, peer: PeerId, target: u64) -> bool {
+    /// Requests a span of unrequested pieces from `peer`: up to its `target`, but at least one piece. Returns whether
+    /// it did.
+    fn request_span(&mut self, now: Instant, peer: PeerId, target: u64) -> bool {
         let source = &self.sources[&peer];
         let room = self.config.window_bytes - self.in_flight_bytes();
         let due = (target - source.outstanding).min(target.div_ceil(self.config.pipeline.into()));
         let picked =
             if self.is_outside(&peer) { self.pick_outside(now, peer, due, room) } else { self.pick(peer, due, room) };
-        let Some(pieces) = picked.filter(|pieces| self.is_worth(peer, pieces.start)) else {
+        let Some(pieces) = picked.filter(|pieces| self.is_worth_requesting(peer, pieces.start)) else {
             return false;
         };
         let most = pieces.start.saturating_add(self.sources[&peer].room() as u32);
@@ -98,10 +99,10 @@ impl Download {
         })
     }
 
-    /// Whether a source would bring a piece soon, or before the job is over, or before anybody else would.
-    fn is_worth(&self, peer: PeerId, piece: u32) -> bool {
+    /// Whether `peer` would deliver `piece` soon, or before the job is over, or before any other source would.
+    fn is_worth_requesting(&self, peer: PeerId, piece: u32) -> bool {
         let bytes = self.pieces.size(piece).into();
-        let Some(time) = self.sources[&peer].time(bytes).filter(|time| *time > WORTH) else { return true };
+        let Some(time) = self.sources[&peer].time(bytes).filter(|time| *time > FAST_PIECE_TIME) else { return true };
         let ready = || self.sources.values().filter(|source| source.is_ready());
         let rate: f64 = ready().filter_map(|source| source.goodput.rate()).sum();
         let rest = (self.pieces.bytes() - self.pieces.stored_bytes() - self.pieces.arrived_bytes()) as f64;
@@ -112,14 +113,15 @@ impl Download {
             || !alike.any(|(_, source)| is_faster(source) && source.have.contains(Piece(piece)))
     }
 
-    /// Takes over a piece that another source has not begun and would bring much later.
+    /// Moves to `faster` a piece that another source has not begun and would deliver much later. Returns whether it did.
     fn take_over(&mut self, now: Instant, faster: PeerId) -> bool {
         let overdue = |source: PeerId, slow: &Source, have: &PieceSet| {
-            let mut pieces = slow.waited_for().rev().take_while(|(_, _, got)| *got == 0);
+            let mut pieces = slow.pending_pieces().rev().take_while(|(_, _, got)| *got == 0);
             let (request, piece, _) = pieces.find(|(_, piece, _)| self.can_take(have, *piece))?;
             Some(Overdue { source, request, piece, time: slow.time(0)? })
         };
-        let steal = if self.affords_duplicate(PIECE_BYTES.into()) { STEAL } else { STEAL_LATE };
+        let steal =
+            if self.affords_duplicate(PIECE_BYTES.into()) { TAKE_OVER_THRESHOLD } else { TAKE_OVER_THRESHOLD_STRICT };
         let Some(overdue) = self.slowest(faster, steal, overdue) else { return false };
         self.give_up(now, overdue.source, overdue.request, overdue.piece);
         self.request(now, faster, overdue.piece..overdue.piece + 1);
@@ -132,13 +134,13 @@ impl Download {
             return false;
         }
         let overdue = |source: PeerId, slow: &Source, have: &PieceSet| {
-            let (request, piece, got) = slow.waited_for().find(|(_, piece, _)| self.can_take(have, *piece))?;
+            let (request, piece, got) = slow.pending_pieces().find(|(_, piece, _)| self.can_take(have, *piece))?;
             let time = slow.goodput.time(u64::from(self.pieces.size(piece) - got))?;
             Some(Overdue { source, request, piece, time })
         };
-        let Some(overdue) = self.slowest(second, REPEAT, overdue) else { return false };
+        let Some(overdue) = self.slowest(second, DUPLICATE_THRESHOLD, overdue) else { return false };
         let bytes = u64::from(self.pieces.size(overdue.piece));
-        // All nodes of a site wait for the last pieces of a slow neighbour, whatever they have spent on duplicates.
+        // A slow neighbour's last pieces hold up the whole site, so the duplicate budget does not apply to them.
         let affords = self.is_slow_neighbour(&overdue.source) || self.affords_duplicate(bytes);
         if self.in_flight_bytes() + bytes > self.config.window_bytes || !affords {
             return false;
@@ -147,21 +149,21 @@ impl Download {
         true
     }
 
-    /// Whether a source that has these pieces could bring one that one other was asked for.
+    /// Whether `piece` is in `have` and is pending at exactly one source.
     fn can_take(&self, have: &PieceSet, piece: u32) -> bool {
         self.pieces.requests(piece) == 1 && have.contains(Piece(piece))
     }
 
-    /// What the slowest of the others needs so many times as long for, and a bit, as this source.
+    /// The piece that another source would deliver last, if that takes over `times` as long as from `faster`, plus `margin`.
     fn slowest(
         &self,
         faster: PeerId,
-        (times, bit): (f64, Duration),
+        (times, margin): (f64, Duration),
         overdue: impl Fn(PeerId, &Source, &PieceSet) -> Option<Overdue>,
     ) -> Option<Overdue> {
         let quick = &self.sources[&faster];
-        let bit = if self.is_outside(&faster) { bit.max(GAIN_OUTSIDE) } else { bit };
-        let much = |bytes| Some(quick.time(bytes)?.mul_f64(times) + bit);
+        let margin = if self.is_outside(&faster) { margin.max(OUTSIDE_GAIN_MIN) } else { margin };
+        let much = |bytes| Some(quick.time(bytes)?.mul_f64(times) + margin);
         let least = much(0)?;
         let slow = self.sources.iter().filter(|(peer, source)| {
             **peer != faster && source.outstanding > 0 && source.time(0).is_some_and(|time| time > least)
@@ -172,9 +174,9 @@ impl Download {
         (overdue.time > much(self.pieces.size(overdue.piece).into())?).then_some(overdue)
     }
 
-    /// Whether the budget holds this duplicate, with all that may become one.
+    /// Whether the duplicate budget has room for `bytes` more, counting the pieces that are now requested twice.
     fn affords_duplicate(&self, bytes: u64) -> bool {
-        let slots = self.sources.values().flat_map(|source| source.waited_for());
+        let slots = self.sources.values().flat_map(|source| source.pending_pieces());
         let repeated = slots.filter(|(_, piece, _)| self.pieces.requests(*piece) > 1);
         let open: u64 = repeated.map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum::<u64>() / 2;
         let budget = (self.pieces.bytes() / self.config.duplicates).max(bytes);
@@ -189,27 +191,27 @@ impl Download {
             let bytes = self.pieces.size(piece);
             source.on_requested(now, request, piece, bytes);
             self.pieces.on_requested(piece);
-            self.asked_bytes += u64::from(bytes);
+            self.requested_bytes += u64::from(bytes);
         }
         self.outputs.push_back(Output::Request { source: peer, request, pieces });
     }
 
-    /// A source became slower: what it cannot bring soon goes to others.
+    /// Cancels the surplus requests of sources that have slowed down, so that other sources can take those pieces.
     pub(super) fn shed_excess(&mut self, now: Instant) {
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         for peer in peers {
             let source = &self.sources[&peer];
             let keep = 2 * source.target(&self.config);
             let mut excess = source.outstanding.saturating_sub(keep);
-            let others_have = source.waited_for().rev().filter(|(_, piece, _)| !self.pieces.has_one_holder(*piece));
+            let others_have = source.pending_pieces().rev().filter(|(_, piece, _)| !self.pieces.has_one_holder(*piece));
             let tail = others_have.take_while(|(_, piece, got)| {
                 let bytes = u64::from(self.pieces.size(*piece));
                 let shed = *got == 0 && bytes <= excess;
                 excess = excess.saturating_sub(bytes);
                 shed
             });
-            // The piece that comes next stays.
-            let first = source.waited_for().next();
+            // Never cancel the piece that the source sends next.
+            let first = source.pending_pieces().next();
             let tail: Vec<_> = tail.filter(|slot| Some(slot) != first.as_ref()).collect();
             for (request, piece, _) in tail {
                 self.give_up(now, peer, request, piece);
@@ -217,41 +219,42 @@ impl Download {
         }
     }
 
-    /// A piece is not waited for any more from a source, which is told so.
+    /// Cancels a pending piece at `peer`.
     pub(super) fn give_up(&mut self, now: Instant, peer: PeerId, request: RequestId, piece: u32) {
         let Some(source) = self.sources.get_mut(&peer) else { return };
         let Some(slot) = source.slots.get_mut(&(request, piece)).filter(|slot| !slot.given_up) else { return };
         slot.given_up = true;
         let (size, got) = (self.pieces.size(piece), slot.got);
         source.on_less_outstanding(now, size - got);
-        self.asked_bytes -= u64::from(size);
+        self.requested_bytes -= u64::from(size);
         self.duplicate_bytes += u64::from(got);
         self.pieces.on_request_over(piece);
         self.outputs.push_back(Output::Cancel { source: peer, request, piece: Piece(piece) });
     }
 
-    /// A piece is here: whoever else was asked for it is told so.
+    /// Cancels all remaining requests for a piece that has arrived.
     pub(super) fn give_up_others(&mut self, now: Instant, piece: u32) {
         let asked: Vec<(PeerId, RequestId)> = {
-            let slots = self.sources.iter().flat_map(|(peer, source)| source.waited_for().map(|slot| (*peer, slot)));
+            let slots =
+                self.sources.iter().flat_map(|(peer, source)| source.pending_pieces().map(|slot| (*peer, slot)));
             slots.filter(|(_, (_, other, _))| *other == piece).map(|(peer, (request, ..))| (peer, request)).collect()
         };
         asked.into_iter().for_each(|(peer, request)| self.give_up(now, peer, request, piece));
     }
 
-    /// A source is silent: others are asked for what it owes. What nobody else has is asked of it again after some
-    /// silences in a row only, for it may be on its way.
+    /// Cancels the pending pieces of a stalled source, so that others can send them. Pieces that no other source has
+    /// may still be in flight, and are cancelled only after several consecutive stalls.
     pub(super) fn give_up_stalled(&mut self, now: Instant, peer: PeerId) {
         let Some(source) = self.sources.get(&peer) else { return };
         let all = source.stalls() >= STALLS_MAX;
-        let slots = source.waited_for().filter(|(_, piece, _)| all || !self.pieces.has_one_holder(*piece));
+        let slots = source.pending_pieces().filter(|(_, piece, _)| all || !self.pieces.has_one_holder(*piece));
         let slots: Vec<_> = slots.collect();
         slots.into_iter().for_each(|(request, piece, _)| self.give_up(now, peer, request, piece));
     }
 
     pub(super) fn give_up_all(&mut self, now: Instant, peer: PeerId) {
         let Some(source) = self.sources.get(&peer) else { return };
-        let slots: Vec<_> = source.waited_for().collect();
+        let slots: Vec<_> = source.pending_pieces().collect();
         slots.into_iter().for_each(|(request, piece, _)| self.give_up(now, peer, request, piece));
     }
 }

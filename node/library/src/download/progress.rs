@@ -1,4 +1,4 @@
-//! How far a job is, and why it is no faster.
+//! The progress of a job, and its bottleneck.
 
 use std::time::Duration;
 
@@ -6,79 +6,79 @@ use banyan_gossip::PeerId;
 
 use super::{Download, Fault, source::Backoff};
 
-/// How far a job is.
+/// The progress of a job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Progress {
     /// Bytes of the package.
     pub bytes: u64,
     /// Bytes that are stored.
     pub stored_bytes: u64,
-    /// Bytes that came and wait for the disk.
+    /// Received bytes that wait for the disk.
     pub unstored_bytes: u64,
-    /// Bytes that came and were not needed.
+    /// Received bytes that were not needed.
     pub duplicate_bytes: u64,
-    /// Bytes a second that come.
+    /// The receive rate, in bytes per second.
     pub rate: f64,
-    /// How long the rest takes at this rate; nothing if nothing comes.
+    /// Estimated remaining time at this rate; `None` if no data arrives.
     pub eta: Option<Duration>,
-    /// Each source, by peer.
+    /// The sources, sorted by peer id.
     pub sources: Vec<SourceProgress>,
 }
 
-/// What a source has to do with it.
+/// One source's contribution to a job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SourceProgress {
-    /// Who.
+    /// The source's peer id.
     pub peer: PeerId,
-    /// Bytes from it that are stored.
+    /// Stored bytes that came from this source.
     pub stored_bytes: u64,
-    /// Bytes a second while something was asked of it; 0 if that is not known.
+    /// Bytes per second while requests were outstanding; 0 if unknown.
     pub rate: f64,
-    /// Bytes asked of it that did not come yet.
+    /// Requested bytes that have not arrived yet.
     pub outstanding_bytes: u64,
-    /// How long these take; nothing if that is not known.
+    /// Estimated time for the outstanding bytes; `None` if unknown.
     pub eta: Option<Duration>,
-    /// What it does.
+    /// The source's state.
     pub state: SourceState,
 }
 
-/// What a source does.
+/// The state of a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SourceState {
-    /// Something is asked of it.
+    /// The source has outstanding requests.
     Sending,
-    /// Nothing is asked of it.
+    /// The source has no outstanding requests.
     Idle,
-    /// It said that it has too much to do, and is asked again later.
+    /// The source has reported that it is busy, and is retried later.
     Busy,
-    /// It stopped sending, and is tried again with a piece now and then.
+    /// The source has stopped sending, and is retried with one piece after each backoff.
     Stalled,
-    /// It is left out.
+    /// The source is excluded because of this fault.
     Quarantined(Fault),
 }
 
-/// What a job waits for.
+/// The bottleneck of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Why {
-    /// Nothing: it is complete.
+    /// The job is complete.
     #[error("it is complete")]
     Complete,
-    /// Somebody to resume it.
+    /// The job is paused.
     #[error("it is paused")]
     Paused,
-    /// A source: none has what is missing.
+    /// No source has any of the missing pieces.
     #[error("no source has what is missing")]
     NoSource,
-    /// Sources that have too much to do.
+    /// All sources that have missing pieces are busy.
     #[error("every source that has what is missing is busy")]
     PeersBusy,
-    /// Sources that stopped sending.
+    /// All sources that have missing pieces have stalled.
     #[error("every source that has what is missing has stopped sending")]
     PeersStalled,
-    /// The disk: most of the window waits for it.
+    /// Over half of the window is waiting for the disk.
     #[error("the disk is slower than the sources")]
     Disk,
-    /// The window: the sources could bring more than is asked of them.
+    /// The window is full, although the sources could deliver more.
     #[error("the window is full: the sources could bring more than may be on its way")]
     Window,
     /// The bottleneck is the sources, or the network path to them.
@@ -87,7 +87,7 @@ pub enum Why {
 }
 
 impl Download {
-    /// How far the job is.
+    /// The job's current progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let (bytes, stored_bytes) = (self.pieces.bytes(), self.pieces.stored_bytes());
@@ -117,7 +117,7 @@ impl Download {
         }
     }
 
-    /// What the job waits for.
+    /// The job's current bottleneck.
     #[must_use]
     pub fn explain(&self) -> Why {
         let window = self.config.window_bytes;

@@ -28,21 +28,21 @@ use super::{
 use crate::piece::{PIECE_BYTES, Piece};
 
 /// The interval between reviews of the owners: at least the first duration, and the second for each piece.
-const REVIEW: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(10));
-/// An owner lags if this node fetches from outside this many times as fast.
+const REVIEW_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(10));
+/// An owner lags if this node's rate from outside exceeds the owner's by this factor.
 const LAG_RATIO: f64 = 2.5;
-/// An owner is not judged before it has had pieces to fetch for this long.
-const GRACE: Duration = Duration::from_secs(1);
-/// A node that has no rate of its own to compare waits this long for a site that gets no piece.
-const STARVED: Duration = Duration::from_secs(3);
-/// Near sources that together need longer than this for a piece do not keep this node from faster ones outside.
+/// An owner cannot count as lagging until it has had pieces to fetch for this long.
+const LAG_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// If the site gets no new piece for this long, a node without a measured rate of its own treats the owners as lagging.
+const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// If all near sources together need longer than this for a piece, faster sources outside may be used instead.
 const NEAR_SLOW: Duration = Duration::from_secs(1);
 /// Connections over which all owners together fetch; each owner has one at least. More connections through one
 /// narrow link only lose packets, and finish all their pieces late.
-const FLOWS: usize = 6;
+const OUTSIDE_CONNECTIONS: usize = 6;
 /// The interval at which a source outside whose rate is unknown is tried.
 const EXPLORE_EVERY: Duration = Duration::from_secs(4);
-/// Near nodes that are presumed to start the same download, at most.
+/// Maximum number of near nodes that are presumed to start the same download.
 const PRESUMED_MAX: usize = 32;
 
 /// The state of a download in a mesh with several sites. Takes up to 4 bytes a piece.
@@ -54,11 +54,11 @@ pub(super) struct Site {
     own_pace: Pace,
     near_goodput: Goodput,
     /// The time at which the site last got a new piece, or lacked none.
-    fed: Instant,
+    last_new_piece_at: Instant,
     /// The pieces that this node fetches from outside, in order.
     share: Vec<u32>,
     owner_count: usize,
-    /// Near sources whose pieces are not asked outside.
+    /// Near sources that are relied on: pieces that they have are not requested from outside.
     covering: Vec<PeerId>,
     /// Sources in third sites, which are asked only for what the sites with a whole copy cannot send.
     detours: BTreeSet<PeerId>,
@@ -76,7 +76,7 @@ impl Site {
 }
 
 impl Download {
-    /// Tells where the peers are. With `None` all sources are treated alike.
+    /// Sets the locations of the peers. With `None` all sources are treated alike.
     #[doc(hidden)]
     pub fn set_surroundings(&mut self, now: Instant, around: Option<Surroundings>) {
         // A node that is alone in its site has nobody to share with.
@@ -93,7 +93,7 @@ impl Download {
                 paces: BTreeMap::new(),
                 own_pace: Pace::default(),
                 near_goodput: Goodput::default(),
-                fed: now,
+                last_new_piece_at: now,
                 share: Vec::new(),
                 owner_count: 1,
                 covering: Vec::new(),
@@ -110,7 +110,7 @@ impl Download {
         self.site.as_ref().is_some_and(|site| !site.around.is_near(peer))
     }
 
-    /// Whether `peer` is near, and too slow or unsound for its pieces to count as being in the site.
+    /// Whether `peer` is near, but too slow or unreliable for its pieces to count as being in the site.
     pub(super) fn is_slow_neighbour(&self, peer: &PeerId) -> bool {
         self.site.as_ref().is_some_and(|site| site.around.is_near(peer) && !site.covering.contains(peer))
     }
@@ -118,21 +118,21 @@ impl Download {
     /// The time of the next review.
     pub(super) fn review_at(&self) -> Option<Instant> {
         let site = self.site.as_ref().filter(|_| !self.paused && !self.sources.is_empty())?;
-        Some(site.reviewed + REVIEW.0.max(REVIEW.1 * self.pieces.stored().len()))
+        Some(site.reviewed + REVIEW_INTERVAL.0.max(REVIEW_INTERVAL.1 * self.pieces.stored().len()))
     }
 
     /// Credits a near source that announces a piece which is new to the site. Call it before the piece is recorded.
     pub(super) fn credit(&mut self, now: Instant, peer: &PeerId, piece: u32) {
         let Some(site) = self.site.as_ref().filter(|site| site.paces.contains_key(peer)) else { return };
         let has_it = |peer| self.sources.get(peer).is_some_and(|source: &Source| source.have.contains(Piece(piece)));
-        let is_new = !self.pieces.is_here(piece) && !site.paces.keys().any(has_it);
+        let is_new = !self.pieces.is_received(piece) && !site.paces.keys().any(has_it);
         if let Some(site) = self.site.as_mut().filter(|_| is_new) {
-            site.fed = now;
+            site.last_new_piece_at = now;
             site.paces.entry(*peer).or_default().add(self.pieces.size(piece));
         }
     }
 
-    /// Whether `peer` may be asked for a piece that a slower source owes.
+    /// Whether `peer` may take over a piece that is pending at a slower source.
     pub(super) fn may_take_over(&self, peer: &PeerId, piece: u32) -> bool {
         self.site.as_ref().is_none_or(|site| {
             site.around.is_near(peer)
@@ -150,7 +150,7 @@ impl Download {
         site.covering.iter().any(has_it)
     }
 
-    /// Judges the near nodes, computes this node's share, and withdraws the requests that no longer belong outside.
+    /// Rates the near nodes, computes this node's share, and cancels the outside requests that are no longer needed.
     pub(super) fn review_site(&mut self, now: Instant) {
         let is_due = self.review_at().is_some_and(|at| at <= now);
         let Some(mut site) = self.site.take_if(|site| is_due || site.changed) else { return };
@@ -166,7 +166,7 @@ impl Download {
         }
         site.covering = self.covering(&site);
         let is_whole = |(peer, source): &(&PeerId, &Source)| {
-            source.is_sound() && (source.have.is_full() || site.around.pusher == Some(**peer))
+            source.is_healthy() && (source.have.is_full() || site.around.pusher == Some(**peer))
         };
         let whole: Vec<PeerId> = self.sources.iter().filter(is_whole).map(|(peer, _)| *peer).collect();
         site.detours = site.around.detours(&whole, self.sources.keys());
@@ -177,7 +177,7 @@ impl Download {
         site.paces = fetchers.into_iter().map(|peer| (peer, site.paces.remove(&peer).unwrap_or_default())).collect();
         let working = self.divide(now, &mut site);
         if working.is_empty() {
-            site.fed = now;
+            site.last_new_piece_at = now;
         }
         site.paces.iter_mut().filter(|(peer, _)| working.contains(peer)).for_each(|(_, pace)| pace.work(elapsed));
         self.site = Some(site);
@@ -192,7 +192,7 @@ impl Download {
             })
         };
         let all_slow = is_slow(&site.near_goodput);
-        let near = self.sources.iter().filter(|(peer, source)| site.around.is_near(peer) && source.is_sound());
+        let near = self.sources.iter().filter(|(peer, source)| site.around.is_near(peer) && source.is_healthy());
         near.filter(|(_, source)| !(all_slow && is_slow(&source.goodput))).map(|(peer, _)| *peer).collect()
     }
 
@@ -202,16 +202,17 @@ impl Download {
         let best = || site.paces.values().filter_map(Pace::rate).fold(0.0, f64::max);
         let standard = match site.own_pace.rate() {
             Some(rate) => rate,
-            None if now.saturating_duration_since(site.fed) >= STARVED => f64::INFINITY,
+            None if now.saturating_duration_since(site.last_new_piece_at) >= STARVATION_TIMEOUT => f64::INFINITY,
             None => best(),
         };
-        let lags = |pace: &Pace| pace.worked() >= GRACE && pace.rate_at_most() * LAG_RATIO < standard;
+        let lags = |pace: &Pace| pace.worked() >= LAG_GRACE_PERIOD && pace.rate_upper_bound() * LAG_RATIO < standard;
         let first = |peers: &mut dyn Iterator<Item = PeerId>, count| -> Vec<PeerId> {
             peers.chain([me]).collect::<BTreeSet<_>>().into_iter().take(count).collect()
         };
         let owners = first(&mut site.paces.keys().copied(), OWNERS_MAX);
         let heirs = first(&mut site.paces.iter().filter(|(_, pace)| !lags(pace)).map(|(peer, _)| *peer), OWNERS_MAX);
-        // Nodes that start together learn of each other a second later. Until then each begins where the others will not.
+        // Nodes that start together learn of each other a second later. Until then, each begins with the pieces that it
+        // would own if all near nodes were fetching.
         let presumed = first(&mut site.around.near().take(PRESUMED_MAX), usize::MAX);
         let outside: Vec<&Source> =
             self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)).map(|(_, source)| source).collect();
@@ -223,7 +224,10 @@ impl Download {
             let lot = offset / u64::from(PIECE_BYTES);
             offset += u64::from(self.pieces.size(piece));
             let has_it = |source: &Source| source.have.contains(Piece(piece));
-            if self.pieces.is_here(piece) || self.covers(site, piece) || !outside.iter().any(|source| has_it(source)) {
+            if self.pieces.is_received(piece)
+                || self.covers(site, piece)
+                || !outside.iter().any(|source| has_it(source))
+            {
                 continue;
             }
             let ((top, owner), (_, heir)) = (winner(&owners, lot), winner(&heirs, lot));
@@ -243,14 +247,14 @@ impl Download {
         working
     }
 
-    /// Gives up requests outside for pieces that a near source has. If the sources or the sites `have_changed`, also those for pieces of other
-    /// owners that are not half here: nodes that did not know of each other have often asked for the same piece.
+    /// Cancels outside requests for pieces that a near source has. If the sources or sites `have_changed`, also cancels
+    /// other owners' pieces that are less than half received: nodes unaware of each other often request the same piece.
     fn withdraw_misplaced(&mut self, now: Instant, have_changed: bool) {
         let Some(site) = &self.site else { return };
         let mut misplaced = Vec::new();
         let mut share = None;
         for (peer, source) in self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)) {
-            for (request, piece, got) in source.waited_for() {
+            for (request, piece, got) in source.pending_pieces() {
                 let share: &BTreeSet<u32> = share.get_or_insert_with(|| site.share.iter().copied().collect());
                 let is_foreign = have_changed && got < self.pieces.size(piece) / 2 && !share.contains(&piece);
                 if is_foreign || self.covers(site, piece) {
@@ -270,7 +274,7 @@ impl Download {
         bytes_max: u64,
     ) -> Option<Range<u32>> {
         let site = self.site.as_ref()?;
-        let mut wanted = self.wanted_of(site, peer);
+        let mut wanted = self.requestable_from(site, peer);
         let first = wanted.next().filter(|first| u64::from(self.pieces.size(*first)) <= bytes_max)?;
         let explores = self.sources[&peer].goodput.rate().is_none()
             && site.explored.is_none_or(|at| now.saturating_duration_since(at) >= EXPLORE_EVERY);
@@ -292,11 +296,11 @@ impl Download {
     }
 
     /// The pieces of this node's share that may be asked of `peer` now, in order.
-    fn wanted_of<'a>(&'a self, site: &'a Site, peer: PeerId) -> impl Iterator<Item = u32> + 'a {
+    fn requestable_from<'a>(&'a self, site: &'a Site, peer: PeerId) -> impl Iterator<Item = u32> + 'a {
         let (source, is_detour) = (&self.sources[&peer], site.detours.contains(&peer));
         let has_direct_way = move |piece| {
             let mut direct = self.sources.iter().filter(|(peer, _)| !site.detours.contains(peer));
-            direct.any(|(peer, other)| !site.around.is_near(peer) && other.is_sound() && other.have.contains(piece))
+            direct.any(|(peer, other)| !site.around.is_near(peer) && other.is_healthy() && other.have.contains(piece))
         };
         site.share.iter().copied().filter(move |piece| {
             let is_open = self.pieces.pool().contains(Piece(*piece)) && source.have.contains(Piece(*piece));
@@ -312,14 +316,14 @@ impl Download {
         let own = rank(&peer, &self.sources[&peer]);
         let ahead = self.sources.iter().filter(|(other, source)| {
             let is_useful =
-                || source.outstanding > 0 || (source.is_ready() && self.wanted_of(site, **other).any(|_| true));
-            !site.around.is_near(other) && source.is_sound() && rank(other, source) < own && is_useful()
+                || source.outstanding > 0 || (source.is_ready() && self.requestable_from(site, **other).any(|_| true));
+            !site.around.is_near(other) && source.is_healthy() && rank(other, source) < own && is_useful()
         });
-        ahead.count() < (FLOWS / site.owner_count).max(1)
+        ahead.count() < (OUTSIDE_CONNECTIONS / site.owner_count).max(1)
     }
 }
 
-/// The node with the highest score for a lot, and that score.
+/// The node with the highest score for a `lot` (a group of adjacent pieces), and that score.
 fn winner(nodes: &[PeerId], lot: u64) -> (u64, PeerId) {
     nodes.iter().map(|node| (score(node, lot), *node)).max().expect("the list has this node or others")
 }

@@ -1,4 +1,4 @@
-//! A source: what it has, what is asked of it, how fast it is, and whether it can be trusted.
+//! The state of one source: its pieces, pending requests, rate and faults.
 
 use std::{
     collections::BTreeMap,
@@ -10,35 +10,35 @@ use banyan_gossip::unstable::backoff;
 use super::{CORRUPT_MAX, Config, Fault, RequestId, goodput::Goodput};
 use crate::bitfield::PieceSet;
 
-/// Most pieces asked for and not answered, counting those given up that the source did not acknowledge.
+/// Maximum number of unanswered pieces, including cancelled ones that the source has not acknowledged.
 const SLOTS_MAX: usize = 8192;
-/// A source is stalled if nothing comes in the time of this many bytes at its own rate, within these bounds.
+/// The stall timeout is the time that this many bytes take at the source's rate, clamped to the bounds below.
 const STALL_BYTES: u64 = 256 * 1024;
-const STALL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// The same of a source from which nothing came yet. It is twice as long after each stall in a row, so that a
-/// source slower than that comes to its turn.
-const STALL_NEW: Duration = Duration::from_secs(1);
-/// The least for a source outside of the site.
-const STALL_OUTSIDE: Duration = Duration::from_secs(2);
-/// A source that stalled or was busy is left alone for this long, twice as long each time in a row.
+const STALL_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// The stall timeout of a source that has sent nothing yet. It doubles with each consecutive stall, so that even a
+/// slower source gets through eventually.
+const STALL_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
+/// Minimum stall timeout of a source outside the site.
+const STALL_TIMEOUT_OUTSIDE: Duration = Duration::from_secs(2);
+/// Initial and maximum backoff for a stalled or busy source. It doubles with each consecutive failure.
 pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 
 /// A piece that was asked for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
     pub(super) got: u32,
-    /// It is not waited for any more, but may come.
+    /// Whether the piece was cancelled. Its data may still arrive.
     pub(super) given_up: bool,
 }
 
-/// What a source's pieces were like. Outlives the source while there is something to hold against it.
+/// The verification results of a source's pieces. Kept after a disconnect while any piece is corrupt or unverified.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Record {
     /// Bytes of pieces that were stored.
     pub(super) stored_bytes: u64,
-    /// Pieces that wait for the disk.
+    /// Number of pieces that wait to be verified and written.
     pub(super) unchecked: u32,
-    /// Pieces that were not what they should be.
+    /// Number of pieces that failed verification.
     pub(super) wrong: u32,
 }
 
@@ -51,20 +51,20 @@ impl Record {
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) have: PieceSet,
-    /// The first request that could be made of it. Answers to earlier ones are from a life before.
+    /// The first request id since the source came up. Responses to lower ids belong to an earlier connection.
     pub(super) since: RequestId,
-    /// In the order in which they come.
+    /// The unanswered pieces by request and piece number, which is the order in which they arrive.
     pub(super) slots: BTreeMap<(RequestId, u32), Slot>,
-    /// Bytes waited for.
+    /// Requested bytes that have neither arrived nor been cancelled.
     pub(super) outstanding: u64,
     pub(super) goodput: Goodput,
-    /// When bytes came, or something was asked for after nothing was.
-    heard: Instant,
-    /// How long it may be silent: by its rate when bytes came last, not as it fell since.
-    patience: Duration,
-    /// It is left alone until then.
+    /// Start of the stall timer: the last receipt, or the first request after an idle period.
+    silent_since: Instant,
+    /// The stall timeout, from the rate at the last receipt. The rate's decay since then does not extend it.
+    stall_timeout: Duration,
+    /// End of the current backoff.
     pub(super) backoff: Option<Instant>,
-    /// What it did last instead of sending a whole piece.
+    /// The kind of the last failure since the source last sent a whole piece.
     pub(super) failing: Option<Backoff>,
     /// Stalls and refusals in a row.
     failures: u32,
@@ -74,7 +74,7 @@ pub(super) struct Source {
     pub(super) next: u32,
 }
 
-/// Why a source is left alone for a while.
+/// The reason for a backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backoff {
     Busy,
@@ -90,8 +90,8 @@ impl Source {
             slots: BTreeMap::new(),
             outstanding: 0,
             goodput: Goodput::default(),
-            heard: now,
-            patience: STALL_NEW,
+            silent_since: now,
+            stall_timeout: STALL_TIMEOUT_INITIAL,
             backoff: None,
             failing: None,
             failures: 0,
@@ -100,13 +100,13 @@ impl Source {
         }
     }
 
-    /// Whether it may be asked for something.
+    /// Whether requests may be sent to the source.
     pub(super) fn is_ready(&self) -> bool {
         self.fault.is_none() && self.backoff.is_none() && self.room() > 0
     }
 
     /// Whether the source has done nothing wrong, and has not stalled or refused twice in a row.
-    pub(super) const fn is_sound(&self) -> bool {
+    pub(super) const fn is_healthy(&self) -> bool {
         self.fault.is_none() && self.failures < 2
     }
 
@@ -116,11 +116,11 @@ impl Source {
         if self.record.stored_bytes > 0 {
             return SLOTS_MAX.saturating_sub(self.slots.len());
         }
-        let doubtful = (self.record.unchecked + self.record.wrong) as usize + self.waited_for().count();
+        let doubtful = (self.record.unchecked + self.record.wrong) as usize + self.pending_pieces().count();
         (CORRUPT_MAX as usize).saturating_sub(doubtful).min(SLOTS_MAX.saturating_sub(self.slots.len()))
     }
 
-    /// Bytes that should be asked of it, before all sources are scaled to the window.
+    /// The target of outstanding bytes, before the targets of all sources are scaled to the window.
     pub(super) fn target(&self, config: &Config) -> u64 {
         let bytes = match self.goodput.rate() {
             _ if self.failures > 0 => 0,
@@ -130,14 +130,14 @@ impl Source {
         bytes.clamp(1, config.window_bytes)
     }
 
-    /// How long it takes until this many more bytes have come.
+    /// Estimated time to receive the outstanding bytes and `bytes` more.
     pub(super) fn time(&self, bytes: u64) -> Option<Duration> {
         self.goodput.time(self.outstanding + bytes)
     }
 
     pub(super) fn on_requested(&mut self, now: Instant, request: RequestId, piece: u32, bytes: u32) {
         if self.outstanding == 0 {
-            self.heard = now;
+            self.silent_since = now;
             self.goodput.settle(now, true);
         }
         self.slots.insert((request, piece), Slot { got: 0, given_up: false });
@@ -145,7 +145,7 @@ impl Source {
         self.next = piece + 1;
     }
 
-    /// Bytes waited for are not waited for any more.
+    /// Subtracts `bytes` that have arrived or were cancelled from the outstanding bytes.
     pub(super) fn on_less_outstanding(&mut self, now: Instant, bytes: u32) {
         self.outstanding -= u64::from(bytes);
         if self.outstanding == 0 {
@@ -153,15 +153,15 @@ impl Source {
         }
     }
 
-    pub(super) fn on_heard(&mut self, now: Instant, bytes: u32) {
-        self.heard = now;
+    pub(super) fn on_bytes_received(&mut self, now: Instant, bytes: u32) {
+        self.silent_since = now;
         self.goodput.add(bytes);
         if let Some(time) = self.goodput.time(STALL_BYTES) {
-            self.patience = time.clamp(STALL.0, STALL.1);
+            self.stall_timeout = time.clamp(STALL_TIMEOUT_BOUNDS.0, STALL_TIMEOUT_BOUNDS.1);
         }
     }
 
-    /// A whole piece came: it works again.
+    /// Resets the failure state after a whole piece has arrived.
     pub(super) fn on_piece(&mut self) {
         self.failures = 0;
         if self.failing.take() == Some(Backoff::Stalled) {
@@ -169,7 +169,7 @@ impl Source {
         }
     }
 
-    /// It is left alone for a while, at least as long as it asks for.
+    /// Starts an exponential backoff with jitter. `after` is the delay that the source has asked for.
     pub(super) fn back_off(&mut self, now: Instant, why: Backoff, after: Duration, rng: &mut fastrand::Rng) {
         let wait = backoff(BACKOFF, self.failures).max(after).min(BACKOFF.1);
         self.failures = self.failures.saturating_add(1);
@@ -177,9 +177,9 @@ impl Source {
         self.failing = Some(why);
     }
 
-    /// This node itself was held up for this long: nothing could be heard.
-    pub(super) fn on_held_up(&mut self, now: Instant, late: Duration) {
-        self.heard = (self.heard + late).min(now);
+    /// Extends the stall timer by `late`, the time for which this node itself was blocked and could not receive.
+    pub(super) fn extend_stall_timer(&mut self, now: Instant, late: Duration) {
+        self.silent_since = (self.silent_since + late).min(now);
     }
 
     /// Stalls and refusals in a row.
@@ -187,17 +187,17 @@ impl Source {
         self.failures
     }
 
-    /// Whether it owes something and nothing came for too long. A source `outside` of the site gets more time: a full
-    /// link loses packets, and a piece that is given up has crossed that link in vain.
+    /// Whether the source has outstanding bytes and its stall timeout has expired. A source `outside` the site gets
+    /// more time: a full link loses packets, and a cancelled piece wastes that link's bandwidth.
     pub(super) fn is_stalled(&self, now: Instant, outside: bool) -> bool {
-        let patience = if outside { self.patience.max(STALL_OUTSIDE) } else { self.patience };
-        let patience = patience.saturating_mul(1 << self.failures.min(5));
-        self.outstanding > 0 && now.saturating_duration_since(self.heard) >= patience
+        let stall_timeout = if outside { self.stall_timeout.max(STALL_TIMEOUT_OUTSIDE) } else { self.stall_timeout };
+        let stall_timeout = stall_timeout.saturating_mul(1 << self.failures.min(5));
+        self.outstanding > 0 && now.saturating_duration_since(self.silent_since) >= stall_timeout
     }
 
-    /// The pieces waited for, in the order in which they come.
-    pub(super) fn waited_for(&self) -> impl DoubleEndedIterator<Item = (RequestId, u32, u32)> {
-        let waited_for = self.slots.iter().filter(|(_, slot)| !slot.given_up);
-        waited_for.map(|(&(request, piece), slot)| (request, piece, slot.got))
+    /// The pending pieces as (request, piece, bytes received), in the order in which they arrive.
+    pub(super) fn pending_pieces(&self) -> impl DoubleEndedIterator<Item = (RequestId, u32, u32)> {
+        let pending_pieces = self.slots.iter().filter(|(_, slot)| !slot.given_up);
+        pending_pieces.map(|(&(request, piece), slot)| (request, piece, slot.got))
     }
 }

@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 
 /// Most nodes of a site that fetch from outside: those with the lowest ids. Every node of the site follows them all.
 pub(super) const OWNERS_MAX: usize = 8;
-/// Most sites that the sites with a whole copy serve alone. If more fetch, they also fetch from each other.
+/// Maximum number of sites that fetch only from sites with a whole copy. If more fetch, they also use each other.
 const SERVED_SITES_MAX: usize = 4;
 
 /// The position of a peer relative to this node.
@@ -73,7 +73,7 @@ impl Surroundings {
     }
 
     /// The `targets` of a push from this node to [exempt](crate::push::Offers::exempt) from its offers: those in other
-    /// sites. Where every node has a site of its own, sites say nothing, and no target is exempt.
+    /// sites. If every node has a site of its own, sites carry no information and no target is exempt.
     #[must_use]
     pub fn exempt(&self, targets: &[PeerId]) -> Vec<PeerId> {
         let far: Vec<PeerId> =

@@ -3,8 +3,9 @@
 //! On the wire and on disk a manifest is CBOR, and always the same CBOR: `[1, [[path, size, mode, root, pieces],
 //! …]]`, sorted by path, `root` 32 bytes, `pieces` 32 bytes for each piece of a file that has several, otherwise
 //! nothing. Its BLAKE3 hash is the package's id. An empty folder is an empty file in it that is called
-//! [`EMPTY_FOLDER`]: nodes that do not know of empty folders make that file, and the folder with it. A manifest that was decoded is consistent: its pieces make up the
-//! roots, its paths can lie beside each other. What it says of the bytes shows when they are there.
+//! [`EMPTY_FOLDER`]: nodes without support for empty folders create that file, and so the folder. A decoded manifest is
+//! consistent: its piece hashes combine to the roots, and its paths do not collide. The hashes are checked against the
+//! file contents only when the pieces arrive.
 
 use std::{fmt, str::FromStr};
 
@@ -16,14 +17,14 @@ use super::{
     piece::{self, FileHashes, Hash, Location, PIECE_BYTES, Piece},
 };
 
-/// Most files of a package.
+/// Maximum number of files in a package.
 pub const FILES_MAX: usize = 1_000_000;
 /// Largest manifest, in bytes. It bounds the pieces, too: a package has at most 2 TiB in large files. In memory
 /// a manifest takes a few times as much.
 pub const MANIFEST_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The mode of a file that is no program.
+/// The mode of a file that is not executable.
 pub const MODE_FILE: u32 = 0o644;
-/// The mode of a file that is a program.
+/// The mode of an executable file.
 pub const MODE_PROGRAM: u32 = 0o755;
 
 const FORMAT: u8 = 1;
@@ -32,7 +33,7 @@ const FORMAT: u8 = 1;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PackageId(pub Hash);
 
-/// A text that is no package id.
+/// The error for a text that is not a package id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a package id: 64 hexadecimal digits")]
 pub struct InvalidPackageId;
@@ -77,7 +78,7 @@ pub enum ManifestError {
     /// The paths are not in order, or one is there twice.
     #[error("the manifest is not sorted at {0:?}")]
     Unsorted(PackagePath),
-    /// Two paths cannot lie beside each other.
+    /// Two paths collide.
     #[error(transparent)]
     Collision(#[from] Collision),
     /// A path is in a folder that belongs to the node.
@@ -148,7 +149,7 @@ impl Manifest {
             return Err(ManifestError::Malformed(format!("format {format}, not {FORMAT}")));
         }
         let manifest = Self::of_sorted(files)?;
-        // The same hash is the same bytes.
+        // The ids match only if the input equals the canonical encoding.
         if manifest.id == id { Ok(manifest) } else { Err(ManifestError::NotCanonical) }
     }
 
@@ -205,12 +206,12 @@ impl Manifest {
         self.files.get(index)
     }
 
-    /// The empty folder that a file stands for, given by its index; `None`: it is a file like any other.
+    /// The empty folder that the file with index `file` stands for. `None` for an ordinary file.
     #[must_use]
     pub fn empty_folder(&self, file: usize) -> Option<&str> {
         let entry = self.files.get(file).filter(|entry| entry.size == 0 && entry.mode == MODE_FILE)?;
         let folder = entry.path.folder()?;
-        // What lies in one folder lies side by side.
+        // The files are sorted, so any other file in the folder is adjacent to this one.
         let mut beside = [file.checked_sub(1), file.checked_add(1)].into_iter().flatten();
         let is_in = |path: &str| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
         let shared = beside.any(|other| self.files.get(other).is_some_and(|other| is_in(other.path.as_str())));
@@ -267,7 +268,7 @@ impl fmt::Debug for Manifest {
     }
 }
 
-/// A manifest is what its id says.
+/// Manifests are compared by id.
 impl PartialEq for Manifest {
     fn eq(&self, other: &Self) -> bool {
         self.id == other.id
@@ -312,7 +313,7 @@ impl<'de> Deserialize<'de> for FileEntry {
 }
 
 impl PackageId {
-    /// The id of the package with this manifest, which is encoded.
+    /// The id of the package with this encoded manifest.
     #[must_use]
     pub fn of(manifest: &[u8]) -> Self {
         Self(blake3::hash(manifest).into())

@@ -22,7 +22,7 @@ pub use policy::{Accept, NoTarget, Targets};
 
 mod policy;
 
-/// Most peers that a package is pushed to at a time. Each takes two bits a piece.
+/// Maximum number of peers in one push. Each takes two bits a piece.
 pub const PEERS_MAX: usize = 4096;
 
 /// Total bytes offered to all peers ahead of their progress.
@@ -31,9 +31,9 @@ const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
 /// A peer is late after this multiple of the usual time for a piece, and at least after this duration.
-const LATE: (u32, Duration) = (3, Duration::from_secs(1));
+const LATE_THRESHOLD: (u32, Duration) = (3, Duration::from_secs(1));
 /// The time assumed for a piece before any was fetched.
-const FIRST_TIME: Duration = Duration::from_secs(3);
+const INITIAL_PIECE_TIME: Duration = Duration::from_secs(3);
 
 /// The bytes that each of `peers` is offered ahead of its progress: half a second of a fast link, but little more than
 /// its share of a small package, so that each piece leaves the source once.
@@ -71,9 +71,9 @@ struct Peer {
     /// Bytes that the peer was offered and still lacks.
     open_bytes: u64,
     /// Time at which the peer got its last offered piece, or was offered one while it had none open.
-    served: Instant,
+    waiting_since: Instant,
     /// Time at which the peer last got a piece from another peer.
-    fed: Instant,
+    last_from_peer_at: Instant,
 }
 
 impl Peer {
@@ -82,7 +82,7 @@ impl Peer {
         let new = self.known.insert(piece);
         if new {
             if self.open_bytes == 0 {
-                self.served = now;
+                self.waiting_since = now;
             }
             self.open_bytes += u64::from(bytes);
         }
@@ -112,7 +112,7 @@ impl Offers {
             none: PieceSet::empty(sizes.len() as u32),
             sizes,
             ahead_bytes: ahead_bytes.max(1),
-            time: FIRST_TIME,
+            time: INITIAL_PIECE_TIME,
             peers: BTreeMap::new(),
             meant: meant.into_iter().collect(),
             exempt: BTreeSet::new(),
@@ -144,7 +144,10 @@ impl Offers {
             self.had[piece.0 as usize] += 1;
         }
         let have_bytes = have.iter().map(|piece| u64::from(self.sizes[piece.0 as usize])).sum();
-        self.peers.insert(peer, Peer { known: have.clone(), have, have_bytes, open_bytes: 0, served: now, fed: now });
+        self.peers.insert(
+            peer,
+            Peer { known: have.clone(), have, have_bytes, open_bytes: 0, waiting_since: now, last_from_peer_at: now },
+        );
         true
     }
 
@@ -164,12 +167,12 @@ impl Offers {
             self.had[piece.0 as usize] += 1;
             if peer.known.insert(piece) {
                 self.copies[piece.0 as usize] += 1;
-                peer.fed = now;
+                peer.last_from_peer_at = now;
             } else {
                 peer.open_bytes -= bytes;
-                let took = now.saturating_duration_since(peer.served).min(late);
+                let took = now.saturating_duration_since(peer.waiting_since).min(late);
                 self.time = (self.time * 7 + took) / 8;
-                peer.served = now;
+                peer.waiting_since = now;
             }
         }
     }
@@ -180,7 +183,7 @@ impl Offers {
         self.meant.remove(peer);
     }
 
-    /// A peer is gone, and may come back.
+    /// Removes a disconnected peer, which remains a target and may come back.
     pub fn handle_down(&mut self, peer: &PeerId) {
         if let Some(peer) = self.peers.remove(peer).filter(|_| !self.exempt.contains(peer)) {
             peer.known.iter().for_each(|piece| self.copies[piece.0 as usize] -= 1);
@@ -195,7 +198,7 @@ impl Offers {
         self.peers.get(peer).map(|peer| &peer.known).or_else(meant).filter(|_| !self.exempt.contains(peer))
     }
 
-    /// Whether a peer takes part.
+    /// Whether `peer` is currently taking part in the push.
     #[must_use]
     pub fn is_up(&self, peer: &PeerId) -> bool {
         self.peers.contains_key(peer)
@@ -221,7 +224,7 @@ impl Offers {
             Some(first) => {
                 let open = self.offered().filter(|(_, peer)| peer.open_bytes < self.ahead_bytes);
                 let (id, _) = open.min_by_key(|(_, peer)| peer.open_bytes)?;
-                // Half of what it is ahead: the next offer comes before it is through with this one.
+                // Offer half of `ahead_bytes`, so that the next offer arrives before the peer has fetched this one.
                 (*id, first as u32, self.ahead_bytes.div_ceil(2))
             }
             None => {
@@ -248,8 +251,8 @@ impl Offers {
         let late = self.late();
         let is_late = |since: Instant| now.saturating_duration_since(since) >= late;
         let (had, copies) = (|piece: Piece| self.had[piece.0 as usize], |piece: Piece| self.copies[piece.0 as usize]);
-        let waiting = || self.peers.values().filter(|peer| peer.open_bytes > 0 && is_late(peer.served));
-        // What nobody has, and all that were offered it are late.
+        let waiting = || self.peers.values().filter(|peer| peer.open_bytes > 0 && is_late(peer.waiting_since));
+        // Find the pieces that no peer has and that were offered only to peers that are late.
         let mut stuck: BTreeMap<Piece, u16> = BTreeMap::new();
         for piece in waiting().flat_map(Peer::open).filter(|piece| had(*piece) == 0) {
             *stuck.entry(piece).or_default() += 1;
@@ -257,8 +260,8 @@ impl Offers {
         stuck.retain(|piece, late| *late == copies(*piece));
         let mut idle = self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full());
         idle.find_map(|(id, peer)| {
-            // A peer that others bring nothing is not offered what nobody has: they could not.
-            let unfed = is_late(peer.fed).then(|| peer.known.missing().filter(|piece| had(*piece) > 0));
+            // A peer that gets nothing from other peers is offered only pieces that they have and could have sent.
+            let unfed = is_late(peer.last_from_peer_at).then(|| peer.known.missing().filter(|piece| had(*piece) > 0));
             let stuck = stuck.keys().copied().filter(|piece| !peer.known.contains(*piece));
             let piece = stuck.chain(unfed.into_iter().flatten()).min_by_key(|piece| (had(*piece), copies(*piece)))?;
             Some((*id, piece))
@@ -271,7 +274,7 @@ impl Offers {
     }
 
     fn late(&self) -> Duration {
-        (self.time * LATE.0).max(LATE.1)
+        (self.time * LATE_THRESHOLD.0).max(LATE_THRESHOLD.1)
     }
 }
 

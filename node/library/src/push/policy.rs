@@ -96,7 +96,7 @@ impl FromStr for Targets {
     }
 }
 
-/// Matches from left to right, and goes back to the last `*` only, so it takes at most pattern times text steps.
+/// Whether `text` matches the glob `pattern`. Backtracks only to the last `*`, so it takes at most pattern times text steps.
 pub(crate) fn is_like(pattern: &str, text: &str) -> bool {
     let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
     let (mut at, mut read, mut star) = (0, 0, None);

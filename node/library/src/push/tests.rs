@@ -25,7 +25,7 @@ fn each_piece_leaves_once_before_any_leaves_twice() {
     first.iter().filter(|(peer, _)| *peer == who).for_each(|(_, pieces)| offers.handle_has(now, &who, pieces.clone()));
     assert_eq!(offers.poll_offer(now), None);
     // The others are slow, all at once: each piece of theirs goes to it, one by one, and to nobody else.
-    now += LATE.0 * FIRST_TIME;
+    now += LATE_THRESHOLD.0 * INITIAL_PIECE_TIME;
     let (again, more) = offers.poll_offer(now).expect("more");
     assert_eq!((again, more.len()), (who, 1));
     assert!(first.iter().any(|(peer, pieces)| *peer != who && pieces.contains(&more.start)));
@@ -62,7 +62,7 @@ fn who_gets_nothing_from_others_gets_all_from_the_source() {
     assert!(offers.handle_up(now, peer(1), PieceSet::full(20)));
     assert!(offers.handle_up(now, peer(2), PieceSet::empty(20)));
     assert_eq!(offers.poll_offer(now), None);
-    now += LATE.0 * FIRST_TIME;
+    now += LATE_THRESHOLD.0 * INITIAL_PIECE_TIME;
     for count in 1..=20 {
         let (to, pieces) = offers.poll_offer(now).expect("more");
         assert_eq!((to, pieces.len()), (peer(2), 1));

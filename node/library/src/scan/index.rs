@@ -28,13 +28,13 @@ const FORMAT: &str = "";
 /// File hashes by path, with the size, time and inode that show whether a file has changed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Index {
-    files: BTreeMap<String, Known>,
+    files: BTreeMap<String, CachedFile>,
     /// Packages whose ids were made without their empty folders. They keep their ids until their sentinels change.
     without_folders: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Known {
+struct CachedFile {
     modified_ns: i128,
     inode: u64,
     hashes: FileHashes,
@@ -94,7 +94,7 @@ impl Index {
             return;
         }
         let (modified_ns, inode) = (metadata.modified_ns, metadata.inode);
-        self.files.insert(path.to_owned(), Known { modified_ns, inode, hashes: hashes.clone() });
+        self.files.insert(path.to_owned(), CachedFile { modified_ns, inode, hashes: hashes.clone() });
     }
 
     /// Imports the hashes of `manifest` for the files in `dir`, which were just written from that manifest.
@@ -102,13 +102,13 @@ impl Index {
     /// # Errors
     /// The disk fails.
     pub fn learn<S: Store>(&mut self, store: &S, dir: &str, manifest: &Manifest) -> Result<(), StoreError> {
-        // Folders that a program makes in a package that had none do not change it.
+        // If the package had no empty folders, those that a program creates later must not change its id.
         self.set_folders(dir, (0..manifest.files().len()).any(|file| manifest.empty_folder(file).is_some()));
         for FileEntry { path, size, root, pieces, .. } in manifest.files() {
             let path = path_of(dir, path.as_str());
             if let Some(Metadata { modified_ns, inode, .. }) = store.metadata(&path)?.filter(|now| now.size == *size) {
                 let hashes = FileHashes { size: *size, root: *root, pieces: pieces.clone() };
-                self.files.insert(path, Known { modified_ns, inode, hashes });
+                self.files.insert(path, CachedFile { modified_ns, inode, hashes });
             }
         }
         Ok(())
@@ -148,7 +148,7 @@ impl Index {
     /// The index as bytes: a BLAKE3 hash, then CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let row = |(path, known): (&String, &Known)| -> Row {
+        let row = |(path, known): (&String, &CachedFile)| -> Row {
             let FileHashes { size, root, pieces } = &known.hashes;
             let (root, pieces) = (ByteBuf::from(*root), ByteBuf::from(pieces.as_flattened()));
             (path.clone(), *size, known.modified_ns, known.inode, root, pieces)
@@ -181,7 +181,7 @@ impl Index {
         let known = |(path, size, modified_ns, inode, root, pieces): Row| {
             let root: Hash = root.into_vec().try_into().ok()?;
             let (pieces, []) = pieces.as_chunks() else { return None };
-            Some((path, Known { modified_ns, inode, hashes: FileHashes { size, root, pieces: pieces.into() } }))
+            Some((path, CachedFile { modified_ns, inode, hashes: FileHashes { size, root, pieces: pieces.into() } }))
         };
         Self { files: rows.into_iter().filter_map(known).collect(), without_folders }
     }

@@ -160,7 +160,7 @@ impl<S: Store> Walk<'_, S> {
             if path.is_reserved() {
                 continue;
             }
-            // What has gone meanwhile is not part of it.
+            // Skip entries that were removed since the listing.
             let Some(metadata) = self.store.metadata(&at)? else { continue };
             self.visit(path, at, metadata)?;
         }
@@ -251,7 +251,7 @@ fn hash_file<S: Store>(
         return Ok(hashes.clone());
     }
     let file = store.open(place, Access::Read)?;
-    // One byte more shows that the file has grown.
+    // Read one byte beyond the size, to detect that the file has grown.
     let mut buffer = vec![0; metadata.size.saturating_add(1).min(PIECE_BYTES.into()) as usize];
     let (mut hasher, mut offset) = (FileHasher::new(), 0);
     loop {

@@ -13,11 +13,11 @@ use crate::{
 /// Limit on the number of guesses times the files in each: about a second of work.
 const EFFORT_MAX: usize = 400_000;
 /// Maximum number of uncertain files and folders. Every combination of them is tried.
-const DOUBTFUL_MAX: usize = 10;
+const UNCERTAIN_MAX: usize = 10;
 
-/// Finds the manifest with the id `package` among the files in `dir`, which were fetched at `fetched_ns`. `None`: files
-/// of the package are changed or missing, or the user's cannot be told from them. The other arguments are those of
-/// [`scan`](super::scan).
+/// Finds the manifest with the id `package` among the files in `dir`, which were fetched at `fetched_ns`. `None` if
+/// files of the package are changed or missing, or cannot be distinguished from the user's. The other arguments are
+/// those of [`scan`](super::scan).
 ///
 /// # Errors
 /// [`ScanError`].
@@ -35,7 +35,7 @@ pub fn rebuild<S: Store>(
     if let Some(kept) = modes.as_ref().filter(|kept| kept.id() == package) {
         return Ok(Some(kept.clone()));
     }
-    // The oldest first: what a user has unpacked or copied there with its dates, then the package, then later additions.
+    // Sort by age: first files that a user has copied here with their old dates, then the package, then later additions.
     files.sort_by_key(|file| file.metadata.modified_ns);
     let fetched = files.partition_point(|file| file.metadata.modified_ns <= fetched_ns);
     let mut entries = Vec::with_capacity(files.len());
@@ -47,14 +47,14 @@ pub fn rebuild<S: Store>(
             hash_file(store, dir, file, index, now_ns, &mut progress)?,
         ));
     }
-    // Each range with whether every combination of empty folders is tried, or only all and none.
+    // Each guess is a range of files, and whether to try every combination of empty folders or only all and none.
     let likely = [(0..fetched, false), (0..entries.len(), false), (0..fetched, true)];
     let without_oldest = (1..fetched).map(|first| (first..fetched, false));
     let mut effort = EFFORT_MAX.max(8 * entries.len());
     for (range, thorough) in likely.into_iter().chain(without_oldest) {
         let guess = &entries[range];
         let empty = empty_folders(guess, &folders);
-        let doubtful = empty.len().min(if thorough { DOUBTFUL_MAX } else { 1 });
+        let doubtful = empty.len().min(if thorough { UNCERTAIN_MAX } else { 1 });
         for choice in 0..1usize << doubtful {
             let is_in = |at: usize| if thorough { at >= doubtful || (choice >> at) & 1 == 1 } else { choice == 0 };
             let chosen = empty.iter().enumerate().filter(|(at, _)| is_in(*at)).map(|(_, entry)| entry);

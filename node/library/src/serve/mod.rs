@@ -55,7 +55,7 @@ pub enum Refused {
     /// The queue is full. The peer may retry after this duration.
     #[error("this node is busy")]
     Busy(Duration),
-    /// The peer is at fault: such a request does not exist.
+    /// The request is invalid; the peer is at fault.
     #[error("the request asks for no pieces, too many, or some that the package does not have, or was made before")]
     Invalid,
 }
@@ -78,7 +78,7 @@ pub enum Output {
         /// The block's size, at most [`BLOCK_BYTES`].
         bytes: u32,
     },
-    /// The request is answered.
+    /// The end of the response to a request.
     End {
         /// The recipient.
         peer: PeerId,
@@ -100,7 +100,7 @@ pub struct Serve {
 struct Queue {
     requests: VecDeque<Request>,
     bytes: u64,
-    /// The way to the peer does not take more.
+    /// Whether the connection to the peer accepts no more data for now.
     blocked: bool,
     in_ring: bool,
 }
@@ -131,7 +131,7 @@ fn size(manifest: &Manifest, piece: u32) -> u32 {
 }
 
 impl Queue {
-    /// Bytes of the next output; nothing if there is none.
+    /// The size of the next output in bytes; `None` if the queue is blocked or empty.
     fn next_bytes(&mut self) -> Option<u32> {
         if self.blocked {
             return None;
@@ -148,7 +148,7 @@ impl Serve {
         Self { config, ..Self::default() }
     }
 
-    /// Bytes owed to a peer, and in all.
+    /// The bytes queued for `peer`, and those queued for all peers.
     #[must_use]
     pub fn queued_bytes(&self, peer: &PeerId) -> (u64, u64) {
         (self.peers.get(peer).map_or(0, |queue| queue.bytes), self.bytes)
@@ -167,7 +167,7 @@ impl Serve {
     ) -> Result<(), Refused> {
         let count = pieces.end.saturating_sub(pieces.start);
         let queue = self.peers.get(&peer);
-        // Ids grow.
+        // Request ids must increase.
         let known = queue.and_then(|queue| queue.requests.back()).is_some_and(|last| last.id >= id);
         if count == 0 || count > self.config.request_pieces || pieces.end > manifest.piece_count() || known {
             return Err(Refused::Invalid);
@@ -214,11 +214,11 @@ impl Serve {
         }
     }
 
-    /// A peer is gone, and is owed nothing.
+    /// Drops the queued requests of a peer that has disconnected.
     pub fn handle_down(&mut self, peer: PeerId) {
         if let Some(queue) = self.peers.get_mut(&peer) {
             self.bytes -= queue.bytes;
-            // Its place in the ring stays until its turn, or it could have more than one by coming again.
+            // Keep the peer's entry in the ring until its turn; otherwise reconnecting could give it a second entry.
             *queue = Queue { in_ring: queue.in_ring, ..Queue::default() };
             if !queue.in_ring {
                 self.peers.remove(&peer);

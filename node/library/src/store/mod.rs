@@ -1,4 +1,4 @@
-//! The few file operations that the library needs, and what of them outlives a crash.
+//! The few file operations that the library needs, and their durability guarantees.
 //!
 //! A [`Store`] is one folder, the library's root. Paths are relative to it, with `/` between parts;
 //! the empty path is the root itself. No operation ever follows a symbolic link.
@@ -27,7 +27,7 @@ pub(crate) use ops::{SYNC_BATCH, is_zero, parent, walk};
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;
-/// Most entries of one folder; such a listing takes about 100 MiB.
+/// Maximum number of entries in one folder; such a listing takes about 100 MiB.
 pub const DIR_ENTRIES_MAX: usize = 1_100_000;
 
 /// The kind of a directory entry.
@@ -52,7 +52,7 @@ pub struct Metadata {
     pub executable: bool,
     /// Last change of the content, in nanoseconds since 1970.
     pub modified_ns: i128,
-    /// The file system's number of the file, which changes when the file is replaced. 0 if the numbers do not last.
+    /// The inode number, which changes when the file is replaced. 0 if the file system has no stable inode numbers.
     pub inode: u64,
 }
 
@@ -117,7 +117,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Sorts an error of the system.
+    /// Maps an operating system error on `path` to the matching variant.
     #[must_use]
     pub fn from_io(path: &str, source: io::Error) -> Self {
         use io::ErrorKind as E;
@@ -169,8 +169,8 @@ pub trait Store {
         None
     }
 
-    /// Keeps other processes from changing the store, also those on other machines that share the disk: holds this
-    /// file, which is made if it is not there, until the store is dropped.
+    /// Locks the store against other processes, also on other machines that share the disk. The lock file `path` is
+    /// created if missing, and held until the store is dropped.
     ///
     /// # Errors
     /// [`StoreError::Held`]; or the disk has no locks, or cannot be written.
@@ -182,7 +182,7 @@ pub trait Store {
     /// Opens a file.
     ///
     /// # Errors
-    /// It is not there, taken (`Create`), or no regular file.
+    /// The file is missing, already exists (`Create`), or is not a regular file.
     fn open(&self, path: &str, access: Access) -> Result<Self::File, StoreError>;
 
     /// Reads at `offset`. Returns the number of bytes read, which is 0 only at the end of the file.
@@ -259,10 +259,10 @@ pub trait Store {
     /// The names in a folder, sorted, at most [`DIR_ENTRIES_MAX`].
     ///
     /// # Errors
-    /// It is not there, no folder, or holds too many.
+    /// The path is missing or not a folder, or the folder has too many entries.
     fn list(&self, dir: &str) -> Result<Vec<DirEntry>, StoreError>;
 
-    /// Makes a folder in one that is there.
+    /// Creates a folder whose parent exists.
     ///
     /// # Errors
     /// The name is taken, or the folder above is not there.
@@ -277,7 +277,7 @@ pub trait Store {
     /// Makes many files and folders durable in any order, as [`Store::sync`] and [`Store::sync_dir`] would.
     ///
     /// # Errors
-    /// One is not there, or the disk fails. It is unknown then which are durable.
+    /// A path is missing, or the disk fails. It is then unknown which paths are durable.
     fn sync_all(&self, paths: &[(String, Kind)]) -> Result<(), StoreError> {
         paths.iter().try_for_each(|(path, kind)| match kind {
             Kind::Dir => self.sync_dir(path),
@@ -301,7 +301,7 @@ pub trait Store {
     /// Removes an empty folder.
     ///
     /// # Errors
-    /// It is not there, no folder, or not empty.
+    /// The path is missing, not a folder, or not empty.
     fn remove_dir(&self, path: &str) -> Result<(), StoreError>;
 }
 

@@ -12,13 +12,13 @@ pub(crate) const SYNC_BATCH: usize = 4096;
 /// Deepest nesting of folders that is walked.
 pub const TREE_DEPTH_MAX: usize = 256;
 
-/// A path in a folder.
+/// Joins `dir` and `name` into a path.
 #[must_use]
 pub fn path_of(dir: &str, name: &str) -> String {
     if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") }
 }
 
-/// Whether a hole of a file would read as these bytes.
+/// Whether all bytes are zero, so that they can be left as a hole in a file.
 pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(4096).all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)
 }
@@ -141,7 +141,7 @@ pub fn keeps_modes<S: Store>(store: &S, path: &str) -> Result<bool, StoreError> 
 /// Reads a whole file; `None`: there is none.
 ///
 /// # Errors
-/// It is longer than `bytes_max`, no regular file, or the disk fails.
+/// The file is longer than `bytes_max` or not a regular file, or the disk fails.
 pub fn read_all<S: Store>(store: &S, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, StoreError> {
     let file = match store.open(path, Access::Read) {
         Ok(file) => file,

@@ -22,7 +22,7 @@ use crate::{
 
 /// Maximum length of a name that gets the suffix `.old`. Most file systems allow 255 bytes.
 const NAME_BYTES_MAX: usize = 240;
-/// A file that is made and moved to see whether a folder can be changed.
+/// Name of the file that is created and moved to test whether a folder can be changed.
 const PROBE: &str = ".banyan-probe";
 /// The library's records at the top of a package or of `local/`.
 const RECORDS: [&str; 5] = [INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
@@ -30,7 +30,7 @@ const RECORDS: [&str; 5] = [INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT
 /// The rule for which modified files keep their names, when the old and the new package have the same version of them.
 /// The other files get the suffix `.old`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stay {
+pub(super) enum KeepRule {
     None,
     Settings,
     /// All but those that were cut short or silently corrupted.
@@ -43,8 +43,8 @@ pub(super) struct Move<'a> {
     pub(super) old: &'a str,
     pub(super) new: &'a str,
     /// The prefix of each path in the report.
-    pub(super) shown_in: &'a str,
-    pub(super) stay: Stay,
+    pub(super) report_prefix: &'a str,
+    pub(super) stay: KeepRule,
     pub(super) sentinel: &'a str,
     /// Whether the folder has a `local/` that is carried over separately.
     pub(super) skips_local: bool,
@@ -53,14 +53,14 @@ pub(super) struct Move<'a> {
 }
 
 /// The inventory of a folder by folded path, since not every disk tells cases apart.
-struct Known<'a, S> {
+struct FoldedInventory<'a, S> {
     store: &'a S,
     dir: &'a str,
     /// `None`: the folder has no inventory.
     files: Option<BTreeMap<String, Written>>,
 }
 
-impl<'a, S: Store> Known<'a, S> {
+impl<'a, S: Store> FoldedInventory<'a, S> {
     fn read(store: &'a S, dir: &'a str) -> Result<Self, StoreError> {
         let by_path = |file: Written| (fold(file.file.path.as_str()), file);
         let files = inventory::read(store, dir)?.map(|files| files.into_iter().map(by_path).collect());
@@ -86,7 +86,7 @@ impl<'a, S: Store> Known<'a, S> {
         written.matches(found).unwrap_or_else(by_content)
     }
 
-    /// Whether the library is known to have written nothing in a folder.
+    /// Whether the inventory exists and lists no file below `folder`.
     fn has_nothing_in(&self, folder: &str) -> bool {
         let prefix = fold(folder) + "/";
         let below = (Bound::Included(&*prefix), Bound::Unbounded);
@@ -108,13 +108,13 @@ fn is_record(path: &str) -> bool {
 
 /// Moves the user's files durably, and records them in `report`.
 pub(super) fn carry_over<S: Store>(store: &S, what: Move<'_>, report: &mut Report) -> Result<(), StoreError> {
-    let (before, after) = (Known::read(store, what.old)?, Known::read(store, what.new)?);
+    let (before, after) = (FoldedInventory::read(store, what.old)?, FoldedInventory::read(store, what.new)?);
     let (dirs, durable) = Default::default();
     let mut carrier = Carrier { store, what, before: &before, after: &after, dirs, durable, report };
     carrier.folder("")?;
     let mut dirs = carrier.dirs;
     if what.again {
-        // What was moved before may be in any of them.
+        // An earlier attempt may have moved files into any folder, so sync them all.
         walk(store, what.new, &mut |path, kind| {
             if kind == Kind::Dir {
                 dirs.insert(path.to_owned());
@@ -129,9 +129,9 @@ pub(super) fn carry_over<S: Store>(store: &S, what: Move<'_>, report: &mut Repor
 struct Carrier<'a, S> {
     store: &'a S,
     what: Move<'a>,
-    before: &'a Known<'a, S>,
-    after: &'a Known<'a, S>,
-    /// Folders that something was moved into.
+    before: &'a FoldedInventory<'a, S>,
+    after: &'a FoldedInventory<'a, S>,
+    /// Folders that files were moved into, and that must be synced.
     dirs: BTreeSet<String>,
     /// Folders whose names are known to be durable.
     durable: BTreeSet<String>,
@@ -157,7 +157,7 @@ impl<S: Store> Carrier<'_, S> {
                 self.file(&path, &found)?;
                 continue;
             }
-            // As a whole it keeps its mode, and programs that are in it can go on.
+            // Move a user's folder as a whole, so that it keeps its mode and programs that run in it keep working.
             let is_empty = self.store.list(&place)?.is_empty();
             let is_users = self.before.has_nothing_in(&path) || (is_empty && self.before.files.is_none());
             if is_users && inventory::look(self.store, &path_of(self.what.new, &path))?.is_none() {
@@ -174,7 +174,7 @@ impl<S: Store> Carrier<'_, S> {
         let successor = self.after.get(path);
         if written.is_some_and(|written| self.before.is_intact(written, path, found)) {
             if successor.is_none() {
-                self.report.removed.push(path_of(self.what.shown_in, path));
+                self.report.removed.push(path_of(self.what.report_prefix, path));
             }
             return Ok(());
         }
@@ -184,10 +184,10 @@ impl<S: Store> Carrier<'_, S> {
         }
         let unchanged = written.filter(|old| successor.is_some_and(|new| old.file == new.file));
         let stays = unchanged.is_some_and(|written| match self.what.stay {
-            Stay::None => false,
+            KeepRule::None => false,
             _ if written.is_edited(found, self.what.sentinel) => true,
-            Stay::Settings => false,
-            Stay::Undamaged => !is_prefix && !written.is_corrupt(found),
+            KeepRule::Settings => false,
+            KeepRule::Undamaged => !is_prefix && !written.is_corrupt(found),
         });
         self.carry(path, stays, Some(""))
     }
@@ -198,14 +198,14 @@ impl<S: Store> Carrier<'_, S> {
         found.kind == Kind::File && start(self.what.old).is_some_and(|old| start(self.what.new) == Some(old))
     }
 
-    /// Moves a file or folder. If its name gets a `suffix`, the move is reported.
+    /// Moves a file or folder to the new folder. Unless `suffix` is `None`, reports its new path with `suffix` appended.
     fn carry(&mut self, path: &str, replaces: bool, suffix: Option<&str>) -> Result<(), StoreError> {
         let to = self.free_place(path, replaces)?;
         self.store.rename(&path_of(self.what.old, path), &path_of(self.what.new, &to))?;
         self.dirs.insert(parent(&path_of(self.what.new, &to)).to_owned());
         let listing = if to == path { &mut self.report.kept } else { &mut self.report.renamed };
         if let Some(suffix) = suffix {
-            listing.push(path_of(self.what.shown_in, &to) + suffix);
+            listing.push(path_of(self.what.report_prefix, &to) + suffix);
         }
         Ok(())
     }
@@ -220,7 +220,7 @@ impl<S: Store> Carrier<'_, S> {
                 if self.store.metadata(&place)?.is_none() {
                     self.store.create_dir(&place)?;
                 }
-                // What is moved into a folder that a crash takes back is lost.
+                // Make the folder durable first: if a crash undid its creation, the files moved into it would be lost.
                 self.store.sync_dir(parent(&place))?;
                 self.durable.insert(place);
             }
@@ -229,7 +229,8 @@ impl<S: Store> Carrier<'_, S> {
         self.free_name(path_of(&below, name), replaces.then_some(Kind::File))
     }
 
-    /// Returns `path`, or `path` with `.old`, `.old2`, … appended if `suits` rejects the entry that is there.
+    /// Returns `path` if it is free or holds an entry of the kind `suits`; otherwise `path` with `.old`, `.old2`, …
+    /// appended.
     fn free_name(&self, path: String, suits: Option<Kind>) -> Result<String, StoreError> {
         let kind_at = |dir, path: &str| {
             Ok::<_, StoreError>(inventory::look(self.store, &path_of(dir, path))?.map(|found| found.kind))
@@ -256,26 +257,26 @@ impl<S: Store> Carrier<'_, S> {
     }
 }
 
-/// Adds to `listing` the files in `dir` that are the user's, if it has an inventory to tell them by.
+/// Adds the user's files in `dir` to `listing`. Adds none if `dir` has no inventory.
 pub(super) fn list_users_files<S: Store>(
     store: &S,
     dir: &str,
-    shown_in: &str,
+    report_prefix: &str,
     listing: &mut Listing,
 ) -> Result<(), StoreError> {
-    let known = Known::read(store, dir)?;
+    let known = FoldedInventory::read(store, dir)?;
     if known.files.is_none() {
         return Ok(());
     }
     walk(store, dir, &mut |place, kind| {
         let path = place[dir.len()..].trim_start_matches('/');
-        let is_installed = shown_in.is_empty() && path.split('/').next() == Some(INSTALLED_DIR);
+        let is_installed = report_prefix.is_empty() && path.split('/').next() == Some(INSTALLED_DIR);
         if kind == Kind::Dir || is_record(path) || is_installed {
             return Ok(());
         }
         let Some(found) = store.metadata(place)? else { return Ok(()) };
         if !known.entry(path, &found)?.is_some_and(|written| known.is_intact(written, path, &found)) {
-            listing.push(path_of(shown_in, path));
+            listing.push(path_of(report_prefix, path));
         }
         Ok(())
     })

@@ -22,8 +22,7 @@ use crate::{
     unpack::{Limits, StoreSource, Unpacker},
 };
 
-/// A download that is under way. Dropping it pauses it; [`Library::download`] goes on from the
-/// journal then.
+/// A running download. Dropping it pauses it; [`Library::download`] then resumes it from the journal.
 ///
 /// After each [`Download::write_piece`], and when [`Download::poll_timeout`] is over, ask
 /// [`Download::is_checkpoint_due`], and call [`Download::checkpoint`].
@@ -38,13 +37,13 @@ pub struct Download<S: Store> {
     unsaved: BTreeSet<Piece>,
     /// The files that hold the unsaved pieces.
     written: BTreeSet<usize>,
-    /// Files not synced since the download was opened, with those just written.
+    /// Files that have not been synced since the download was opened, or since they were last written.
     unsynced: BTreeSet<usize>,
     journal: Option<(S::File, u64)>,
     /// The file that was written last.
     open: Option<(usize, S::File)>,
     checkpoint: Checkpoint,
-    /// Whether the disk keeps which files may be run.
+    /// Whether the disk stores the executable bit.
     keeps_modes: bool,
     broken: bool,
 }
@@ -175,7 +174,7 @@ impl<S: Store> Download<S> {
     /// Gives the finished files their attributes, if there are any.
     fn apply_attributes(&self) -> Result<Option<Attributes>, TransactionError> {
         let Some(attributes) = self.attributes()? else { return Ok(None) };
-        // Files that had vanished were made anew.
+        // Restrict again, since files that had vanished were recreated.
         self.restrict(&attributes)?;
         for (file, modified_ns) in attributes.modified_ns.iter().enumerate() {
             if let Some(modified_ns) = modified_ns.filter(|_| self.manifest.empty_folder(file).is_none()) {
@@ -188,7 +187,7 @@ impl<S: Store> Download<S> {
     /// Verifies a piece against the manifest and writes it. Returns whether the piece is new.
     ///
     /// # Errors
-    /// The bytes are not the piece; or the disk is full or fails: the piece is not there then.
+    /// The bytes fail verification, or the disk is full or fails. The piece then remains missing.
     pub fn write_piece(&mut self, now: Instant, piece: Piece, bytes: &[u8]) -> Result<bool, TransactionError> {
         if self.broken {
             return Err(TransactionError::Broken);
@@ -201,10 +200,10 @@ impl<S: Store> Download<S> {
         if self.open.as_ref().is_none_or(|(file, _)| *file != at.file) {
             self.open = Some((at.file, self.store().open(&self.staged(at.file), Access::Write)?));
         }
-        // Before it is written: what fails may have been written in part.
+        // Mark the file before writing, since a failed write may be partial.
         self.unsynced.insert(at.file);
         let (_, file) = self.open.as_ref().expect("it was opened");
-        // A file begins as a hole, where nothing but this piece is ever written.
+        // Files start out sparse and only this piece is written to this range, so zeros need not be written.
         if !is_zero(bytes) {
             self.claim.library.store.write_at(file, at.offset, bytes)?;
         }
@@ -218,7 +217,7 @@ impl<S: Store> Download<S> {
     /// Reads a piece that is there, to serve it.
     ///
     /// # Errors
-    /// It is not there, or the disk fails or has changed it.
+    /// The piece is missing or corrupt, or the disk fails.
     pub fn read_piece(&self, piece: Piece) -> Result<Vec<u8>, TransactionError> {
         let at = self.manifest.locate(piece).filter(|_| self.have.contains(piece));
         let at = at.ok_or(piece::PieceError::NoSuchPiece(piece.0))?;
@@ -255,7 +254,7 @@ impl<S: Store> Download<S> {
         if self.broken {
             return Err(TransactionError::Broken);
         }
-        // Unless all goes well what is durable is unknown, and another sync would not tell.
+        // Cleared only on success: after a failure it is unknown which data is durable, even if a later sync succeeds.
         self.broken = true;
         let written = std::mem::take(&mut self.written);
         self.sync_files(&written)?;
@@ -274,20 +273,20 @@ impl<S: Store> Download<S> {
         Ok(())
     }
 
-    /// Puts the complete package in place, instead of the version that is there. With `install` it
-    /// is unpacked first; that is needed if the version that is there is installed.
+    /// Puts the complete package in place, replacing any existing version. With `install` the package is unpacked
+    /// first, which is required if the existing version is installed.
     ///
     /// # Errors
-    /// Pieces are missing; it cannot be unpacked; it was cancelled; what is in place is somebody
-    /// else's; or the disk is full or fails. All pieces stay, to try again; if the disk failed
-    /// after the decision, it is finished later.
+    /// Pieces are missing; unpacking fails; the commit was cancelled; the existing folder is not this library's; or the
+    /// disk is full or fails. All pieces are kept for a retry. If the disk failed after the intent was written,
+    /// recovery finishes the commit.
     pub fn commit(self, install: Option<(&dyn Unpacker, Limits)>, cancel: &Cancel) -> Result<(), TransactionError> {
         let name = self.claim.name.clone();
         self.commit_reporting(&name, Vec::new(), install, cancel).map(drop)
     }
 
-    /// As [`Download::commit`], and says what has become of the files that were there. The receipt gets the `authors`,
-    /// and `title` as the name if the sentinel has none.
+    /// As [`Download::commit`], and reports which existing files were kept, renamed or removed. The receipt records
+    /// `authors`, and `title` as the name if the sentinel has none.
     ///
     /// # Errors
     /// As [`Download::commit`].
@@ -339,19 +338,19 @@ impl<S: Store> Download<S> {
         write_new(store, &path_of(&new, RECEIPT), &receipt.encode())?;
         inventory::create(store, &new, receipt.files())?;
         store.sync_dir(&new)?;
-        // An attempt that was interrupted may have left something.
+        // Remove the leftovers of an interrupted attempt.
         let local = layout::local(&new);
         remove_tree(store, &local)?;
         let mut remarks = Vec::new();
         if let Some(unpacker) = install {
             let source = StoreSource::of_manifest(store, &new, &self.manifest);
             remarks = library.unpack_into(&source, &local, package, unpacker, cancel).inspect_err(|_| {
-                // The room is needed more elsewhere. If this fails, the next attempt does it.
+                // Free the disk space. If this fails, the next attempt removes the folder.
                 let _ = remove_tree(store, &local);
             })?;
             library.check_installed(&name, unpacker, cancel)?;
         }
-        // A file that was changed under its old modification time must not pass for the package's.
+        // Hash the old files, so that one that was edited without a new modification time counts as the user's.
         library.audit_package(&name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled())?;
         store.sync_dir(&new)?;
         if cancel.is_cancelled() {
@@ -364,7 +363,7 @@ impl<S: Store> Download<S> {
         &self.claim.library.store
     }
 
-    /// Where a file lies until the package is put in place.
+    /// The staging path of the file with index `file`.
     fn staged(&self, file: usize) -> String {
         self.claim.library.staged(&self.work.name, &self.manifest.files()[file])
     }
@@ -379,7 +378,7 @@ impl<S: Store> Download<S> {
         create_dirs(store, &new)?;
         let (staged, in_place) = (path_of(&new, layout::SENTINEL_STAGED), path_of(&new, sentinel));
         if store.metadata(&in_place)?.is_some() {
-            // A commit was interrupted before it was decided.
+            // A commit was interrupted before its intent was written.
             store.rename(&in_place, &staged)?;
         }
         let mut last_dir = String::new();
@@ -400,7 +399,7 @@ impl<S: Store> Download<S> {
                 }
             }
             let file = store.open(&path, if metadata.is_some() { Access::Write } else { Access::Create })?;
-            // Again even if it is so: the sync of it may have failed.
+            // Set the length even if it is already right: an earlier sync of it may have failed.
             store.set_len(&file, entry.size)?;
             if self.claim.library.is_sentinel(entry) {
                 self.keeps_modes = keeps_modes(store, &path)?;
@@ -408,7 +407,7 @@ impl<S: Store> Download<S> {
             store.set_executable(&file, entry.mode == MODE_PROGRAM)?;
         }
         self.sync_dirs()?;
-        // All that it tells of in one record; a torn end is gone.
+        // Compact the journal into one record, which also drops a torn tail.
         let mut text = journal::header(package);
         text.extend(journal::record(package, text.len() as u64, have.iter()));
         replace_file(store, &journal, &text)?;

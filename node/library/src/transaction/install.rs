@@ -20,9 +20,9 @@ impl<S: Store> Library<S> {
     /// durable. Users' files stay.
     ///
     /// # Errors
-    /// The package is not there or busy, `local/` is somebody else's, the content cannot be
-    /// unpacked, it was cancelled, or the disk is full or fails. Nothing has changed then, unless
-    /// the disk failed after the decision: then it is finished later.
+    /// The package is missing or busy, `local/` is not this library's, unpacking fails or is cancelled, or the disk is
+    /// full or fails. Nothing has changed then, unless the disk failed after the commit, in which case recovery
+    /// finishes the install.
     pub fn install(
         self: &Arc<Self>,
         name: &str,
@@ -141,8 +141,8 @@ impl<S: Store> Library<S> {
     /// Removes a package's installation, including users' files in it.
     ///
     /// # Errors
-    /// Nothing is installed, or it is somebody else's; the package is busy; or the disk fails:
-    /// if after the decision, it is finished later.
+    /// Nothing is installed, or the installation is not this library's; the package is busy; or the disk fails. After a
+    /// disk failure past the commit, recovery finishes the uninstall.
     pub fn uninstall(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let claim = self.claim(name, "an uninstall")?;
         let old = self.installed_or_foreign(name)?;
@@ -153,8 +153,8 @@ impl<S: Store> Library<S> {
     /// Removes a package that this library has fetched, and its installation.
     ///
     /// # Errors
-    /// It is not there, or it or what is installed is somebody else's; it is busy; or the disk
-    /// fails: if after the decision, it is finished later.
+    /// The package is missing or busy, it or its installation is not this library's, or the disk fails. After a disk
+    /// failure past the commit, recovery finishes the removal.
     pub fn remove(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let claim = self.claim(name, "a removal")?;
         let old = self.package_or_foreign(name)?;
@@ -167,8 +167,8 @@ impl<S: Store> Library<S> {
         self.owned_or_foreign(&layout::local(name), layout::INSTALLED_MARKER)
     }
 
-    /// The package that this library has put in `name`, and the one it has installed there. `None` if the folder is
-    /// missing.
+    /// The package that this library has put in `name`; `None` if the folder is missing. Fails if the folder or its
+    /// installation is not this library's.
     pub(super) fn package_or_foreign(&self, name: &str) -> Result<Option<PackageId>, TransactionError> {
         let owned = self.owned_or_foreign(name, PACKAGE_MARKER)?;
         if owned.is_some() {

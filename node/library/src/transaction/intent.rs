@@ -1,4 +1,4 @@
-//! The decision of an operation, on the disk.
+//! The intent: an operation's commit record on the disk.
 
 use serde::{Deserialize, Serialize};
 

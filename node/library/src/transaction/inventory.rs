@@ -18,7 +18,7 @@ pub(super) const INVENTORY: &str = ".banyan-unpacked";
 /// Size limit of an inventory, enough for the largest package allowed.
 const INVENTORY_BYTES_MAX: u64 = 384 * 1024 * 1024;
 const CHUNK_BYTES: u64 = 256 * 1024;
-/// The modification time of a file that has to be hashed before it is trusted.
+/// Placeholder modification time for a file that must be hashed before it is trusted.
 pub(super) const UNKNOWN_NS: i64 = i64::MIN;
 /// File name extensions of settings, which users are expected to edit.
 const SETTINGS: [&str; 14] = [
@@ -272,7 +272,7 @@ impl<S: Store> Library<S> {
             if !progress(0) {
                 return Err(TransactionError::Cancelled);
             }
-            // Programs remove and fill empty folders as they like.
+            // Empty folders are not checked, since programs remove and fill them freely.
             let is_folder = written.file.size == 0 && written.file.path.folder().is_some();
             let found = if is_folder { None } else { look(&self.store, &path)? };
             audit.modified_ns.push(found.as_ref().map_or(UNKNOWN_NS, modified_ns));
@@ -286,7 +286,7 @@ impl<S: Store> Library<S> {
             let is_intact = match known {
                 Some(is_intact) => is_intact,
                 None => {
-                    // A file that cannot be read is of no more use than a changed one.
+                    // An unreadable file counts as changed.
                     let is_intact =
                         hash(&self.store, &path, found.size, progress).ok().flatten() == Some(written.file.hash);
                     if !progress(0) {
@@ -302,7 +302,8 @@ impl<S: Store> Library<S> {
             }
             learned.extend(latest.map(|latest| (index, latest)));
         }
-        // Other findings only spare work. Without this one the file would pass for intact, and be replaced as such.
+        // Other findings are only a cache. Silent corruption must be saved, or the file would be replaced as if it were
+        // intact.
         let found_corrupt = learned.iter().any(|(_, latest)| latest.differed_ns == Some(latest.modified_ns));
         match self.note_findings(dir, files, learned) {
             Err(error) if found_corrupt && !error.is_read_only() => Err(error.into()),

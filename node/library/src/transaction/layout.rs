@@ -36,7 +36,7 @@ impl fmt::Debug for LibraryId {
     }
 }
 
-/// Where operations are prepared.
+/// The parent of the work folders: `Get` for downloads, `Do` for installs, uninstalls and removals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Area {
     Get,
@@ -67,37 +67,37 @@ impl Work {
         Self { area, name: name.to_owned(), dir: path_of(area.dir(), name) }
     }
 
-    fn in_it(&self, name: &str) -> String {
+    fn child_path(&self, name: &str) -> String {
         path_of(&self.dir, name)
     }
 
     pub(super) fn fresh(&self) -> String {
-        self.in_it("new")
+        self.child_path("new")
     }
 
     pub(super) fn old(&self) -> String {
-        self.in_it("old")
+        self.child_path("old")
     }
 
     /// The path used to test whether files can be moved into the work folder.
     pub(super) fn probe(&self) -> String {
-        self.in_it("probe")
+        self.child_path("probe")
     }
 
     pub(super) fn intent(&self) -> String {
-        self.in_it("intent")
+        self.child_path("intent")
     }
 
     pub(super) fn manifest(&self) -> String {
-        self.in_it("manifest")
+        self.child_path("manifest")
     }
 
     pub(super) fn attributes(&self) -> String {
-        self.in_it("attributes")
+        self.child_path("attributes")
     }
 
     pub(super) fn journal(&self) -> String {
-        self.in_it("journal")
+        self.child_path("journal")
     }
 
     /// Makes the folder, durably.
@@ -122,7 +122,7 @@ pub(super) fn check_name(name: &str) -> Result<(), TransactionError> {
 pub(super) fn own<S: Store>(store: &S, id: LibraryId) -> Result<LibraryId, TransactionError> {
     let text = format!("{OWNER_KIND}\n{id:?}\n");
     if owner(store)?.is_none() && store.metadata(OWN_DIR)?.is_some() {
-        // What an attempt that was interrupted may have left, and nothing else.
+        // Without an owner file, the folder may hold only the leftovers of an interrupted attempt.
         for entry in store.list(OWN_DIR)? {
             let path = path_of(OWN_DIR, &entry.name);
             let bytes_max = match &*path {
@@ -138,7 +138,7 @@ pub(super) fn own<S: Store>(store: &S, id: LibraryId) -> Result<LibraryId, Trans
     }
     create_dirs(store, OWN_DIR)?;
     store.lock(LOCK)?;
-    // Another process may have made it before it was locked.
+    // Another process may have created the owner file before this one got the lock.
     if let Some(found) = owner(store)? {
         return Ok(found);
     }
@@ -187,7 +187,7 @@ pub(super) fn read_any_marker<S: Store>(
     name: &str,
 ) -> Result<Option<(LibraryId, PackageId)>, StoreError> {
     let text = match read_all(store, &path_of(dir, name), MARKER_BYTES_MAX) {
-        // Whatever it is, it proves nothing.
+        // An entry of the wrong kind or size is not a marker.
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
         text => text?,
     };

@@ -1,4 +1,4 @@
-//! What is done to packages on the disk, so that a crash at any moment leaves no torn state.
+//! Crash-safe operations on the packages on the disk: a crash at any moment leaves no torn state.
 //!
 //! ```text
 //! ROOT/                          the library
@@ -25,18 +25,18 @@
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
 //!
-//! Each operation is: prepare `new/` and make it durable; write the intent; then only renames, each
-//! durable before the next: what is in place goes to `old/`, users' files move from there to `new/`,
-//! `new/` takes its place; then `old/` and the intent are removed. Without an intent the operation has not happened, and what is in the work
-//! folder is removed (a download is kept, to go on). With an intent it has happened, and is finished
-//! whenever somebody looks: at start-up, and before the next operation on the package.
+//! Each operation prepares and syncs `new/`, and commits by writing the intent. Only renames follow, each durable
+//! before the next: the existing folder moves to `old/`, users' files move from there to `new/`, and `new/` moves into
+//! place. Then `old/` and the intent are removed. Recovery runs at start-up and before the next operation on the
+//! package. It finishes an operation that has an intent. Without an intent it clears the work folder, but keeps a
+//! download so that it can resume.
 //!
 //! Between the two renames the package is found in `old/`: see [`Library::place`], and
 //! [`Library::installed_place`] for what is installed. While an update
 //! runs the old version thus stays usable until the new one is in place and durable.
 //!
-//! Nothing without a marker of this library is ever replaced or removed. In the work folders only
-//! the names above are.
+//! Nothing without a marker of this library is ever replaced or removed. In the work folders, only the names listed
+//! above are ever removed.
 
 mod carry;
 mod download;
@@ -116,7 +116,7 @@ pub enum TransactionError {
     /// Pieces are missing.
     #[error("{0} pieces are missing")]
     Incomplete(u32),
-    /// A download of something else is under way there.
+    /// Another package is being downloaded into the folder.
     #[error("{name}: a download of {found} is under way")]
     OtherDownload {
         /// The package's folder.
@@ -142,7 +142,7 @@ pub enum TransactionError {
     /// A path is not valid.
     #[error(transparent)]
     Path(#[from] InvalidPath),
-    /// The bytes are not the piece.
+    /// The bytes fail verification against the piece's size or hash.
     #[error(transparent)]
     Piece(#[from] PieceError),
     /// The package cannot be unpacked.
@@ -227,8 +227,8 @@ impl<S: Store> Library<S> {
         &self.store
     }
 
-    /// The folder with the package's files: its place, or where an update has put the old version
-    /// for a moment. `None`: there is no complete package of this name.
+    /// The folder with the package's files: the usual one, or the old version's temporary location during an update.
+    /// `None` if there is no complete package of this name.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -237,12 +237,12 @@ impl<S: Store> Library<S> {
         if self.is_complete(name)? {
             return Ok(Some(name.to_owned()));
         }
-        if let Some(old) = self.moved_away(Area::Get, name)?
+        if let Some(old) = self.old_folder_place(Area::Get, name)?
             && self.is_complete(&old)?
         {
             return Ok(Some(old));
         }
-        // The new one may have come in between.
+        // The new version may have been moved into place since the first check.
         Ok(self.is_complete(name)?.then(|| name.to_owned()))
     }
 
@@ -257,18 +257,18 @@ impl<S: Store> Library<S> {
         if self.store.metadata(&local)?.is_some() {
             return Ok(Some(local));
         }
-        if let Some(old) = self.moved_away(Area::Do, name)? {
+        if let Some(old) = self.old_folder_place(Area::Do, name)? {
             return Ok(Some(old));
         }
         Ok(self.store.metadata(&local)?.map(|_| local))
     }
 
     /// The temporary location of the old folder during a replacement. `None` if nothing is being replaced.
-    fn moved_away(&self, area: Area, name: &str) -> Result<Option<String>, TransactionError> {
+    fn old_folder_place(&self, area: Area, name: &str) -> Result<Option<String>, TransactionError> {
         let work = Work::new(area, name);
         let target = if area == Area::Get { intent::Target::Package } else { intent::Target::Installed };
         let intent = intent::read(&self.store, &work.intent())?;
-        // Once the new has left its folder the old is removed.
+        // Once `new/` has moved into place, `old/` is being removed and must not be used.
         let replaces = intent.is_some_and(|intent| intent.is_replacement_of(target))
             && self.store.metadata(&work.fresh())?.is_some()
             && self.store.metadata(&work.old())?.is_some();

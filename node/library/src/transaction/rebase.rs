@@ -23,7 +23,7 @@ impl<S: Store> Library<S> {
         let journal = read_all(store, &work.journal(), journal::bytes_max(old.piece_count()))?.unwrap_or_default();
         let have = journal::read(old.id(), old.piece_count(), &journal);
         let new = work.fresh();
-        // What an attempt to put the old version in place may have left.
+        // Remove the leftovers of an attempt to commit the old version.
         for own in [layout::INSTALLED_DIR, layout::SENTINEL_STAGED, &self.sentinel] {
             remove_tree(store, &path_of(&new, own))?;
         }
@@ -57,7 +57,7 @@ impl<S: Store> Library<S> {
             })?;
         }
         sync_dirs(store, &work.dir, dirs.iter().map(String::as_str))?;
-        // Until the journal is that of the new version it tells of nothing.
+        // After a crash between these two writes, the old journal does not match the new manifest and counts as empty.
         replace_file(store, &work.manifest(), &manifest.encode())?;
         let mut text = journal::header(manifest.id());
         text.extend(journal::record(manifest.id(), text.len() as u64, kept));

@@ -23,7 +23,7 @@ use crate::{
 
 /// The receipt's name in the package's folder.
 pub(super) const RECEIPT: &str = ".banyan-receipt";
-/// The manifest, the attributes, and room for the rest.
+/// Size limit of a receipt: room for the manifest, the attributes and the remaining fields.
 const RECEIPT_BYTES_MAX: u64 = 2 * MANIFEST_BYTES_MAX as u64 + 64 * 1024;
 
 /// The record of a fetched package.
@@ -73,7 +73,7 @@ impl Receipt {
 }
 
 impl<S: Store> Library<S> {
-    /// The library's number.
+    /// The library's id.
     #[doc(hidden)]
     pub const fn id(&self) -> LibraryId {
         self.id
@@ -103,8 +103,7 @@ impl<S: Store> Library<S> {
         Ok(bytes.and_then(|bytes| Receipt::decode(&bytes)).filter(|receipt| receipt.manifest.id() == package))
     }
 
-    /// Gives a folder the receipt that it lacks, unless it holds another package by now. The next audit
-    /// reads all its files.
+    /// Adds a missing receipt to a folder, unless the folder now holds another package. The next audit reads all its files.
     ///
     /// # Errors
     /// The package is busy, the library is read-only, or the disk fails.

@@ -2,7 +2,7 @@
 
 use super::{
     Area, Intent, Library, Report, TransactionError, Work,
-    carry::{self, Move, Stay},
+    carry::{self, KeepRule, Move},
     intent,
     intent::Target,
     layout,
@@ -66,7 +66,7 @@ impl<S: Store> Library<S> {
             return Ok(Some(Recovery::Finished(intent)));
         }
         if self.store.metadata(&work.old())?.is_some() {
-            // Only an intent puts something there, and goes after it.
+            // Recovery cannot have left this: `old/` is created only after the intent, and removed before it.
             return Err(TransactionError::NotOwned(work.old()));
         }
         if work.area == Area::Get
@@ -81,7 +81,7 @@ impl<S: Store> Library<S> {
     /// Commits `intent` and carries it out.
     pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<Report, TransactionError> {
         if intent.old.is_some() {
-            // What cannot be moved or removed later would be in the way for ever.
+            // Check before the commit: an entry that cannot be moved or removed would block recovery forever.
             carry::check_movable(&self.store, &intent.place(&work.name), &work.probe()).map_err(
                 |error| match error {
                     StoreError::BadPath(path) => TransactionError::Unreadable(path),
@@ -110,7 +110,7 @@ impl<S: Store> Library<S> {
                 self.absorb_stray(work, intent, &target, &mut report)?;
                 self.store.rename(&work.fresh(), &target)?;
             }
-            // Also if the renames were done before: they may not be durable.
+            // Sync even if an earlier attempt did the renames, since they may not be durable.
             self.store.sync_dir(above)?;
             self.store.sync_dir(&work.dir)?;
         }
@@ -131,8 +131,11 @@ impl<S: Store> Library<S> {
         if self.store.metadata(&old)?.is_none() {
             return Ok(());
         }
-        let (in_package, in_local) =
-            if intent.old == intent.new { (Stay::None, Stay::Settings) } else { (Stay::Settings, Stay::Undamaged) };
+        let (in_package, in_local) = if intent.old == intent.new {
+            (KeepRule::None, KeepRule::Settings)
+        } else {
+            (KeepRule::Settings, KeepRule::Undamaged)
+        };
         let [old_local, new_local] = [&old, &new].map(|dir| match intent.target {
             Target::Package => layout::local(dir),
             Target::Installed => dir.clone(),
@@ -141,15 +144,15 @@ impl<S: Store> Library<S> {
         let has_local = is_folder(&old_local)? && is_folder(&new_local)?;
         let sentinel = &*self.sentinel;
         let package =
-            Move { old: &old, new: &new, shown_in: "", stay: in_package, sentinel, skips_local: has_local, again };
+            Move { old: &old, new: &new, report_prefix: "", stay: in_package, sentinel, skips_local: has_local, again };
         if intent.target == Target::Package {
             carry::carry_over(&self.store, package, report)?;
         }
         if has_local {
-            let (old, new, shown_in) = (&*old_local, &*new_local, layout::INSTALLED_DIR);
+            let (old, new, report_prefix) = (&*old_local, &*new_local, layout::INSTALLED_DIR);
             carry::carry_over(
                 &self.store,
-                Move { old, new, shown_in, stay: in_local, skips_local: false, ..package },
+                Move { old, new, report_prefix, stay: in_local, skips_local: false, ..package },
                 report,
             )?;
         }
@@ -169,9 +172,10 @@ impl<S: Store> Library<S> {
         if !is_there || intent.old.is_none() || self.is_complete(target)? {
             return Ok(());
         }
-        let shown_in = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
+        let report_prefix = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
         let (new, sentinel) = (&*work.fresh(), &*self.sentinel);
-        let stray = Move { old: target, new, shown_in, stay: Stay::None, sentinel, skips_local: false, again: true };
+        let stray =
+            Move { old: target, new, report_prefix, stay: KeepRule::None, sentinel, skips_local: false, again: true };
         carry::carry_over(&self.store, stray, report)?;
         remove_tree(&self.store, target)?;
         Ok(self.store.sync_dir(parent(target))?)
@@ -196,8 +200,8 @@ impl<S: Store> Library<S> {
 
     /// Removes a work folder that is no longer needed.
     pub(super) fn clean(&self, work: &Work) -> Result<(), StoreError> {
-        // First what makes it a download, last what makes it decided: a crash in between changes
-        // neither.
+        // Remove the journal and manifest first and the intent last, so that after a crash in between recovery neither
+        // resumes a partly removed download nor rolls back a committed operation.
         let steps = [
             vec![work.journal(), work.manifest()],
             vec![work.fresh(), work.old(), work.probe(), work.attributes()],
@@ -211,7 +215,7 @@ impl<S: Store> Library<S> {
             self.store.sync_dir(&work.dir)?;
         }
         match self.store.remove_dir(&work.dir) {
-            // Somebody has put something there, and may have it.
+            // Keep files that the library did not put there.
             Err(StoreError::NotEmpty(_)) => Ok(()),
             Err(error) => Err(error),
             Ok(()) => self.store.sync_dir(work.area.dir()),

@@ -49,7 +49,7 @@ impl fmt::Display for Listing {
 pub struct Report {
     /// Users' files and folders that kept their paths.
     pub kept: Listing,
-    /// Users' files that made way for the package's, by their new names.
+    /// The new names of users' files that were renamed because the package needs their paths.
     pub renamed: Listing,
     /// Files of the old version that the new one does not have.
     pub removed: Listing,

@@ -18,7 +18,7 @@ const ZSTD_WINDOW_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// The magic number of a skippable zstd frame. Parallel and seekable compressors write such frames.
 const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
 
-/// Unpacks the archives of a package, at its top wherever they lie, and copies all other files.
+/// Unpacks all archives of a package into the top folder, even nested ones, and copies all other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Archives {
     /// Files that end with `.zip`.
@@ -122,12 +122,12 @@ impl Compression {
     }
 }
 
-/// Whether a path has an ending, in any case.
+/// Whether `path` ends with `ending`, ignoring ASCII case.
 pub(super) fn ends_with(path: &str, ending: &str) -> bool {
     path.len().checked_sub(ending.len()).is_some_and(|at| path.as_bytes()[at..].eq_ignore_ascii_case(ending.as_bytes()))
 }
 
-/// Makes the package's empty folders, and its private ones before anything is in them.
+/// Creates the package's empty folders, and its private folders before any file is written into them.
 pub(super) fn copy_folders(package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
     let empty = package.empty_folders().iter().map(String::as_str);
     let mut folders = folders_of(package.files().iter().map(|file| file.path.as_str()).chain(empty.clone()));
@@ -143,7 +143,7 @@ pub(super) fn copy_folders(package: &dyn Source, into: &mut Sink<'_>) -> Result<
 /// Copies a file of the package as it is.
 pub(super) fn copy(package: &dyn Source, file: &SourceFile, into: &mut Sink<'_>) -> Result<(), UnpackError> {
     let path = file.path.as_str();
-    // As a node has fetched it that did not know of empty folders.
+    // A node without support for empty folders has fetched the placeholder as a file.
     if let Some(folder) = file.path.folder().filter(|_| file.size == 0) {
         return into.dir(folder);
     }

@@ -16,7 +16,7 @@ const UNSUPPORTED: [&str; 8] = [".7z", ".7z.001", ".rar", ".zip.001", ".z01", ".
 /// Extensions of documentation files. Such a file is no program, so it cannot need an archive that lies beside it.
 const DOCUMENTS: [&str; 10] = [".txt", ".md", ".nfo", ".pdf", ".html", ".png", ".jpg", ".ico", ".sha256", ".sig"];
 
-/// Unpacks what `unpack=` in the sentinel names, each archive in its folder. Without that line it guesses:
+/// Unpacks the archives named by `unpack=` in the sentinel, each in its own folder. Without that line, these rules apply:
 ///
 /// | archive | at the top | in a folder |
 /// |---|---|---|
@@ -24,7 +24,7 @@ const DOCUMENTS: [&str; 10] = [".txt", ".md", ".nfo", ".pdf", ".html", ".png", "
 /// | `.tar.zst` | unpacked | unpacked at the top, and copied |
 /// | other tar | unpacked and copied | copied |
 ///
-/// Only the first column of the first two rows has to succeed; [`Unpacker::fallbacks`] leave out the rest.
+/// Only `.zip` and `.tar.zst` archives at the top must unpack successfully; [`Unpacker::fallbacks`] skip the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Installer {
     unpacks_other_tars: bool,
@@ -145,7 +145,7 @@ impl Unpacker for Installer {
     }
 
     fn left_packed(&self, package: &dyn Source) -> Vec<String> {
-        // Archives in folders are likely to be read as they are, and so are those that `unpack=` leaves out.
+        // Do not report nested archives, or any if `unpack=` is given: they are probably meant to stay packed.
         let is_guessed = matches!(patterns(package), Ok(None));
         let paths = package.files().iter().map(|file| file.path.as_str());
         paths

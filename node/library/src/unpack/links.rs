@@ -17,8 +17,8 @@ pub(super) struct Links {
 #[derive(Debug)]
 struct Link {
     /// The link's target as written in the archive.
-    said: String,
-    /// From the top.
+    raw_target: String,
+    /// The link's target, relative to the top folder.
     to: String,
     archive: Option<u32>,
 }
@@ -32,7 +32,7 @@ pub(super) struct Copy {
 }
 
 impl Links {
-    /// A link that leads to `to` from the folder `dir`.
+    /// Records a link at `path` whose target `to` is relative to the folder `dir`.
     pub(super) fn add(
         &mut self,
         path: PackagePath,
@@ -40,13 +40,13 @@ impl Links {
         to: &str,
         archive: Option<u32>,
     ) -> Result<(), UnpackError> {
-        let said = to.chars().take(160).collect();
+        let raw_target = to.chars().take(160).collect();
         match follow(dir, to) {
             Some(to) => {
-                self.links.insert(path, Link { said, to, archive });
+                self.links.insert(path, Link { raw_target, to, archive });
                 Ok(())
             }
-            None => Err(UnpackError::Link { path: path.to_string(), to: said }),
+            None => Err(UnpackError::Link { path: path.to_string(), to: raw_target }),
         }
     }
 
@@ -58,14 +58,14 @@ impl Links {
     ) -> Result<Vec<Copy>, UnpackError> {
         let (mut copies, mut steps) = (Vec::new(), 0);
         for (path, link) in &self.links {
-            // What a copy is made of, and where it goes.
+            // A stack of (source, destination, depth) still to be copied.
             let mut rest = vec![(link.to.clone(), path.to_string(), 0)];
             while let Some((from, to, depth)) = rest.pop() {
                 steps += 1;
                 if steps > copies_max {
                     return Err(UnpackError::TooMuch(copies_max, "files and folders"));
                 }
-                let nowhere = || UnpackError::Link { path: path.to_string(), to: link.said.clone() };
+                let nowhere = || UnpackError::Link { path: path.to_string(), to: link.raw_target.clone() };
                 let from = self.resolve(from).filter(|_| depth < DEPTH_MAX).ok_or_else(nowhere)?;
                 if let Some((from, _)) = files.get_key_value(&*from) {
                     copies.push(Copy { path: to, from: from.clone(), archive: link.archive });
@@ -101,7 +101,7 @@ fn below<'a, T>(paths: &'a BTreeMap<PackagePath, T>, dir: &str) -> impl Iterator
     from.map_while(move |(path, _)| path.as_str().strip_prefix(&*prefix)).collect::<Vec<_>>().into_iter()
 }
 
-/// Where `to` leads from a folder. `None`: out of the top folder.
+/// Resolves `to` relative to the folder `dir`. `None` if it leads out of the top folder.
 fn follow(dir: &str, to: &str) -> Option<String> {
     let mut parts: Vec<&str> = dir.split('/').filter(|part| !part.is_empty()).collect();
     if to.starts_with('/') {

@@ -1,8 +1,8 @@
 //! Unpacking a package into its `local/`.
 //!
-//! An [`Unpacker`] reads the package's files from a [`Source`] and hands what it finds to a
-//! [`Sink`], which alone writes: it refuses paths that leave the folder and what exceeds the
-//! [`Limits`]. Nothing ever makes a link: those in archives become copies. [`Archives`] is a simple unpacker; others can be given.
+//! An [`Unpacker`] reads the package's files from a [`Source`] and passes its output to a [`Sink`]. Only the sink
+//! writes, and it refuses paths that leave the folder and output that exceeds the [`Limits`]. Links in archives become
+//! copies; no link is ever created. [`Archives`] is a simple unpacker; callers can supply others.
 
 mod archives;
 mod installer;
@@ -38,14 +38,14 @@ use super::{
 use sink::{Discard, StoreTarget};
 pub(super) use source::StoreSource;
 
-/// How much may come out of a package.
+/// Limits on the output of unpacking a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes in all files.
+    /// Maximum total size of all files, in bytes.
     pub bytes_max: u64,
     /// Maximum number of files and folders. Each takes up to 150 bytes plus its path while unpacking.
     pub entries_max: u64,
-    /// Bytes for each byte of the package, beyond the first [`RATIO_FREE_BYTES`].
+    /// Maximum output bytes per byte of the package, beyond the first [`RATIO_FREE_BYTES`].
     pub ratio_max: u64,
 }
 
@@ -106,10 +106,10 @@ pub enum UnpackError {
     Clash {
         /// The origin of the first file.
         first: String,
-        /// Where the other comes from.
+        /// The origin of the second file.
         second: String,
     },
-    /// The path is the node's.
+    /// The path is reserved for the node's own files.
     #[error("{0:?} is a name that belongs to the node")]
     Reserved(String),
     /// The output exceeds a limit.
@@ -121,7 +121,7 @@ pub enum UnpackError {
     /// The package cannot be read.
     #[error(transparent)]
     Package(#[from] ScanError),
-    /// The disk.
+    /// The disk failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -1,4 +1,4 @@
-//! Where unpacked files go: checked and counted.
+//! The sink for unpacked files, which validates their paths and enforces the limits.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ pub struct Sink<'a> {
     /// The remaining byte budget.
     room: u64,
     bytes_max: u64,
-    files: BTreeMap<PackagePath, Made>,
+    files: BTreeMap<PackagePath, FileRecord>,
     /// Archives that files have come from.
     archives: Vec<String>,
     links: Links,
@@ -49,9 +49,9 @@ pub(super) struct Stamp {
     pub(super) modified_ns: Option<i64>,
 }
 
-/// A file that was made.
+/// The record of an unpacked file.
 #[derive(Debug, Clone, Copy)]
-struct Made {
+struct FileRecord {
     stamp: Stamp,
     /// The index of the file's archive. `None` for a file copied from the package.
     archive: Option<u32>,
@@ -60,7 +60,7 @@ struct Made {
     hash: Hash,
 }
 
-impl Made {
+impl FileRecord {
     /// A file that nothing was written to yet.
     const fn new(stamp: Stamp, archive: Option<u32>) -> Self {
         Self { stamp, archive, size: 0, hash: [0; 32] }
@@ -77,7 +77,7 @@ pub trait Target {
     /// Creates a file, which receives the following writes.
     ///
     /// # Errors
-    /// The disk fails, or it is there.
+    /// The disk fails, or the file already exists.
     fn create(&mut self, path: &str, executable: bool) -> Result<(), StoreError>;
     /// Writes to the file made last.
     ///
@@ -147,7 +147,7 @@ impl<'a> Sink<'a> {
         self.bytes_max.saturating_add(self.limits.entries_max.saturating_mul(4096))
     }
 
-    /// Makes a folder, and those above it. It may be there.
+    /// Creates a folder and its parents, unless they exist.
     ///
     /// # Errors
     /// [`UnpackError`].
@@ -173,7 +173,7 @@ impl<'a> Sink<'a> {
         mode.filter(|mode| is_private(*mode)).map_or(Ok(()), |mode| self.target.restrict(path.as_str(), mode))
     }
 
-    /// Makes a file and the folders above it. Returns its bytes.
+    /// Creates a file and its parent folders, and fills it from `content`. Returns the file's size in bytes.
     ///
     /// # Errors
     /// [`UnpackError`]; `archive` names what is read, for the message.
@@ -195,7 +195,7 @@ impl<'a> Sink<'a> {
         content: &mut dyn Read,
     ) -> Result<u64, UnpackError> {
         let path = self.admit(path)?;
-        let made = Made::new(stamp, self.archive(path.as_str(), archive));
+        let made = FileRecord::new(stamp, self.archive(path.as_str(), archive));
         self.create(path.clone(), made)?;
         self.fill(&path, |_, _, buffer| {
             loop {
@@ -230,7 +230,7 @@ impl<'a> Sink<'a> {
         Some(self.archives.len() as u32 - 1)
     }
 
-    fn create(&mut self, path: PackagePath, made: Made) -> Result<(), UnpackError> {
+    fn create(&mut self, path: PackagePath, made: FileRecord) -> Result<(), UnpackError> {
         if self.files.contains_key(&path) {
             return Err(self.clash(&path, &path, made));
         }
@@ -287,7 +287,7 @@ impl<'a> Sink<'a> {
         let copies = std::mem::take(&mut self.links).copies(&self.files, self.limits.entries_max)?;
         for Copy { path, from, archive } in copies {
             self.count(&path)?;
-            let (made, path) = (Made { archive, ..self.files[&from] }, PackagePath::new(&path)?);
+            let (made, path) = (FileRecord { archive, ..self.files[&from] }, PackagePath::new(&path)?);
             self.create(path.clone(), made)?;
             if self.target.is_dry() {
                 self.room = self.room.checked_sub(made.size).ok_or(UnpackError::TooMuch(self.bytes_max, "bytes"))?;
@@ -296,18 +296,18 @@ impl<'a> Sink<'a> {
             }
         }
         check_collisions(self.files.keys()).map_err(|Collision(a, b)| self.clash(&a, &b, self.files[&b]))?;
-        let unpacked = |(path, Made { size, hash, .. })| Unpacked { path, size, hash };
+        let unpacked = |(path, FileRecord { size, hash, .. })| Unpacked { path, size, hash };
         Ok(self.files.into_iter().map(unpacked).collect())
     }
 
-    /// The origin of the file that conflicts with `path`.
-    fn clash_with(&self, path: &PackagePath, made: Made) -> Option<UnpackError> {
+    /// The error that names the existing file which collides with `path`, if there is one.
+    fn clash_with(&self, path: &PackagePath, made: FileRecord) -> Option<UnpackError> {
         let other = self.files.keys().find(|other| check_collisions([*other, path]).is_err())?;
         Some(self.clash(other, path, made))
     }
 
-    fn clash(&self, first: &PackagePath, second: &PackagePath, made: Made) -> UnpackError {
-        let from = |path: &PackagePath, made: Made| match made.archive {
+    fn clash(&self, first: &PackagePath, second: &PackagePath, made: FileRecord) -> UnpackError {
+        let from = |path: &PackagePath, made: FileRecord| match made.archive {
             Some(archive) => format!("{path} in {}", self.archives[archive as usize]),
             None => format!("the file {path}"),
         };
@@ -346,7 +346,7 @@ impl fmt::Debug for Sink<'_> {
     }
 }
 
-/// Takes files and keeps nothing.
+/// A target that discards all writes, for dry runs.
 pub(super) struct Discard;
 
 impl Target for Discard {
@@ -376,7 +376,7 @@ pub(super) struct StoreTarget<'a, S: Store> {
     store: &'a S,
     dir: &'a str,
     file: Option<S::File>,
-    /// The file that is read again.
+    /// The file that was last opened to be copied in place of a link.
     source: Option<(String, S::File)>,
 }
 

@@ -1,4 +1,4 @@
-//! The files of a package, to read.
+//! Read access to the files of a package.
 
 use std::io::{Read, Seek};
 
@@ -69,7 +69,7 @@ pub(crate) struct StoreSource<'a, S> {
 }
 
 impl<'a, S: Store> StoreSource<'a, S> {
-    /// The files of a manifest in `dir`, whatever else is there.
+    /// A source with only the files of `manifest` in `dir`; other files there are ignored.
     pub(crate) fn of_manifest(store: &'a S, dir: &str, manifest: &Manifest) -> Self {
         let mut source =
             Self { store, dir: dir.to_owned(), files: Vec::new(), places: Vec::new(), empty_folders: Vec::new() };

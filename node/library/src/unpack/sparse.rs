@@ -2,16 +2,16 @@
 
 use std::io::{self, Read};
 
-/// Most parts of a sparse file that hold data; they take 16 bytes each.
+/// Maximum number of data parts in a sparse file; they take 16 bytes each.
 const PARTS_MAX: usize = 1_000_000;
 const BLOCK_BYTES: usize = 512;
 
-/// Where the data of a sparse file lie.
+/// The map of a sparse file's data parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Sparse {
     /// The file's size, including its holes.
     pub(super) bytes: u64,
-    /// Place and length of each part, in order.
+    /// Offset and length of each part, in order.
     parts: Vec<(u64, u64)>,
 }
 
@@ -103,18 +103,18 @@ impl Sparse {
             if parts.len() > PARTS_MAX { Err(invalid()) } else { Ok(()) }
         };
         take(&header[386..482])?;
-        let mut goes_on = header[482] != 0;
-        while goes_on {
+        let mut is_extended = header[482] != 0;
+        while is_extended {
             let mut block = [0; BLOCK_BYTES];
             input.read_exact(&mut block)?;
             take(&block[..504])?;
-            goes_on = block[504] != 0;
+            is_extended = block[504] != 0;
         }
         Ok(Self { bytes: number(&header[483..495]).ok_or_else(invalid)?, parts })
     }
 
     /// Whether the parts are in order, lie within the file, and add up to `data_bytes`.
-    pub(super) fn is_of(&self, data_bytes: u64) -> bool {
+    pub(super) fn is_consistent_with(&self, data_bytes: u64) -> bool {
         let end = self.parts.iter().try_fold((0, 0u64), |(end, sum), (at, bytes)| {
             let next = at.checked_add(*bytes).filter(|_| *at >= end)?;
             Some((next, sum + bytes))
@@ -122,7 +122,7 @@ impl Sparse {
         end.is_some_and(|(end, sum)| end <= self.bytes && sum == data_bytes)
     }
 
-    /// The file with its holes, from its data.
+    /// A reader of the whole file, which takes the parts from `data` and fills the holes with zeros.
     pub(super) fn expand(mut self, data: &mut dyn Read) -> impl Read {
         self.parts.reverse();
         Expanded { sparse: self, data, at: 0 }

@@ -1,7 +1,6 @@
 //! Tar archives: POSIX (ustar, pax) and GNU, with files, folders and links.
 //!
-//! Read here rather than by a crate, so that names and attributes in the archive, which others
-//! write, are never held beyond a bound.
+//! Parsed here rather than by a crate, so that the memory for untrusted names and attributes is bounded.
 
 use std::io::{self, Read};
 
@@ -14,7 +13,7 @@ use crate::store::parent;
 
 const BLOCK_BYTES: usize = 512;
 const SECOND_NS: i64 = 1_000_000_000;
-/// Longest attributes of an entry.
+/// Maximum size of an entry's extended attributes, in bytes.
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * 1024;
 
 /// Unpacks an archive. It ends with a block of zeros or where the input ends.
@@ -49,7 +48,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
                     b'x' => {
                         next.read(&bytes).ok_or_else(|| bad("the attributes of an entry are damaged or not known"))?
                     }
-                    // For the whole archive: times and comments.
+                    // Global headers hold only times and comments, and are ignored.
                     _ => {}
                 }
                 continue;
@@ -82,7 +81,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
                 let data_bytes = size - map_bytes;
                 let mut data = input.take(data_bytes);
                 let is_whole = match sparse {
-                    Some(sparse) if !sparse.is_of(data_bytes) => {
+                    Some(sparse) if !sparse.is_consistent_with(data_bytes) => {
                         return Err(bad("the map of a sparse file is damaged"));
                     }
                     Some(sparse) => {
@@ -104,7 +103,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
             b'1' | b'2' => {
                 let to = link.or_else(|| text(until_zero(&header[157..257])));
                 let to = to.ok_or_else(|| bad("a name is not UTF-8"))?;
-                // A second name of a file is said from the top of the archive.
+                // The target of a hard link is relative to the top of the archive.
                 let dir = if kind == b'1' { "" } else { parent(name) };
                 into.link(name, dir, &to, archive)?;
                 skip(input, size.next_multiple_of(BLOCK_BYTES as u64)).map_err(reading)?;
@@ -152,7 +151,7 @@ impl Attributes {
     }
 }
 
-/// Seconds since 1970 with decimals, in nanoseconds.
+/// Parses a pax time (decimal seconds since 1970) into nanoseconds.
 fn pax_time(text: &str) -> Option<i64> {
     let (seconds, decimals) = text.split_once('.').unwrap_or((text, ""));
     let nanoseconds: String = decimals.chars().chain(std::iter::repeat('0')).take(9).collect();
@@ -191,7 +190,7 @@ fn header_path(header: &[u8; BLOCK_BYTES]) -> Option<String> {
     Some(if prefix.is_empty() { name } else { format!("{prefix}/{name}") })
 }
 
-/// Octal digits, or for large numbers binary with the highest bit set.
+/// Parses a numeric header field: octal digits, or big-endian binary if the highest bit is set.
 fn number(field: &[u8]) -> Option<u64> {
     if field[0] & 0x80 != 0 {
         let (high, low) = field.split_last_chunk::<8>()?;

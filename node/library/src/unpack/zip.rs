@@ -1,7 +1,7 @@
 //! Zip archives: files, folders and links, stored or in one of the usual compressions; also of more than 4 GiB.
 //!
-//! Read here rather than by a crate, so that the directory of an archive, which others write, is
-//! read entry by entry and never held as a whole.
+//! Parsed here rather than by a crate, so that the untrusted central directory is read entry by entry and never held in
+//! memory as a whole.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
@@ -27,7 +27,7 @@ const XZ: u16 = 95;
 /// The flag for a name in UTF-8.
 const UTF_8: u16 = 1 << 11;
 /// The id of the Zip64 extra field.
-const WIDE_NUMBERS: u16 = 1;
+const ZIP64_FIELD: u16 = 1;
 /// Field with the name in UTF-8.
 const UTF_8_NAME: u16 = 0x7075;
 /// Field with times in seconds since 1970.
@@ -54,8 +54,8 @@ struct Entry {
     modified_ns: Option<i64>,
     local: u64,
     /// Made on Unix, where names have no code page and may hold a backslash.
-    by_unix: bool,
-    /// A folder, by the attributes of DOS.
+    from_unix: bool,
+    /// Whether the DOS attributes mark the entry as a folder.
     is_dir: bool,
     /// The name in UTF-8, as some tools repeat it beside one in a code page.
     utf8_name: Option<String>,
@@ -98,7 +98,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
             XZ => Compression::Xz.decoder(packed),
             _ => return Err(bad("it is compressed by a method that is not supported: pack it with Deflate")),
         };
-        // One byte more would show that the size is a lie.
+        // Read one byte beyond the declared size, to detect a wrong size.
         let mut checked = Checked { inner: content.by_ref().take(entry.size.saturating_add(1)), crc: Crc::new() };
         let size = if is_link {
             let mut to = Vec::new();
@@ -138,7 +138,7 @@ fn directory(input: &mut (impl Read + Seek)) -> io::Result<(u64, u64)> {
     input.seek(SeekFrom::Start(locator))?;
     let locator: [u8; 20] = read(input)?;
     if u32_at(&locator, 0) != END_64_LOCATOR {
-        // As many as that, but small.
+        // Not Zip64: a field just happens to have its maximum value.
         return Ok((start.into(), entries.into()));
     }
     input.seek(SeekFrom::Start(u64_at(&locator, 8)))?;
@@ -159,15 +159,15 @@ impl Entry {
         input.read_exact(&mut variable)?;
         let name_len = usize::from(u16_at(&fixed, 28));
         let extra = &variable[name_len..name_len + usize::from(u16_at(&fixed, 30))];
-        // What does not fit stands in the extra field, in this order.
-        let mut wide = field(extra, WIDE_NUMBERS).unwrap_or_default().chunks_exact(8).map(|number| u64_at(number, 0));
+        // Values that exceed 32 bits are in the Zip64 extra field, in this order.
+        let mut wide = field(extra, ZIP64_FIELD).unwrap_or_default().chunks_exact(8).map(|number| u64_at(number, 0));
         let mut number = |at: usize| match u32_at(&fixed, at) {
             u32::MAX => wide.next().ok_or_else(|| invalid("its directory is damaged")),
             number => Ok(number.into()),
         };
         let (size, packed, local) = (number(24)?, number(20)?, number(42)?);
         // Unix, or macOS.
-        let by_unix = matches!(fixed[5], 3 | 19);
+        let from_unix = matches!(fixed[5], 3 | 19);
         let utf8_name = field(extra, UTF_8_NAME).and_then(|field| name_of(field, &variable[..name_len]));
         let modified_ns = exact_time(extra).or_else(|| dos_time(u16_at(&fixed, 14), u16_at(&fixed, 12)));
         variable.truncate(name_len);
@@ -178,11 +178,11 @@ impl Entry {
             crc: u32_at(&fixed, 16),
             packed,
             size,
-            mode: if by_unix { u32_at(&fixed, 38) >> 16 } else { 0 },
+            mode: if from_unix { u32_at(&fixed, 38) >> 16 } else { 0 },
             modified_ns,
             local,
-            by_unix,
-            is_dir: !by_unix && size == 0 && fixed[38] & 0x10 != 0,
+            from_unix,
+            is_dir: !from_unix && size == 0 && fixed[38] & 0x10 != 0,
             utf8_name,
         })
     }
@@ -192,11 +192,11 @@ impl Entry {
         let path = match (&self.utf8_name, std::str::from_utf8(&self.name)) {
             (Some(name), _) => name.clone(),
             (None, Ok(name)) => name.to_owned(),
-            (None, Err(_)) if self.by_unix || self.flags & UTF_8 != 0 => return Err("a name is not UTF-8"),
+            (None, Err(_)) if self.from_unix || self.flags & UTF_8 != 0 => return Err("a name is not UTF-8"),
             (None, Err(_)) => dos_name(&self.name)
                 .ok_or("it does not say in which code page its names are: pack it with UTF-8 names")?,
         };
-        Ok(if self.by_unix { path } else { path.replace('\\', "/") })
+        Ok(if self.from_unix { path } else { path.replace('\\', "/") })
     }
 }
 

@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Failures that a host may make at once.
+/// Number of failures that a host is allowed in a burst.
 const BURST: u32 = 100;
-/// A failure is forgotten after this time.
+/// Interval at which one failure of a host is forgotten.
 const REFILL: Duration = Duration::from_millis(100);
 /// Failures forgiven for each admitted connection. On hosts with many nodes, some dials always break off.
 const CREDIT: u32 = 4;
@@ -23,18 +23,18 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Whether connections of a host are listened to.
+    /// Whether connections from `host` are accepted, which they are unless it has failed too often.
     #[must_use]
     pub fn admits(&self, now: Instant, host: IpAddr) -> bool {
         self.until.get(&network(host)).is_none_or(|until| until.saturating_duration_since(now) <= REFILL * (BURST - 1))
     }
 
-    /// A connection of a host was not admitted.
+    /// Records a failed admission of `host`.
     pub fn failed(&mut self, now: Instant, host: IpAddr) {
         let network = network(host);
         if self.until.len() >= HOSTS_MAX && !self.until.contains_key(&network) {
             self.until.retain(|_, until| *until > now);
-            // All of them fail: forget whoever is nearest to being forgotten.
+            // If the table is still full, evict the host whose entry expires first.
             if self.until.len() >= HOSTS_MAX
                 && let Some(host) = self.until.iter().min_by_key(|(_, until)| **until).map(|(host, _)| *host)
             {
@@ -45,7 +45,7 @@ impl Gate {
         *until = ((*until).max(now) + REFILL).min(now + REFILL * BURST);
     }
 
-    /// A connection of a host was admitted.
+    /// Records a successful admission of `host`, which forgives some of its failures.
     pub fn succeeded(&mut self, now: Instant, host: IpAddr) {
         let network = network(host);
         if let Some(until) = self.until.get_mut(&network) {
@@ -62,7 +62,7 @@ impl Gate {
         self.until.len()
     }
 
-    /// Whether nobody has failed lately.
+    /// Whether no host is tracked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.until.is_empty()

@@ -14,7 +14,7 @@ pub const ANSWER_BYTES: usize = 64;
 pub const PROOF_BYTES: usize = 32;
 /// Length of a grant.
 pub const GRANT_BYTES: usize = 33;
-/// The parts of a [`hinting_nonce`]: there is room for a hint at each of [`KEYS_MAX`] keys.
+/// Sizes of the salt and of each hint in a [`hinting_nonce`], which has room for [`KEYS_MAX`] hints.
 const SALT_BYTES: usize = 16;
 const HINT_BYTES: usize = (32 - SALT_BYTES) / KEYS_MAX;
 
@@ -101,7 +101,7 @@ pub fn hinting_nonce(mut random: [u8; 32], keyring: &Keyring) -> [u8; 32] {
     random
 }
 
-/// Bytes that look random without the secret. They prove nothing, and only choose the key that the listener proves with.
+/// A key hint, which looks random without the secret. It proves nothing, and only selects the key for the listener's proof.
 fn hint(secret: &[u8; 32], salt: &[u8]) -> [u8; HINT_BYTES] {
     // The input of a proof begins with its role, which is never zero.
     let hash = blake3::Hasher::new_keyed(secret).update(&[0]).update(salt).finalize();
@@ -123,7 +123,7 @@ impl Dialing {
         (Self { binding, nonce, invite: invite.map(|(_, secret)| invite_secret(secret)) }, hello)
     }
 
-    /// Checks the answer, and proves in turn.
+    /// Verifies the listener's answer, and returns the dialer's proof.
     ///
     /// # Errors
     /// [`NotAdmitted`].

@@ -9,7 +9,7 @@ use super::key::{InvalidKey, bare, checked_text, from_checked_text};
 
 /// First characters of a token's text.
 pub(super) const PREFIX: &str = "bnyi";
-/// Longest token before it becomes text, in bytes.
+/// Maximum size of a token before its encoding as text, in bytes.
 const TOKEN_BYTES_MAX: usize = 1024;
 /// Most addresses in a token.
 const ADDRESSES_MAX: usize = 8;
@@ -84,7 +84,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { mesh, inviter, addresses, .. } = self;

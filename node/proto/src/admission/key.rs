@@ -103,7 +103,7 @@ pub(super) fn checked_text(bytes: &[u8]) -> String {
     bs58::encode(checked).into_string()
 }
 
-/// The bytes of a [`checked_text`], at most `most` of them.
+/// Decodes a [`checked_text`] of at most `most` bytes, and verifies its checksum.
 pub(super) fn from_checked_text(text: &str, most: usize) -> Result<Vec<u8>, InvalidKey> {
     let mut checked = vec![0; most + CHECK_BYTES];
     let length = bs58::decode(text).onto(&mut checked[..]).map_err(|_| InvalidKey::Form)?;

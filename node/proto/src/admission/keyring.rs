@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use super::{Fingerprint, InvalidKey, Invite, InviteId, MeshKey, key::bare};
 
-/// Most keys that a node accepts.
+/// Maximum number of keys that a node accepts.
 pub const KEYS_MAX: usize = 8;
 /// Maximum number of open invitations.
 pub const INVITES_MAX: usize = 256;
@@ -47,7 +47,7 @@ pub enum InvalidKeys {
     Key {
         /// The line, from 1.
         line: usize,
-        /// The fault of the word.
+        /// The reason why the word is not a key.
         reason: InvalidKey,
         /// The word's length in characters.
         length: usize,
@@ -57,7 +57,7 @@ pub enum InvalidKeys {
     Keyring {
         /// The line, from 1.
         line: usize,
-        /// The keyring's objection.
+        /// The reason why the keyring refused the key.
         reason: KeyringError,
     },
     /// The text is empty, or has only comments.
@@ -75,7 +75,8 @@ impl FromStr for Keyring {
 
     fn from_str(text: &str) -> Result<Self, InvalidKeys> {
         let mut ring = Self::default();
-        // What puts a file into a variable may make one line of it: the head is a comment, the keys after it are none.
+        // A file that was copied into a variable may have lost its line breaks. Remove the header, so that it does not
+        // comment out the keys.
         for (index, line) in text.replace(HEAD, "").lines().enumerate() {
             let number = index + 1;
             for word in line.split('#').next().unwrap_or_default().split_whitespace().map(bare) {
@@ -98,7 +99,7 @@ impl Keyring {
         self.keys.iter().fold(format!("{HEAD}\n"), |text, key| text + &key.to_text() + "\n")
     }
 
-    /// The first key is used, all are accepted.
+    /// A keyring that accepts all `keys` and uses the first.
     ///
     /// # Errors
     /// [`KeyringError::TooManyKeys`], [`KeyringError::Known`] for one that is there twice.
@@ -114,7 +115,7 @@ impl Keyring {
         &self.keys
     }
 
-    /// Accepts a key; the first one is also used.
+    /// Adds an accepted key. In an empty keyring it also becomes the key in use.
     ///
     /// # Errors
     /// [`KeyringError::TooManyKeys`], [`KeyringError::Known`].
@@ -129,7 +130,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Uses an accepted key.
+    /// Makes an accepted key the key in use.
     ///
     /// # Errors
     /// [`KeyringError::Unknown`].
@@ -139,7 +140,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// No longer accepts a key.
+    /// Removes an accepted key.
     ///
     /// # Errors
     /// [`KeyringError::Unknown`], [`KeyringError::InUse`].

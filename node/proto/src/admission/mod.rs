@@ -13,10 +13,10 @@
 //! | dialer: proof | proof (32) |
 //! | listener, to the invited only: grant | whether the mesh has a key (1), the key or zeros (32) |
 //!
-//! The dialer's nonce hints at its keys. The listener proves first, with the first of its keys that is hinted at, or else
-//! with the key that it *uses*; the dialer answers with the one of its *accepted* keys that this proof shows. So two nodes
-//! that accept a common key admit each other, and keys are changed without a break: accepted everywhere first, then used
-//! everywhere, then the old one removed.
+//! The dialer's nonce hints at its keys. The listener proves first, with the first of its keys that is hinted at, or
+//! else with the key that it *uses*. The dialer responds with the *accepted* key that matches this proof. So two nodes
+//! that accept a common key admit each other, and keys can be rotated without an outage: accept the new key everywhere,
+//! then use it everywhere, then remove the old one.
 
 mod gate;
 pub(crate) mod handshake;

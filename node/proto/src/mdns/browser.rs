@@ -15,27 +15,27 @@ use super::{
 /// Delay of the first question. By then the hosts that heard this node's announcement have had time to connect.
 const FIRST_DELAY_MS: RangeInclusive<u64> = 520..=620;
 /// First and longest pause between two questions of a search; the pause doubles (RFC 6762, 5.2).
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+const QUERY_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Ages at which a record is asked for again, in percent of its TTL, each plus up to 2 (RFC 6762, 5.2).
 const REFRESH_PERCENT: [u32; 2] = [80, 90];
-/// A question also counts for the refreshes that would be due within this many percent.
+/// A query also replaces the refreshes that would be due within this percentage of the TTL.
 const EARLY_PERCENT: u32 = 5;
-/// Least time from a question to a refresh, however short the TTLs that others choose.
+/// Minimum time from a query to the next refresh, however short the TTLs that other hosts choose.
 const REFRESH_GAP: Duration = Duration::from_secs(5);
 /// Longest TTL that is honoured: the longest that RFC 6762, 10 recommends.
 const TTL_MAX: Duration = Duration::from_secs(4500);
 /// Most instances in the cache, at up to 350 bytes each.
 pub(super) const INSTANCES_MAX: usize = 1024;
-/// Most packets of one question; about 25 known answers fit into each.
+/// Maximum number of packets for one query; about 25 known answers fit into each.
 const QUESTION_PACKETS_MAX: usize = 16;
-/// Bytes of a query before its known answers, and of a known answer beside its instance name.
+/// Bytes of a query before its known answers, and bytes of a known answer excluding its instance name.
 const QUERY_BYTES: usize = 33;
 const KNOWN_ANSWER_BYTES: usize = 12;
 
 /// A cached PTR record.
 #[derive(Debug, Clone, Copy)]
 struct Cached {
-    heard: Instant,
+    received_at: Instant,
     ttl: Duration,
     /// The refresh queries sent since the record was heard, as an index into [`REFRESH_PERCENT`].
     refreshes: usize,
@@ -43,7 +43,7 @@ struct Cached {
 
 impl Cached {
     fn at_percent(&self, percent: u32) -> Instant {
-        self.heard + self.ttl * percent / 100
+        self.received_at + self.ttl * percent / 100
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Browser {
     last_question: Option<Instant>,
     /// This host's jitter, from 0 to 1, within the 2 % by which refreshes vary. It is drawn once for all records;
     /// otherwise every host in a crowd would draw about zero for some record.
-    lateness: f64,
+    refresh_jitter: f64,
     rng: fastrand::Rng,
 }
 
@@ -68,9 +68,9 @@ impl Browser {
             has_enough_peers: false,
             service: Name::new(SERVICE),
             cache: BTreeMap::new(),
-            search: (now + jitter(&mut rng, FIRST_DELAY_MS), PAUSES.0),
+            search: (now + jitter(&mut rng, FIRST_DELAY_MS), QUERY_INTERVALS.0),
             last_question: None,
-            lateness: rng.f64(),
+            refresh_jitter: rng.f64(),
             rng,
         }
     }
@@ -103,7 +103,7 @@ impl Browser {
             if record.ttl_s == 0 {
                 self.cache.remove(instance);
             } else if self.cache.len() < INSTANCES_MAX || self.cache.contains_key(instance) {
-                self.cache.insert(instance.clone(), Cached { heard: now, ttl: ttl_of(record), refreshes: 0 });
+                self.cache.insert(instance.clone(), Cached { received_at: now, ttl: ttl_of(record), refreshes: 0 });
             }
         }
         // Version 0.1.0 and other libp2p programs send one TXT record for each address.
@@ -123,7 +123,7 @@ impl Browser {
         let is_same = |question: &Question| *question == self.question();
         let mut silenced = query.answers.iter().filter_map(|record| self.instance_of(record));
         if query.questions.iter().any(is_same) && silenced.all(|instance| self.cache.contains_key(instance)) {
-            // The rest of a truncated list may silence instances that this host is still searching for.
+            // The rest of a truncated list may suppress answers from instances that this host is still searching for.
             let (at, pause) = self.search;
             if !query.is_truncated && at <= now + pause / 4 {
                 self.advance_search(now);
@@ -142,10 +142,10 @@ impl Browser {
     fn refresh_at(&self) -> Option<Instant> {
         let due = |cached: &Cached| {
             let percent = REFRESH_PERCENT.get(cached.refreshes)?;
-            Some(cached.at_percent(*percent) + cached.ttl.mul_f64(0.02 * self.lateness))
+            Some(cached.at_percent(*percent) + cached.ttl.mul_f64(0.02 * self.refresh_jitter))
         };
         let at = self.cache.values().filter_map(due).min()?;
-        Some(self.last_question.map_or(at, |last| at.max(last + REFRESH_GAP.mul_f64(1.0 + self.lateness))))
+        Some(self.last_question.map_or(at, |last| at.max(last + REFRESH_GAP.mul_f64(1.0 + self.refresh_jitter))))
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -157,8 +157,9 @@ impl Browser {
         let was_empty = self.cache.is_empty();
         self.cache.retain(|_, cached| cached.at_percent(100) > now);
         if self.cache.is_empty() && !was_empty {
-            // Not even this node's own record came back, so the network was away. Without records there are no refreshes.
-            self.search = (now + jitter(&mut self.rng, FIRST_DELAY_MS), PAUSES.0);
+            // Even this node's own record has expired, so the network was down. Restart the search, as nothing is left
+            // to refresh.
+            self.search = (now + jitter(&mut self.rng, FIRST_DELAY_MS), QUERY_INTERVALS.0);
         }
         let searches = self.search.0 <= now;
         if searches {
@@ -172,7 +173,7 @@ impl Browser {
 
     fn advance_search(&mut self, now: Instant) {
         let (at, pause) = self.search;
-        self.search = (at.max(now) + pause, (2 * pause).min(PAUSES.1));
+        self.search = (at.max(now) + pause, (2 * pause).min(QUERY_INTERVALS.1));
     }
 
     fn note_question(&mut self, now: Instant) {
@@ -187,7 +188,7 @@ impl Browser {
         Question { name: self.service.clone(), kind: kind::PTR, unicast: false }
     }
 
-    /// Asks for all instances but those whose records have more than half of their TTL left (RFC 6762, 7.1 and 7.2).
+    /// Sends a query. Records with over half of their TTL left are listed as known answers (RFC 6762, 7.1 and 7.2).
     fn ask(&self, now: Instant, outputs: &mut VecDeque<Output>) {
         let mut query = Message { questions: vec![self.question()], ..Message::default() };
         let (mut bytes, mut packets) = (QUERY_BYTES, 1);

@@ -4,9 +4,9 @@
 //! (<https://github.com/libp2p/specs/blob/master/discovery/mdns.md>). The `responder` offers this node's instance, and the
 //! `browser` finds the others.
 //!
-//! A crowd stays cheap in three ways. A newcomer announces itself first, and asks only if too few peers connect. A question lists the
-//! instances that the asker knows, and these stay silent. A question of any host counts for all hosts. So a settled network carries
-//! about one answer per node and TTL.
+//! Three rules limit the traffic among many hosts. A new node announces itself first, and queries only if too few peers
+//! connect. A query lists the instances that its sender knows, and these do not respond. A query by any host counts for
+//! all hosts. So a stable network carries about one answer per node and TTL.
 
 mod browser;
 mod packet;
@@ -98,7 +98,7 @@ impl Mdns {
         self.browser.reconfirm(instance, &mut self.outputs);
     }
 
-    /// Takes a packet from the local link.
+    /// Handles a packet from the local link.
     pub fn handle_packet(&mut self, now: Instant, from: SocketAddr, bytes: &[u8]) {
         let Some(message) = Message::decode(bytes) else { return };
         match (message.is_response, from.port() == PORT) {

@@ -34,7 +34,7 @@ const IPS_MAX: usize = 4;
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     at: Instant,
-    /// The host that asked, if only one did: it may still say that it knows the answer.
+    /// The sender of the query, if there was only one. Its further known answers may still suppress this answer.
     sole_asker: Option<IpAddr>,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Responder {
     host: Name,
     /// This node's records with a TTL of zero; `ttl_s` is filled in when they are sent.
     records: Vec<Record>,
-    /// By index into `records`.
+    /// The pending answers, by index into `records`.
     pending: BTreeMap<usize, Pending>,
     /// Time of the next announcement, and the number that are left.
     announce: Option<(Instant, u8)>,
@@ -110,7 +110,7 @@ impl Responder {
         records
     }
 
-    /// The indexes of the records that answer a question. For a type that an own name lacks, that is the name's NSEC record.
+    /// The indexes of the records that answer `question`. If this node's name has no record of that type, its NSEC record.
     fn answers_to(&self, question: &Question) -> Vec<usize> {
         let named = (0..self.records.len()).filter(|index| self.records[*index].name == question.name);
         let kind_of = |index: &usize| self.records[*index].data.kind();
@@ -119,7 +119,7 @@ impl Responder {
         Some(asked.collect::<Vec<_>>()).filter(|asked| !asked.is_empty()).unwrap_or(denial)
     }
 
-    /// Whether a message has one of this node's records among its answers, with at least this TTL.
+    /// Whether the answers in `message` include this node's record `index` with a TTL of at least `ttl_s`.
     fn is_listed(&self, index: usize, message: &Message, ttl_s: u32) -> bool {
         let own = &self.records[index];
         message.answers.iter().any(|known| known.ttl_s >= ttl_s && known.name == own.name && known.data == own.data)
@@ -129,7 +129,8 @@ impl Responder {
         let known: Vec<usize> =
             (0..self.records.len()).filter(|index| self.is_listed(*index, query, self.ttl_s.div_ceil(2))).collect();
         if query.questions.is_empty() {
-            // The rest of a long list of known answers. Several programs may share the asker's address, but rarely ask together.
+            // This continues a list of known answers. Several programs may share the sender's address, but rarely query
+            // together.
             self.pending.retain(|index, pending| !(known.contains(index) && pending.sole_asker == Some(from.ip())));
             return;
         }

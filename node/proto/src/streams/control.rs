@@ -35,7 +35,7 @@ impl Link {
             }
             Control::Grant(key) => self.get_mut(key)?.rx.as_mut().map(super::stream::Rx::grant),
             Control::Blocked(key) => {
-                let wanted = self.get_mut(key)?.tx.tell()?;
+                let wanted = self.get_mut(key)?.tx.take_blocked_offset()?;
                 Some(Frame::Blocked { channel: key.channel(), wanted })
             }
             Control::Close(id, behavior) => Some(Frame::Close { id, drop: behavior == CloseBehavior::DropAndClose }),
@@ -45,22 +45,22 @@ impl Link {
     }
 
     /// Queues a `Blocked` frame if a message lacks credit and the receiver was not told yet.
-    pub(super) fn tell_blocked(&mut self, key: Key) {
-        if self.get_mut(key).is_some_and(|stream| stream.tx.starts_telling()) {
+    pub(super) fn queue_blocked(&mut self, key: Key) {
+        if self.get_mut(key).is_some_and(|stream| stream.tx.mark_blocked_queued()) {
             self.control.push_back(Control::Blocked(key));
         }
     }
 
     /// Grants credit after a read, or because the sender is blocked.
-    pub(super) fn tend_window(&mut self, key: Key) {
+    pub(super) fn update_window(&mut self, key: Key) {
         let pool = self.pool;
         let Some(rx) = self.get_mut(key).and_then(|stream| stream.rx.as_mut()) else { return };
         let growth = if rx.is_empty() { rx.window.wants_growth().min(pool) } else { 0 };
         if growth > 0 {
             rx.window.grow(growth);
         }
-        let grants = !rx.granting && (growth > 0 || rx.window.grant_due());
-        rx.granting |= grants;
+        let grants = !rx.grant_queued && (growth > 0 || rx.window.grant_due());
+        rx.grant_queued |= grants;
         self.pool -= growth;
         if grants {
             self.control.push_back(Control::Grant(key));

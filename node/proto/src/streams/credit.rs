@@ -4,7 +4,7 @@
 /// A sender's credit.
 #[derive(Debug)]
 pub(super) struct SendCredit {
-    /// Bytes of all messages taken, ever.
+    /// Total bytes of all messages accepted for sending.
     taken: u64,
     /// The total bytes that may be sent over the stream's life.
     limit: u64,
@@ -74,7 +74,7 @@ impl ReceiveWindow {
         self.window - self.base
     }
 
-    /// Bytes came; `false`: more than were granted.
+    /// Counts received bytes. Returns `false` if they exceed the granted limit.
     #[must_use]
     pub(super) const fn receive(&mut self, bytes: u64) -> bool {
         self.received += bytes;
@@ -82,7 +82,7 @@ impl ReceiveWindow {
         self.received <= self.limit
     }
 
-    /// The application has read these bytes, or they will never be read.
+    /// Counts bytes that the application has read, or that were discarded.
     pub(super) const fn consume(&mut self, bytes: u64) {
         self.read += bytes;
         debug_assert!(self.read <= self.received, "what is read has come before");

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-/// Bytes that a turn is worth for each unit of weight.
+/// Bytes that a queue may send per turn for each unit of weight.
 pub const QUANTUM_BYTES: usize = 1024;
 
 /// The round-robin order of the busy queues.

@@ -54,7 +54,7 @@ pub enum Frame {
         /// the buffer.
         length: usize,
     },
-    /// A direction begins.
+    /// Opens one direction of a stream.
     Open {
         /// The direction.
         channel: Channel,

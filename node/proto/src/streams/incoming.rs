@@ -38,7 +38,7 @@ impl Link {
                         && let Some(rx) = self.get_mut(key).and_then(|stream| stream.rx.as_mut())
                     {
                         rx.window.on_blocked(wanted);
-                        self.tend_window(key);
+                        self.update_window(key);
                     }
                 }
                 Frame::Close { id, drop } => {
@@ -52,7 +52,7 @@ impl Link {
                     }
                 }
                 Frame::Refuse { channel } => {
-                    // One that is being closed waits for that to be answered.
+                    // A closing stream stays until its close is acknowledged.
                     let refused = |stream: &Stream| matches!(stream.state, State::Open | State::Draining);
                     if let Some(key) = self.outbound_key(channel).filter(|key| self.get(*key).is_some_and(refused)) {
                         self.remove(key);
@@ -73,7 +73,7 @@ impl Link {
         (seq, first, last): (u32, bool, bool),
         piece: &[u8],
     ) -> Result<(), LinkError> {
-        // Of a former life, or of a stream that was refused.
+        // Ignore data of an earlier generation, or of a refused stream.
         let Some(key) = self.inbound_key(channel) else { return Ok(()) };
         let Some(stream) = self.get_mut(key) else { return Ok(()) };
         let Some(rx) = stream.rx.as_mut() else { return Ok(()) };
@@ -115,7 +115,7 @@ impl Link {
         }
         let rx = stream.rx.insert(Rx::new(channel, config));
         rx.window.grow(extra);
-        rx.granting = extra > 0;
+        rx.grant_queued = extra > 0;
         self.inbound[channel.index()] = Some((channel, key));
         self.pool -= extra;
         if extra > 0 {
@@ -149,7 +149,7 @@ impl Link {
                 self.release(key);
                 self.events.extend([Event::Readable(key), Event::Writable(key)]);
             }
-            // Nobody reads what is still queued here.
+            // The other end will not read the messages that are still queued here.
             State::Draining => self.remove(key),
             // The other end sends nothing more, but still has to answer this end's own close.
             State::Closing => self.unbind(key),
@@ -193,7 +193,7 @@ impl Link {
         self.pool += bytes;
         if was_short && bytes > 0 {
             for key in self.keys() {
-                self.tend_window(key);
+                self.update_window(key);
             }
         }
     }

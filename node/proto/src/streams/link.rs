@@ -20,7 +20,7 @@ use super::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
     pub(super) index: u16,
-    /// The epoch: +1 each time the index is used anew.
+    /// The generation, which is incremented each time the index is reused.
     pub(super) life: u64,
 }
 
@@ -54,7 +54,7 @@ pub enum Event {
     Writable(Key),
     /// The stream is gone; its id and its index may be used anew.
     Gone(Key),
-    /// The other end opened a stream that nobody has opened or accepted here.
+    /// The other end opened a stream that this end has not opened or accepted yet.
     Incoming,
 }
 
@@ -74,7 +74,7 @@ pub enum LinkError {
     /// A direction was opened twice.
     #[error("a direction of a stream was opened twice")]
     OpenedTwice,
-    /// Answers to the peer pile up, and it does not read them.
+    /// The peer causes responses faster than it reads them.
     #[error("too many requests that were not answered yet")]
     TooManyAnswers,
 }
@@ -91,13 +91,12 @@ impl From<RxError> for LinkError {
 /// All streams between this node and one peer, while one connection lasts.
 ///
 /// - *Application:* [`open`](Self::open), [`accept`](Self::accept), [`try_send`](Self::try_send),
-///   [`read`](Self::read), [`close`](Self::close), [`stats`](Self::stats). A [`Key`] of a former life finds
-///   nothing.
-/// - *Pipe:* hand what comes to [`handle_bytes`](Self::handle_bytes); take what goes from
+/// [`read`](Self::read), [`close`](Self::close), [`stats`](Self::stats). A stale [`Key`] matches no stream.
+/// - *Connection:* pass received bytes to [`handle_bytes`](Self::handle_bytes); take outgoing frames from
 ///   [`fill`](Self::fill) until it is empty, and again after [`take_wake`](Self::take_wake) said so.
 /// - *Time:* call [`handle_timeout`](Self::handle_timeout) when [`poll_timeout`](Self::poll_timeout) is due.
 /// - After any of these, [`poll_event`](Self::poll_event) until it is empty.
-/// - When the pipe breaks, [`disconnect`](Self::disconnect): nothing but reading what has come works then.
+/// - When the connection breaks, call [`disconnect`](Self::disconnect). After that, only received messages can be read.
 #[derive(Debug)]
 pub struct Link {
     pub(super) slots: Vec<Slot>,
@@ -111,11 +110,11 @@ pub struct Link {
     pub(super) ready: Drr<Key>,
     /// Bytes by which all windows together may still grow.
     pub(super) pool: u64,
-    /// Streams to accept, the longest waiting first; some may be opened or gone meanwhile.
+    /// Streams waiting to be accepted, oldest first. Some may have been opened locally or removed since.
     pub(super) incoming: VecDeque<Key>,
     pub(super) events: VecDeque<Event>,
     disconnected: bool,
-    /// The writer found nothing to write.
+    /// Whether the writer is idle because its last `fill` gave no frames.
     idle: bool,
     next_sweep: Option<Instant>,
 }
@@ -150,7 +149,7 @@ impl Default for Link {
 impl Link {
     // --- Application -------------------------------------------------------------------------
 
-    /// Opens a stream, or finds the one that is open: then the first configuration stays.
+    /// Opens a stream. If it is already open, returns it and keeps its first configuration.
     ///
     /// # Errors
     /// [`OpenError`]: nothing changed.
@@ -159,7 +158,7 @@ impl Link {
             return Err(OpenError::NotConnected);
         }
         let config = config.normal();
-        // One that the other end opened and closed before anybody here took it comes first.
+        // Prefer a stream with this id that the other end opened and closed before it was accepted here.
         let ended = || self.incoming.iter().find(|key| self.get(**key).is_some_and(|stream| stream.id == id));
         let Some(key) = self.ids.get(&id).or_else(ended).copied() else {
             let key = self.insert(now, id, config).ok_or(OpenError::TooMany)?;
@@ -177,8 +176,8 @@ impl Link {
         }
     }
 
-    /// Takes a stream that the other end opened and nobody here has opened yet. It is answered as it was
-    /// opened, with a weight of 1.
+    /// Accepts a stream that the other end opened and this end has not. This end's direction gets the other end's
+    /// configuration, with a weight of 1.
     pub fn accept(&mut self, now: Instant) -> Option<(Key, StreamId)> {
         while let Some(key) = self.incoming.pop_front() {
             let stream = self.get(key).filter(|stream| matches!(stream.state, State::Open | State::Ended));
@@ -234,7 +233,7 @@ impl Link {
                 self.ready.push(key, weight);
             }
         } else {
-            self.tell_blocked(key);
+            self.queue_blocked(key);
         }
         sent
     }
@@ -245,7 +244,7 @@ impl Link {
         let Some(stream) = self.get_mut(key) else { return Read::NotConnected };
         if let Some(message) = stream.rx.as_mut().and_then(Rx::pop) {
             stream.last_activity = now;
-            self.tend_window(key);
+            self.update_window(key);
             return Read::Message(message);
         }
         match stream.state {
@@ -288,13 +287,13 @@ impl Link {
         self.get(key).map(Stream::stats)
     }
 
-    /// Whether any stream is there.
+    /// Whether the link has no streams.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.iter().all(|slot| slot.stream.is_none())
     }
 
-    /// Whether the pipe still carries.
+    /// Whether the connection is still up.
     #[must_use]
     pub const fn is_connected(&self) -> bool {
         !self.disconnected
@@ -339,7 +338,7 @@ impl Link {
             stream.state = State::Closing;
             self.control.push_back(Control::Close(stream.id, CloseBehavior::DrainThenClose));
         } else {
-            self.tell_blocked(key);
+            self.queue_blocked(key);
         }
         true
     }
@@ -355,7 +354,7 @@ impl Link {
         self.events.pop_front()
     }
 
-    /// The pipe is broken: every stream is over.
+    /// Ends all streams because the connection has broken.
     pub fn disconnect(&mut self) {
         self.disconnected = true;
         (self.control, self.ready, self.incoming) = Default::default();
@@ -365,7 +364,7 @@ impl Link {
                     stream.end(CloseBehavior::DrainThenClose);
                     self.events.extend([Event::Readable(key), Event::Writable(key)]);
                 }
-                // One that is being closed stays: its close was not answered, and never will be.
+                // A closing stream stays in its slot: its close will never be acknowledged.
                 _ => self.events.push_back(Event::Gone(key)),
             }
         }
@@ -448,7 +447,7 @@ impl Link {
         }
     }
 
-    /// Forgets a life.
+    /// Removes the stream `key` and frees its index.
     pub(super) fn remove(&mut self, key: Key) {
         self.release(key);
         let Some(slot) = self.slots.get_mut(key.index()).filter(|slot| slot.life == key.life) else { return };

@@ -50,8 +50,8 @@ pub fn stream_id_from_key(key: &str) -> StreamId {
 /// The delivery guarantee of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Reliability {
-    /// Messages are numbered and never reordered. One that `try_send` refuses for want of credit is
-    /// lost: its number is skipped, so the reader sees the gap.
+    /// Messages are numbered and never reordered. A message that `try_send` refuses for lack of credit is lost: its
+    /// number is skipped, so the reader sees the gap.
     FireAndForget,
     /// Every message arrives, in order.
     #[default]
@@ -169,7 +169,7 @@ pub enum Read {
     NotConnected,
 }
 
-/// Most open streams to one peer, opened by either end.
+/// Maximum number of open streams to one peer, opened by either end.
 pub const STREAMS_MAX: usize = 4096;
 /// The default window of a stream in on-wire bytes, which is always granted. [`STREAMS_MAX`] unread streams thus hold
 /// 256 MiB for one peer.
@@ -180,8 +180,8 @@ pub const WINDOW_BYTES_TUNED: u32 = 4 * 1024 * 1024;
 pub const WINDOW_BYTES_MAX: u32 = 16 * 1024 * 1024;
 /// Bytes by which all windows of one peer together may exceed [`WINDOW_BYTES`].
 pub const WINDOW_POOL_BYTES: usize = 64 * 1024 * 1024;
-/// Most streams that a peer opened and nobody here has opened or accepted yet; more are refused. They hold
-/// at most 64 MiB.
+/// Maximum number of streams that a peer has opened and this end has not opened or accepted yet; more are refused. They
+/// hold at most 64 MiB.
 pub const UNACCEPTED_MAX: usize = 1024;
 /// A stream on which nothing was sent, received or read for this long is closed, in seconds.
 pub const IDLE_SECONDS: u64 = 300;

@@ -21,9 +21,9 @@ pub struct StreamStats {
     pub backpressure_events: u64,
     /// On-wire bytes that may be sent now.
     pub credit_left: u64,
-    /// On-wire bytes that this end asked the other to hold for it: [`window`](super::StreamConfig::window).
+    /// The window that this end has requested for sending, in on-wire bytes: [`window`](super::StreamConfig::window).
     pub window: u32,
-    /// On-wire bytes that the other end may have unread here; 0 until it opens its direction.
+    /// The receive window, in on-wire bytes; 0 until the other end opens its direction.
     pub rx_window: u64,
     /// Grants sent.
     pub grants_sent: u64,

@@ -27,13 +27,13 @@ pub(super) struct Stream {
     pub(super) last_activity: Instant,
 }
 
-/// How a stream stands.
+/// The state of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Open,
-    /// Closed here; what is queued goes out first.
+    /// Closed locally; queued messages are still being sent.
     Draining,
-    /// Closed here; the other end has not answered yet.
+    /// Closed locally; the other end has not acknowledged the close yet.
     Closing,
     /// Closed by the other end. Received messages can still be read.
     Ended,
@@ -112,9 +112,9 @@ pub(super) struct Tx {
     /// The offset that the last blocked message needs, until the next grant.
     wanted: Option<u64>,
     /// The value of `wanted` last sent in a `Blocked` frame. Reset when a message is enqueued.
-    told: Option<u64>,
-    /// A notice of `wanted` is queued.
-    telling: bool,
+    wanted_sent: Option<u64>,
+    /// Whether a `Blocked` frame is queued.
+    blocked_queued: bool,
     /// A sender waits for credit.
     pub(super) awaited: bool,
     backpressure_events: u64,
@@ -131,8 +131,8 @@ impl Tx {
             seq: 0,
             scheduled: false,
             wanted: None,
-            told: None,
-            telling: false,
+            wanted_sent: None,
+            blocked_queued: false,
             awaited: false,
             backpressure_events: 0,
             grants_received: 0,
@@ -149,7 +149,7 @@ impl Tx {
         if self.credit.take(bytes) {
             self.queue.push_back(Message { seq: self.seq, payload: payload.clone() });
             self.seq += 1;
-            self.told = None;
+            self.wanted_sent = None;
             return Ok(());
         }
         self.wanted = Some(self.credit.reach(bytes));
@@ -188,15 +188,15 @@ impl Tx {
     }
 
     /// Whether to send a `Blocked` frame now. It is sent once, after all earlier messages.
-    pub(super) fn starts_telling(&mut self) -> bool {
-        let news = self.wanted.is_some() && self.wanted != self.told;
-        let starts = news && self.queue.is_empty() && !self.telling;
-        self.telling |= starts;
+    pub(super) fn mark_blocked_queued(&mut self) -> bool {
+        let news = self.wanted.is_some() && self.wanted != self.wanted_sent;
+        let starts = news && self.queue.is_empty() && !self.blocked_queued;
+        self.blocked_queued |= starts;
         starts
     }
 
-    pub(super) const fn tell(&mut self) -> Option<u64> {
-        (self.told, self.telling) = (self.wanted, false);
+    pub(super) const fn take_blocked_offset(&mut self) -> Option<u64> {
+        (self.wanted_sent, self.blocked_queued) = (self.wanted, false);
         self.wanted
     }
 
@@ -205,7 +205,7 @@ impl Tx {
         let granted = self.credit.grant(limit);
         if granted {
             self.grants_received += 1;
-            (self.wanted, self.told) = (None, None);
+            (self.wanted, self.wanted_sent) = (None, None);
         }
         granted
     }
@@ -220,14 +220,14 @@ pub(super) struct Rx {
     queue: VecDeque<Message>,
     /// The received part of a message, in the current block.
     partial: BytesMut,
-    /// The number of the message that is coming in pieces.
+    /// The sequence number of the partly received message.
     open: Option<u64>,
     /// The number of the next message.
     seq: u64,
     pending_bytes: u64,
     missed: u64,
     /// A grant waits to be sent.
-    pub(super) granting: bool,
+    pub(super) grant_queued: bool,
     grants_sent: u64,
 }
 
@@ -253,7 +253,7 @@ impl Rx {
             seq: 0,
             pending_bytes: 0,
             missed: 0,
-            granting: false,
+            grant_queued: false,
             grants_sent: 0,
         }
     }
@@ -284,7 +284,7 @@ impl Rx {
         Ok(())
     }
 
-    /// Takes a piece that nobody will read.
+    /// Accounts for a received piece of `length` bytes that is discarded.
     pub(super) fn discard(&mut self, length: usize) -> Result<(), RxError> {
         let bytes = (length + DATA_HEADER_BYTES) as u64;
         if !self.window.receive(bytes) {
@@ -294,7 +294,7 @@ impl Rx {
         Ok(())
     }
 
-    /// The whole number of a message whose low bits came.
+    /// Expands `seq`, the low 32 bits of a sequence number, to the full number, and checks the order.
     #[expect(clippy::cast_possible_truncation, reason = "compared with low bits")]
     fn number(&mut self, seq: u32, first: bool) -> Result<u64, RxError> {
         if let Some(open) = self.open {
@@ -329,7 +329,7 @@ impl Rx {
     }
 
     pub(super) fn grant(&mut self) -> Frame {
-        (self.granting, self.grants_sent) = (false, self.grants_sent + 1);
+        (self.grant_queued, self.grants_sent) = (false, self.grants_sent + 1);
         Frame::Grant { channel: self.channel, limit: self.window.grant() }
     }
 }

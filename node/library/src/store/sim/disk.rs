@@ -1,4 +1,4 @@
-//! The two images of the disk.
+//! The live and the durable image of the simulated disk.
 
 use std::{collections::BTreeMap, io, sync::Weak};
 
@@ -39,7 +39,7 @@ pub(super) enum Node {
     File {
         live: Content,
         durable: Content,
-        /// Since the last sync, in order.
+        /// The changes since the last sync, in order.
         changes: Vec<Change>,
         modified: u64,
     },
@@ -126,7 +126,8 @@ impl Disk {
         }
     }
 
-    /// Counts an operation and does it, unless a fault is planned for it.
+    /// Counts an operation and runs `effect`, unless a fault is planned for it. `broken` is the effect of a failed
+    /// operation.
     pub(super) fn operate<T>(
         &mut self,
         path: &str,

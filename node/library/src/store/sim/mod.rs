@@ -290,7 +290,7 @@ impl Store for SimStore {
             {
                 return Err(StoreError::Exists(to.to_owned()));
             }
-            // Windows has it so.
+            // Like Windows, refuse to rename a folder with an open file in it.
             if disk.is_dir(inode) && disk.is_in_use(inode) {
                 let source = io::Error::other("a file in it is open");
                 return Err(StoreError::Io { path: from.to_owned(), source });
