@@ -17,7 +17,7 @@ use crate::net::host::{Multiaddr, Protocol};
 
 /// Maximum number of own addresses remembered as having been dialled by peers.
 const USED_MAX: usize = 16;
-/// Observed addresses that are remembered, and that are advertised at a time.
+/// Maximum numbers of observed addresses that are remembered, and that are advertised at the same time.
 const OBSERVED_MAX: usize = 8;
 const OBSERVED_ADVERTISED_MAX: usize = 2;
 /// An observed address that could not be dialled back is not tried again for this long.
@@ -41,7 +41,7 @@ struct Observed {
 
 impl Observed {
     fn on_trial(&mut self, now: Instant, reached: bool) {
-        // After a pass, one failure may be chance, or come from a peer behind the same mapping.
+        // After a successful trial, one failure may be chance, or come from a peer behind the same port mapping.
         if !reached && (self.passes == 0 || (self.failed_last && !self.is_source)) {
             self.withdrawn = Some(now);
         }
@@ -59,7 +59,7 @@ pub(super) struct OwnAddresses {
     used: BTreeSet<IpAddr>,
     /// Addresses that the user named. They replace all others.
     named: Vec<Multiaddr>,
-    /// The newest first.
+    /// The addresses that peers have observed, newest first.
     observed: Vec<Observed>,
 }
 
@@ -68,8 +68,9 @@ impl OwnAddresses {
         Self { named, ..Self::default() }
     }
 
-    /// A peer sees this node at `seen`, which is no address of this machine. `was_dialled`: the peer dialled `seen`, so
-    /// its port counts too; else the mapping is assumed to keep the port. Returns whether the address awaits a dial back.
+    /// Records that a peer sees this node at `seen`, which is no address of this machine. If `was_dialled`, the peer
+    /// dialled `seen`, so its port is used; otherwise the mapping is assumed to keep the port. Returns whether a
+    /// dial-back is due.
     pub(super) fn observe(&mut self, now: Instant, seen: &Multiaddr, was_dialled: bool) -> bool {
         let (Some(ip), Some(port)) = (ip(seen), if was_dialled { tcp_port(seen) } else { self.port() }) else {
             return false;
@@ -92,13 +93,14 @@ impl OwnAddresses {
             withdrawn: None,
         };
         self.observed.insert(0, new);
-        // Withdrawn addresses give way first.
+        // Withdrawn addresses are evicted first.
         self.observed.sort_by_key(|known| known.withdrawn.is_some());
         self.observed.truncate(OBSERVED_MAX);
         true
     }
 
-    /// A peer has dialled these addresses back, each with or without success. Returns whether an observed one is withdrawn.
+    /// Records a peer's dial-back `results`: each address and whether it was reached. Returns whether an address was
+    /// withdrawn.
     pub(super) fn dialled_back(&mut self, now: Instant, results: &[(String, bool)]) -> bool {
         let mut withdrawn = false;
         for known in self.observed.iter_mut().filter(|known| known.withdrawn.is_none()) {
@@ -127,7 +129,7 @@ impl OwnAddresses {
         self.listening.retain(|known| known != address);
     }
 
-    /// Records that a peer has dialled `address`. Returns whether it is the first to do so.
+    /// Records that a peer has dialled `address`. Returns whether its IP address was newly recorded.
     pub(super) fn used(&mut self, address: &Multiaddr) -> bool {
         self.used.len() < USED_MAX && ip(address).is_some_and(|ip| !ip.is_unspecified() && self.used.insert(ip))
     }
@@ -166,7 +168,7 @@ impl OwnAddresses {
             .filter(|address| address.to_string().len() <= ADDRESS_BYTES_MAX)
             .take(ADDRESSES_MAX)
             .collect();
-        // TCP first: a killed process is noticed at once there.
+        // TCP first, because a TCP connection reports a killed process at once.
         told.sort_by_key(|address| address.iter().any(|part| matches!(part, Protocol::Udp(_))));
         told.into_iter().map(ToString::to_string).collect()
     }

@@ -10,11 +10,11 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::Core;
 use crate::{mesh::AddressBook, platform::files::write_private};
 
-/// The bounds of the interval between saves, which otherwise equals the node's uptime. So a young mesh survives a power
-/// cut, and an old one writes little.
+/// Minimum and maximum interval between saves; within these, the interval equals the node's uptime. So the addresses of
+/// a new mesh survive a power cut, and a long-running node writes rarely.
 const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-/// The book and its file.
+/// The address book, its file, and the state of saving it.
 #[derive(Debug)]
 pub(crate) struct BookKeeper {
     book: AddressBook,
@@ -35,7 +35,7 @@ impl BookKeeper {
 
 impl Core {
     /// Writes the book if it has changed.
-    pub(super) fn keep_book(&mut self, now: Instant) {
+    pub(super) fn save_book(&mut self, now: Instant) {
         let Some(keeper) = &mut self.book_keeper else { return };
         keeper.due = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
         if keeper.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
@@ -54,13 +54,13 @@ impl Core {
     }
 
     /// Saves the book at shutdown, for the next start.
-    pub(super) async fn close_book(&mut self) {
+    pub(super) async fn save_book_at_shutdown(&mut self) {
         for _ in 0..2 {
-            // One that is under way may be out of date.
+            // A write that is in progress may hold outdated addresses, so wait for it and save again.
             if let Some(writing) = self.book_keeper.as_mut().and_then(|keeper| keeper.writing.take()) {
                 let _ = writing.await;
             }
-            self.keep_book(Instant::now());
+            self.save_book(Instant::now());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Views that wait for a census: in a large mesh the table does not hold everybody's places.
+//! Requests for views that wait for a census: in a large mesh the peer table lacks some nodes' positions in the trees.
 
 use std::time::Instant;
 
@@ -11,12 +11,12 @@ use crate::mesh::{select, unstable::Question};
 #[derive(Debug)]
 pub(crate) enum Subject {
     Question(Question),
-    /// A track or a peer, as a person names it to `why`.
+    /// The name of a track or a peer, as the user passed it to `why`.
     Name(String),
 }
 
 impl Core {
-    /// Answers `reply` as soon as the node knows all about `subject`.
+    /// Starts a census about `subject`, and signals `reply` when the census is complete.
     pub(super) fn take_census(&mut self, subject: Subject, reply: oneshot::Sender<()>) {
         let question = match subject {
             Subject::Question(question) => Some(question),
@@ -25,7 +25,7 @@ impl Core {
         match question {
             Some(question) => {
                 self.mesh.take_census(Instant::now(), &question);
-                self.counting.push((question, reply));
+                self.pending_censuses.push((question, reply));
             }
             None => drop(reply.send(())),
         }
@@ -41,8 +41,8 @@ impl Core {
         }
     }
 
-    pub(super) fn answer_counted(&mut self) {
-        for (_, reply) in self.counting.extract_if(.., |(question, _)| !self.mesh.is_counting(question)) {
+    pub(super) fn reply_to_finished_censuses(&mut self) {
+        for (_, reply) in self.pending_censuses.extract_if(.., |(question, _)| !self.mesh.is_counting(question)) {
             // An error means that the caller has gone.
             let _ = reply.send(());
         }

@@ -27,7 +27,7 @@ pub(crate) enum ControlRequest {
     },
     /// Replace all tags.
     AllTags(BTreeMap<String, String>, oneshot::Sender<Result<(), NodeError>>),
-    /// Name the site, or leave it to the subnet.
+    /// Set the site's name; with `None`, the subnet determines the site.
     Site(Option<String>, oneshot::Sender<()>),
     /// Replace the access rules.
     Rules(Rules, oneshot::Sender<()>),
@@ -79,7 +79,8 @@ impl Core {
                 self.try_dial(dial, None, vec![address]);
             }
             ControlRequest::Members(reply) => {
-                // The mesh itself dials those that it thinks dead. More dials would only add to an overload that caused the loss.
+                // The mesh already redials peers that it considers dead. More dials would worsen an overload that
+                // caused the loss.
                 let rows =
                     || self.mesh.table().iter().filter(|(status, _)| *status != Status::Left).map(|(_, row)| row);
                 let peers =
@@ -100,20 +101,20 @@ impl Core {
     fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
         check_tags(&tags)?;
         self.mesh.set_tags(now, tags);
-        self.tell_topics_of_peers(now);
+        self.update_topics_peers(now);
         Ok(())
     }
 
     pub(super) fn on_join_failed(&mut self, dial: u64, reason: &str) {
         if let Some(waiting) = self.joining.remove(&dial) {
             let reason = reason.to_owned();
-            // Whoever waits knows which address it is.
+            // The waiting caller knows the address, so it is left empty here.
             let _ = waiting.send(Err(NodeError::NotJoined { address: String::new(), reason }));
         }
     }
 }
 
-/// Whether others would take the tags in a row.
+/// Checks `tags` against the limits that other nodes enforce on a row.
 pub(crate) fn check_tags(tags: &BTreeMap<String, String>) -> Result<(), NodeError> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'/' | b'-');
     for (key, value) in tags {

@@ -52,7 +52,7 @@ impl Core {
         }
     }
 
-    /// Another node has this node's key.
+    /// Records, and logs if it is new, that another node uses this node's identity key.
     pub(super) fn on_doubled(&mut self) {
         if self.mismatches.doubled(Instant::now()) {
             let identity = self.data_dir.as_ref().map(|dir| dir.identity_path().display().to_string());
@@ -78,7 +78,7 @@ impl Core {
             Gossip::Misbehaved { peer, offence } => {
                 Event::Misbehaved { peer_id: peer.to_string(), reason: offence.to_string() }
             }
-            // Every change of every row would drown the rest.
+            // Row changes are not reported: they are so frequent that they would hide the other events.
             _ => return None,
         };
         Some(event)
@@ -110,7 +110,7 @@ pub(super) fn event_id(id: &OpId) -> String {
     format!("{}.{}.{}", id.author, id.incarnation, id.version)
 }
 
-/// Events go to the log too, at the level that fits.
+/// Logs `event` at the level that fits its kind.
 pub(super) fn log(event: &Event) {
     match event {
         Event::PeerJoined { peer_id, label } => tracing::info!(peer = peer_id, label, "peer joined"),

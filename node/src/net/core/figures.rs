@@ -11,7 +11,7 @@ use crate::{
 /// Maximum number of tracks with metrics of their own.
 const TRACKS_MAX: usize = 64;
 
-/// A node at a moment.
+/// A snapshot of the node's state for the metrics.
 #[derive(Debug)]
 pub(crate) struct Figures {
     pub(crate) status: Status,
@@ -21,7 +21,7 @@ pub(crate) struct Figures {
     pub(crate) tracks: Vec<TrackFigures>,
 }
 
-/// A track at a moment, as the node sees it.
+/// A snapshot of one track's state at this node.
 #[derive(Debug)]
 pub(crate) struct TrackFigures {
     pub(crate) track: Track,

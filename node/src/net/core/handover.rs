@@ -18,13 +18,13 @@ use crate::{
 };
 
 const HANDOVER: Wait = Wait { goal: Goal::Held, patience: Duration::from_secs(3), limit: Duration::from_secs(20) };
-/// The interval between checks of whether an origin still wants a receipt.
+/// The interval between checks of whether an origin has yet to collect a receipt from this node.
 const RECEIPT_POLL: Duration = Duration::from_millis(25);
-/// Most receivers that the error names.
+/// Maximum number of receivers listed in the error of a failed handover.
 const NAMES_MAX: usize = 10;
 
 impl Core {
-    /// Takes no more objects, and leaves the mesh after the handover.
+    /// Begins the shutdown: stops accepting objects, and leaves the mesh after the handover.
     pub(super) fn stop(&mut self) {
         if std::mem::replace(&mut self.stopping, true) {
             return;
@@ -37,7 +37,7 @@ impl Core {
         let (tasks, outcome) = (self.tasks.clone(), Arc::clone(&self.undelivered));
         tokio::spawn(async move {
             let begun = Instant::now();
-            // Its only error is that the core has gone.
+            // The wait fails only if the core task has ended, so its result is ignored.
             let canvasser = Canvasser(tasks.clone());
             let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), topics.hand_over());
             if let Some(error) = shortfall(&watches) {

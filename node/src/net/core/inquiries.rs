@@ -1,4 +1,4 @@
-//! Inquiries of this node, and its answers to those of others.
+//! Inquiries (mesh-wide queries): starts this node's inquiries, and answers those of other nodes.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +14,11 @@ use crate::{
 /// [`PAUSE`].
 const PAUSE_FOR_PEER: Duration = Duration::from_millis(10);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
-/// Most silent receivers of a publication that are dialled after a round. Nodes of version 0.1.0 pass no inquiry on.
+/// Maximum number of unresponsive receivers of a publication to dial after a round. Nodes of version 0.1.0 do not
+/// forward inquiries.
 const DIALS_MAX: usize = 4;
 
-/// The purpose of an own inquiry.
+/// The purpose of an inquiry that this node started.
 #[derive(Debug)]
 pub(super) enum Purpose {
     Canvass(Round, Vec<Subject>),
@@ -82,7 +83,7 @@ impl Core {
         }
     }
 
-    /// Acts on one own inquiry that has ended. Returns whether there was one.
+    /// Handles the answers to one of this node's finished inquiries. Returns `false` if none has finished.
     pub(super) fn take_statements(&mut self) -> bool {
         let Some((id, statements)) = self.mesh.poll_statements() else { return false };
         let now = Instant::now();
@@ -90,7 +91,7 @@ impl Core {
             tracing::warn!(answers = statements.len(), "an inquiry has reached its limit: further nodes are not heard");
         }
         match self.inquiries.remove(&id) {
-            // A round that nobody waits for may be older than one that was taken already.
+            // Ignore a round whose caller has gone: its answers may be older than those already recorded.
             Some(Purpose::Canvass(round, subjects)) if !round.reply.is_closed() => {
                 self.tally(now, &round, &subjects, &statements);
                 for watch in &round.watches {

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Events that are shown with a peer.
+/// Number of recent events shown in the details of a peer.
 const EVENTS_SHOWN: usize = 16;
 
 /// The core task's input to a checkup.
@@ -30,10 +30,10 @@ pub(crate) struct Facts {
     pub(crate) peers: usize,
     /// The linked peers, those on other machines first.
     pub(crate) linked: Vec<PeerName>,
-    /// How many of them are on other machines.
+    /// The number of linked peers on other machines.
     pub(crate) remote: usize,
     pub(crate) mesh: MeshName,
-    /// Why connections were refused in the greeting, and how often each.
+    /// The reasons for failed greetings (handshakes), each with its count.
     pub(crate) refusals: Vec<(String, u64)>,
     /// Peers that were seen running as two processes at once.
     pub(crate) twins: Vec<PeerName>,

@@ -22,9 +22,9 @@ use crate::net::{
 #[derive(Debug)]
 pub(super) struct LibraryLinks {
     inbox: Option<Inbox>,
-    /// Each with its [`LinkInfo::moved`].
+    /// The peers whose links the library holds, each with its [`LinkInfo::moved`] flag.
     held: BTreeMap<PeerId, Arc<AtomicBool>>,
-    /// Until the link is up.
+    /// The replies to link requests, pending until the link to the peer is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,
 }
 
@@ -38,12 +38,12 @@ impl LibraryLinks {
         self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), Inbox::pace)
     }
 
-    /// The peers that the library asks.
+    /// The peers whose links the library holds.
     pub(super) fn held(&self) -> impl Iterator<Item = PeerId> {
         self.held.keys().copied()
     }
 
-    /// A new stream to `peer` would take a better way.
+    /// Signals to the library that a new stream to `peer` would use a better network path.
     pub(super) fn on_moved(&self, peer: &PeerId) {
         self.held.get(peer).into_iter().for_each(|moved| moved.store(true, Ordering::Relaxed));
     }
@@ -120,7 +120,7 @@ impl Core {
         }
     }
 
-    /// The link is gone, or could not be had.
+    /// Tells typed streams, topics and the library that the link to `peer` has closed or could not be established.
     pub(super) fn on_bulk_link_down(&mut self, peer: &PeerId) {
         self.on_streams_link_down(peer);
         self.topics.on_link_down(peer);
@@ -129,7 +129,7 @@ impl Core {
         self.mesh.let_go(peer);
     }
 
-    /// Lets a link go unless something else needs it.
+    /// Releases the link to `peer`, unless the library, typed streams or topics still need it.
     pub(super) fn let_go(&mut self, peer: &PeerId) {
         if !self.library.held.contains_key(peer) && !self.streams_need_link(peer) && !self.topics.needs_link(peer) {
             self.mesh.let_go(peer);

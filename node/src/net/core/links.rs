@@ -1,4 +1,4 @@
-//! The links of the node: dialling, greeting, one link a pair.
+//! The node's links: dialling, the greeting (handshake), and keeping exactly one link for each pair of nodes.
 
 use std::{
     sync::Arc,
@@ -37,13 +37,13 @@ pub(crate) struct LinkHandle {
 }
 
 impl LinkHandle {
-    /// Which of the peer's processes is at the other end.
+    /// The instance number that identifies the peer's process.
     pub(super) const fn instance(&self) -> u64 {
         self.session.instance
     }
 }
 
-/// A connection that has been greeted.
+/// A connection that has completed the greeting.
 #[derive(Debug)]
 pub(crate) struct Setup {
     peer: PeerId,
@@ -54,7 +54,7 @@ pub(crate) struct Setup {
     address: Multiaddr,
     hello: Hello,
     is_local: bool,
-    /// Where the peer sees this node, if that is no address of this machine.
+    /// This node's address as the peer observes it, unless that is an address of this machine.
     outer: Option<Multiaddr>,
 }
 
@@ -73,15 +73,15 @@ impl Core {
         match event {
             HostEvent::Listening { address } => {
                 self.own_addresses.listen(address);
-                self.tell_addresses(now);
+                self.advertise_addresses(now);
             }
             HostEvent::ListenClosed { address } => {
                 self.own_addresses.unlisten(&address);
-                self.tell_addresses(now);
+                self.advertise_addresses(now);
             }
             HostEvent::Link { peer, connection, stream, dialer, dial, address, reached } => {
                 if reached.is_some_and(|own| self.own_addresses.used(&own)) {
-                    self.tell_addresses(now);
+                    self.advertise_addresses(now);
                 }
                 self.greet(peer, connection, stream, dialer, dial, address);
             }
@@ -95,7 +95,7 @@ impl Core {
                 if let Some(peer) = peer {
                     self.note_failure(now, peer, &addresses, &reason);
                 }
-                // Where a router hands out addresses anew, members are found at one another's former ones.
+                // After a router has reassigned addresses, one member may answer at another member's former address.
                 if let DialFailure::WrongPeer { found } = reason {
                     self.on_discovered(found, &addresses);
                 }
@@ -105,7 +105,7 @@ impl Core {
                 self.unreached.heard(&peer, heard);
                 self.warn_of_unreached(now, &peer);
             }
-            HostEvent::InterfacesChanged => self.tell_addresses(now),
+            HostEvent::InterfacesChanged => self.advertise_addresses(now),
             HostEvent::Moved { peer, library } => self.on_moved(peer, library),
             HostEvent::Found { peer, addresses, .. } => self.on_discovered(peer, &addresses),
         }
@@ -117,7 +117,7 @@ impl Core {
     }
 
     fn note_failure(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr], reason: &DialFailure) {
-        if is_silence(reason) && !self.links.contains_key(&peer) {
+        if is_no_response(reason) && !self.links.contains_key(&peer) {
             let addresses = addresses.iter().map(ToString::to_string).collect();
             self.unreached.failed(now, peer, addresses, reason.to_string());
             self.warn_of_unreached(now, &peer);
@@ -128,7 +128,7 @@ impl Core {
 
     fn warn_of_unreached(&mut self, now: Instant, peer: &PeerId) {
         let is_live = self.mesh.table().live(peer).is_some();
-        if let Some(failing) = self.unreached.is_due(now, peer, is_live) {
+        if let Some(failing) = self.unreached.take_due_warning(now, peer, is_live) {
             tracing::warn!(
                 %peer,
                 addresses = failing.addresses.join(" "),
@@ -139,7 +139,7 @@ impl Core {
         }
     }
 
-    pub(super) fn tell_addresses(&mut self, now: Instant) {
+    pub(super) fn advertise_addresses(&mut self, now: Instant) {
         let ways = host::Ways::read();
         let addresses = self.own_addresses.advertised(&ways.likeliest());
         self.site.subnet = addresses.first().and_then(|first| ways.subnet_of(&first.parse().ok()?));
@@ -185,13 +185,13 @@ impl Core {
                 if !self.links.contains_key(&peer) {
                     self.on_bulk_link_down(&peer);
                 }
-                let unreachable = is_silence(reason);
+                let unreachable = is_no_response(reason);
                 self.on_probe_dial_failed(peer);
                 self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable });
             }
             Some(DialFor::Bootstrap(index)) => {
                 let address = self.bootstraps.borrow().get(index).map(ToString::to_string).unwrap_or_default();
-                // A name that all nodes share, as that of a headless service, leads to others as well in a while.
+                // A DNS name that all nodes share, such as a headless service's, will later resolve to other nodes too.
                 let shared = *reason == DialFailure::SelfDial && address.starts_with("/dns");
                 let to_self = *reason == DialFailure::SelfDial && !shared;
                 self.mesh.handle_input(now, mesh::Input::BootstrapFailed { index, to_self });
@@ -252,7 +252,7 @@ impl Core {
         }
     }
 
-    /// A connection may become the link to its peer.
+    /// Makes a greeted connection the link to its peer, unless the existing link takes precedence.
     pub(super) fn on_greeted(&mut self, setup: Setup) {
         let Setup { peer, connection, stream, dialer, dial, address, hello, is_local, outer } = setup;
         self.mismatches.greeted(Instant::now(), peer, hello.instance);
@@ -268,7 +268,7 @@ impl Core {
             let _ = waiting.send(Ok(peer));
         }
         if outer.is_some_and(|seen| self.own_addresses.observe(now, &seen, !dialer)) {
-            self.tell_addresses(now);
+            self.advertise_addresses(now);
             self.ask_for_dial_back(peer);
         }
         let mut activity = Arc::default();
@@ -283,7 +283,7 @@ impl Core {
             }
             let reborn = old.session.instance != session.instance;
             if !reborn {
-                // Data streams of the same life go on.
+                // The peer has not restarted, so its data streams continue.
                 activity = Arc::clone(&old.activity);
             }
             self.links.remove(&peer);
@@ -316,7 +316,7 @@ impl Core {
     pub(super) fn on_link_message(&mut self, from: FromLink) {
         let current = self.links.get(&from.peer).is_some_and(|link| link.connection == from.connection);
         match from.message {
-            // What a superseded connection still says was meant for this node all the same.
+            // Messages that arrive on a superseded connection are still valid.
             Some(LinkMessage::Extension(message)) => self.on_extension(from.peer, message),
             Some(LinkMessage::Control(message)) if self.links.contains_key(&from.peer) => {
                 match &message {
@@ -342,7 +342,7 @@ impl Core {
         }
     }
 
-    /// Drops the outbox: what is queued is written, then the connection is closed.
+    /// Closes the link by dropping its outbox: the queued messages are written, then the connection is closed.
     pub(super) fn close_link(&mut self, peer: &PeerId, reason: &str) {
         self.note_silence(peer);
         if self.links.remove(peer).is_some() {
@@ -391,7 +391,7 @@ impl Core {
     }
 }
 
-/// Whether nobody answered, rather than somebody else or with a refusal.
-const fn is_silence(reason: &DialFailure) -> bool {
+/// Whether the dial got no response at all, as opposed to a refusal or a response from the wrong peer.
+const fn is_no_response(reason: &DialFailure) -> bool {
     matches!(reason, DialFailure::Unreachable(_) | DialFailure::TimedOut)
 }

@@ -1,4 +1,4 @@
-//! Greetings that did not match: other meshes, other versions, and one identity on two machines.
+//! Records problems seen in greetings: other meshes, other versions, and one identity on two machines.
 
 use std::{
     collections::BTreeMap,
@@ -7,10 +7,10 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-/// Reasons that are remembered.
+/// Maximum number of distinct refusal reasons that are remembered.
 const REASONS_MAX: usize = 16;
 
-/// Characters of each.
+/// Maximum length of a remembered reason, in characters.
 const REASON_CHARS_MAX: usize = 120;
 
 /// Maximum number of peers whose process instances are remembered.
@@ -22,28 +22,28 @@ const EARLY_CLOSES_MIN: u32 = 3;
 /// How long a duplicate identity stays reported.
 const REPORT_DURATION: Duration = Duration::from_secs(600);
 
-/// See the module.
+/// The failed greetings, and the evidence of duplicate identities.
 #[derive(Debug, Default)]
 pub(super) struct Mismatches {
     refusals: BTreeMap<String, u64>,
-    lives: BTreeMap<PeerId, Lives>,
-    /// When another node with this node's key was noticed last.
+    instances: BTreeMap<PeerId, Instances>,
+    /// When this node last noticed another node with the same identity key.
     doubled: Option<Instant>,
 }
 
-/// The last two lives of a peer.
+/// The current and the previous process instance of a peer.
 #[derive(Debug)]
-struct Lives {
-    now: u64,
+struct Instances {
+    current: u64,
     before: Option<u64>,
     /// The time at which a replaced instance greeted again, which shows two processes with one identity.
     twin: Option<Instant>,
     /// The number of consecutive links that the peer dropped at once, without a reason.
-    taken: u32,
+    closed_early: u32,
 }
 
 impl Mismatches {
-    /// A greeting failed.
+    /// Counts a greeting that failed for `reason`.
     pub(super) fn refused(&mut self, reason: &str) {
         let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
         if self.refusals.len() < REASONS_MAX || self.refusals.contains_key(&reason) {
@@ -53,27 +53,32 @@ impl Mismatches {
 
     /// Records a greeting. `instance` identifies the peer's process.
     pub(super) fn greeted(&mut self, now: Instant, peer: PeerId, instance: u64) {
-        if self.lives.len() >= PEERS_MAX && !self.lives.contains_key(&peer) {
-            self.lives.pop_first();
+        if self.instances.len() >= PEERS_MAX && !self.instances.contains_key(&peer) {
+            self.instances.pop_first();
         }
-        let lives = self.lives.entry(peer).or_insert(Lives { now: instance, before: None, twin: None, taken: 0 });
-        if lives.before == Some(instance) {
-            lives.twin = Some(now);
+        let instances = self.instances.entry(peer).or_insert(Instances {
+            current: instance,
+            before: None,
+            twin: None,
+            closed_early: 0,
+        });
+        if instances.before == Some(instance) {
+            instances.twin = Some(now);
         }
-        if lives.now != instance {
-            lives.before = Some(std::mem::replace(&mut lives.now, instance));
-            lives.taken = 0;
+        if instances.current != instance {
+            instances.before = Some(std::mem::replace(&mut instances.current, instance));
+            instances.closed_early = 0;
         }
     }
 
-    /// Records that the link to a live peer broke; `taken` means at once and without a reason. Returns whether another
-    /// node must have this node's key, since the peer keeps preferring its link to that one.
-    pub(super) fn link_ended(&mut self, peer: &PeerId, taken: bool) -> bool {
-        let Some(lives) = self.lives.get_mut(peer) else {
+    /// Records that the link to a live peer broke; `closed_early` means at once and without a reason. Returns whether
+    /// another node must have this node's key, since the peer keeps preferring its link to that other node.
+    pub(super) fn link_ended(&mut self, peer: &PeerId, closed_early: bool) -> bool {
+        let Some(instances) = self.instances.get_mut(peer) else {
             return false;
         };
-        lives.taken = if taken { lives.taken.saturating_add(1) } else { 0 };
-        lives.taken >= EARLY_CLOSES_MIN
+        instances.closed_early = if closed_early { instances.closed_early.saturating_add(1) } else { 0 };
+        instances.closed_early >= EARLY_CLOSES_MIN
     }
 
     /// Records that another node has this node's key. Returns whether that is new.
@@ -83,12 +88,12 @@ impl Mismatches {
         news
     }
 
-    /// Whether another node had this node's key lately.
+    /// Whether another node was recently seen with this node's key.
     pub(super) fn is_doubled(&self, now: Instant) -> bool {
         self.doubled.is_some_and(|at| now.saturating_duration_since(at) < REPORT_DURATION)
     }
 
-    /// Why greetings failed, and how often each.
+    /// The reasons for failed greetings, each with its count.
     pub(super) fn refusals(&self) -> Vec<(String, u64)> {
         self.refusals.iter().map(|(reason, times)| (reason.clone(), *times)).collect()
     }
@@ -96,7 +101,7 @@ impl Mismatches {
     /// The peers recently seen as two processes at once.
     pub(super) fn twins(&self, now: Instant) -> impl Iterator<Item = PeerId> {
         let lately = move |at: Instant| now.saturating_duration_since(at) < REPORT_DURATION;
-        self.lives.iter().filter(move |(_, lives)| lives.twin.is_some_and(lately)).map(|(peer, _)| *peer)
+        self.instances.iter().filter(move |(_, instances)| instances.twin.is_some_and(lately)).map(|(peer, _)| *peer)
     }
 }
 
@@ -123,7 +128,7 @@ mod tests {
         let (now, mut mismatches) = (Instant::now(), Mismatches::default());
         mismatches.greeted(now, PEER, 1);
         assert_eq!(
-            [true, true, false, true, true, true].map(|taken| mismatches.link_ended(&PEER, taken)),
+            [true, true, false, true, true, true].map(|closed_early| mismatches.link_ended(&PEER, closed_early)),
             [false, false, false, false, false, true]
         );
         mismatches.greeted(now, PEER, 2);

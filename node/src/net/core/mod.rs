@@ -107,7 +107,7 @@ pub(crate) enum Request {
     Repairs(oneshot::Sender<Repairs>),
     /// The sites of the mesh, or of one track.
     Sites(Option<TrackName>, oneshot::Sender<Sites>),
-    /// Pings a peer and, if the flag is set, has it dial back.
+    /// Pings a peer. If the flag is set, also asks the peer to dial this node back.
     Ping(String, bool, Reply),
     Facts(oneshot::Sender<Facts>),
     Why(String, oneshot::Sender<Result<Why, NodeError>>),
@@ -116,7 +116,7 @@ pub(crate) enum Request {
     Figures(oneshot::Sender<Figures>),
     /// A change to the running node.
     Control(ControlRequest),
-    /// The session that carries streams to a peer.
+    /// A request for the session that carries typed streams to a peer.
     Session(PeerId, SessionReply),
     Shutdown(oneshot::Sender<()>),
 }
@@ -124,31 +124,31 @@ pub(crate) enum Request {
 /// A report from one of the node's other tasks.
 #[derive(Debug)]
 pub(crate) enum FromTask {
-    /// A connection was greeted.
+    /// A connection has completed the greeting.
     Greeted(Box<Setup>),
     /// A greeting failed.
     NotGreeted { dial: Option<u64>, reason: String },
-    /// A child has sent its opening.
+    /// A child has sent the opening message of a data stream.
     ChildOpening { peer: PeerId, stream: Stream, opening: Opening },
     /// A feed has ended.
     FeedEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
-    /// A stream was opened in advance, or could not be.
+    /// A spare data stream was opened; `stream` is `None` if that failed.
     SpareOpened { peer: PeerId, stream: Option<Stream> },
-    /// A parent serves.
+    /// A parent has accepted a pull and begun to send the track.
     PullOpened { track: TrackName, peer: PeerId, ticket: u64, begin: Begin },
     /// A pull has ended.
     PullEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
     /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
-    /// This node opened a session for streams, or could not.
+    /// The result of this node's attempt to open a session for typed streams.
     SessionOpened { peer: PeerId, id: SessionId, stream: Result<Stream, String> },
     /// A peer opened a session for streams.
     SessionCame { peer: PeerId, id: SessionId, stream: Stream },
     /// A session for streams has ended.
     SessionEnded { peer: PeerId, id: SessionId, reason: String },
-    /// The addresses of a peer were dialled back.
+    /// This node has finished dialling back a peer's addresses.
     DialledBack { peer: PeerId, probed: Probed },
-    /// The peer has had time to get this node's row, and can dial its addresses back.
+    /// A dial-back is due, and the peer has had time to receive this node's row with the addresses.
     DialBackDue(PeerId),
     /// Objects are missing.
     Gap { track: TrackName, from: u64, to: u64 },
@@ -185,25 +185,25 @@ pub(crate) struct Parts {
     pub(crate) meters: Arc<Meters>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
-    /// Gets the error of a handover that fails.
+    /// Receives the error if the handover fails.
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
 
-/// The capacity of the queue of messages from links. When it is full, the readers and so the peers wait.
+/// The capacity of the queue of messages from links. A full queue blocks the link readers, and so slows the peers.
 const INBOX_MESSAGES: usize = 1024;
-/// The most messages, and the longest time, before timers and other inputs get a turn.
+/// Limits on the number of link messages, and on the time spent on them, before timers and other inputs get a turn.
 const BURST: usize = 256;
 /// See [`BURST`].
 const BURST_TIME: Duration = Duration::from_millis(5);
-/// Requests answered in one turn of the loop.
+/// Maximum number of requests taken from each queue in one turn of the loop.
 const REQUESTS_MAX: usize = 16;
 /// The interval between track ticks while any track is active, and while all are idle. An idle node wakes for little
 /// else.
 const TRACK_TICK: Duration = Duration::from_millis(50);
 /// See [`TRACK_TICK`].
 const QUIET_TICK: Duration = Duration::from_millis(200);
-/// How long after [`Mesh`] says it has left the links may take to write what is queued.
-const GOODBYE: Duration = Duration::from_millis(300);
+/// Time allowed for the links to flush their queues after [`Mesh`] has reported that the node has left.
+const FLUSH_AT_SHUTDOWN: Duration = Duration::from_millis(300);
 
 /// The state of the core task.
 pub(crate) struct Core {
@@ -235,7 +235,7 @@ pub(crate) struct Core {
     next_tick: Option<Instant>,
     traffic_sampled: Instant,
     spares: Spares,
-    /// A counter of children's streams that await their opening: each holds one clone.
+    /// Counts the children's streams whose opening message is pending: each such stream holds one clone.
     unopened: Arc<()>,
     sessions: Sessions,
     library: LibraryLinks,
@@ -246,8 +246,8 @@ pub(crate) struct Core {
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
     /// Views that wait for a census.
-    counting: Vec<(Question, oneshot::Sender<()>)>,
-    /// Own inquiries under way, by id.
+    pending_censuses: Vec<(Question, oneshot::Sender<()>)>,
+    /// This node's pending inquiries, by id.
     inquiries: BTreeMap<u64, inquiries::Purpose>,
     ledger: Arc<Ledger>,
     retained: Retained,
@@ -329,7 +329,7 @@ pub(crate) async fn run(parts: Parts) {
         repairs: RepairLog::new(started),
         silences: BTreeMap::new(),
         probes: Probes::default(),
-        counting: Vec::new(),
+        pending_censuses: Vec::new(),
         inquiries: BTreeMap::new(),
         ledger: Arc::default(),
         retained: Retained::default(),
@@ -352,8 +352,8 @@ pub(crate) async fn run(parts: Parts) {
             break;
         }
         let timer = core.deadline();
-        // Inputs before timers: a node that was starved first reads what its peers said meanwhile.
-        // Messages before the host's events: what a peer said before it closed its link counts.
+        // Inputs before timers: a node that was starved of CPU reads its peers' messages before timing the peers out.
+        // Messages before host events: a peer's last messages are handled before the closing of its link.
         tokio::select! {
             biased;
             Some(message) = from_links.recv() => {
@@ -366,7 +366,7 @@ pub(crate) async fn run(parts: Parts) {
                         break;
                     }
                 }
-                // However much peers talk, nobody else is kept waiting.
+                // Poll the other queues too, so that a flood of link messages cannot starve them.
                 if let Ok(event) = host_events.try_recv() {
                     core.on_host_event(event);
                 }
@@ -399,7 +399,7 @@ pub(crate) async fn run(parts: Parts) {
                 match request {
                     Some(request) => core.on_request(request),
                     None => {
-                        // Every handle is gone.
+                        // All handles of the node have been dropped.
                         requests_open = false;
                         core.stop();
                     }
@@ -451,10 +451,10 @@ impl Core {
             self.tend_sessions(now);
         }
         if self.book_keeper.as_ref().is_some_and(|keeper| keeper.due() <= now) {
-            self.keep_book(now);
+            self.save_book(now);
         }
         if is_due(self.topics_due()) {
-            self.tell_topics_of_peers(now);
+            self.update_topics_peers(now);
         }
         if is_due(self.user_events.due) {
             self.report_missed_events();
@@ -462,8 +462,8 @@ impl Core {
     }
 
     fn on_request(&mut self, request: Request) {
-        // A caller that has gone no longer wants its answer. A publisher or subscriber that nobody
-        // takes, now or later, is dropped with the answer and undoes what was done for it.
+        // A failed send means that the caller has gone. A publisher or subscriber in an undelivered reply is dropped
+        // with the reply, which undoes its registration.
         match request {
             Request::Publish(track, terms, reply) => drop(reply.send(self.publish(track, terms))),
             Request::IsThrough(track, reply) => {
@@ -517,7 +517,7 @@ impl Core {
                 }
                 let now = Instant::now();
                 self.mesh.handle_input(now, mesh::Input::ParentOpened { track: track.clone(), peer, ticket });
-                // Others may ask for a place at once: the tree has to know where the ring begins.
+                // Peers may ask to become children at once, so the tree must know where the ring begins.
                 self.tend_track(now, &track);
             }
             FromTask::PullEnded { track, peer, ticket, task, reason } => {
@@ -542,13 +542,13 @@ impl Core {
 
     /// Carries out all pending outputs of the mesh.
     fn carry_out(&mut self) {
-        self.obey();
+        self.apply_mesh_outputs();
         while self.take_statements() {
-            self.obey();
+            self.apply_mesh_outputs();
         }
     }
 
-    fn obey(&mut self) {
+    fn apply_mesh_outputs(&mut self) {
         while let Some(output) = self.mesh.poll_output() {
             match output {
                 mesh::Output::Send { to, message } => self.send(to, &LinkMessage::Control(message)),
@@ -576,7 +576,7 @@ impl Core {
         while let Some(notice) = self.mesh.poll_notice() {
             self.on_notice(notice);
         }
-        self.answer_counted();
+        self.reply_to_finished_censuses();
         self.silences.clear();
     }
 
@@ -584,7 +584,7 @@ impl Core {
         if let Some(dir) = &self.data_dir
             && let Err(error) = dir.store_incarnation(incarnation)
         {
-            // Not fatal: the next start takes the greater of this file and the clock.
+            // Not fatal: the next start uses the greater of the stored incarnation and the clock.
             tracing::warn!(%error, "cannot store the incarnation; is the disk full?");
         }
     }
@@ -603,13 +603,13 @@ impl Core {
         self.close_tracks();
         self.library.stop().await;
         self.topics.hub.stop().await;
-        self.close_book().await;
+        self.save_book_at_shutdown().await;
         self.user_events.close().await;
         self.links.clear();
-        tokio::time::sleep(GOODBYE).await;
+        tokio::time::sleep(FLUSH_AT_SHUTDOWN).await;
         self.close_sessions();
         self.host.shutdown().await;
-        // Before the answer, on which a restart may follow at once.
+        // Release the data directory before replying, since a restart may follow at once.
         self.data_dir = None;
         for reply in self.shutdown.drain(..) {
             let _ = reply.send(());

@@ -1,8 +1,8 @@
-//! Questions from people to peers: how far away they are, what their clocks show, whether they can dial back.
+//! Probes (pings) of peers: they measure the round-trip time and the clock offset, and can test a dial-back.
 //!
-//! They go over the control link, so that they take the way that everything takes; where there is no link,
-//! one is dialled for it. What a peer asks is answered here, and costs it and this node little: addresses
-//! that are dialled back are those that the peer's own row names.
+//! Probes use the control link, so they take the same path as other traffic; a missing link is dialled first. Probes
+//! from peers are answered here too, at little cost to either side: only the addresses in the requesting peer's own row
+//! are dialled back.
 
 use std::{
     collections::BTreeMap,
@@ -31,19 +31,19 @@ use crate::{
     views::peers::PeerName,
 };
 
-/// Questions that wait for their answers.
+/// Maximum number of pending probes.
 const WAITING_MAX: usize = 256;
 
-/// Dials back that are under way for others.
+/// Maximum number of concurrent dial-backs that this node performs for peers.
 const DIALS_BACK_MAX: usize = 8;
 
-/// How long a dial back may take.
-const DIAL_BACK: Duration = Duration::from_millis(1_500);
+/// Timeout of a dial-back.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Time for a changed row to reach a linked peer.
 const ROW_DELAY: Duration = Duration::from_secs(1);
 
-/// What a peer answered.
+/// The result of a probe.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) peer: PeerName,
@@ -57,14 +57,14 @@ pub(crate) struct Answer {
 
 pub(crate) type Reply = oneshot::Sender<Result<Answer, NodeError>>;
 
-/// Questions that are under way.
+/// The pending probes and dial-backs.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     waiting: BTreeMap<u64, Waiting>,
     next: u64,
-    /// Peers that are dialled back for.
+    /// The peers that this node is dialling back, each with the start time.
     dialling_back: BTreeMap<PeerId, Instant>,
-    /// The timer of the next trial of observed addresses, and when it ends.
+    /// The deadline and the timer task of the next trial of observed addresses.
     trial: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
@@ -73,27 +73,27 @@ struct Waiting {
     peer: PeerId,
     reach: bool,
     asked: Instant,
-    /// Since when there is a link that was not there at first.
+    /// When the link came up, if it had to be dialled for this probe.
     connected: Option<Instant>,
     sent: Option<Instant>,
     reply: Reply,
 }
 
 impl Core {
-    /// Asks a peer; `reach`: also to dial back.
+    /// Probes the peer that `text` names. If `reach` is set, also asks the peer to dial this node back.
     pub(super) fn ping(&mut self, text: &str, reach: bool, reply: Reply) {
         let peer = match select::peer(&self.mesh, text) {
             Ok(peer) => peer,
             Err(error) => return drop(reply.send(Err(not_one(text, error)))),
         };
-        self.forget_probes();
+        self.remove_abandoned_probes();
         let now = Instant::now();
         let linked = self.links.contains_key(&peer);
         if peer == self.mesh.me()
             || self.probes.waiting.len() >= WAITING_MAX
             || (!linked && !self.mesh.hold_link(now, peer))
         {
-            self.let_go_unless_streaming(&peer);
+            self.release_link_if_unused(&peer);
             return drop(reply.send(Err(NodeError::NoAnswer(text.to_owned()))));
         }
         let nonce = self.probes.next;
@@ -105,7 +105,7 @@ impl Core {
         }
     }
 
-    /// There is a link now: what waited for it is asked.
+    /// Sends the probes that were waiting for the link to `peer`.
     pub(super) fn on_probe_link_up(&mut self, peer: PeerId) {
         let now = Instant::now();
         let due = self.probes.waiting.iter_mut().filter(|(_, waiting)| waiting.peer == peer && waiting.sent.is_none());
@@ -118,14 +118,14 @@ impl Core {
         }
     }
 
-    /// There will be no link: what waited for it is answered.
+    /// Fails the probes that were waiting for the link to `peer`.
     pub(super) fn on_probe_dial_failed(&mut self, peer: PeerId) {
         let waits = |waiting: &Waiting| waiting.peer == peer && waiting.sent.is_none();
         let failed = self.probes.waiting.iter().filter(|(_, waiting)| waits(waiting)).map(|(nonce, _)| *nonce);
         for nonce in failed.collect::<Vec<_>>() {
             if let Some(waiting) = self.probes.waiting.remove(&nonce) {
                 let _ = waiting.reply.send(Err(NodeError::NoAnswer(peer.to_string())));
-                self.let_go_unless_streaming(&peer);
+                self.release_link_if_unused(&peer);
             }
         }
     }
@@ -138,11 +138,11 @@ impl Core {
         }
     }
 
-    /// Has a peer dial this node's observed addresses back when their next trial is due.
+    /// Schedules a request to `peer` to dial back this node's observed addresses when their next trial is due.
     pub(super) fn ask_for_dial_back(&mut self, peer: PeerId) {
         let Some(due) = self.own_addresses.trial_at() else { return };
         let due = due.max(Instant::now() + ROW_DELAY);
-        // One timer at a time; a pending one is not put off.
+        // There is one timer at a time, and a pending timer is never postponed.
         if self.probes.trial.as_ref().is_some_and(|(at, timer)| *at <= due && !timer.is_finished()) {
             return;
         }
@@ -159,20 +159,20 @@ impl Core {
         let Some(waiting) = self.probes.waiting.remove(&probed.nonce).filter(|_| asked) else {
             return;
         };
-        // Version 0.1.0 does not check who answers, and at an address that it has too it reaches itself.
+        // A peer of version 0.1.0 does not verify who answers, so at an address that both nodes have it reaches itself.
         let its_own = self.addresses_of(&from);
         for (address, reached) in &mut probed.reached {
             *reached &= !its_own.iter().any(|own| own.to_string() == *address);
         }
         if self.own_addresses.dialled_back(Instant::now(), &probed.reached) {
-            self.tell_addresses(Instant::now());
+            self.advertise_addresses(Instant::now());
         }
         if !probed.reached.is_empty() {
             self.ask_for_dial_back(from);
         }
         let rtt = waiting.sent.map(|sent| sent.elapsed()).unwrap_or_default();
-        // The peer looked at its clock when it was asked, about half the round trip ago: a dial back may
-        // have taken its time since then.
+        // The peer read its clock when the probe arrived: about half a round trip ago, or nearly the whole round trip
+        // ago if a dial-back followed.
         let then = unix_ms() - if waiting.reach { rtt.as_secs_f64() } else { rtt.as_secs_f64() / 2.0 } * 1e3;
         let answer = Answer {
             peer: inspect::name(&self.mesh, &from),
@@ -183,16 +183,16 @@ impl Core {
             reached: probed.reached,
         };
         let _ = waiting.reply.send(Ok(answer));
-        self.let_go_unless_streaming(&from);
+        self.release_link_if_unused(&from);
     }
 
-    /// A peer asks.
+    /// Answers a peer's probe, after dialling the peer back if it asks for that.
     pub(super) fn on_probe(&mut self, from: PeerId, probe: Probe) {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let probed = Probed { nonce: probe.nonce, unix_ms: unix_ms() as u64, version, reached: Vec::new() };
         let now = Instant::now();
         let dialling = &mut self.probes.dialling_back;
-        dialling.retain(|_, since| now.saturating_duration_since(*since) < 2 * DIAL_BACK);
+        dialling.retain(|_, since| now.saturating_duration_since(*since) < 2 * DIAL_BACK_TIMEOUT);
         if !probe.reach || dialling.len() >= DIALS_BACK_MAX || dialling.contains_key(&from) {
             return self.send(from, &LinkMessage::Control(Control::Probed(probed)));
         }
@@ -203,7 +203,7 @@ impl Core {
         tokio::spawn(async move {
             // An open port is not enough: containers on different machines often have the same address.
             let dials = addresses.map(async |address| {
-                (address.to_string(), timeout(DIAL_BACK, host.identify(address)).await == Ok(Ok(from)))
+                (address.to_string(), timeout(DIAL_BACK_TIMEOUT, host.identify(address)).await == Ok(Ok(from)))
             });
             let reached = futures::future::join_all(dials).await;
             let _ = tasks.send(super::FromTask::DialledBack { peer: from, probed: Probed { reached, ..probed } }).await;
@@ -215,16 +215,16 @@ impl Core {
         self.send(peer, &LinkMessage::Control(Control::Probed(probed)));
     }
 
-    /// Whoever asked has given up.
-    fn forget_probes(&mut self) {
+    /// Removes the probes whose callers have stopped waiting.
+    fn remove_abandoned_probes(&mut self) {
         let closed = self.probes.waiting.iter().filter(|(_, waiting)| waiting.reply.is_closed());
         for (nonce, peer) in closed.map(|(nonce, waiting)| (*nonce, waiting.peer)).collect::<Vec<_>>() {
             self.probes.waiting.remove(&nonce);
-            self.let_go_unless_streaming(&peer);
+            self.release_link_if_unused(&peer);
         }
     }
 
-    fn let_go_unless_streaming(&mut self, peer: &PeerId) {
+    fn release_link_if_unused(&mut self, peer: &PeerId) {
         let probing = self.probes.waiting.values().any(|waiting| waiting.peer == *peer);
         if !probing && !self.sessions.has(peer) && !self.topics.needs_link(peer) {
             self.mesh.let_go(peer);
@@ -232,7 +232,7 @@ impl Core {
     }
 }
 
-/// What this machine's clock shows: milliseconds since 1970.
+/// The current Unix time in milliseconds.
 fn unix_ms() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1e3
 }

@@ -47,7 +47,7 @@ impl Core {
         open.or_else(|| self.silences.get(peer).copied())
     }
 
-    /// The link to a peer is about to be closed.
+    /// Records how long `peer` has been silent. Call it just before the link is closed.
     pub(super) fn note_silence(&mut self, peer: &PeerId) {
         if let Some(silence) = self.silence(peer) {
             self.silences.insert(*peer, silence);

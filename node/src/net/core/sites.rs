@@ -1,4 +1,4 @@
-//! This node's site, where its peers are, and what crosses the site's border.
+//! This node's site, the sites of its peers, and reports of narrow links between sites.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,16 +20,16 @@ use crate::{
 
 /// Longest name of a site, in bytes. A row's site also has room for the tag of a learned site.
 const NAME_BYTES_MAX: usize = 48;
-/// A link is listed as narrow for this long, and this many at a time.
+/// How long a link stays listed as narrow, and the maximum number of listed links.
 const NARROW_FOR: Duration = Duration::from_secs(60);
 const NARROW_MAX: usize = 64;
 
-/// The name and subnet of this node, and the news about its links to other sites.
+/// This node's site name and subnet, and the recent reports of narrow links between sites.
 #[derive(Debug, Default)]
 pub(super) struct OwnSite {
     pub(super) name: Option<String>,
     pub(super) subnet: Option<String>,
-    /// The site that the mesh was last told.
+    /// The site that was last declared to the mesh.
     declared: Option<String>,
     /// The narrow links and when each was reported, the oldest first.
     narrow: VecDeque<(Instant, NarrowLink)>,
@@ -91,7 +91,7 @@ impl Core {
         self.mesh.table().is_far(&self.mesh.me(), peer)
     }
 
-    /// The positions of the peers that share folders. `None` unless this node has a site and there are others.
+    /// The site positions of the peers that share folders. `None` unless this node has a site and other sites exist.
     pub(super) fn positions(&self) -> Option<BTreeMap<PeerId, Position>> {
         let (table, me) = (self.mesh.table(), self.mesh.me());
         table.site(&me).filter(|_| table.has_sites())?;

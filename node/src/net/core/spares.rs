@@ -15,7 +15,7 @@ use futures::{AsyncReadExt, FutureExt};
 use super::{Core, FromTask};
 use crate::net::host::Stream;
 
-/// Most streams kept, over all tracks: each is a connection of its own, about 100 KiB at either end.
+/// Maximum number of spare streams over all tracks: each is a separate connection, about 100 KiB at either end.
 const SPARES_MAX: usize = 8;
 /// The interval between checks of the spare streams.
 const SPARES_TICK: Duration = Duration::from_millis(500);
@@ -36,13 +36,13 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    /// The stream to a peer, if it is still open.
+    /// Removes and returns the spare stream to `peer`, if it is still open.
     pub(super) fn take(&mut self, peer: &PeerId) -> Option<Stream> {
         let mut stream = self.streams.remove(peer)??;
         is_open(&mut stream).then_some(stream)
     }
 
-    /// A stream was opened, or could not be.
+    /// Records the result of opening a spare stream to `peer`; `None` means failure, and pauses retries.
     pub(super) fn opened(&mut self, now: Instant, peer: PeerId, stream: Option<Stream>) {
         if let Some(waiting) = self.streams.get_mut(&peer).filter(|spare| spare.is_none()) {
             *waiting = stream;
@@ -76,7 +76,7 @@ fn is_open(stream: &mut Stream) -> bool {
 }
 
 impl Core {
-    /// Opens streams to the backups of parents, and closes those to others.
+    /// Opens spare streams to the backup parents, and closes those to other peers.
     pub(super) fn tend_spares(&mut self, now: Instant) {
         if self.tracks.is_empty() {
             self.spares = Spares::default();
@@ -85,7 +85,7 @@ impl Core {
             return;
         }
         self.spares.due = Some(now + SPARES_TICK);
-        // A light track in a crowd opens its stream on the link, which takes one round trip.
+        // A light track in a large mesh needs no spare: it opens its stream on the link, which takes one round trip.
         let dialling =
             self.mesh.trees().filter(|(track, tree)| !tree.backups().is_empty() && !self.mesh.is_light_in_crowd(track));
         let backups = dialling.flat_map(|(_, tree)| tree.backups());

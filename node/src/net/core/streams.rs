@@ -1,7 +1,7 @@
-//! Which session carries the typed streams of each peer.
+//! Manages the sessions that carry typed streams, one for each peer.
 //!
-//! A session lives on a link: without one there is none, and it ends with it. Of two peers the one with the
-//! smaller id opens it; the other asks it to, over the link. So there is never a second one to choose from.
+//! A session requires a link, and ends when the link closes. The peer with the smaller id opens the session; the other
+//! peer requests it over the link. So two peers never open competing sessions.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use crate::{
     streams::OpenError,
 };
 
-/// Answers a request for a session.
+/// The reply channel of a request for a session.
 pub(crate) type SessionReply = oneshot::Sender<Result<Arc<Session>, OpenError>>;
 
 /// The interval between checks of which links the sessions need.
@@ -45,7 +45,7 @@ impl Sessions {
         Self { incoming, ..Self::default() }
     }
 
-    /// Whether somebody here needs the link to a peer.
+    /// Whether a session with `peer` exists or is pending, and so may need the link.
     pub(super) fn has(&self, peer: &PeerId) -> bool {
         self.peers.contains_key(peer)
     }
@@ -58,10 +58,10 @@ struct PeerStreams {
     waiting: Vec<SessionReply>,
     /// A session that arrived before the link to its peer was up.
     parked: Option<(SessionId, Stream)>,
-    /// The latest session that the peer opened.
+    /// The id of the latest session that the peer opened.
     last: SessionId,
-    /// The peer asked for a session while this end thought that there was one.
-    asked: bool,
+    /// Whether the peer has requested a new session, possibly while this end still considered the old one alive.
+    peer_requested: bool,
 }
 
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl PeerStreams {
 }
 
 impl Core {
-    /// The node's user wants to open a stream.
+    /// Replies with the session to `peer`, establishing the link and the session first if needed.
     pub(super) fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
         let now = Instant::now();
         if let Some(live) = self.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
@@ -122,7 +122,7 @@ impl Core {
         self.sessions.peers.entry(peer).or_default()
     }
 
-    /// Opens a session if it is this end that opens, or asks for it.
+    /// Opens a session if this node has the smaller id; otherwise asks `peer` to open it.
     fn start_session(&mut self, peer: PeerId) {
         if !self.links.contains_key(&peer) {
             return;
@@ -164,10 +164,10 @@ impl Core {
         }
     }
 
-    /// The peer, whose id is the greater, asks for a session.
+    /// Handles a request for a session from `peer`, which must have the greater id.
     pub(super) fn on_streams_wanted(&mut self, peer: PeerId) {
         if self.mesh.me() < peer {
-            self.peer_streams(peer).asked = true;
+            self.peer_streams(peer).peer_requested = true;
             self.start_session(peer);
         }
     }
@@ -218,7 +218,7 @@ impl Core {
         for reply in streams.waiting.drain(..) {
             let _ = reply.send(Ok(Arc::clone(&session)));
         }
-        streams.asked = false;
+        streams.peer_requested = false;
         streams.live = Some(Live { id, session, task: task.abort_handle() });
     }
 
@@ -226,7 +226,7 @@ impl Core {
         let Some(streams) = self.sessions.peers.get_mut(&peer) else { return };
         if streams.live.take_if(|live| live.id == id).is_some() {
             tracing::debug!(%peer, reason, "streams ended");
-            if streams.asked || !streams.waiting.is_empty() {
+            if streams.peer_requested || !streams.waiting.is_empty() {
                 self.start_session(peer);
             }
         }
@@ -244,7 +244,7 @@ impl Core {
         }
     }
 
-    /// The link is gone, or could not be had.
+    /// Ends the session with `peer`, whose link has closed or could not be established.
     pub(super) fn on_streams_link_down(&mut self, peer: &PeerId) {
         self.sessions.peers.remove(peer);
     }
@@ -267,7 +267,7 @@ impl Core {
                 self.let_go(&peer);
             }
         }
-        // What waited for a link for a whole tick waits in vain.
+        // Forget the peers that have no link and no remaining user.
         let links = &self.links;
         self.sessions.peers.retain(|peer, streams| links.contains_key(peer) || streams.is_needed());
         self.sessions.next_tick = (!self.sessions.peers.is_empty()).then(|| now + TICK);

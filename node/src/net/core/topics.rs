@@ -1,4 +1,4 @@
-//! What topics need of the mesh: the peer table, links, and the streams that peers open.
+//! The interface of topics to the mesh: the peer table, links, and incoming streams.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,8 @@ use crate::net::{
     topics::{Hub, LinkReply, TopicsRequest},
 };
 
-/// Least time between two readings of the whole peer table, for each of its rows.
-const LOOK_PER_ROW: Duration = Duration::from_micros(100);
+/// Minimum interval between two scans of the peer table, per row of the table.
+const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
 
 /// The core's side of topics.
 #[derive(Debug)]
@@ -24,16 +24,16 @@ pub(super) struct TopicLinks {
     pub(super) hub: Arc<Hub>,
     /// The streams for which a link is held.
     held: BTreeMap<PeerId, BTreeSet<Handle>>,
-    /// Until the link is up.
+    /// The replies to link requests, pending until the link to the peer is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,
-    /// The revision of the table that the topics have seen, and the earliest time of the next reading.
+    /// The revision of the peer table that the topics have seen, and the earliest time of the next scan.
     revision: Option<u64>,
-    next_look: Instant,
+    next_scan: Instant,
 }
 
 impl TopicLinks {
     pub(super) fn new(hub: Arc<Hub>) -> Self {
-        Self { hub, held: BTreeMap::new(), waiting: BTreeMap::new(), revision: None, next_look: Instant::now() }
+        Self { hub, held: BTreeMap::new(), waiting: BTreeMap::new(), revision: None, next_scan: Instant::now() }
     }
 
     pub(super) fn needs_link(&self, peer: &PeerId) -> bool {
@@ -88,7 +88,7 @@ impl Core {
         }
     }
 
-    /// A peer without a row is not served, since the rules go by its tags; it tries again.
+    /// Accepts a topics stream from `peer`. A peer without a row is refused, since access rules need its tags; it retries.
     pub(super) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
         match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
             Some((link, row)) => self.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity)),
@@ -96,12 +96,12 @@ impl Core {
         }
     }
 
-    /// When the topics must be told of a change of the table.
+    /// When to pass the changed peer table to the topics; `None` if it has not changed.
     pub(super) fn topics_due(&self) -> Option<Instant> {
-        (self.topics.revision != Some(self.mesh.table().revision())).then_some(self.topics.next_look)
+        (self.topics.revision != Some(self.mesh.table().revision())).then_some(self.topics.next_scan)
     }
 
-    pub(super) fn tell_topics_of_peers(&mut self, now: Instant) {
+    pub(super) fn update_topics_peers(&mut self, now: Instant) {
         let table = self.mesh.table();
         let rows = table.iter().map(|(status, row)| PeerRow {
             peer: row.peer,
@@ -115,6 +115,6 @@ impl Core {
         });
         self.topics.hub.with(|topics, now| topics.set_peers(now, &self.mesh.config().tags, rows));
         self.topics.revision = Some(table.revision());
-        self.topics.next_look = now + LOOK_PER_ROW * u32::try_from(table.len()).unwrap_or(u32::MAX);
+        self.topics.next_scan = now + SCAN_INTERVAL_PER_ROW * u32::try_from(table.len()).unwrap_or(u32::MAX);
     }
 }

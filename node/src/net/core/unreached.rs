@@ -10,16 +10,16 @@ use banyan_gossip::PeerId;
 
 /// Maximum number of peers tracked.
 const PEERS_MAX: usize = 256;
-/// The failed dials needed for a report, since a single one may have come too early.
+/// Minimum number of failed dials for a report, since a single dial may have been made too early.
 const FAILED_DIALS_MIN: u32 = 2;
-/// A failure older than this says nothing about now.
+/// Time after which a failed dial is considered stale.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(120);
-/// A dead member may still count as alive for this long.
+/// Time for which a dead peer may still be listed as alive.
 const DEATH_DETECTION: Duration = Duration::from_secs(30);
 /// The minimum interval between two warnings about one peer.
 const WARN_PAUSE: Duration = Duration::from_secs(3600);
 
-/// See the module.
+/// The failed dials, by peer.
 #[derive(Debug, Default)]
 pub(super) struct Unreached(BTreeMap<PeerId, Failing>);
 
@@ -39,7 +39,7 @@ pub(super) struct Failing {
 }
 
 impl Unreached {
-    /// Nobody answered at these addresses.
+    /// Records a dial to `peer` that got no response at any of `addresses`.
     pub(super) fn failed(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>, reason: String) {
         if self.0.len() >= PEERS_MAX && !self.0.contains_key(&peer) {
             self.0.retain(|_, failing| now.saturating_duration_since(failing.last) < FAILURE_LIFETIME);
@@ -80,18 +80,22 @@ impl Unreached {
         self.0.get(peer)
     }
 
-    /// The peers that are alive despite the failed dials. `is_live` gives the view of other nodes.
+    /// The peers that are alive despite the failed dials. `is_live` tells whether gossip considers a peer alive.
     pub(super) fn peers(
         &self,
         now: Instant,
         is_live: impl Fn(&PeerId) -> bool,
     ) -> impl Iterator<Item = (PeerId, &Failing)> {
-        self.0.iter().filter(move |(peer, failing)| failing.is_there(now, is_live(peer))).map(|(peer, at)| (*peer, at))
+        self.0
+            .iter()
+            .filter(move |(peer, failing)| failing.is_alive_but_unreachable(now, is_live(peer)))
+            .map(|(peer, at)| (*peer, at))
     }
 
-    /// Whether `peer` is alive but unreachable, and a warning is due.
-    pub(super) fn is_due(&mut self, now: Instant, peer: &PeerId, is_live: bool) -> Option<&Failing> {
-        let failing = self.0.get_mut(peer).filter(|failing| failing.is_there(now, is_live))?;
+    /// Returns the failed dials if `peer` is alive but unreachable and a warning is due, and records the time of the
+    /// warning.
+    pub(super) fn take_due_warning(&mut self, now: Instant, peer: &PeerId, is_live: bool) -> Option<&Failing> {
+        let failing = self.0.get_mut(peer).filter(|failing| failing.is_alive_but_unreachable(now, is_live))?;
         if failing.warned.is_some_and(|at| now.saturating_duration_since(at) < WARN_PAUSE) {
             return None;
         }
@@ -101,7 +105,7 @@ impl Unreached {
 }
 
 impl Failing {
-    fn is_there(&self, now: Instant, is_live: bool) -> bool {
+    fn is_alive_but_unreachable(&self, now: Instant, is_live: bool) -> bool {
         let heard = self.heard.is_some_and(|at| at > self.since);
         let known = is_live && now.saturating_duration_since(self.since) >= DEATH_DETECTION;
         self.dials >= FAILED_DIALS_MIN
@@ -129,8 +133,8 @@ mod tests {
         fail(&mut unreached, at(3), PEER);
         assert_eq!(unreached.peers(at(4), |_| true).count(), 0, "nothing came since");
         unreached.heard(&PEER, at(5));
-        assert!(unreached.is_due(at(5), &PEER, false).is_some());
-        assert!(unreached.is_due(at(6), &PEER, false).is_none(), "it is said once");
+        assert!(unreached.take_due_warning(at(5), &PEER, false).is_some());
+        assert!(unreached.take_due_warning(at(6), &PEER, false).is_none(), "it is said once");
         assert_eq!(unreached.peers(at(6), |_| false).count(), 1);
         assert_eq!(unreached.peers(at(5) + FAILURE_LIFETIME, |_| false).count(), 0);
         unreached.forget(&PEER);

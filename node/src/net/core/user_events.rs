@@ -1,4 +1,4 @@
-//! User events at this node: each is shown once, also over a restart, and those that were missed are counted.
+//! User events at this node: each is delivered once, even across a restart, and missed events are counted.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct UserEvents {
     history: History,
-    /// When awaited events count as missed.
+    /// The deadline after which events that have not arrived count as missed.
     pub(super) due: Option<Instant>,
     /// Peers that have joined or come back, and when.
     returned: BTreeMap<PeerId, Instant>,
@@ -60,7 +60,7 @@ impl UserEvents {
             self.history.due_ms().map(|due| Instant::now() + Duration::from_millis(due.saturating_sub(now_ms())));
     }
 
-    /// Returns when the file is written.
+    /// Waits until the history file is written, and stops the writer.
     pub(super) async fn close(&mut self) {
         if let Some((texts, writer)) = self.writer.take() {
             drop(texts);
@@ -88,7 +88,7 @@ impl Core {
         }
     }
 
-    /// A peer is new, or alive again.
+    /// Handles a peer that has joined or is alive again, by offering it the history.
     pub(super) fn on_returned(&mut self, peer: PeerId) {
         let now = Instant::now();
         if !self.user_events.history.is_empty() {
@@ -118,7 +118,7 @@ impl Core {
         self.user_events.plan();
     }
 
-    /// Says how many events were missed, also to the linked peers: they may have been cut off together with this node.
+    /// Reports the number of missed events, and sends their ids to the linked peers, which may have been cut off too.
     pub(super) fn report_missed_events(&mut self) {
         let missed = self.user_events.history.take_missed(now_ms());
         self.user_events.plan();

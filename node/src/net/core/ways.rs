@@ -1,4 +1,4 @@
-//! Moving tracks and downloads when the host finds a better way to a peer.
+//! Moves tracks and downloads when the host finds a better network path to a peer.
 
 use std::{
     collections::BTreeSet,
@@ -9,11 +9,11 @@ use banyan_gossip::PeerId;
 
 use super::Core;
 
-/// The interval at which the ways to parents and to sources of packages are reviewed.
+/// The interval between reviews of the network paths to parents and to sources of packages.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// Asks the host for better ways to the peers that this node gets data from, if that is due.
+    /// If a review is due, asks the host to look for better paths to the peers that this node receives data from.
     pub(super) fn review_ways(&mut self, now: Instant) {
         if now.saturating_duration_since(self.ways_reviewed) < REVIEW_EVERY {
             return;
@@ -29,7 +29,7 @@ impl Core {
         }
     }
 
-    /// New streams to `peer` take a better way: those of the library, or those of tracks.
+    /// Moves streams to a better path to `peer`: the library's streams if `library` is set, otherwise those of tracks.
     pub(super) fn on_moved(&mut self, peer: PeerId, library: bool) {
         if library {
             return self.library.on_moved(&peer);

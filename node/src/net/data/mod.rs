@@ -20,7 +20,7 @@ use crate::relay::{
     stripes::MergeError,
 };
 
-/// How long an opening may take.
+/// Timeout for reading the opening message of a data stream.
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why a data stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ impl From<WriteError> for DataError {
     }
 }
 
-/// Sends bytes, unless the peer stops taking them.
+/// Writes and flushes `bytes`. Fails if the peer stops reading.
 pub(super) async fn write_flushed(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), DataError> {
     let write = async {
         stream.write_all(bytes).await.map_err(WriteError::Io)?;
@@ -121,7 +121,7 @@ pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient:
     timeout(OPENING_TIMEOUT, read).await.map_err(|_| DataError::TimedOut)?
 }
 
-/// The time allowed for sending the farewell that releases a claim at the parent.
+/// Timeout for sending the final message that releases a claim at the parent.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

@@ -20,9 +20,9 @@ use crate::{
 
 /// The pause before the second round for a running publication. It doubles after each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// Receivers that prefer a rival's publication are waited for no longer than this.
+/// Maximum wait for receivers that prefer a rival origin's publication.
 pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
-/// The first pause between two rounds is this fraction of the longest.
+/// The longest pause between two rounds, divided by this number, gives the first pause.
 const PAUSE_STEPS: u32 = 16;
 
 /// A publication of this node, with the list of its receivers.
@@ -37,12 +37,13 @@ pub(crate) struct Watch {
     tally: Mutex<Tally>,
 }
 
-/// One inquiry, for the core to make. The reply is the longest sensible pause until the next, or `None` if the inquiry was left out.
+/// A request to the core task for one inquiry. The reply is the longest useful pause before the next round, or `None`
+/// if the inquiry was skipped.
 #[derive(Debug)]
 pub(crate) struct Round {
     /// At most [`SUBJECTS_MAX`].
     pub(crate) watches: Vec<Arc<Watch>>,
-    /// Whether to rely on the peer table alone in a crowd, where an inquiry would cost too much.
+    /// Whether to skip the inquiry in a large mesh, where it would cost too much, and rely on the peer table alone.
     pub(crate) spares_crowd: bool,
     pub(crate) reply: oneshot::Sender<Option<Duration>>,
 }
@@ -56,7 +57,7 @@ pub(crate) struct Wait {
     pub(crate) limit: Duration,
 }
 
-/// Has the core make inquiries.
+/// A handle for requesting inquiries from the core task.
 #[derive(Debug, Clone)]
 pub(crate) struct Canvasser(pub(crate) mpsc::Sender<FromTask>);
 
@@ -70,7 +71,7 @@ impl Watch {
         lock(&self.tally)
     }
 
-    /// The question for the next round. Also updates the list with the ring's bounds.
+    /// Builds the subject of the next inquiry. Also updates the tally with the ring's bounds.
     pub(crate) fn subject(&self, now: Instant) -> Subject {
         let (track, follows_up) = (self.track.clone(), self.follows_up);
         let Some(line) = &self.line else {
@@ -115,7 +116,8 @@ impl Canvasser {
         }
     }
 
-    /// Repeats inquiries until the wait is over for each publication. The lists then hold the receivers' progress.
+    /// Repeats inquiries until each publication reaches the goal or times out. The tallies then hold the receivers'
+    /// progress.
     pub(crate) async fn wait(&self, mut watches: Vec<Arc<Watch>>, wait: Wait) -> Result<(), NodeError> {
         let (begun, mut pause) = (Instant::now(), Duration::ZERO);
         loop {

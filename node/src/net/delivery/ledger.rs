@@ -1,4 +1,4 @@
-//! The receiver's side: how much each local subscriber has got of each publication, also after the subscriber has gone.
+//! The receiver's side: how much of each publication each local subscriber has consumed, kept after the subscriber is gone.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,11 +20,11 @@ use crate::{
     relay::epochs::PlaceId,
 };
 
-/// Most records of readings that are over, of about 100 bytes each. The oldest gives way.
+/// Maximum number of records of finished readings, about 100 bytes each. Beyond it, the oldest is evicted.
 const RECORDS_MAX: usize = 4_096;
 /// How long a stopping node waits for an origin to ask for its receipt, and then for the answer to be sent.
-const ASKED_WITHIN: Duration = Duration::from_secs(3);
-const ANSWERED_WITHIN: Duration = Duration::from_millis(400);
+const INQUIRY_WAIT: Duration = Duration::from_secs(3);
+const ANSWER_WAIT: Duration = Duration::from_millis(400);
 
 /// The accounts of all subscribers of a node.
 #[derive(Debug, Default)]
@@ -45,15 +45,15 @@ struct Reading {
     joined: Instant,
     counts: Arc<Counts>,
     epoch: Option<u64>,
-    /// The subscription is over, and only the confirmation is outstanding.
+    /// Whether the subscription has ended, and only its confirmation is pending.
     is_ending: bool,
-    /// An origin will ask for the outcome.
+    /// Whether an origin will ask for the final receipt.
     is_watched: bool,
 }
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// Objects handed out from the first on, without a hole.
+    /// The number of consecutive objects delivered to the subscriber, counted from the first object.
     consumed: AtomicU64,
     /// The id after the last object or gap.
     next: AtomicU64,
@@ -98,7 +98,7 @@ impl Ledger {
         for record in books.records.iter_mut().filter(|it| Some(it.epoch) == subject.epoch && it.track == subject.track)
         {
             if subject.ended_ms.is_some() {
-                record.wanted_until = record.wanted_until.min(now + ANSWERED_WITHIN);
+                record.wanted_until = record.wanted_until.min(now + ANSWER_WAIT);
             }
             first_closed.get_or_insert(record.closed);
             accounts.push(record.account);
@@ -109,7 +109,7 @@ impl Ledger {
             reading.is_watched |= subject.follows_up;
             found.extend(reading.receipt(subject).map(|receipt| (reading.joined, receipt)));
         }
-        // A subscriber that comes after the end, as the next turn of a script's loop does, wants the next publication.
+        // A subscriber that joins after the end, such as the next iteration of a script's loop, wants the next publication.
         let ended = subject.ended_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
         let is_in_time = |joined: Instant| ended.into_iter().chain(first_closed).all(|at| joined <= at);
         let counted = found.into_iter().filter(|(joined, receipt)| is_in_time(*joined) || receipt.consumed > Some(0));
@@ -169,17 +169,18 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// From now on the last publication counts as failed unless [`Account::confirm`] is called: the objects have further to go.
+    /// Makes the last publication count as failed unless [`Account::confirm`] is called. For subscribers that forward
+    /// objects.
     pub(crate) const fn need_confirmation(&mut self) {
         self.needs_confirmation = true;
     }
 
-    /// Everything that was handed out has reached its destination.
+    /// Confirms that all delivered objects have reached their final destination.
     pub(crate) fn confirm(mut self) {
         self.needs_confirmation = false;
     }
 
-    /// The subscriber begins to read a publication.
+    /// Records that the subscriber begins to read the publication `epoch`.
     pub(crate) fn begin(&self, epoch: u64) {
         if let Some(reading) = lock(&self.ledger.0).open.get_mut(&self.id) {
             reading.epoch = Some(epoch);
@@ -188,7 +189,7 @@ impl Account {
         }
     }
 
-    /// An object is handed out.
+    /// Records that object `id` is delivered to the subscriber.
     pub(crate) fn take(&mut self, id: u64) {
         if self.counts.consumed.load(Relaxed) == id {
             self.counts.consumed.store(id + 1, Relaxed);
@@ -196,25 +197,25 @@ impl Account {
         self.pass(id, id.saturating_add(1));
     }
 
-    /// Records that the subscriber was told of the objects `from..to`. Earlier ones that it was not told of count as
-    /// skipped.
+    /// Records that the objects `from..to` were delivered or reported as a gap. Earlier objects that were neither count
+    /// as skipped.
     pub(crate) fn pass(&mut self, from: u64, to: u64) {
         let next = self.counts.next.load(Relaxed);
         self.skipped = self.skipped.saturating_add(from.saturating_sub(next));
         self.counts.next.store(next.max(to), Relaxed);
     }
 
-    /// Objects that were neither handed out nor reported as a gap, since the subscriber began after them.
+    /// The number of objects that were neither delivered nor reported as a gap, because the subscriber started after them.
     pub(crate) const fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// The subscriber is done with its publication, and may go on with another.
+    /// Records that the subscriber has finished its current publication. It may continue with another.
     pub(crate) fn close(&self) {
         self.record(&mut lock(&self.ledger.0), true);
     }
 
-    /// The subscription is over.
+    /// Records that the subscription has ended.
     pub(crate) fn end(&self) {
         let books = &mut *lock(&self.ledger.0);
         if !self.needs_confirmation {
@@ -223,18 +224,18 @@ impl Account {
         books.open.entry(self.id).and_modify(|reading| reading.is_ending = true);
     }
 
-    /// The subscription goes on after its end, as if it were new.
+    /// Reopens an ended subscription as if it were new.
     pub(crate) fn resume(&mut self) {
         self.skipped = 0;
         let joined = Instant::now();
         lock(&self.ledger.0).open.entry(self.id).and_modify(|it| (it.joined, it.is_ending) = (joined, false));
     }
 
-    fn record(&self, books: &mut Books, is_sound: bool) {
+    fn record(&self, books: &mut Books, is_confirmed: bool) {
         let Some(reading) = books.open.get_mut(&self.id) else { return };
         let Some(epoch) = reading.epoch.take() else { return };
         let closed = Instant::now();
-        let is_wanted = std::mem::take(&mut reading.is_watched) && is_sound;
+        let is_wanted = std::mem::take(&mut reading.is_watched) && is_confirmed;
         if books.records.len() == RECORDS_MAX {
             books.records.pop_front();
         }
@@ -244,8 +245,8 @@ impl Account {
             epoch,
             joined: reading.joined,
             closed,
-            consumed: is_sound.then(|| self.counts.consumed.load(Relaxed)),
-            wanted_until: if is_wanted { closed + ASKED_WITHIN } else { closed },
+            consumed: is_confirmed.then(|| self.counts.consumed.load(Relaxed)),
+            wanted_until: if is_wanted { closed + INQUIRY_WAIT } else { closed },
         });
     }
 }

@@ -1,5 +1,5 @@
-//! Delivery as the sender sees it: receivers keep a [`ledger`] of what their subscribers have got, and the origin asks for it in
-//! the rounds of a [`canvass`].
+//! Delivery receipts: receivers keep a [`ledger`] of what their subscribers have consumed, and the origin collects the
+//! receipts in the rounds of a [`canvass`].
 
 pub(crate) mod canvass;
 pub(crate) mod ledger;

@@ -26,7 +26,7 @@ pub use unix::{FsFile, FsStore};
 #[cfg(windows)]
 pub use windows::{FsFile, FsStore};
 
-/// Files that are made durable at a time.
+/// Maximum number of files that are synced concurrently.
 const SYNC_THREADS: usize = 16;
 
 /// Sets the modification time of a file, in nanoseconds since 1970. A disk that refuses it keeps the time of the write.
@@ -38,7 +38,7 @@ fn set_modified(file: &File, modified_ns: i64) {
     }
 }
 
-/// Makes many files and folders durable at a time: the disk writes its journal once for all that wait.
+/// Syncs `paths` on several threads, so that the file system commits its journal once for many of them.
 fn sync_together(
     paths: &[(String, Kind)],
     sync: impl Fn(&str, Kind) -> Result<(), StoreError> + Sync,

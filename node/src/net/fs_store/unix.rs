@@ -19,7 +19,7 @@ use rustix::{
 use super::sync_together;
 use crate::library::store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, parts};
 
-/// A folder on a disk, held by this process alone, unless nothing can be changed in it.
+/// A store in a folder on disk. This process locks the folder exclusively, unless it is read-only.
 #[derive(Debug)]
 pub struct FsStore {
     root: OwnedFd,
@@ -87,10 +87,10 @@ impl FsStore {
     }
 }
 
-/// Sorts an error of the system.
+/// Returns a function that converts an OS error on `path` into a `StoreError`.
 fn failed(path: &str) -> impl FnOnce(Errno) -> StoreError {
     move |error| match error {
-        // What an open without following says of a link.
+        // `O_NOFOLLOW` reports a symbolic link as `ELOOP`.
         Errno::LOOP => StoreError::WrongKind(path.to_owned(), "folder"),
         error => StoreError::from_io(path, error.into()),
     }
@@ -104,7 +104,7 @@ fn has_lasting_inodes(root: &OwnedFd) -> bool {
     const FUSE: u32 = 0x6573_5546;
     const CIFS: u32 = 0xff53_4d42;
     const SMB2: u32 = 0xfe53_4d42;
-    // The field is signed on some systems, and wider than the numbers on others.
+    // The type of `f_type` varies: it is signed on some systems, and wider than 32 bits on others.
     fs::fstatfs(root).map_or(true, |stat| ![FAT, EXFAT, FUSE, CIFS, SMB2].contains(&(stat.f_type as u32)))
 }
 
@@ -113,7 +113,7 @@ const fn has_lasting_inodes(_: &OwnedFd) -> bool {
     true
 }
 
-/// Whether a file system says that it has no such operation.
+/// Whether `error` means that the file system does not support the operation.
 const fn is_unsupported(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::NOTTY)
 }
@@ -149,7 +149,7 @@ impl Store for FsStore {
 
     fn lock(&self, path: &str) -> Result<(), StoreError> {
         let (dir, name) = self.place(path)?;
-        // NFS keeps the lock of a file that is open for writing, and of no other and no folder.
+        // NFS supports exclusive locks only on files that are open for writing, and not on folders.
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = fs::openat(&dir, name, flags, Mode::from_raw_mode(0o644)).map_err(failed(path))?;
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -208,7 +208,7 @@ impl Store for FsStore {
     }
 
     fn set_executable(&self, file: &FsFile, executable: bool) -> Result<(), StoreError> {
-        // From the mode that the file was made with, so that the umask counts.
+        // Derive the execute bits from the file's read bits, so that the umask applies.
         change_mode(&file.file, &file.path, |mode| {
             if executable { mode | 0o100 | ((mode & 0o044) >> 2) } else { mode & !0o111 }
         })
@@ -306,7 +306,7 @@ impl Store for FsStore {
 
     fn sync_dir(&self, path: &str) -> Result<(), StoreError> {
         match fs::fsync(self.dir(path, &parts(path)?)?) {
-            // Its file system writes names when it likes.
+            // This file system cannot sync folders; it writes their entries on its own schedule.
             Err(error) if is_unsupported(error) => Ok(()),
             synced => synced.map_err(failed(path)),
         }
@@ -334,7 +334,7 @@ impl Store for FsStore {
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {
         let (dir, name) = self.place(path)?;
         match fs::unlinkat(&dir, name, AtFlags::empty()) {
-            // Linux says the one of a folder, POSIX the other.
+            // Unlinking a folder fails with `EISDIR` on Linux, and with `EPERM` under POSIX.
             Err(Errno::ISDIR) => Err(StoreError::WrongKind(path.to_owned(), "file")),
             Err(Errno::PERM) if self.metadata(path)?.is_some_and(|metadata| metadata.kind == Kind::Dir) => {
                 Err(StoreError::WrongKind(path.to_owned(), "file"))

@@ -23,7 +23,8 @@ use crate::{
 /// A folder on a disk, which cannot be moved or removed while the store is open.
 #[derive(Debug)]
 pub struct FsStore {
-    /// Absolute and verbatim, so that it may be longer than 260 characters and no part is a device.
+    /// The root as an absolute verbatim path, so that it may exceed 260 characters and no component is read as a device
+    /// name.
     root: PathBuf,
     path: PathBuf,
     held: File,
@@ -53,20 +54,20 @@ const SHARE_WRITE: u32 = 2;
 const SHARE_DELETE: u32 = 4;
 /// The flag that is required to open a folder.
 const BACKUP_SEMANTICS: u32 = 0x0200_0000;
-/// Opens a link itself.
+/// The flag that opens a link itself instead of its target.
 const OPEN_REPARSE_POINT: u32 = 0x0020_0000;
 /// The attribute of links, and also of some compressed or offloaded files.
 const REPARSE_POINT: u32 = 0x400;
-/// 1970, in units of 100 ns since 1601.
+/// The Unix epoch, in units of 100 ns since 1601.
 const EPOCH: i128 = 116_444_736_000_000_000;
 /// The errors for a folder that cannot be synced: invalid function, access denied, invalid handle, invalid parameter.
 const UNSUPPORTED: [i32; 4] = [1, 5, 6, 87];
 
 impl FsStore {
-    /// Opens a folder that is there. [`Store::lock`] keeps others out.
+    /// Opens an existing folder. Use [`Store::lock`] to exclude other processes.
     ///
     /// # Errors
-    /// It is not there, or no folder.
+    /// The path does not exist or is not a folder.
     pub fn open(path: &Path) -> io::Result<Self> {
         let root = path.canonicalize()?;
         let held = open_dir(&root, false)?;
@@ -86,7 +87,7 @@ impl FsStore {
         self.held.metadata().is_err() && self.root.is_dir()
     }
 
-    /// The folder of these parts.
+    /// Resolves the folder with the path components `parts`, holding each folder on the way open.
     fn dir(&self, path: &str, parts: &[&str]) -> Result<Place, StoreError> {
         let (mut at, mut above) = (self.root.clone(), Vec::with_capacity(parts.len()));
         for part in parts {
@@ -110,7 +111,7 @@ impl FsStore {
     }
 }
 
-/// Opens a folder, or a link to one, so that it stays where it is.
+/// Opens a folder, or a link to one. It cannot be renamed or removed while the handle is open.
 fn open_dir(at: &Path, write: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(write).share_mode(SHARE_READ | SHARE_WRITE);
@@ -136,7 +137,7 @@ fn checked<'a>(path: &str, part: &'a str) -> Result<&'a str, StoreError> {
     }
 }
 
-/// Sorts an error of the system.
+/// Returns a function that converts an OS error on `path` into a `StoreError`.
 fn failed(path: &str) -> impl FnOnce(io::Error) -> StoreError {
     move |error| StoreError::from_io(path, error)
 }
@@ -204,7 +205,7 @@ impl Store for FsStore {
             return Err(not_a_file());
         }
         if metadata.file_attributes() & REPARSE_POINT != 0 {
-            // It is no link, but its content is elsewhere, and comes if it is opened like any other file.
+            // A compressed or offloaded file, not a link: reopen it normally so that Windows supplies its content.
             file = open(0, SHARE_DELETE).map_err(failed(path))?;
         }
         Ok(FsFile { file, path: path.to_owned(), at: place.at, can_write })
@@ -243,7 +244,7 @@ impl Store for FsStore {
         if file.can_write {
             return file.file.sync_all().map_err(failed(&file.path));
         }
-        // Only a handle that may write does it.
+        // Syncing requires a handle with write access.
         let writer = retry_while_shared(|| File::options().write(true).open(&file.at));
         writer.and_then(|writer| writer.sync_all()).map_err(failed(&file.path))
     }
@@ -347,7 +348,7 @@ impl Store for FsStore {
         if is_dir(&metadata) {
             return Err(StoreError::WrongKind(path.to_owned(), "file"));
         }
-        // Links to folders are removed like these.
+        // A link to a folder must be removed like a folder.
         let is_dir_link = metadata.is_symlink() && metadata.file_attributes() & 0x10 != 0;
         retry_while_in_use(|| if is_dir_link { fs::remove_dir(&place.at) } else { fs::remove_file(&place.at) })
             .map_err(failed(path))

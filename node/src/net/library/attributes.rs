@@ -1,4 +1,4 @@
-//! Dates and private modes of a package's files: asks peers for them, and answers such questions.
+//! The attributes of a package's files (dates and private modes): requests them from peers, and answers such requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,13 +12,13 @@ use crate::library::{
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
 };
 
-/// Time for one peer to send the attributes. The author reads them from the disk first.
+/// Timeout for one peer to send the attributes. The author has to read them from its disk first.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Attempts, with one peer after the other.
-const ASKED_MAX: usize = 3;
+/// Maximum number of attempts; the peers are tried in turn.
+const ATTEMPTS_MAX: usize = 3;
 
 impl Shared {
-    /// The answer to a request for a manifest that is one for attributes; `None`: it is not, or they are not known.
+    /// The encoded attributes, if the manifest request with the id `request` asks for attributes and they are known.
     pub(super) async fn attributes_blob(&self, request: PackageId) -> Option<Vec<u8>> {
         let held = self.held(request_id(request))?;
         let encode = move || match &held {
@@ -34,8 +34,8 @@ impl Shared {
         self.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
     }
 
-    /// Asks `peers` for what a manifest does not say of a job's package: its authors and its attributes.
-    pub(super) async fn ask_beside_manifest(
+    /// Requests from `peers` the metadata that the manifest lacks: the package's authors and its attributes.
+    pub(super) async fn fetch_metadata(
         self: &Arc<Self>,
         job: &Job,
         manifest: &Arc<Manifest>,
@@ -43,9 +43,9 @@ impl Shared {
     ) -> Result<(Vec<Author>, Option<Attributes>), LibraryError> {
         let ask = async {
             let (authors, mut informed) = self.ask_authors(job.package, peers).await;
-            // An author has the latest ones.
+            // Ask authors first, since they have the latest attributes.
             informed.sort_by_key(|peer| !authors.iter().any(|author| author.peer == *peer));
-            for peer in informed.into_iter().cycle().take(ASKED_MAX) {
+            for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
                 let asked = timeout(TIMEOUT, self.question(peer, What::Manifest(request_id(job.package))));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
@@ -56,7 +56,7 @@ impl Shared {
         };
         tokio::select! {
             answer = ask => Ok(answer),
-            // What was fetched before is removed by the steps that follow.
+            // Not an error here: the following steps see the cancellation and remove the data fetched so far.
             () = job.cancelled.cancelled() => Ok((Vec::new(), None)),
             () = self.stop.cancelled() => Err(LibraryError::Unavailable),
         }

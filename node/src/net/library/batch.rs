@@ -1,9 +1,9 @@
-//! Memory for what goes to a peer at once.
+//! The buffer for one write to a peer.
 
 use super::buffers::Buffers;
 use crate::library::piece::PIECE_BYTES;
 
-/// What goes to a peer at once, in a buffer that is used again: it is not cleared before it is filled.
+/// The bytes of one write to a peer. The buffer is reused without being cleared, so only `filled` bytes are valid.
 pub(super) struct Batch {
     pub(super) bytes: Vec<u8>,
     pub(super) filled: usize,
@@ -21,7 +21,7 @@ impl Batch {
         Self { bytes: buffers.take(PIECE_BYTES as usize), filled: 0, head: Vec::new() }
     }
 
-    /// So many bytes, to be filled.
+    /// Extends the batch by `bytes` bytes, and returns them for the caller to fill.
     pub(super) fn room(&mut self, bytes: usize) -> &mut [u8] {
         let start = self.filled;
         self.filled += bytes;
@@ -31,7 +31,7 @@ impl Batch {
         &mut self.bytes[start..self.filled]
     }
 
-    /// A message, or the beginning of one.
+    /// Appends the message, or the message header, that `put` encodes.
     pub(super) fn put(&mut self, put: impl FnOnce(&mut Vec<u8>)) {
         let mut head = std::mem::take(&mut self.head);
         put(&mut head);

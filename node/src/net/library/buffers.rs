@@ -1,20 +1,20 @@
-//! Memory for pieces on their way, used again and again: fresh pages would cost more than hashing what is in them.
+//! A pool of buffers for pieces in transit. Allocating fresh pages would cost more than hashing their content.
 
 use std::sync::Mutex;
 
 use super::lock;
 
-/// Smaller ones are not kept: many of them would take as much memory as whole pieces.
+/// Smaller buffers are not pooled: many small pieces would then take as much memory as whole pieces.
 const KEPT_BYTES_MIN: usize = 256 * 1024;
-/// Buffers that are kept, of at most about 1 MiB.
+/// Maximum number of pooled buffers, each of at most about 1 MiB.
 const KEPT_MAX: usize = 16;
 
-/// What is not used at present.
+/// The pool of unused buffers.
 #[derive(Debug, Default)]
 pub(super) struct Buffers(Mutex<Vec<Vec<u8>>>);
 
 impl Buffers {
-    /// A buffer of this length, with anything in it.
+    /// Returns a buffer of `length` bytes with arbitrary content.
     pub(super) fn take(&self, length: usize) -> Vec<u8> {
         let kept = if length >= KEPT_BYTES_MIN { lock(&self.0).pop() } else { None };
         let mut buffer = kept.unwrap_or_default();

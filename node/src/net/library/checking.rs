@@ -1,4 +1,4 @@
-//! Jobs on a package that is in place: verifying it, and mending what differs.
+//! Jobs on a package that is already on this node: verifying it, and repairing the files that differ.
 
 use std::sync::Arc;
 
@@ -12,24 +12,24 @@ use crate::library::{
     unpack::{Archives, Installer, Limits, Unpacker},
 };
 
-/// How packages are installed.
+/// The unpacker and the limits with which packages are installed.
 pub(super) fn unpacker() -> (&'static dyn Unpacker, Limits) {
     (&Installer::FULL, Limits::default())
 }
 
-/// What a job that is to bring a package has found in place.
+/// The result of checking the local copy of a package that a job is to fetch.
 enum Finding {
-    /// Nothing had to be done; what is to be said of users' files.
+    /// Nothing needs to be done. Holds a note about files that the user has edited, if any.
     Fine(Option<String>),
-    /// It has to be installed, or installed again because of these differences.
+    /// The package must be installed. Holds the differences that make a reinstall necessary, if any.
     Install(Option<String>),
     Damaged(Local),
 }
 
 impl Shared {
-    /// Makes the job's package whole here: fetches it, or mends the copy that is in place. Installs it if `install`, and
-    /// mends what is installed of it in any case.
-    pub(super) async fn bring(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
+    /// Fetches the job's package, or repairs the local copy. Installs the package if `install` is set; an existing
+    /// installation is repaired in any case.
+    pub(super) async fn fetch_or_repair(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
         self.check_folders(true).await;
         // The folder may have been deleted a moment ago.
         let here = self.here(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
@@ -37,7 +37,7 @@ impl Shared {
         job.phase("running", "checking");
         let bytes = local.entry().bytes;
         job.bytes(bytes, bytes);
-        // Whoever pushes it says when it is installed.
+        // For a held push, the pushing peer decides when to install.
         let install_now = install && job.pushed.as_ref().is_none_or(|pushed| !pushed.hold);
         let checked = (Arc::clone(&root), folder.clone(), Arc::clone(job));
         let finding = self.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
@@ -61,7 +61,7 @@ impl Shared {
                 let report = root.operate(self, install).await;
                 self.refresh();
                 let lead = damage.map(|damage| format!("mended {title}: {damage}"));
-                job.tell_outcome(lead, &report?);
+                job.note_outcome(lead, &report?);
                 Ok(())
             }
         }
@@ -69,8 +69,8 @@ impl Shared {
 }
 
 impl Job {
-    /// Notes what the job has replaced, if it has. `lead` says so in place of the usual words.
-    pub(super) fn tell_outcome(&self, lead: Option<String>, report: &Report) {
+    /// Sets the job's note from `report`, if there is anything to report. `lead` replaces the default first clause.
+    pub(super) fn note_outcome(&self, lead: Option<String>, report: &Report) {
         if lead.is_some() || *report != Report::default() {
             let lead = lead.unwrap_or_else(|| format!("{} {} {}", self.kind.done(), self.name, self.version));
             self.note([lead].into_iter().chain(report.clauses()));
@@ -78,17 +78,17 @@ impl Job {
     }
 }
 
-/// Blocks.
+/// Checks the local copy and its installation for damage. Blocks.
 fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> Result<Finding, LibraryError> {
-    let mut go_on = |_| !job.cancel.is_cancelled();
+    let mut keep_going = |_| !job.cancel.is_cancelled();
     let is_copy = !matches!(local.content, Content::Made(..));
-    let local = if is_copy { root.audit(folder, job.package, Depth::Times, &mut go_on)? } else { local };
+    let local = if is_copy { root.audit(folder, job.package, Depth::Times, &mut keep_going)? } else { local };
     if local.whole().is_none() {
         return Ok(Finding::Damaged(local));
     }
     let damage = match root.library.installed(folder)? {
         Some(installed) if installed == job.package => {
-            match audit_installed(root, folder, job, Depth::Times, &mut go_on)? {
+            match audit_installed(root, folder, job, Depth::Times, &mut keep_going)? {
                 Some(audit) if audit.is_damaged() => differences(&audit.missing, &audit.changed, "local/"),
                 audit => return Ok(Finding::Fine(audit.as_ref().and_then(edited))),
             }
@@ -97,11 +97,11 @@ fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> R
         _ => return Ok(Finding::Fine(None)),
     };
     // Silent corruption must not spread to `local/`.
-    let local = if is_copy { root.audit(folder, job.package, Depth::Content, &mut go_on)? } else { local };
+    let local = if is_copy { root.audit(folder, job.package, Depth::Content, &mut keep_going)? } else { local };
     Ok(if local.whole().is_some() { Finding::Install(damage) } else { Finding::Damaged(local) })
 }
 
-/// Compares `local/` with what was installed; `None`: that is not known. Blocks.
+/// Compares `local/` with the record of the installed files; `None` if there is no such record. Blocks.
 fn audit_installed(
     root: &Root,
     folder: &str,
@@ -111,7 +111,7 @@ fn audit_installed(
 ) -> Result<Option<Audit>, LibraryError> {
     let is_whole = root.packages().get(folder).is_some_and(|local| local.whole().is_some());
     if is_whole && root.library.installed(folder)? == Some(job.package) {
-        // Only the first release wrote none, and this is how it unpacked.
+        // Only the first release wrote no inventory, so rebuild a missing one with that release's unpacker.
         root.library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
     }
     Ok(root.library.audit_installed(folder, depth, now_ns(), progress)?)
@@ -121,7 +121,7 @@ fn edited(installed: &Audit) -> Option<String> {
     named("you have changed the settings", &installed.edited, "local/")
 }
 
-/// Reads a package and what is installed of it, and names the files that differ. Blocks.
+/// Rereads a package and its installed files. The error lists the files that differ. Blocks.
 pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Result<(), LibraryError> {
     let (total, mut bytes) = (job.view().bytes_total, 0);
     let mut progress = |more| {

@@ -1,4 +1,4 @@
-//! The disk's side of a download: one thread that checks pieces, writes them and makes them durable.
+//! The disk side of a download: one thread that verifies pieces, writes them and syncs them.
 
 use std::{
     sync::{Arc, mpsc as blocking},
@@ -18,24 +18,24 @@ use crate::{
     net::fs_store::FsStore,
 };
 
-/// Words on pieces that wait for the job; the disk waits then.
+/// Capacity of the queue of write results for the job. The disk thread blocks when the queue is full.
 const WRITTEN_MAX: usize = 256;
 
 /// A download on this machine's disk.
 pub(super) type DiskDownload = transaction::Download<FsStore>;
 
-/// What is to be written. What waits is bounded by the planner's window.
+/// A piece to write, with its source and its bytes. The planner's window bounds the number of queued writes.
 type Write = (PeerId, Piece, Vec<u8>);
 
-/// What became of a piece.
+/// The result of writing a piece.
 #[derive(Debug)]
 pub(super) enum Written {
     Input(Input),
-    /// Nothing can be written any more.
+    /// A fatal error: the disk thread has stopped.
     Failed(LibraryError),
 }
 
-/// The thread.
+/// A handle to the disk thread.
 #[derive(Debug)]
 pub(super) struct Disk {
     writes: blocking::Sender<Write>,
@@ -55,13 +55,13 @@ impl Disk {
         (Self { writes, thread }, done)
     }
 
-    /// Checks a piece and writes it.
+    /// Queues a piece to be verified and written.
     pub(super) fn write(&self, source: PeerId, piece: Piece, bytes: Vec<u8>) {
-        // If the thread has ended it has said why.
+        // If the thread has ended, it has already reported its error.
         let _ = self.writes.send((source, piece, bytes));
     }
 
-    /// Makes everything durable, and gives the download back.
+    /// Waits until all queued pieces are written and synced, and returns the download.
     pub(super) async fn finish(self) -> Result<DiskDownload, LibraryError> {
         drop(self.writes);
         self.thread.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))

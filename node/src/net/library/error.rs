@@ -1,4 +1,4 @@
-//! Why something about the library failed.
+//! The errors of the library.
 
 use crate::{
     library::{store::StoreError, transaction::TransactionError},
@@ -12,7 +12,7 @@ pub enum LibraryError {
     /// No node offers such a package, or there is no such job.
     #[error("{0}")]
     NotFound(String),
-    /// The selector means several packages; name one of these.
+    /// The selector matches several packages.
     #[error("{selector:?} means several packages: {}", .choices.join(", "))]
     Ambiguous {
         /// The name that was asked for.
@@ -20,7 +20,7 @@ pub enum LibraryError {
         /// The packages that match.
         choices: Vec<String>,
     },
-    /// Another operation on the package runs, or too many run.
+    /// Another operation on the package is running, or too many operations are.
     #[error("{0}")]
     Busy(String),
     /// No holder of the package can be reached.
@@ -29,34 +29,34 @@ pub enum LibraryError {
     /// The package's holders have replaced it by another. The fetched pieces stay.
     #[error("{0}")]
     Changed(String),
-    /// The disk is full. What was fetched stays.
+    /// The disk is full. The fetched pieces are kept.
     #[error("{0}")]
     DiskFull(String),
-    /// Nothing of the package is installed.
+    /// The package is not installed.
     #[error("{0} is not installed")]
     NotInstalled(String),
     /// The package is not valid, or cannot be unpacked.
     #[error("{0}")]
     BadPackage(String),
-    /// Files of a package that is here, or of what is installed of it, are missing or changed.
+    /// Files of a local package, or of its installation, are missing or changed.
     #[error("{0}")]
     Damaged(String),
-    /// The folder was not made by this library, which leaves it alone.
+    /// The folder was not created by this library, so the library does not modify it.
     #[error("{0}")]
     NotOwned(String),
     /// The folder cannot be shared.
     #[error("{0}")]
     BadRoot(String),
-    /// The disk fails.
+    /// A disk operation failed.
     #[error("{0}")]
     Io(String),
     /// The job was cancelled.
     #[error("cancelled")]
     Cancelled,
-    /// A package that was pushed here waited for the others, and who pushed it is gone. What was fetched stays.
+    /// A pushed package was waiting for the other targets, and the pushing peer has gone. The fetched pieces are kept.
     #[error("{0} is all here, but who pushed it is gone")]
     PusherGone(String),
-    /// Not all that a package was pushed to have it.
+    /// Too few targets of a push have received the package.
     #[error("{0}")]
     PushFailed(String),
     /// The node has stopped.
@@ -65,7 +65,7 @@ pub enum LibraryError {
 }
 
 impl LibraryError {
-    /// A stable word.
+    /// A stable, machine-readable code for the error.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -110,7 +110,7 @@ impl LibraryError {
         }
     }
 
-    /// As the API answers it.
+    /// The error as the API returns it.
     #[must_use]
     pub fn view(&self) -> ErrorView {
         let (hint, details) = (Some(self.hint().into()), Default::default());

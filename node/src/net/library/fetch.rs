@@ -38,17 +38,17 @@ use crate::{
     platform::files::free_bytes,
 };
 
-/// Sources that a job asks at a time; each costs a link.
+/// Maximum number of sources that a job uses at a time; each needs a link.
 const SOURCES_ASKED_MAX: usize = 32;
-/// How often sources are looked for, and progress is told.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A package that waits for the others that it is pushed to waits for so long after who pushes it was last there.
+/// The interval between searches for sources, and between progress reports.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// A pushed package that waits for the other targets fails once the pushing peer has been absent for this long.
 const PUSHER_TIMEOUT: Duration = Duration::from_secs(60);
-/// What comes is handled in bursts of so much before the planner plans.
+/// Maximum number of queued events that are handled before the planner runs again.
 const BURST: usize = 64;
 
 impl Shared {
-    /// Fetches the package of a job and puts it in place, instead of another version or of the `damaged` copy.
+    /// Fetches the job's package and puts it in place, replacing any other version or the `damaged` copy.
     pub(super) async fn fetch(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -56,7 +56,7 @@ impl Shared {
         damaged: Option<Local>,
     ) -> Result<(), LibraryError> {
         let (root, _, paused) = self.place_for(job).await?;
-        // A copy is mended from the disk alone if that is possible, but nobody is waited for.
+        // A damaged copy is repaired from local data if possible. The job does not wait for a source to appear.
         let needs_holder = damaged.is_some() && paused.is_none();
         let no_source = || LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version));
         let (manifest, liars) = match paused.or_else(|| damaged.as_ref()?.manifest().cloned()) {
@@ -68,7 +68,7 @@ impl Shared {
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
         let (authors, attributes) = match receipt {
             Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
-            None => self.ask_beside_manifest(job, &manifest, &self.informants(job, &liars)).await?,
+            None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
         };
         let purpose = Purpose {
             package: job.package,
@@ -117,15 +117,15 @@ impl Shared {
         result
     }
 
-    /// The peers to ask who made a job's package: the one that pushes it, or those that have it.
-    fn informants(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
+    /// The peers to ask for the authors of the job's package: the pushing peer, or else the holders except `liars`.
+    fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let mut holders: Vec<PeerId> = self.holders(job).difference(liars).copied().collect();
         fastrand::shuffle(&mut holders);
         job.pushed.as_ref().map_or(holders, |pushed| vec![pushed.by])
     }
 
-    /// Reserves a folder, begins the download there or goes on with it, and copies the pieces that the disk has. Without
-    /// a download an earlier one had been decided, and is in place now.
+    /// Reserves a folder, starts or resumes the download there, and copies the pieces that exist locally. Returns the
+    /// folder, the purpose and the download; no download if an earlier one was committed and is in place now.
     async fn open_download(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -139,7 +139,7 @@ impl Shared {
             let (folder, purpose) = root.reserve(purpose)?;
             let opened = begin(&root, &folder, &manifest);
             if opened.is_err() && root.library.paused(&folder)?.is_none() {
-                // It would fail again at each start.
+                // Forget the download, or it would fail again at each start of the node.
                 root.want(&folder, None)?;
             }
             let Some(mut download) = opened? else { return Ok((folder, purpose, None)) };
@@ -147,8 +147,8 @@ impl Shared {
                 Some(attributes) => download.set_attributes(&attributes).map(|()| Some(attributes))?,
                 None => download.attributes()?,
             };
-            let go_on = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            reuse::fill(&mut download, (&root, &folder), &shared.donors(&root, &folder), &job, &go_on)?;
+            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            reuse::fill(&mut download, (&root, &folder), &shared.donors(&root, &folder), &job, &keep_going)?;
             Ok((folder, purpose, Some((download, attributes))))
         })
         .await
@@ -162,7 +162,7 @@ impl Shared {
         root.operate(self, abandon).await
     }
 
-    /// Removes what a job that has ended has left of a download.
+    /// Removes the partial download that a finished job has left behind.
     pub(super) async fn discard(&self, job: &Job) -> Result<(), LibraryError> {
         if lock(&self.state).jobs.on_package(job.package).is_some() {
             return Err(LibraryError::Busy(format!("another job is fetching {}", job.name)));
@@ -171,7 +171,7 @@ impl Shared {
         if paused.is_some() { self.abandon(&root, folder).await } else { Ok(()) }
     }
 
-    /// Where the package goes, and the manifest of the download that is under way there.
+    /// Returns the root and the folder for the job's package, and the manifest of its paused download there, if any.
     async fn place_for(&self, job: &Job) -> Result<(Arc<Root>, String, Option<Arc<Manifest>>), LibraryError> {
         let mut roots: Vec<Arc<Root>> = lock(&self.state).roots().filter(|root| !root.is_outbox).cloned().collect();
         if roots.is_empty() && !self.stop.is_cancelled() {
@@ -186,7 +186,7 @@ impl Shared {
         }
         let (name, package) = (job.name.clone(), job.package);
         self.blocking(move || {
-            // Where a version of it is or was begun, otherwise the first root.
+            // Prefer the root with a paused download or another version of the package; otherwise use the first root.
             let mut best = None;
             for root in &roots {
                 let folder = root.folder_for_title(&name);
@@ -235,9 +235,9 @@ impl Shared {
         };
         let gone =
             || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
-        let outcome = partial.root.given_up.run_until_cancelled(fetch.run(&mut inbox, &mut written)).await;
+        let outcome = partial.root.closed_token.run_until_cancelled(fetch.run(&mut inbox, &mut written)).await;
         let outcome = outcome.unwrap_or_else(|| Err(gone()));
-        // Nobody waits for one who listens no more.
+        // Drop the receivers, so that no sender blocks on a full queue.
         drop((inbox, written));
         let peers: Vec<PeerId> = fetch.sources.keys().copied().collect();
         for peer in peers {
@@ -248,16 +248,16 @@ impl Shared {
         download
     }
 
-    /// Waits until all others that the package is pushed to have it, too.
+    /// If the push is held, waits until the pushing peer allows the installation.
     async fn hold(&self, job: &Job) -> Result<(), LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|pushed| pushed.hold) else { return Ok(()) };
         job.phase("waiting", HOLDING);
         loop {
             tokio::select! {
-                () = pushed.go.cancelled() => return Ok(()),
+                () = pushed.proceed.cancelled() => return Ok(()),
                 () = job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
                 () = self.stop.cancelled() => return Err(LibraryError::Unavailable),
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(TICK_INTERVAL) => {}
             }
             if lock(&pushed.heard).elapsed() > PUSHER_TIMEOUT {
                 return Err(LibraryError::PusherGone(job.name.clone()));
@@ -265,7 +265,7 @@ impl Shared {
         }
     }
 
-    /// Puts a package in place; without a download that was done before.
+    /// Commits `download`, and installs the package if needed. `download` is `None` if it was committed earlier.
     async fn put_in_place(
         &self,
         job: &Arc<Job>,
@@ -289,7 +289,7 @@ impl Shared {
                 authors = before.authors().to_vec();
             }
             let report = match download {
-                // What is installed is updated with the package.
+                // An existing installation is updated together with the package.
                 Some(download) => {
                     let unpacker = (install || installed.is_some()).then(unpacker);
                     download.commit_reporting(&job.name, authors, unpacker, &job.cancel)?
@@ -303,14 +303,14 @@ impl Shared {
             if let Err(error) = root.fetched_from(&folder, job.package, sources) {
                 tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
             }
-            job.tell_outcome(before.and_then(|before| replacement(&job, &before)), &report);
+            job.note_outcome(before.and_then(|before| replacement(&job, &before)), &report);
             root.arrived(&folder, job.package)
         })
         .await
     }
 }
 
-/// Says what a job's package has replaced; `None`: the job's kind says it all.
+/// A note on what the job's package has replaced; `None` if the default note for the job's kind is enough.
 fn replacement(job: &Job, before: &Local) -> Option<String> {
     let (done, name, version) = (job.kind.done(), &job.name, &job.version);
     if before.package() == job.package {
@@ -328,13 +328,13 @@ fn replacement(job: &Job, before: &Local) -> Option<String> {
         .then(|| format!("{done} {name} {version} in place of other files of that version{installed}"))
 }
 
-/// Begins a download, or goes on with it. `None`: an earlier one had been decided, and is in place now.
+/// Starts or resumes a download. Returns `None` if an earlier download was committed and is in place now.
 fn begin(root: &Root, folder: &str, manifest: &Arc<Manifest>) -> Result<Option<DiskDownload>, LibraryError> {
     if root.library.paused(folder)?.is_none() {
         check_room(root, manifest)?;
     }
     match root.library.download(folder, Arc::clone(manifest)) {
-        // Of another version, which nobody is waiting for any more.
+        // The paused download is of another version, which is no longer wanted.
         Err(TransactionError::OtherDownload { .. }) => {
             root.library.rebase(folder, manifest)?;
             Ok(Some(root.library.download(folder, Arc::clone(manifest))?))
@@ -350,8 +350,8 @@ fn begin(root: &Root, folder: &str, manifest: &Arc<Manifest>) -> Result<Option<D
     }
 }
 
-/// Whether the disk seems to have room for a package. Files with holes may need less than it seems, so whoever asks again
-/// gets what fits.
+/// Fails if the disk seems too small for the package. Sparse files may need less space, so a repeated request for the
+/// same package passes this check.
 fn check_room(root: &Root, manifest: &Manifest) -> Result<(), LibraryError> {
     let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
     if lock(&root.too_large).replace(manifest.id()) == Some(manifest.id()) {
@@ -361,7 +361,7 @@ fn check_room(root: &Root, manifest: &Manifest) -> Result<(), LibraryError> {
     Err(LibraryError::DiskFull(format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display())))
 }
 
-/// A download while it runs.
+/// The state of a running download.
 struct Fetch {
     shared: Arc<Shared>,
     job: Arc<Job>,
@@ -370,9 +370,9 @@ struct Fetch {
     disk: Disk,
     events: mpsc::Sender<(PeerId, FromSource)>,
     sources: BTreeMap<PeerId, mpsc::Sender<Command>>,
-    /// Who broke the rules; not asked again.
+    /// The sources that misbehaved; they are not used again.
     left_out: BTreeSet<PeerId>,
-    /// Pieces that are here and wait for the planner's word.
+    /// Received pieces that wait for the planner to store or discard them.
     pieces: BTreeMap<(PeerId, RequestId, Piece), Vec<u8>>,
 }
 
@@ -382,13 +382,13 @@ impl Fetch {
         inbox: &mut mpsc::Receiver<(PeerId, FromSource)>,
         written: &mut mpsc::Receiver<Written>,
     ) -> Result<(), LibraryError> {
-        let mut look = interval(LOOK_EVERY);
+        let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut now = Instant::now();
         loop {
             self.carry_out(now);
             if self.planner.is_complete() {
-                self.tell_progress();
+                self.report_progress();
                 return Ok(());
             }
             let due = self.planner.poll_timeout().unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
@@ -422,7 +422,7 @@ impl Fetch {
                     now = Instant::now();
                     self.look_for_sources(now, around.as_ref());
                     self.planner.set_surroundings(now, around);
-                    self.tell_progress();
+                    self.report_progress();
                     if self.planner.explain() == Why::NoSource {
                         self.shared.check_unchanged(&self.job)?;
                     }
@@ -431,24 +431,24 @@ impl Fetch {
         }
     }
 
-    fn tell_progress(&self) {
+    fn report_progress(&self) {
         let labels = |peer: &str| lock(&self.shared.state).labels.get(peer).cloned();
         self.job.progress(self.planner.progress(), self.planner.explain(), labels);
     }
 
-    /// Carries out what the planner wants.
+    /// Carries out the planner's pending outputs.
     fn carry_out(&mut self, now: Instant) {
         while let Some(output) = self.planner.poll_output(now) {
             match output {
                 Output::Request { source, request, pieces } => {
-                    if !self.tell(source, Command::Pieces(self.job.id, request, pieces)) {
+                    if !self.send_command(source, Command::Pieces(self.job.id, request, pieces)) {
                         let end = End::Busy(Duration::ZERO);
                         self.planner.handle_input(now, Input::Ended { source, request, end });
                     }
                 }
                 Output::Cancel { source, request, piece } => {
-                    // What is not cancelled comes for nothing.
-                    self.tell(source, Command::Cancel(self.job.id, request, piece));
+                    // If the cancel cannot be queued, the piece merely arrives needlessly.
+                    self.send_command(source, Command::Cancel(self.job.id, request, piece));
                 }
                 Output::Store { source, request, piece } => match self.pieces.remove(&(source, request, piece)) {
                     Some(bytes) => self.disk.write(source, piece, bytes),
@@ -468,8 +468,8 @@ impl Fetch {
         }
     }
 
-    /// Says whether the source takes it.
-    fn tell(&self, source: PeerId, command: Command) -> bool {
+    /// Queues `command` for `source`. Returns whether it was queued.
+    fn send_command(&self, source: PeerId, command: Command) -> bool {
         let taken = self.sources.get(&source).is_some_and(|commands| commands.try_send(command).is_ok());
         if !taken {
             tracing::debug!(peer = %source, "a source takes no more requests");
@@ -496,8 +496,7 @@ impl Fetch {
                     self.planner.handle_input(now, Input::SourceHas { source, pieces: first..end });
                 }
             }
-            // If it is still said to have the package, it is asked again: a download that was followed may
-            // just be put in place.
+            // The source is attached again if it still advertises the package: it may just be committing its own download.
             FromSource::Down => {
                 self.planner.handle_input(now, Input::SourceDown { source });
                 self.detach(&source, Command::Detach(self.job.id));
@@ -508,14 +507,14 @@ impl Fetch {
                     self.pieces.insert((source, request, piece), whole);
                 }
                 self.planner.handle_input(now, Input::Received { source, request, piece, bytes });
-                // What the planner has no word for is of nobody.
+                // Drop a complete piece that the planner neither stores nor discards.
                 if is_whole {
                     self.carry_out(now);
                     self.pieces.remove(&(source, request, piece));
                 }
             }
             FromSource::Ended(request, end) => self.planner.handle_input(now, Input::Ended { source, request, end }),
-            // Nothing was pushed.
+            // A fetch pushes nothing, so it ignores push states.
             FromSource::Push(_) => {}
             FromSource::Misbehaved(reason) => {
                 tracing::debug!(peer = %source, reason, "a source broke the protocol");
@@ -524,7 +523,7 @@ impl Fetch {
         }
     }
 
-    /// The peers to ask. Those that are asked already stay, unless a site needs their places.
+    /// Chooses the peers to fetch from. Current sources are kept, unless the choice by site needs their slots.
     fn choose_sources(&self, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
         let mut holders: Vec<PeerId> = self.shared.holders(&self.job).difference(&self.left_out).copied().collect();
         fastrand::shuffle(&mut holders);
@@ -541,7 +540,7 @@ impl Fetch {
 
     fn look_for_sources(&mut self, now: Instant, around: Option<&Surroundings>) {
         self.leave_out_misstated(now);
-        // The planner tells whom it leaves out.
+        // Carry out the planner's quarantine outputs before choosing sources.
         self.carry_out(now);
         let holders = self.choose_sources(around);
         let gone: Vec<PeerId> = self.sources.keys().filter(|peer| !holders.contains(peer)).copied().collect();

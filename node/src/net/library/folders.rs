@@ -1,5 +1,5 @@
-//! The folders that the node is to share. Each is open as a root while it is there; it may come late, go, or be replaced
-//! by another disk. Those that were added while the node ran are remembered in its data directory.
+//! The shared folders. Each is open as a root while it exists; it may appear late, disappear, or be replaced by another
+//! disk. Folders that were added at run time are remembered in the node's data directory.
 
 use std::{
     fs,
@@ -22,23 +22,23 @@ use crate::{
     views::library::RootView,
 };
 
-/// Interval at which each folder is checked for being there.
+/// The interval between checks of whether each folder exists.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The file in the data directory that lists the folders.
-const MEMORY: &str = "libraries";
-/// Most folders that are remembered, of either kind.
+const LISTS_FILE: &str = "libraries";
+/// Maximum number of remembered folders in each of the two lists.
 const REMEMBERED_MAX: usize = 256;
-/// Above that many paths of 4 KiB each.
-const MEMORY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Size limit for reading the file; enough for two full lists of 4 KiB paths.
+const LISTS_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// A folder that is to be shared.
 #[derive(Debug)]
 pub(super) struct Folder {
-    /// As it was named, made absolute. A link in it may come to lead elsewhere.
+    /// The path as given, made absolute. Symbolic links are not resolved, since their targets may change.
     path: PathBuf,
-    /// The root, or why there is none.
+    /// The open root, or the reason why the folder is not open.
     root: Result<Arc<Root>, String>,
-    /// The number for its library, should that have to be made anew.
+    /// The library id to use if the folder's library has to be recreated.
     id: LibraryId,
 }
 
@@ -75,7 +75,7 @@ impl State {
         self.folders.iter().filter_map(|folder| folder.root.as_ref().ok())
     }
 
-    /// Why nothing can be fetched when no folder is open.
+    /// The error for a fetch while no folder is open.
     pub(super) fn no_root(&self) -> LibraryError {
         let reason = self.folders.iter().find_map(|folder| folder.root.as_ref().err());
         LibraryError::BadRoot(
@@ -84,7 +84,7 @@ impl State {
     }
 }
 
-/// What the data directory holds of folders. Whoever opens or closes a folder holds its lock.
+/// The lists of folders saved in the data directory. Its lock is held while a folder is opened or closed.
 #[derive(Debug, Default)]
 pub(in crate::net) struct Memory {
     /// `None`: the node has no data directory.
@@ -97,16 +97,16 @@ pub(in crate::net) struct Memory {
 struct Lists {
     /// Folders that were added while the node ran: they are shared at each start.
     added: Vec<PathBuf>,
-    /// Folders from the settings that have been there before, and so are no typing errors.
+    /// Configured folders that have existed before, so their absence is not due to a typo.
     seen: Vec<PathBuf>,
 }
 
 impl Memory {
-    /// Reads it from a data directory; one that cannot be read is empty.
+    /// Loads the lists from `data_dir`. An unreadable file gives empty lists.
     pub(in crate::net) fn load(data_dir: Option<&Path>) -> Self {
-        let Some(file) = data_dir.map(|dir| dir.join(MEMORY)) else { return Self::default() };
+        let Some(file) = data_dir.map(|dir| dir.join(LISTS_FILE)) else { return Self::default() };
         let mut bytes = Vec::new();
-        let read = fs::File::open(&file).and_then(|file| file.take(MEMORY_BYTES_MAX).read_to_end(&mut bytes));
+        let read = fs::File::open(&file).and_then(|file| file.take(LISTS_BYTES_MAX).read_to_end(&mut bytes));
         let lists = read.and_then(|_| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error: io::Error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, path = %file.display(), "cannot read which folders were shared");
@@ -116,15 +116,15 @@ impl Memory {
         Self { file: Some(file), lists }
     }
 
-    /// Whether a folder of the settings is missing, but has been there before: the node then starts without it.
+    /// Whether the configured folder `path` is missing but has existed before. The node then starts without it.
     pub(in crate::net) fn expects(&self, path: &Path) -> bool {
         self.lists.seen.contains(&absolute(path)) && matches!(path.try_exists(), Ok(false))
     }
 }
 
 impl Shared {
-    /// Shares the folders of the settings, then the remembered ones. Returns as its error a folder of the settings that
-    /// cannot be opened, or that is missing and has never been there.
+    /// Shares the configured folders, then the remembered ones. Fails with the path of a configured folder that cannot
+    /// be opened, or that is missing and has never existed.
     pub(super) async fn share_at_start(self: &Arc<Self>, named: &[PathBuf]) -> Result<(), (PathBuf, LibraryError)> {
         let mut memory = self.memory.lock().await;
         let mut lists = memory.lists.clone();
@@ -147,7 +147,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Shares a folder that is there, now and after restarts. It may be shared already.
+    /// Shares an existing folder, now and after restarts. A folder that is already shared is no error.
     pub(super) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let (mut memory, path) = (self.memory.lock().await, absolute(path));
         let mut lists = memory.lists.clone();
@@ -166,7 +166,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Shares a folder no more, and forgets it.
+    /// Stops sharing a folder, and removes it from the saved list.
     pub(super) async fn unshare(&self, path: &Path) -> Result<(), LibraryError> {
         let (mut memory, path) = (self.memory.lock().await, absolute(path));
         let resolved = canonical(&path).ok();
@@ -181,7 +181,7 @@ impl Shared {
             }
             state.folders.remove(index)
         };
-        folder.root.iter().for_each(|root| root.given_up.cancel());
+        folder.root.iter().for_each(|root| root.closed_token.cancel());
         self.refresh();
         let mut lists = memory.lists.clone();
         lists.added.retain(|added| *added != path && !folder.is_at(added, canonical(added).ok().as_deref()));
@@ -201,7 +201,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Adds a folder to the shared ones, unless it is among them. Says whether it is open; with `may_wait` it need not be.
+    /// Adds `path` to the shared folders if it is new. Returns whether it is open; unless `may_wait`, failing to open
+    /// is an error.
     async fn add(self: &Arc<Self>, path: &Path, may_wait: bool) -> Result<bool, LibraryError> {
         let resolved = canonical(path).ok();
         let is_it = |folder: &&Folder| folder.is_at(path, resolved.as_deref());
@@ -222,7 +223,7 @@ impl Shared {
         Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
     }
 
-    /// Opens a folder and notes the outcome, a failure only if `may_wait`. Downloads that were interrupted in it go on.
+    /// Opens a folder and resumes its interrupted downloads. A folder that fails to open is listed only if `may_wait`.
     async fn open(self: &Arc<Self>, path: &Path, id: LibraryId, may_wait: bool) -> Result<(), LibraryError> {
         let at = path.to_owned();
         let opened = self.blocking(move || Root::open_as(&at, id)).await;
@@ -257,8 +258,9 @@ impl Shared {
         self.stop.run_until_cancelled(follow).await;
     }
 
-    /// Closes the roots whose paths lead elsewhere by now, and opens the folders that have come. One whose own files were
-    /// deleted gets them back when it has been quiet, or at once if `is_needed`: somebody may be about to delete all of it.
+    /// Closes the roots that were removed or replaced, and opens the folders that have appeared. A root whose metadata
+    /// was deleted is recreated only once it is quiet, since the user may be deleting all of it; or at once if
+    /// `is_needed`.
     pub(super) async fn check_folders(self: &Arc<Self>, is_needed: bool) {
         let _alone = self.memory.lock().await;
         let copy = |folder: &Folder| (folder.path.clone(), folder.root.clone().ok(), folder.id);
@@ -288,7 +290,7 @@ impl Shared {
         if let Some(folder) = lock(&self.state).folders.iter_mut().find(|folder| folder.path == path) {
             folder.root = Err(format!("{}: it is gone", path.display()));
         }
-        root.given_up.cancel();
+        root.closed_token.cancel();
         self.refresh();
     }
 }

@@ -12,7 +12,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Shared, lock, pushed::Taken};
+use super::{Shared, lock, pushed::IncomingPush};
 use crate::library::{
     bitfield::PieceSet,
     manifest::PackageId,
@@ -20,28 +20,28 @@ use crate::library::{
     wire::{Answer, CHUNK_BYTES, RANGES_MAX, put_chunk},
 };
 
-/// Packages that a peer may follow and push at a time.
+/// Maximum number of packages that one peer may follow or push at a time.
 const FOLLOWS_MAX: usize = 256;
-/// How often those who follow a download are told of new pieces.
-const HAS_EVERY: Duration = Duration::from_millis(100);
+/// The interval between notifications of new pieces to the followers of a download.
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Shared {
-    /// Tells of new pieces of downloads, and of packages that are gone.
-    pub(super) async fn tell_followers(
+    /// Periodically notifies `peer` of new pieces, removed packages, and the state of its pushes.
+    pub(super) async fn notify_followers(
         self: &Arc<Self>,
         peer: PeerId,
         answers: &mpsc::Sender<Vec<u8>>,
         follows: &Mutex<Follows>,
     ) -> () {
-        let mut tick = interval(HAS_EVERY);
+        let mut tick = interval(NOTIFY_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
             let mut out = Vec::new();
             {
                 let mut following = lock(follows);
-                for (id, taken) in &mut following.pushed {
-                    self.tell_pusher(peer, *id, taken, &mut out);
+                for (id, incoming) in &mut following.pushed {
+                    self.notify_pusher(peer, *id, incoming, &mut out);
                 }
                 following.packages.retain(|id, follow| {
                     let Some(held) = self.held(follow.package) else {
@@ -49,7 +49,7 @@ impl Shared {
                         return false;
                     };
                     if !follow.told.is_full() {
-                        put_more(*id, &mut follow.told, self.told(&peer, &held), &mut out);
+                        put_new_pieces(*id, &mut follow.told, self.told(&peer, &held), &mut out);
                     }
                     true
                 });
@@ -68,12 +68,12 @@ pub(super) struct Follow {
     pub(super) told: PieceSet,
 }
 
-/// What a peer is told of as it changes.
+/// The packages whose changes are reported to one peer, by request id.
 #[derive(Debug, Default)]
 pub(super) struct Follows {
     pub(super) packages: BTreeMap<u64, Follow>,
-    /// What it pushes here.
-    pub(super) pushed: BTreeMap<u64, Taken>,
+    /// The packages that the peer pushes to this node.
+    pub(super) pushed: BTreeMap<u64, IncomingPush>,
 }
 
 impl Follows {
@@ -82,8 +82,8 @@ impl Follows {
     }
 }
 
-/// Tells of the pieces that are there and were not told of.
-pub(super) fn put_more(id: u64, told: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
+/// Appends to `out` the `Has` messages for the pieces in `have` that are not in `told`, and updates `told`.
+pub(super) fn put_new_pieces(id: u64, told: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
     if have.len() != told.len() || have.count() == told.count() {
         return;
     }

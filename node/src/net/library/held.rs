@@ -37,7 +37,7 @@ pub(super) struct Partial {
     pub(super) have: Mutex<PieceSet>,
 }
 
-/// A package, or a part of it.
+/// A package that this node holds, completely or in part.
 #[derive(Debug, Clone)]
 pub(super) enum Held {
     Complete { root: Arc<Root>, folder: String, manifest: Arc<Manifest>, local: Local },
@@ -66,7 +66,7 @@ impl Held {
         }
     }
 
-    /// Whether all of these are there; pieces that do not exist are for others to refuse.
+    /// Whether this node has all of `pieces`. For a complete package the range is not validated here.
     pub(super) fn has(&self, pieces: Range<u32>) -> bool {
         match self {
             Self::Complete { .. } => true,
@@ -77,12 +77,12 @@ impl Held {
         }
     }
 
-    /// Opens a file of it to read. Blocks.
+    /// Opens the package's file with the index `file` for reading. Blocks.
     pub(super) fn open(&self, file: usize) -> Option<FsFile> {
         let entry = self.manifest().files().get(file)?;
         let store = self.root().library.store();
         match self {
-            // The user may have written to it since the last scan.
+            // The user may have modified the file since the last scan.
             Self::Complete { folder, local: Local { content: Content::Copy(_, audit), .. }, .. } => {
                 let path = path_of(folder, entry.path.as_str());
                 let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
@@ -92,7 +92,7 @@ impl Held {
             Self::Complete { root, folder, .. } => {
                 let dir = root.library.place(folder).ok()??;
                 store.open(&path_of(&dir, entry.path.as_str()), Access::Read).ok().or_else(|| {
-                    // A link leads to it, or it is spelt otherwise.
+                    // The file is behind a symbolic link, or its name is spelt differently on disk.
                     let place = scan::place(store, &dir, &entry.path).ok()?;
                     store.open(&place, Access::Read).ok()
                 })

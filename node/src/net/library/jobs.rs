@@ -1,4 +1,4 @@
-//! The jobs of a library: what they do, how far they are.
+//! The jobs of a library: their kinds, states and progress.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,17 +22,17 @@ use crate::{
     },
 };
 
-/// Jobs that run or wait.
+/// Maximum number of running or waiting jobs.
 const RUNNING_MAX: usize = 64;
-/// Jobs that ended and are still known.
+/// Number of finished jobs that are remembered.
 const ENDED_MAX: usize = 256;
-/// How often progress is an event.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+/// Minimum interval between two progress events of a job.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The phase in which all is there and waits for others.
+/// The phase in which a pushed package is fully fetched and waits for the other targets.
 pub(super) const HOLDING: &str = "holding";
 
-/// What is done to a package.
+/// The operation that a job performs on a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Get,
@@ -57,7 +57,7 @@ impl Kind {
         }
     }
 
-    /// The words before a title that say that this was done to it.
+    /// The past-tense verb that precedes the package's title in a job's note.
     pub(super) const fn done(self) -> &'static str {
         match self {
             Self::Get => "fetched",
@@ -75,23 +75,23 @@ impl Kind {
 #[derive(Debug)]
 pub(super) struct Pushed {
     pub(super) by: PeerId,
-    /// Others that it is pushed to.
+    /// The other targets of the push.
     pub(super) peers: Vec<PeerId>,
-    /// Whether it waits, all there, for [`Pushed::go`].
+    /// Whether the fully fetched package waits for [`Pushed::proceed`] before it is put in place.
     pub(super) hold: bool,
-    /// It may be put in place.
-    pub(super) go: CancellationToken,
-    /// When the peer was last there.
+    /// Triggered when the pushing peer allows the package to be put in place.
+    pub(super) proceed: CancellationToken,
+    /// When the pushing peer was last connected.
     pub(super) heard: Mutex<Instant>,
 }
 
 impl Pushed {
     pub(super) fn new(by: PeerId, peers: Vec<PeerId>, hold: bool) -> Self {
-        Self { by, peers, hold, go: CancellationToken::new(), heard: Mutex::new(Instant::now()) }
+        Self { by, peers, hold, proceed: CancellationToken::new(), heard: Mutex::new(Instant::now()) }
     }
 }
 
-/// Something that is done to a package.
+/// One operation on a package, running or finished.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) id: u64,
@@ -101,11 +101,11 @@ pub(super) struct Job {
     pub(super) version: String,
     /// Asks blocking operations to stop.
     pub(super) cancel: Cancel,
-    /// Asks everything else.
+    /// Asks the job's async tasks to stop.
     pub(super) cancelled: CancellationToken,
-    /// Somebody else wants it here.
+    /// Set if a peer pushes the package to this node.
     pub(super) pushed: Option<Pushed>,
-    /// Who had all of the package since the job began.
+    /// The peers that have had the complete package at any time since the job began.
     pub(super) had: Mutex<BTreeSet<PeerId>>,
     started: Instant,
     port: Port,
@@ -157,17 +157,17 @@ impl Job {
         lock(&self.status).ended.is_some()
     }
 
-    /// Whether all is there and waits for the others.
+    /// Whether the package is fully fetched and waits for the other targets of its push.
     pub(super) fn is_holding(&self) -> bool {
         lock(&self.status).phase == HOLDING
     }
 
-    /// Why it failed.
+    /// The job's error, if it has failed.
     pub(super) fn error(&self) -> Option<LibraryError> {
         lock(&self.status).error.clone()
     }
 
-    /// How far a push is: bytes that are at their targets, and these.
+    /// Updates the progress of a push: the total `bytes` that the targets have, and the state of each target.
     pub(super) fn pushed(&self, bytes: u64, targets: Vec<SourceView>) {
         let seconds = self.started.elapsed().as_secs_f64();
         self.change(true, |status| {
@@ -179,7 +179,7 @@ impl Job {
         });
     }
 
-    /// Asks it to stop.
+    /// Asks the job to stop.
     pub(super) fn cancel(&self) {
         self.cancel.cancel();
         self.cancelled.cancel();
@@ -189,7 +189,7 @@ impl Job {
         let mut status = lock(&self.status);
         change(&mut status);
         let now = Instant::now();
-        if progress && status.told.is_some_and(|told| now < told + TELL_EVERY) {
+        if progress && status.told.is_some_and(|told| now < told + PROGRESS_INTERVAL) {
             return;
         }
         status.told = Some(now);
@@ -216,11 +216,11 @@ impl Job {
         }
     }
 
-    /// What is to be said of its outcome, clause by clause.
+    /// Sets the note on the job's outcome to `clauses`, joined by semicolons.
     pub(super) fn note(&self, clauses: impl IntoIterator<Item = String>) {
         let note = clauses.into_iter().collect::<Vec<_>>().join("; ");
         if self.pushed.is_some() {
-            // Nobody here waits for the job.
+            // No local user waits for a pushed job, so log the note.
             tracing::info!(job = self.id, "{note}");
         }
         lock(&self.status).note = Some(note);
@@ -230,7 +230,7 @@ impl Job {
         self.change(true, |status| (status.bytes, status.bytes_total) = (bytes, bytes_total));
     }
 
-    /// How far a download is.
+    /// Updates the progress of a download.
     pub(super) fn progress(&self, progress: Progress, why: Why, label: impl Fn(&str) -> Option<String>) {
         let source = |source: crate::library::download::SourceProgress| {
             let peer_id = source.peer.to_string();
@@ -299,7 +299,7 @@ impl Job {
     }
 }
 
-/// The jobs that are known.
+/// The running and the recently finished jobs.
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     jobs: BTreeMap<u64, Arc<Job>>,
@@ -307,7 +307,7 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    /// A new job, unless one on the title runs or too many do.
+    /// Registers a new job. Fails if a job on the same title is running, or if too many jobs are.
     pub(super) fn begin(
         &mut self,
         kind: Kind,
@@ -371,7 +371,7 @@ impl Jobs {
         self.jobs.get(&id)
     }
 
-    /// What runs on a package.
+    /// The running job on `package`, unless it is being cancelled.
     pub(super) fn on_package(&self, package: PackageId) -> Option<&Arc<Job>> {
         self.jobs.values().find(|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
     }
@@ -381,12 +381,12 @@ impl Jobs {
         self.jobs.values().any(|job| job.name == name && !job.is_over())
     }
 
-    /// Whether what runs on a title is being cancelled.
+    /// Whether a running job on the title `name` is being cancelled.
     pub(super) fn is_cancelling(&self, name: &str) -> bool {
         self.jobs.values().any(|job| job.name == name && !job.is_over() && job.cancelled.is_cancelled())
     }
 
-    /// The newest first.
+    /// Views of all known jobs, newest first.
     pub(super) fn views(&self) -> Vec<JobView> {
         self.jobs.values().rev().map(|job| job.view()).collect()
     }

@@ -1,4 +1,4 @@
-//! Asking for the manifest of a package: several peers, one after the other, so that a silent one holds up nobody.
+//! Fetches a package's manifest. Requests to several peers are staggered, so that a silent peer does not stall the job.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -12,21 +12,21 @@ use crate::library::{
     manifest::{Manifest, PackageId},
 };
 
-/// How long a manifest may take from one peer.
+/// Timeout for fetching a manifest from one peer.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// When no manifest came for so long, another peer is asked as well.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Peers asked at a time; the answer of each takes up to
+/// If no manifest has arrived after this time, one more peer is asked in parallel.
+const NEXT_PEER_DELAY: Duration = Duration::from_secs(2);
+/// Maximum number of concurrent requests; each response takes up to
 /// [`MANIFEST_BYTES_MAX`](crate::library::manifest::MANIFEST_BYTES_MAX) of memory.
-const ASKED_MAX: usize = 4;
-/// All were asked and none had it: they are asked again after so long.
+const PARALLEL_REQUESTS_MAX: usize = 4;
+/// Delay before a retry, after no peer has supplied the manifest.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Nothing if the peer has it no more, or cannot be reached; an error if it lied.
+/// One peer's response: `None` if it lacks the manifest or is unreachable; an error if the response is invalid.
 type Answer = Result<Option<Arc<Manifest>>, String>;
 
 impl Shared {
-    /// Who has some of it, as far as is known here.
+    /// The peers known to have all or part of the job's package, including the peers involved in its push.
     pub(super) fn holders(&self, job: &Job) -> BTreeSet<PeerId> {
         let found: Vec<(PeerId, Holding)> = lock(&self.state).merged.holders(job.package).collect();
         let whole = found.iter().filter(|(_, holding)| *holding > Holding::Partial);
@@ -40,7 +40,7 @@ impl Shared {
         holders
     }
 
-    /// Fails if those who had the package have something else in its place, so that nobody is left to wait for.
+    /// Fails if the former holders have replaced the job's package with another, so that waiting for a source is pointless.
     pub(super) fn check_unchanged(&self, job: &Job) -> Result<(), LibraryError> {
         let state = lock(&self.state);
         let Some(peer) = state.merged.replaced(job.package, &job.name, &lock(&job.had)) else { return Ok(()) };
@@ -49,7 +49,7 @@ impl Shared {
         Err(LibraryError::Changed(format!("{who} has changed {} meanwhile", job.name)))
     }
 
-    /// The manifest of a job's package, and who sent one that is none or another's.
+    /// Fetches the manifest of the job's package. Also returns the peers that sent an invalid or wrong manifest.
     pub(super) async fn fetch_manifest(
         self: &Arc<Self>,
         job: &Job,
@@ -89,7 +89,7 @@ impl Shared {
             asked.extend(holders.next().map(|peer| self.manifest_of(peer, package)));
             let answer = tokio::select! {
                 answer = asked.next() => answer,
-                () = sleep(PATIENCE), if asked.len() < ASKED_MAX && holders.len() > 0 => continue,
+                () = sleep(NEXT_PEER_DELAY), if asked.len() < PARALLEL_REQUESTS_MAX && holders.len() > 0 => continue,
             };
             match answer? {
                 (_, Ok(Some(manifest))) => return Some(manifest),

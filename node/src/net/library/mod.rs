@@ -1,8 +1,8 @@
-//! The library on the network: what [`crate::library`] decides, carried out with links, disks and clocks.
+//! The library's I/O layer: carries out the decisions of [`crate::library`] with real links, disks and clocks.
 //!
-//! `Shared` is what all tasks of a node's library share. One task follows what others announce
-//! (`service`), one sees which shared folders are there (`folders`), one watches each (`watching`), one asks each peer that something is fetched from
-//! (`source`), one answers each peer that asks (`serving`), and one drives each job (`fetch`, `operations`).
+//! All tasks of a node's library share one `Shared`. There is one task for the peers' catalogs (`service`), one that
+//! checks which shared folders exist (`folders`), and one for each watched folder (`watching`), each peer that is
+//! fetched from (`source`), each peer that is served (`serving`), and each job (`fetch`, `operations`).
 
 mod attributes;
 mod batch;
@@ -75,8 +75,8 @@ use root::Root;
 use serving::Serving;
 use source::Sources;
 
-/// Peers that want to ask and wait to be served.
-const ASKING_MAX: usize = 64;
+/// Capacity of the queue of incoming streams that wait to be served.
+const INCOMING_STREAMS_MAX: usize = 64;
 
 /// The state that all tasks of a library share.
 #[derive(Debug)]
@@ -94,12 +94,12 @@ struct Shared {
     serving: Serving,
     buffers: Buffers,
     pace: SharedPace,
-    /// In tests: what is answered to peers is changed.
+    /// In tests: tampers with the responses to peers.
     #[cfg(test)]
     liar: liars::Liar,
-    /// The own catalog has changed.
+    /// Notified when this node's catalog has changed.
     offer: Notify,
-    /// A folder was shared: catalogs of others are followed.
+    /// Whether a folder has ever been shared. From then on, the catalogs of peers are fetched.
     used: AtomicBool,
 }
 
@@ -108,20 +108,20 @@ struct State {
     folders: Vec<Folder>,
     /// Downloads that are under way.
     partials: BTreeMap<PackageId, Arc<Partial>>,
-    /// All that is here.
+    /// The catalog of all packages on this node.
     own: Catalog,
     /// The catalog that other nodes see.
     announced: Catalog,
     /// The packages of `own` whose folders differ from what was fetched.
     damaged: BTreeSet<PackageId>,
-    /// Whether `announced` was made from what is here.
+    /// Whether `announced` has been built from the local packages at least once.
     offered: bool,
     merged: MergedCatalog,
     /// The locations of the packages that can be served.
     held: BTreeMap<PackageId, Held>,
-    /// The node's user is not told yet what has changed.
+    /// Whether a change has yet to be reported to the node's user.
     changed: bool,
-    /// Packages that are pushed to others: what of them is told to whom.
+    /// The packages that this node is pushing, each with the pieces offered to each target.
     pushes: BTreeMap<PackageId, Offers>,
     /// Peers that share folders.
     members: BTreeSet<PeerId>,
@@ -140,7 +140,7 @@ impl Shared {
         self.tasks.spawn_blocking_on(act, &self.runtime)
     }
 
-    /// Does something that blocks.
+    /// Runs `act` on a blocking thread, and returns its result.
     async fn blocking<T: Send + 'static>(
         &self,
         act: impl FnOnce() -> Result<T, LibraryError> + Send + 'static,
@@ -150,14 +150,14 @@ impl Shared {
     }
 }
 
-/// The library of a running node: commands in; what happens is told by the node's events. Clones share it.
+/// A handle to the library of a running node. Progress is reported through the node's events. Clones share the library.
 #[derive(Debug, Clone)]
 pub struct Library {
     shared: Arc<Shared>,
 }
 
 impl Library {
-    /// Opens the folders and starts the tasks. Downloads that were interrupted go on.
+    /// Opens the folders, starts the tasks, and resumes interrupted downloads.
     pub(crate) async fn start(
         me: PeerId,
         port: Port,
@@ -182,7 +182,7 @@ impl Library {
             jobs: Jobs::default(),
         };
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let (asking, mut asked) = mpsc::channel(ASKING_MAX);
+        let (asking, mut asked) = mpsc::channel(INCOMING_STREAMS_MAX);
         let pace = SharedPace::new(Instant::now());
         let inbox = Inbox::new(asking, stop.clone(), tasks.clone(), pace.clone());
         let shared = Arc::new(Shared {
@@ -216,14 +216,14 @@ impl Library {
                     Some(asking) = asked.recv() => serving.answer(asking),
                 }
             }
-            // Whoever still has a handle does not keep folders locked.
+            // Drop the roots, so that remaining handles do not keep the folders locked.
             let mut state = lock(&serving.state);
             (state.folders, state.partials, state.held) = Default::default();
         });
         Ok((Self { shared }, inbox))
     }
 
-    /// Whether a folder is shared, or was.
+    /// Whether any folder has been shared since the node started.
     pub(crate) fn is_used(&self) -> bool {
         self.shared.used.load(Ordering::Relaxed)
     }
@@ -250,11 +250,11 @@ impl Library {
         self.shared.package(&state, package)
     }
 
-    /// Fetches a package, or mends the copy that is here, and installs it if asked to. Answers when the job has begun.
+    /// Fetches a package or repairs its local copy, and installs it if `install` is set. Returns once the job has started.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Ambiguous`], [`LibraryError::Busy`],
-    /// [`LibraryError::Unavailable`]; what fails later is in the job.
+    /// [`LibraryError::Unavailable`]. Later failures are reported in the job.
     pub async fn get(&self, package: &Selector, install: bool) -> Result<JobView, LibraryError> {
         drop(self.state()?);
         self.shared.get(Kind::Get, package, install)
@@ -269,7 +269,7 @@ impl Library {
         self.shared.get(Kind::Install, package, true)
     }
 
-    /// Fetches the newest version that the author has made of a title that is here, and installs it if the one here is installed.
+    /// Fetches the newest version, by the same author, of the local package `name`. Installs it if the old one is installed.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -278,7 +278,7 @@ impl Library {
         self.shared.update(name).await
     }
 
-    /// Removes what is installed of a package; the package stays.
+    /// Removes the installed files of a package, but keeps the package.
     ///
     /// # Errors
     /// As [`get`](Self::get); [`LibraryError::NotInstalled`].
@@ -287,7 +287,7 @@ impl Library {
         self.shared.operate(Kind::Uninstall, package)
     }
 
-    /// Removes a package that was fetched, with what is installed of it.
+    /// Removes a fetched package, together with its installed files.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -296,7 +296,7 @@ impl Library {
         self.shared.operate(Kind::Remove, package)
     }
 
-    /// Reads a package that is here again, with what is installed of it, and compares every byte.
+    /// Rereads a local package and its installed files, and verifies every byte.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -305,8 +305,8 @@ impl Library {
         self.shared.operate(Kind::Verify, package)
     }
 
-    /// Pushes a local package to other nodes, which fetch it from this node and from each other. With a percentage they
-    /// also install it, but only when that share of them has all of it.
+    /// Pushes a local package to other nodes, which fetch it from this node and from each other. With `activate_when`
+    /// they also install it, once that percentage of them has the complete package.
     ///
     /// # Errors
     /// As [`get`](Self::get); [`LibraryError::NotFound`] if no node matches.
@@ -320,7 +320,7 @@ impl Library {
         self.shared.push(package, to, activate_when).await
     }
 
-    /// The jobs that run, and the last that ended.
+    /// The running and the recently finished jobs.
     ///
     /// # Errors
     /// [`LibraryError::Unavailable`].
@@ -336,7 +336,7 @@ impl Library {
         Ok(self.find(id)?.view())
     }
 
-    /// Why a job is not faster.
+    /// Explains what limits the speed of a job.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Unavailable`].
@@ -344,11 +344,11 @@ impl Library {
         Ok(self.find(id)?.explain())
     }
 
-    /// Stops a job, and undoes what it has done. Of a download that has failed it removes what was fetched; else one
-    /// that has ended stays as it is.
+    /// Stops a job and undoes its changes. For a failed download, removes the fetched data. Other finished jobs are not
+    /// affected.
     ///
     /// # Errors
-    /// [`LibraryError::NotFound`], [`LibraryError::Unavailable`]; what was fetched cannot be removed.
+    /// [`LibraryError::NotFound`], [`LibraryError::Unavailable`], or the error from removing the fetched data.
     pub async fn cancel(&self, id: u64) -> Result<JobView, LibraryError> {
         let job = self.find(id)?;
         job.cancel();
@@ -368,8 +368,8 @@ impl Library {
         self.shared.share(path).await
     }
 
-    /// Makes a folder a package of version 1 that is in a shared folder and has no sentinel yet: writes that. Answers
-    /// when the package is listed, or after 20 seconds if it is still being read then.
+    /// Turns `path`, a folder within a shared folder, into a package of version 1 by writing its sentinel file. Returns
+    /// when the package is listed, or after 20 seconds if it is still being scanned.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Io`], [`LibraryError::Unavailable`].
@@ -378,7 +378,7 @@ impl Library {
         self.shared.make_package(path).await
     }
 
-    /// Shares a folder no more, and forgets it; nothing in it is removed.
+    /// Stops sharing a folder, also after restarts. No files are removed.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Busy`], [`LibraryError::Unavailable`].

@@ -22,10 +22,10 @@ use crate::{
     views::library::{JobView, LibraryView, PackageView, TitleView, VersionView},
 };
 
-/// Longest wait for a package that was just made to be read: less than clients wait for an answer.
+/// Maximum wait for the scan of a newly made package; shorter than the clients' request timeout.
 const MAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A package that somebody has.
+/// A version of a package that this node or a peer has.
 #[derive(Debug, Clone)]
 pub(super) struct Found {
     pub(super) name: String,
@@ -75,7 +75,7 @@ impl Shared {
         self.begin_fetch(kind, found.version.package, title, install, None).map(|job| job.view())
     }
 
-    /// Begins to fetch a package, or to mend the copy that is here.
+    /// Starts a job that fetches a package, or repairs its local copy.
     pub(super) fn begin_fetch(
         self: &Arc<Self>,
         kind: Kind,
@@ -87,7 +87,7 @@ impl Shared {
         let job = lock(&self.state).jobs.begin(kind, package, title, &self.port, pushed)?;
         let (shared, running) = (Arc::clone(self), Arc::clone(&job));
         self.spawn(async move {
-            let result = shared.bring(&running, install).await;
+            let result = shared.fetch_or_repair(&running, install).await;
             if let Err(error) = &result {
                 tracing::debug!(job = running.id, %error, "a job has failed");
             }
@@ -96,7 +96,7 @@ impl Shared {
         Ok(job)
     }
 
-    /// Begins something with a package that is here.
+    /// Starts a job that verifies, uninstalls or removes a local package.
     pub(super) fn operate(self: &Arc<Self>, kind: Kind, selector: &Selector) -> Result<JobView, LibraryError> {
         let is_here = |version: &ListedVersion| matches!(version.here, Some(Holding::Complete | Holding::Installed));
         let found = find(&lock(&self.state), selector, is_here).map_err(|error| match error {
@@ -135,7 +135,7 @@ impl Shared {
         found.ok_or_else(|| LibraryError::NotFound(format!("{package} is not here")))
     }
 
-    /// Makes a folder in one that is shared a package.
+    /// Turns `path`, a folder directly within a shared folder, into a package.
     pub(super) async fn make_package(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NotFound(format!("{} is in no folder that is shared", path.display()));
         let (above, folder) = path.parent().zip(path.file_name()).ok_or_else(unknown)?;
@@ -148,14 +148,14 @@ impl Shared {
         let (shared, (done, read)) = (Arc::clone(self), oneshot::channel::<()>());
         self.spawn(async move {
             let stop = shared.stop.clone();
-            // It is only interrupted when the node stops.
+            // The scan is interrupted only when the node stops.
             let _ = root
                 .operate(&shared, move |root| root.read_folder(&folder, Due::Asked, &|| !stop.is_cancelled()))
                 .await;
             shared.refresh();
             drop(done);
         });
-        // The reading goes on without anybody waiting.
+        // After the timeout, the scan continues in the background.
         let _ = timeout(MAKE_TIMEOUT, read).await;
         Ok(())
     }
@@ -181,7 +181,7 @@ fn version_view(state: &State, version: &ListedVersion) -> VersionView {
     }
 }
 
-/// The suitable package that `selector` names.
+/// Finds the package that `selector` names, among the versions that `suits` accepts.
 pub(super) fn find(
     state: &State,
     selector: &Selector,
@@ -202,7 +202,7 @@ pub(super) fn find(
         }
     }
     if by_title.is_empty() {
-        // Others may call a package differently: what it is called here counts.
+        // Peers may list the same package under different titles; prefer the local title.
         by_id.sort_by_key(|found| (found.version.package, found.version.here.is_none()));
         by_id.dedup_by_key(|found| found.version.package);
         return one_of(selector, by_id);
@@ -224,12 +224,12 @@ fn one_of(selector: &Selector, mut found: Vec<Found>) -> Result<Found, LibraryEr
     found.pop().ok_or_else(|| LibraryError::NotFound(format!("there is no package {selector}")))
 }
 
-/// Enough of a package's id to name it.
+/// The first 16 digits of a package's id, enough to select it.
 pub(super) fn short_id(package: PackageId) -> String {
     package.to_string()[..16].to_owned()
 }
 
-/// Uninstalls or removes a package, and notes which of the user's files have gone with it. Blocks.
+/// Uninstalls or removes a package, and lists in the job's note the user's files that were deleted with it. Blocks.
 fn remove(root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
     let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
     let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };

@@ -24,9 +24,9 @@ use crate::{
     views::{Event, Peer},
 };
 
-/// Requests of the library that wait for the core.
+/// Capacity of the queue of requests from the library to the core task.
 const REQUESTS_MAX: usize = 64;
-/// How long a link may take.
+/// Timeout for establishing a link.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the library may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,22 +36,22 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct LinkInfo {
     pub(crate) addresses: Vec<Multiaddr>,
     pub(crate) activity: Arc<Activity>,
-    /// Set once a new stream to the peer would take a better way.
+    /// Set once a new stream to the peer would use a better network path.
     pub(crate) moved: Arc<AtomicBool>,
 }
 
-/// Answers when the link is up; dropped if it cannot be had.
+/// The reply channel of a link request; it is dropped if the link cannot be established.
 pub(crate) type LinkReply = oneshot::Sender<LinkInfo>;
 
-/// What the table says of libraries.
+/// The library's view of the peer table at one revision.
 #[derive(Debug)]
 pub(crate) struct Rows {
     pub(crate) revision: u64,
-    /// Of all live peers but this node.
+    /// The rows of all live peers, excluding this node.
     pub(crate) rows: Vec<PeerRow>,
 }
 
-/// What one row says.
+/// The fields of a peer's row that the library needs.
 #[derive(Debug)]
 pub(crate) struct PeerRow {
     pub(crate) peer: PeerId,
@@ -59,26 +59,26 @@ pub(crate) struct PeerRow {
     pub(crate) label: Option<String>,
 }
 
-/// What the library asks of the core.
+/// A request from the library to the core task.
 #[derive(Debug)]
 pub(crate) enum LibraryRequest {
     /// The rows, if they have changed since this revision of the table.
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
-    /// A package is under way: look for full links, and tell where the peers are if there are several sites.
+    /// Sent during a transfer: checks for saturated links, and returns the peers' positions if there are several sites.
     Positions(oneshot::Sender<Option<BTreeMap<PeerId, Position>>>),
     /// The bytes of packages that each peer was sent since the last report.
     Served(BTreeMap<PeerId, u64>),
-    /// What the own row says.
+    /// Sets the library digest in this node's row.
     Offer(Option<LibraryDigest>),
     /// An event for the node's user.
     Tell(Event),
     /// Holds the link to a peer.
     Link(PeerId, LinkReply),
-    /// Lets it go.
+    /// Releases the link to a peer.
     LetGo(PeerId),
 }
 
-/// A peer wants to ask.
+/// An incoming stream on which a peer sends library requests.
 #[derive(Debug)]
 pub(crate) struct Asking {
     pub(crate) peer: PeerId,
@@ -86,7 +86,7 @@ pub(crate) struct Asking {
     pub(crate) activity: Arc<Activity>,
 }
 
-/// The core's end.
+/// The core task's handle to the library.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     asking: mpsc::Sender<Asking>,
@@ -105,17 +105,17 @@ impl Inbox {
         Self { asking, stop, tasks, pace }
     }
 
-    /// What live tracks say to it.
+    /// The rate limit that live tracks impose on the library.
     pub(crate) fn pace(&self) -> SharedPace {
         self.pace.clone()
     }
 
-    /// A peer has opened a stream. Too many at a time are dropped, and come again.
+    /// Queues a stream that a peer has opened. If the queue is full, the stream is dropped and the peer retries.
     pub(crate) fn enter(&self, asking: Asking) {
         let _ = self.asking.try_send(asking);
     }
 
-    /// Ends everything; downloads are kept to go on with.
+    /// Stops all tasks of the library. Partial downloads are kept, so that they can be resumed.
     pub(crate) async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();
@@ -131,17 +131,17 @@ impl Drop for Inbox {
     }
 }
 
-/// The library's end.
+/// The library's handle to the core task.
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
     requests: mpsc::Sender<LibraryRequest>,
-    /// Weak, since the core runs for as long as somebody can ask it.
+    /// A weak sender, because the core task runs for as long as any strong sender exists.
     node: mpsc::WeakSender<Request>,
     host: Host,
 }
 
 impl Port {
-    /// The library's end, and what the core receives of it.
+    /// Returns the port, and the receiver from which the core task reads the port's requests.
     pub(crate) fn new(host: Host, node: mpsc::WeakSender<Request>) -> (Self, mpsc::Receiver<LibraryRequest>) {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         (Self { requests, node, host }, received)
@@ -152,7 +152,7 @@ impl Port {
         let _ = self.requests.send(request).await;
     }
 
-    /// The rows, if they have changed since.
+    /// The peers' rows; `None` if the peer table is still at revision `since`.
     pub(super) async fn rows(&self, since: Option<u64>) -> Option<Rows> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Rows { since, reply }).await;
@@ -173,14 +173,14 @@ impl Port {
         }
     }
 
-    /// All peers that the node knows, also those that are gone.
+    /// All peers that the node knows, including those that are dead or have left.
     pub(super) async fn peers(&self) -> Option<Vec<Peer>> {
         let (reply, answer) = oneshot::channel();
         self.node.upgrade()?.send(Request::Peers(reply)).await.ok()?;
         Some(answer.await.ok()?.peers)
     }
 
-    /// Says in the own row what this node offers.
+    /// Advertises the digest `library` in this node's row.
     pub(super) async fn offer(&self, library: LibraryDigest) {
         self.send(LibraryRequest::Offer(Some(library))).await;
     }
@@ -190,7 +190,7 @@ impl Port {
         let _ = self.requests.try_send(LibraryRequest::Tell(event));
     }
 
-    /// Holds the link to a peer, until it breaks or is let go.
+    /// Establishes the link to `peer`, and holds it until it breaks or is released. `None` on failure or timeout.
     pub(super) async fn link(&self, peer: PeerId) -> Option<LinkInfo> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Link(peer, reply)).await;

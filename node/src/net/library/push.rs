@@ -1,4 +1,4 @@
-//! Pushing a package: offers it to others, follows how far they are, and lets them install it together.
+//! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
 
 use std::{
     collections::BTreeMap,
@@ -32,17 +32,17 @@ use crate::{
     views::library::{JobView, SourceView},
 };
 
-/// Peers that a package is pushed to at a time; each costs a link.
+/// Maximum number of targets of one push; each needs a link.
 const TARGETS_MAX: usize = 256;
-/// A target that cannot be reached for so long is lost.
+/// A target that is unreachable for this long counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(20);
-/// How often progress is told.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Time for a target to say where it has put the package.
+/// The interval between progress reports.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for a target to report the path at which it stored the package.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Nodes that a message names; `banyan library jobs ID` shows all targets.
+/// Maximum number of nodes listed in a message; `banyan library jobs ID` shows all targets.
 const NAMED_MAX: usize = 20;
-/// What comes is handled in bursts of so much before more is offered.
+/// Maximum number of queued events that are handled before more pieces are offered.
 const BURST: usize = 64;
 
 impl Shared {
@@ -101,13 +101,13 @@ impl Shared {
             targets,
             excused,
             asks_places: root.is_outbox,
-            open: false,
+            barrier_open: false,
         };
         self.spawn(push.run(events, inbox));
         Ok(job.view())
     }
 
-    /// The pieces that a peer may know of, of those that are here.
+    /// The pieces of `held` to advertise to `peer`: those offered to it if it is the target of a push, otherwise all.
     pub(super) fn told(&self, peer: &PeerId, held: &super::Held) -> PieceSet {
         let state = lock(&self.state);
         let offers = state.pushes.get(&held.manifest().id());
@@ -117,7 +117,7 @@ impl Shared {
     }
 }
 
-/// The first clauses, each after a semicolon, and how many more there are.
+/// Joins the first `NAMED_MAX` clauses, each preceded by a semicolon, and adds the number of omitted ones.
 fn listed(clauses: impl Iterator<Item = String>) -> String {
     let clauses: Vec<String> = clauses.collect();
     let more = (clauses.len() > NAMED_MAX).then(|| format!("and {} more", clauses.len() - NAMED_MAX));
@@ -128,26 +128,26 @@ struct Push {
     shared: Arc<Shared>,
     job: Arc<Job>,
     manifest: Arc<Manifest>,
-    /// Percent of the targets.
+    /// The percentage of targets that must have the package before any installs it; `None`: no installation.
     activate_when: Option<u8>,
     targets: BTreeMap<PeerId, Target>,
-    /// Nodes that get nothing, and are only named.
+    /// Selected nodes that cannot receive the package. They are reported, but do not count as failures.
     excused: Vec<Absent>,
-    /// Whether the targets are asked at the end where they have put it.
+    /// Whether to ask each target at the end for the path at which it stored the package.
     asks_places: bool,
-    /// Enough have it: whoever has it installs it.
-    open: bool,
+    /// Whether enough targets have the package; from then on each target installs it as soon as it is ready.
+    barrier_open: bool,
 }
 
 #[derive(Debug)]
 struct Target {
     commands: Option<mpsc::Sender<Command>>,
     state: State,
-    /// Nothing was heard since, because there is no stream.
-    away: Option<Instant>,
-    /// The label of one that was absent from the start.
+    /// Since when there has been no stream to the target; `None` while it is connected.
+    away_since: Option<Instant>,
+    /// The target's label, if the target was absent from the start.
     label: Option<String>,
-    /// Where it has put the package.
+    /// The path at which the target stored the package.
     place: Option<String>,
 }
 
@@ -161,7 +161,7 @@ enum State {
 
 impl Target {
     fn new() -> Self {
-        Self { commands: None, state: State::Asked, away: Some(Instant::now()), label: None, place: None }
+        Self { commands: None, state: State::Asked, away_since: Some(Instant::now()), label: None, place: None }
     }
 
     fn absent(Absent { label, why, .. }: Absent) -> Self {
@@ -169,8 +169,8 @@ impl Target {
         Self { state: if why == Absence::NoLibrary { refused } else { State::Lost }, label, ..Self::new() }
     }
 
-    /// Whether it will have the package, or has it.
-    const fn is_with_us(&self) -> bool {
+    /// Whether the target has the package or is still expected to get it.
+    const fn can_succeed(&self) -> bool {
         matches!(self.state, State::Asked | State::Said(PushState::Fetching | PushState::Ready | PushState::Done))
     }
 
@@ -207,17 +207,17 @@ impl Push {
         self.attach(&events);
         let result = self.follow(&mut inbox).await;
         let withdraw = result.is_err();
-        for target in self.targets.values().filter(|target| withdraw && target.is_with_us()) {
-            target.tell(Command::Withdraw(self.job.id));
+        for target in self.targets.values().filter(|target| withdraw && target.can_succeed()) {
+            target.send_command(Command::Withdraw(self.job.id));
         }
-        self.targets.values().for_each(|target| target.tell(Command::Detach(self.job.id)));
+        self.targets.values().for_each(|target| target.send_command(Command::Detach(self.job.id)));
         lock(&self.shared.state).pushes.remove(&self.job.package);
         if self.asks_places {
             self.ask_places().await;
         }
-        self.tell_progress();
+        self.report_progress();
         if result.is_ok() {
-            self.note_who_lacks_it();
+            self.note_failures();
         }
         self.job.end(result);
     }
@@ -236,9 +236,9 @@ impl Push {
     }
 
     fn attach(&mut self, events: &mpsc::Sender<(PeerId, FromSource)>) {
-        let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.is_with_us()).map(|(peer, _)| *peer).collect();
-        for (at, (peer, target)) in self.targets.iter_mut().filter(|(_, it)| it.is_with_us()).enumerate() {
-            // Those that follow it around the circle, so that all are named about as often.
+        let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
+        for (at, (peer, target)) in self.targets.iter_mut().filter(|(_, it)| it.can_succeed()).enumerate() {
+            // List the targets after this one, wrapping around, so that all are listed about equally often.
             let others = all[at + 1..].iter().chain(&all[..at]);
             let offer = Offer {
                 package: self.job.package,
@@ -256,7 +256,7 @@ impl Push {
     }
 
     async fn follow(&mut self, inbox: &mut mpsc::Receiver<(PeerId, FromSource)>) -> Result<(), LibraryError> {
-        let mut look = interval(LOOK_EVERY);
+        let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.exempt_far().await;
         loop {
@@ -275,7 +275,7 @@ impl Push {
                     self.give_up_lost();
                     self.exempt_far().await;
                     self.offer();
-                    self.tell_progress();
+                    self.report_progress();
                 }
             }
             if let Some(result) = self.decide() {
@@ -288,7 +288,7 @@ impl Push {
     async fn exempt_far(&self) {
         let Some(peers) = self.shared.port.positions().await else { return };
         let targets: Vec<PeerId> =
-            self.targets.iter().filter(|(_, it)| it.is_with_us()).map(|(peer, _)| *peer).collect();
+            self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
         let far = Surroundings { me: self.shared.me, peers, pusher: None }.exempt(&targets);
         if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.job.package) {
             far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer));
@@ -298,8 +298,8 @@ impl Push {
     fn give_up_lost(&mut self) {
         let mut state = lock(&self.shared.state);
         let mut offers = state.pushes.get_mut(&self.job.package);
-        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.is_with_us() && !target.is_done()) {
-            if target.away.is_some_and(|since| since.elapsed() > LOST_AFTER) {
+        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.can_succeed() && !target.is_done()) {
+            if target.away_since.is_some_and(|since| since.elapsed() > LOST_AFTER) {
                 target.state = State::Lost;
                 if let Some(offers) = &mut offers {
                     offers.handle_out(peer);
@@ -308,7 +308,7 @@ impl Push {
         }
     }
 
-    /// Lets peers know of more pieces; they are told when they are told what is new.
+    /// Offers more pieces to the targets. They learn of these with the next periodic notification.
     fn offer(&self) {
         let mut state = lock(&self.shared.state);
         if let Some(offers) = state.pushes.get_mut(&self.job.package) {
@@ -323,14 +323,14 @@ impl Push {
         let now = Instant::now();
         match event {
             FromSource::Push(said) => {
-                target.away = None;
+                target.away_since = None;
                 if matches!(said, PushState::Refused(_) | PushState::Failed(_)) {
                     offers.handle_out(&peer);
                 } else if !offers.is_up(&peer) {
                     offers.handle_up(now, peer, PieceSet::empty(self.manifest.piece_count()));
                 }
-                if said == PushState::Ready && self.open {
-                    target.tell(Command::Install(self.job.id));
+                if said == PushState::Ready && self.barrier_open {
+                    target.send_command(Command::Install(self.job.id));
                 }
                 target.state = State::Said(said);
             }
@@ -341,34 +341,34 @@ impl Push {
                 ranges.into_iter().for_each(|(first, end)| offers.handle_has(now, &peer, first..end));
             }
             FromSource::Down => {
-                target.away.get_or_insert_with(Instant::now);
+                target.away_since.get_or_insert_with(Instant::now);
                 offers.handle_down(&peer);
             }
             FromSource::Misbehaved(reason) => {
                 target.state = State::Misbehaved(reason);
-                target.tell(Command::Detach(self.job.id));
+                target.send_command(Command::Detach(self.job.id));
                 offers.handle_out(&peer);
             }
-            // Nothing is fetched.
+            // A push fetches nothing, so it ignores these events.
             FromSource::Up(_) | FromSource::Block { .. } | FromSource::Ended(..) => {}
         }
     }
 
-    /// Opens the barrier when enough have all of it. Says when it is over.
+    /// Opens the install barrier once enough targets have the package. Returns the result if the push has ended.
     fn decide(&mut self) -> Option<Result<(), LibraryError>> {
         let all = self.targets.len();
         let count = |is: fn(&Target) -> bool| self.targets.values().filter(|target| is(target)).count();
         let needed = self.activate_when.map_or(all, |percent| (all * usize::from(percent)).div_ceil(100).max(1));
-        let (with_us, done) = (count(Target::is_with_us), count(Target::is_done));
-        if self.activate_when.is_some() && !self.open {
+        let (with_us, done) = (count(Target::can_succeed), count(Target::is_done));
+        if self.activate_when.is_some() && !self.barrier_open {
             if with_us < needed {
                 let text = format!("only {with_us} of {all} can have it, {needed} must: nobody installs it");
                 return Some(Err(self.failed(text)));
             }
             if count(Target::is_ready) >= needed {
-                self.open = true;
+                self.barrier_open = true;
                 for target in self.targets.values().filter(|target| target.is_ready()) {
-                    target.tell(Command::Install(self.job.id));
+                    target.send_command(Command::Install(self.job.id));
                 }
             }
         }
@@ -379,11 +379,11 @@ impl Push {
     }
 
     fn failed(&self, what: String) -> LibraryError {
-        LibraryError::PushFailed(what + &self.who_lacks_it())
+        LibraryError::PushFailed(what + &self.describe_failures())
     }
 
-    fn note_who_lacks_it(&self) {
-        let lacking = self.who_lacks_it();
+    fn note_failures(&self) {
+        let lacking = self.describe_failures();
         if !lacking.is_empty() {
             let (done, all) = (self.targets.values().filter(|target| target.is_done()).count(), self.targets.len());
             self.job.note([format!(
@@ -395,17 +395,17 @@ impl Push {
         }
     }
 
-    /// A clause for each node that was meant and will not have the package.
-    fn who_lacks_it(&self) -> String {
+    /// A clause for each selected node that will not get the package.
+    fn describe_failures(&self) -> String {
         let state = lock(&self.shared.state);
-        let failed = self.targets.iter().filter(|(_, target)| !target.is_with_us()).map(|(peer, target)| {
+        let failed = self.targets.iter().filter(|(_, target)| !target.can_succeed()).map(|(peer, target)| {
             let peer = peer.to_string();
             format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.word())
         });
         listed(failed.chain(self.excused.iter().map(Absent::describe)))
     }
 
-    fn tell_progress(&self) {
+    fn report_progress(&self) {
         let state = lock(&self.shared.state);
         let offers = state.pushes.get(&self.job.package);
         let whole = self.manifest.bytes();
@@ -426,9 +426,9 @@ impl Push {
 }
 
 impl Target {
-    fn tell(&self, command: Command) {
+    fn send_command(&self, command: Command) {
         if let Some(commands) = &self.commands {
-            // One that takes no more commands is not there.
+            // A failed send means that the target is unreachable.
             let _ = commands.try_send(command);
         }
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_more, held::Held, jobs::Pushed, lock};
+use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
 use crate::library::{
     attributes::request_id,
     bitfield::PieceSet,
@@ -14,150 +14,159 @@ use crate::library::{
     wire::{Answer, Offer, PushState},
 };
 
-/// Longest reason that is told, in bytes.
+/// Maximum length of a reason sent to the pushing peer, in bytes.
 const REASON_BYTES_MAX: usize = 300;
 
-/// A package that a peer pushes here on its stream.
+/// The state of one push that a peer has sent on its stream.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct IncomingPush {
     offer: Offer,
-    job: Result<Bringing, String>,
+    job: Result<Handling, String>,
     state: Option<PushState>,
     told: PieceSet,
 }
 
-/// A package that is taken.
+/// How an accepted push is being handled.
 #[derive(Debug)]
-enum Bringing {
+enum Handling {
     /// No job is needed: this node already has the package.
     Nothing,
-    /// Another job on the title is about to end.
+    /// Deferred until another job on the same title, which is being cancelled, has ended.
     Later,
     By(Arc<Job>),
 }
 
-impl Taken {
+impl IncomingPush {
     const fn job(&self) -> Option<&Arc<Job>> {
         match &self.job {
-            Ok(Bringing::By(job)) => Some(job),
+            Ok(Handling::By(job)) => Some(job),
             _ => None,
         }
     }
 }
 
 impl Shared {
-    /// A peer pushes a package here.
-    pub(super) fn take(self: &Arc<Self>, peer: PeerId, offer: Offer) -> Taken {
+    /// Accepts or refuses a package that `peer` pushes, and returns the state of the push.
+    pub(super) fn accept_push(self: &Arc<Self>, peer: PeerId, offer: Offer) -> IncomingPush {
         let job = self.begin_pushed(peer, &offer);
         if let Err(reason) = &job {
             tracing::info!(%peer, name = offer.name, reason, "did not take a package that was pushed");
         }
-        Taken { offer, job, state: None, told: PieceSet::empty(0) }
+        IncomingPush { offer, job, state: None, told: PieceSet::empty(0) }
     }
 
-    fn begin_pushed(self: &Arc<Self>, peer: PeerId, offer: &Offer) -> Result<Bringing, String> {
+    fn begin_pushed(self: &Arc<Self>, peer: PeerId, offer: &Offer) -> Result<Handling, String> {
         if !self.accept.permits(&peer) {
             return Err("it takes no pushed packages; start it with --library-accept".to_owned());
         }
         let title = Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
-        // A fetched copy gets a job that checks it, unless another job is at it.
+        // A fetched copy is checked by a new job, unless another job is already working on it.
         if let Ok((_, _, local)) = self.here(offer.package)
             && local.whole().is_some()
             && (!local.fetched || lock(&self.state).jobs.is_busy(&offer.name))
         {
-            return Ok(Bringing::Nothing);
+            return Ok(Handling::Nothing);
         }
         {
             let state = lock(&self.state);
             if let Some(job) = state.jobs.on_package(offer.package) {
-                return Ok(Bringing::By(Arc::clone(job)));
+                return Ok(Handling::By(Arc::clone(job)));
             }
             if state.jobs.is_cancelling(&offer.name) {
-                return Ok(Bringing::Later);
+                return Ok(Handling::Later);
             }
         }
         let kind = if offer.install { Kind::Install } else { Kind::Get };
         let pushed = Pushed::new(peer, offer.peers.clone(), offer.install);
         let title = (&*title.name, &*title.version);
         let job = self.begin_fetch(kind, offer.package, title, offer.install, Some(pushed));
-        job.map(Bringing::By).map_err(|error| error.to_string())
+        job.map(Handling::By).map_err(|error| error.to_string())
     }
 
-    /// The answer to the question where a package is; `None`: the request is another one, or the peer may not push.
+    /// The response to a request for a package's path; `None` if `request` is no such request, or `peer` may not push.
     pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let (root, folder, _) = self.accept.permits(peer).then(|| self.here(request_id(request)).ok())??;
         Some(root.path.join(folder).display().to_string().into_bytes())
     }
 
-    /// How much of what is offered is here.
+    /// How much of the offered package this node holds.
     fn holding(&self, offer: &Offer) -> Option<Holding> {
         lock(&self.state).own.entry(offer.package).map(|entry| entry.holding)
     }
 
-    /// Who pushed it says that it may be installed.
-    pub(super) fn install_taken(self: &Arc<Self>, taken: &mut Taken) {
-        if let Some(job) = taken.job().filter(|job| !job.is_over()) {
+    /// Handles the pushing peer's permission to install the package.
+    pub(super) fn install_pushed(self: &Arc<Self>, incoming: &mut IncomingPush) {
+        if let Some(job) = incoming.job().filter(|job| !job.is_over()) {
             if let Some(pushed) = &job.pushed {
-                pushed.go.cancel();
+                pushed.proceed.cancel();
             }
-        } else if taken.job.is_ok() && taken.offer.install && self.holding(&taken.offer) == Some(Holding::Complete) {
-            let package = Selector::from(&*taken.offer.package.to_string());
+        } else if incoming.job.is_ok()
+            && incoming.offer.install
+            && self.holding(&incoming.offer) == Some(Holding::Complete)
+        {
+            let package = Selector::from(&*incoming.offer.package.to_string());
             let begun = self.get(Kind::Install, &package, true);
             let job = begun.map(|view| lock(&self.state).jobs.job(view.id).cloned());
-            taken.job = match job {
-                Ok(job) => Ok(job.map_or(Bringing::Nothing, Bringing::By)),
+            incoming.job = match job {
+                Ok(job) => Ok(job.map_or(Handling::Nothing, Handling::By)),
                 Err(error) => Err(error.to_string()),
             };
         }
     }
 
-    /// Who pushed it takes it back.
-    pub(super) fn withdraw(&self, peer: PeerId, taken: &Taken) {
-        if let Some(job) = taken.job()
+    /// Cancels the job of a push that `peer` has withdrawn.
+    pub(super) fn withdraw(&self, peer: PeerId, incoming: &IncomingPush) {
+        if let Some(job) = incoming.job()
             && job.pushed.as_ref().is_some_and(|pushed| pushed.by == peer)
         {
             job.cancel();
         }
     }
 
-    /// Tells who pushes what has changed.
-    pub(super) fn tell_pusher(self: &Arc<Self>, peer: PeerId, id: u64, taken: &mut Taken, out: &mut Vec<u8>) {
-        if matches!(taken.job, Ok(Bringing::Later)) {
-            taken.job = self.begin_pushed(peer, &taken.offer);
+    /// Appends to `out` the new pieces and any change of state, for the pushing `peer`.
+    pub(super) fn notify_pusher(
+        self: &Arc<Self>,
+        peer: PeerId,
+        id: u64,
+        incoming: &mut IncomingPush,
+        out: &mut Vec<u8>,
+    ) {
+        if matches!(incoming.job, Ok(Handling::Later)) {
+            incoming.job = self.begin_pushed(peer, &incoming.offer);
         }
-        if let Some(job) = taken.job()
+        if let Some(job) = incoming.job()
             && let Some(pushed) = &job.pushed
         {
             *lock(&pushed.heard) = Instant::now();
         }
-        let held = lock(&self.state).held.get(&taken.offer.package).cloned();
-        if let Some(have) = held.as_ref().filter(|_| taken.job.is_ok()).map(Held::pieces) {
-            if taken.told.len() != have.len() {
-                taken.told = PieceSet::empty(have.len());
+        let held = lock(&self.state).held.get(&incoming.offer.package).cloned();
+        if let Some(have) = held.as_ref().filter(|_| incoming.job.is_ok()).map(Held::pieces) {
+            if incoming.told.len() != have.len() {
+                incoming.told = PieceSet::empty(have.len());
             }
-            put_more(id, &mut taken.told, have, out);
+            put_new_pieces(id, &mut incoming.told, have, out);
         }
-        let state = self.push_state(taken);
-        if taken.state.as_ref() != Some(&state) {
+        let state = self.push_state(incoming);
+        if incoming.state.as_ref() != Some(&state) {
             Answer::Push(id, state.clone()).put(out);
-            taken.state = Some(state);
+            incoming.state = Some(state);
         }
     }
 
-    fn push_state(&self, taken: &Taken) -> PushState {
-        let job = match &taken.job {
+    fn push_state(&self, incoming: &IncomingPush) -> PushState {
+        let job = match &incoming.job {
             Err(reason) => return PushState::Refused(shortened(reason.clone())),
-            Ok(Bringing::Later) => return PushState::Fetching,
-            Ok(_) => taken.job(),
+            Ok(Handling::Later) => return PushState::Fetching,
+            Ok(_) => incoming.job(),
         };
-        let holding = self.holding(&taken.offer);
+        let holding = self.holding(&incoming.offer);
         match job.filter(|job| !job.is_over()) {
             Some(job) if job.is_holding() => PushState::Ready,
             Some(_) => PushState::Fetching,
             None => match (job.and_then(|job| job.error()), holding) {
                 (Some(error), _) => PushState::Failed(shortened(error.to_string())),
                 (None, Some(Holding::Installed)) => PushState::Done,
-                (None, Some(Holding::Complete)) if taken.offer.install => PushState::Ready,
+                (None, Some(Holding::Complete)) if incoming.offer.install => PushState::Ready,
                 (None, Some(Holding::Complete)) => PushState::Done,
                 (None, _) => PushState::Failed(LibraryError::NotFound("it is not there any more".into()).to_string()),
             },

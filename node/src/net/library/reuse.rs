@@ -14,7 +14,7 @@ use crate::{
     net::fs_store::FsFile,
 };
 
-/// A folder that holds the files of a manifest, or did.
+/// A folder from which pieces may be copied: it holds, or once held, the files of `manifest`.
 pub(super) struct Donor {
     root: Arc<Root>,
     folder: String,
@@ -22,8 +22,8 @@ pub(super) struct Donor {
 }
 
 impl Shared {
-    /// The packages from which a download into `folder` of `root` may take pieces. Those that peers may not know of
-    /// stay out of other packages.
+    /// The packages from which a download into `folder` of the root `into` may copy pieces. Packages that are hidden
+    /// from peers are excluded, except for the one being replaced.
     pub(super) fn donors(&self, into: &Arc<Root>, folder: &str) -> Vec<Donor> {
         let roots: Vec<Arc<Root>> = lock(&self.state).roots().cloned().collect();
         let mut donors = Vec::new();
@@ -43,13 +43,13 @@ impl Shared {
     }
 }
 
-/// Copies into the download in `folder` of `root` what it lacks and the disk has. Blocks.
+/// Copies missing pieces from local files into the download in `folder` of `root`. Blocks.
 pub(super) fn fill(
     download: &mut DiskDownload,
     (root, folder): (&Root, &str),
     donors: &[Donor],
     job: &Job,
-    go_on: &dyn Fn() -> bool,
+    keep_going: &dyn Fn() -> bool,
 ) -> Result<(), LibraryError> {
     let manifest = Arc::clone(download.manifest());
     let missing = |download: &DiskDownload, piece: &Piece| !download.have().contains(*piece);
@@ -62,8 +62,8 @@ pub(super) fn fill(
         }
     }
     let stored = download.have().iter().filter_map(|piece| manifest.locate(piece)).map(|at| u64::from(at.bytes)).sum();
-    let mut copier = Copier { download, job, go_on, buffer: Vec::new(), stored };
-    // The hash of a piece depends on its offset, so it is at the same offset wherever it is found.
+    let mut copier = Copier { download, job, keep_going, buffer: Vec::new(), stored };
+    // The hash of a piece depends on its offset, so a piece with the same hash is at the same offset in the donor's file.
     for donor in donors {
         for file in donor.manifest.files() {
             let pieces: Vec<Piece> =
@@ -71,7 +71,7 @@ pub(super) fn fill(
             copier.copy(&donor.root, &path_of(&donor.folder, file.path.as_str()), pieces)?;
         }
     }
-    // Files that no manifest tells of, or whose first piece has another hash since they have grown beyond it.
+    // Also try files that no manifest lists, or whose first piece has another hash because they grew beyond one piece.
     for dir in [folder.to_owned(), path_of(folder, INSTALLED_DIR)] {
         if root.library.store().metadata(&dir).is_ok_and(|found| found.is_some()) {
             for (index, file) in manifest.files().iter().enumerate() {
@@ -98,14 +98,14 @@ fn piece_hashes(file: &FileEntry) -> &[Hash] {
 struct Copier<'a> {
     download: &'a mut DiskDownload,
     job: &'a Job,
-    go_on: &'a dyn Fn() -> bool,
+    keep_going: &'a dyn Fn() -> bool,
     buffer: Vec<u8>,
     /// Bytes that the download has.
     stored: u64,
 }
 
 impl Copier<'_> {
-    /// Tries to take pieces from a file. What is not there, or differs, is left to the network.
+    /// Tries to copy `pieces` from the file at `path`. Pieces that are missing or differ are left to be downloaded.
     fn copy(&mut self, root: &Root, path: &str, mut pieces: Vec<Piece>) -> Result<(), LibraryError> {
         pieces.retain(|piece| !self.download.have().contains(*piece));
         if pieces.is_empty() {
@@ -113,7 +113,7 @@ impl Copier<'_> {
         }
         let Ok(file) = root.library.store().open(path, Access::Read) else { return Ok(()) };
         for piece in pieces {
-            if !(self.go_on)() {
+            if !(self.keep_going)() {
                 return Ok(());
             }
             if !self.read(root, &file, piece) {
@@ -131,7 +131,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Reads into the buffer what a file holds where the piece belongs; says whether it is long enough.
+    /// Reads the bytes at the offset of `piece` from `file` into the buffer. Returns whether all of them could be read.
     fn read(&mut self, root: &Root, file: &FsFile, piece: Piece) -> bool {
         let Some(at) = self.download.manifest().locate(piece) else { return false };
         self.buffer.resize(at.bytes as usize, 0);

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, convert::Infallible, fmt, str::FromStr};
 
-/// Fewest digits of a package's id that may stand for it.
+/// Minimum number of digits of a package's id that can select the package.
 pub const ID_DIGITS_MIN: usize = 8;
 
 /// Names a package: `NAME`, `NAME@VERSION`, a package's id, or the first eight or more digits of it.
@@ -10,20 +10,20 @@ pub const ID_DIGITS_MIN: usize = 8;
 pub struct Selector(String);
 
 impl Selector {
-    /// What was given.
+    /// The selector's text, as given.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether this may be the package with this id.
+    /// Whether the selector is a long enough prefix of `id`.
     #[must_use]
     pub fn matches_id(&self, id: &str) -> bool {
         let prefix = self.0.to_ascii_lowercase();
         prefix.len() >= ID_DIGITS_MIN && id.starts_with(&prefix)
     }
 
-    /// Whether this means a version of a title, and if so, whether it is the version that it names.
+    /// Whether the selector is `name` or `name@version`.
     #[must_use]
     pub fn matches_title(&self, name: &str, version: &str) -> bool {
         self.0 == name || self.0.strip_prefix(name).and_then(|rest| rest.strip_prefix('@')) == Some(version)
@@ -50,8 +50,8 @@ impl fmt::Display for Selector {
     }
 }
 
-/// Orders versions as people do: numbers by value, the rest by letters, and a release after what came before it:
-/// `1.9`, `1.10-beta`, `1.10-rc1`, `1.10`, `1.10.1`. A `v` before the first number does not count.
+/// Compares versions in natural order: numbers by value, text alphabetically, and pre-releases before their release:
+/// `1.9`, `1.10-beta`, `1.10-rc1`, `1.10`, `1.10.1`. A `v` before the first number is ignored.
 pub(super) fn compare_versions(a: &str, b: &str) -> Ordering {
     let (mut a, mut b) = (without_v(a), without_v(b));
     loop {
@@ -76,16 +76,16 @@ fn without_v(version: &str) -> &str {
 /// The next part of a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Run<'a> {
-    /// A version that is not released yet; a larger stage is closer to the release.
+    /// A pre-release marker; a larger stage is closer to the release.
     Before(u8),
     End,
-    /// Digits without zeros before them.
+    /// Digits, without leading zeros.
     Number(&'a str),
     Text(&'a str),
 }
 
 impl<'a> Run<'a> {
-    /// Takes digits, or what is none, off the front.
+    /// Removes the leading run of digits or of non-digits from `text`, and returns it.
     fn take(text: &mut &'a str) -> Self {
         let Some(first) = text.chars().next() else { return Self::End };
         let digit = first.is_ascii_digit();
@@ -98,7 +98,7 @@ impl<'a> Run<'a> {
         stage(run, !rest.is_empty()).map_or(Self::Text(run), Self::Before)
     }
 
-    /// Orders runs of different kinds, and stages.
+    /// The sort key that orders runs of different kinds, and pre-release stages.
     const fn rank(self) -> u8 {
         match self {
             Self::Before(stage) => stage,
@@ -109,8 +109,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// How far a version is that is not released yet, by its first word. A single letter says so only with a number
-/// after it: `1.0b2` comes before `1.0`, but `1.0b` after it.
+/// The pre-release stage that the first word of `run` denotes, if any. A single letter counts only if `numbered`, that
+/// is, followed by a number: `1.0b2` comes before `1.0`, but `1.0b` after it.
 fn stage(run: &str, numbered: bool) -> Option<u8> {
     let word = run.split(|char: char| !char.is_alphabetic()).find(|word| !word.is_empty())?.to_lowercase();
     match &*word {

@@ -1,4 +1,4 @@
-//! Background tasks of the library: fetching the catalogs of peers, and making the own one.
+//! Background tasks of the library: fetching the catalogs of peers, and building this node's catalog.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,32 +28,32 @@ use crate::{
     views::Event,
 };
 
-/// How often it is seen what others announce.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Catalogs fetched at a time.
+/// The interval between checks of the catalogs that peers advertise.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent catalog fetches.
 const FETCHES_MAX: usize = 8;
-/// How long a catalog may take.
+/// Timeout for fetching a catalog from one peer.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(20);
-/// A catalog that could not be had is asked for again after this long.
+/// Delay before a failed catalog fetch is retried.
 const CATALOG_RETRY: Duration = Duration::from_secs(2);
 /// Interval at which peers are asked for the manifests of folders that lack a receipt.
 const IDENTIFY_EVERY: Duration = Duration::from_secs(1);
 
 impl Shared {
-    /// What this node has of a package that others may know of.
+    /// This node's complete or partial copy of `package`, if the package is advertised to peers.
     pub(super) fn held(&self, package: PackageId) -> Option<Held> {
         let state = lock(&self.state);
         state.announced.entry(package)?;
         state.held.get(&package).cloned()
     }
 
-    /// The encoded catalog, if this is its digest.
+    /// This node's advertised catalog, encoded, if its digest is `digest`.
     pub(super) fn own_catalog(&self, digest: [u8; 32]) -> Option<Vec<u8>> {
         let state = lock(&self.state);
         (state.announced.digest().digest == digest).then(|| state.announced.encode())
     }
 
-    /// Makes the own catalog anew; says it to others if it has changed.
+    /// Rebuilds this node's catalog, and advertises it if it has changed.
     pub(super) fn refresh(&self) {
         let mut state = lock(&self.state);
         let mut found: BTreeMap<PackageId, (Entry, Held)> = BTreeMap::new();
@@ -79,7 +79,7 @@ impl Shared {
         let (mut offered, held): (Vec<Entry>, _) =
             found.into_iter().map(|(package, (entry, held))| (entry, (package, held))).unzip();
         state.held = held;
-        // A damaged copy is here for the node's user, and for nobody else.
+        // A damaged copy is listed for the node's user, but not offered to peers.
         let mut entries: Vec<Entry> = offered.iter().filter(|it| !damaged.contains_key(&it.package)).cloned().collect();
         entries.extend(damaged.values().cloned());
         entries.sort_unstable_by_key(|entry| entry.package);
@@ -136,8 +136,8 @@ impl Shared {
         catalog
     }
 
-    /// Says what has changed since the last time, if anything has.
-    fn tell_changes(&self) {
+    /// Emits a `LibraryChanged` event if anything has changed since the last call.
+    fn report_changes(&self) {
         let mut state = lock(&self.state);
         if !std::mem::take(&mut state.changed) {
             return;
@@ -148,9 +148,9 @@ impl Shared {
         self.port.tell(Event::LibraryChanged { packages });
     }
 
-    /// Follows what others announce, until the node stops.
+    /// Fetches the catalogs that peers advertise, and advertises this node's catalog, until the node stops.
     pub(super) async fn follow_catalogs(self: Arc<Self>) {
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (done, mut fetched) = mpsc::channel::<([u8; 32], bool)>(FETCHES_MAX);
         let (mut revision, mut known) = (None, BTreeSet::<PeerId>::new());
@@ -159,7 +159,7 @@ impl Shared {
         loop {
             tokio::select! {
                 () = self.stop.cancelled() => return,
-                _ = tick.tick() => self.tell_changes(),
+                _ = tick.tick() => self.report_changes(),
                 () = self.offer.notified() => {
                     let digest = lock(&self.state).announced.digest();
                     self.port.offer(digest).await;
@@ -246,7 +246,7 @@ impl Shared {
         self.stop.run_until_cancelled(identify).await;
     }
 
-    /// Gives the folder of a package its receipt, if it lacks one and a peer has the manifest.
+    /// Restores the missing receipt of `package`, if a peer can supply the manifest.
     pub(super) async fn identify(self: &Arc<Self>, package: PackageId) {
         let Ok((root, folder, local)) = self.here(package) else { return };
         if !matches!(local.content, Content::Unknown(_)) {
@@ -259,7 +259,7 @@ impl Shared {
         self.refresh();
     }
 
-    /// Goes on with a download that was interrupted.
+    /// Resumes an interrupted download.
     pub(super) async fn resume(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId) {
         let reading = Arc::clone(root);
         let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.wanted(&folder, package))).await;

@@ -1,4 +1,4 @@
-//! Answering peers: one stream of each, served fairly.
+//! Serves the library requests of peers: one stream for each peer, with fair scheduling among them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -39,23 +39,23 @@ use crate::{
     net::fs_store::FsFile,
 };
 
-/// Bytes that are read from the disk and written to a peer at a time; each peer takes three times as much memory.
+/// Maximum bytes read from disk and written to a peer in one batch. Each peer needs three times this much memory.
 const BATCH_BYTES: u64 = 512 * 1024;
-/// A batch is smaller if the peer takes longer for it than this, and larger if it takes less than a quarter: what is
-/// on its way to a peer comes even if it is cancelled.
+/// Target time for writing a batch. The batch size shrinks if a write takes longer, and grows if it takes less than a
+/// quarter of this. Batches are kept short because data in flight cannot be cancelled.
 const BATCH_TIME: Duration = Duration::from_millis(100);
-/// Batches of a peer that are decided and not written yet; what is decided is no more shared fairly.
-const DECIDED_BATCHES: u64 = 2;
-/// Blocks of a peer that are decided and not written yet.
-const DECIDED_BLOCKS: usize = 8192;
-/// Messages to a peer that wait, of at most 128 KiB each.
+/// Maximum batches scheduled for a peer but not yet written. Scheduled data is no longer subject to fair sharing.
+const QUEUED_BATCHES_MAX: u64 = 2;
+/// With more blocks than this scheduled for a peer but not yet written, its requests are refused as busy.
+const QUEUED_BLOCKS_MAX: usize = 8192;
+/// Capacity of the queue of responses to a peer, each of at most 128 KiB.
 const ANSWERS_MAX: usize = 16;
-/// Reads from disks at a time.
+/// Maximum number of concurrent disk reads.
 const READS_MAX: usize = 4;
-/// A peer that takes not a byte for this long is broken.
+/// A peer that accepts no byte for this long is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Those who ask.
+/// The scheduler and the sessions of all peers that are being served.
 #[derive(Debug)]
 pub(super) struct Serving {
     /// Locked before `sessions`.
@@ -63,7 +63,7 @@ pub(super) struct Serving {
     sessions: Mutex<BTreeMap<PeerId, Arc<PeerSession>>>,
     next: AtomicU64,
     reads: Semaphore,
-    /// The bytes of pieces that each peer was sent since the core was last told.
+    /// The bytes of pieces sent to each peer since the last report to the core task.
     pub(super) served: Mutex<BTreeMap<PeerId, u64>>,
 }
 
@@ -79,38 +79,38 @@ impl Default for Serving {
     }
 }
 
-/// A stream that a peer asks on.
+/// The state of the stream on which one peer is served.
 #[derive(Debug)]
 struct PeerSession {
     peer: PeerId,
     number: u64,
-    decided: Mutex<Decided>,
-    /// Requests of which something could not be read, and whose end is not told any more.
+    send_queue: Mutex<SendQueue>,
+    /// The requests that were answered with `Gone` after a failed read; their `End` is not sent.
     gone: Mutex<BTreeSet<u64>>,
-    bell: Notify,
+    wake: Notify,
 }
 
-/// What goes to a peer next.
+/// The queue of blocks and end markers that are scheduled for a peer.
 #[derive(Debug)]
-struct Decided {
+struct SendQueue {
     parts: VecDeque<Part>,
-    /// Bytes in `parts` and on their way to the stream.
+    /// The bytes in `parts`, plus those being read from disk or written to the stream.
     bytes: u64,
     batch_bytes: u64,
 }
 
-impl Default for Decided {
+impl Default for SendQueue {
     fn default() -> Self {
         Self { parts: VecDeque::new(), bytes: 0, batch_bytes: BLOCK_BYTES.into() }
     }
 }
 
-impl Decided {
+impl SendQueue {
     const fn has_room(&self) -> bool {
-        self.bytes < DECIDED_BATCHES * self.batch_bytes
+        self.bytes < QUEUED_BATCHES_MAX * self.batch_bytes
     }
 
-    /// Bytes were written, in this time.
+    /// Records that writing `bytes` took `time`, and adapts the batch size.
     fn on_written(&mut self, bytes: u64, time: Duration) {
         self.bytes -= bytes;
         if time > BATCH_TIME {
@@ -120,7 +120,7 @@ impl Decided {
         }
     }
 
-    /// Drops what was decided of a piece.
+    /// Removes the scheduled blocks of the piece `cancelled` in the request `of`.
     fn cancel(&mut self, of: u64, cancelled: Piece) {
         self.parts.retain(|part| match part {
             Part::Block { request, piece, bytes, .. } if *request == of && *piece == cancelled => {
@@ -154,22 +154,22 @@ enum SessionError {
 }
 
 impl Shared {
-    /// Serves a peer until its stream ends; a stream that it had before is given up.
+    /// Serves a peer until its stream ends. Any earlier stream of that peer is closed.
     pub(super) fn answer(self: &Arc<Self>, asking: Asking) {
         let Asking { peer, stream, activity } = asking;
         let number = self.serving.next.fetch_add(1, Ordering::Relaxed);
         let session = Arc::new(PeerSession {
             peer,
             number,
-            decided: Mutex::default(),
+            send_queue: Mutex::default(),
             gone: Mutex::default(),
-            bell: Notify::new(),
+            wake: Notify::new(),
         });
         {
             let mut serve = lock(&self.serving.serve);
             serve.handle_down(peer);
             if let Some(before) = lock(&self.serving.sessions).insert(peer, Arc::clone(&session)) {
-                before.bell.notify_one();
+                before.wake.notify_one();
             }
         }
         let (shared, stop) = (Arc::clone(self), self.stop.clone());
@@ -183,7 +183,7 @@ impl Shared {
                 Err(error) = shared.read_asks(&session, from_peer, &answers, &follows, &activity) => Some(error),
                 Err(error) = shared.read_blocks(&session, &blocks) => Some(error),
                 Err(error) = shared.write_answers(&session, to_peer, queue, read) => Some(error),
-                () = shared.tell_followers(peer, &answers, &follows) => None,
+                () = shared.notify_followers(peer, &answers, &follows) => None,
                 else => None,
             };
             if let Some(error) = error {
@@ -218,7 +218,7 @@ impl Shared {
             activity.note();
             let mut out = Vec::new();
             match Ask::decode(&frame)? {
-                Ask::Catalog(id, digest) => match self.small_blob(&session.peer, digest) {
+                Ask::Catalog(id, digest) => match self.catalog_response(&session.peer, digest) {
                     Some(bytes) => send_blob(id, &bytes, answers).await,
                     None => Answer::Gone(id).put(&mut out),
                 },
@@ -250,18 +250,18 @@ impl Shared {
                     if lock(follows).is_full() {
                         Answer::Gone(id).put(&mut out);
                     } else {
-                        let taken = self.take(session.peer, offer);
-                        lock(follows).pushed.insert(id, taken);
+                        let incoming = self.accept_push(session.peer, offer);
+                        lock(follows).pushed.insert(id, incoming);
                     }
                 }
                 Ask::Install(id) => {
-                    if let Some(taken) = lock(follows).pushed.get_mut(&id) {
-                        self.install_taken(taken);
+                    if let Some(incoming) = lock(follows).pushed.get_mut(&id) {
+                        self.install_pushed(incoming);
                     }
                 }
                 Ask::Withdraw(id) => {
-                    if let Some(taken) = lock(follows).pushed.get(&id) {
-                        self.withdraw(session.peer, taken);
+                    if let Some(incoming) = lock(follows).pushed.get(&id) {
+                        self.withdraw(session.peer, incoming);
                     }
                 }
                 Ask::Pieces(id, package, first, count) => {
@@ -271,22 +271,22 @@ impl Shared {
                 Ask::Cancel(id, piece) => {
                     let mut serve = lock(&self.serving.serve);
                     serve.handle_cancel(session.peer, RequestId(id), Piece(piece));
-                    let mut decided = lock(&session.decided);
-                    decided.cancel(id, Piece(piece));
-                    if decided.has_room() {
+                    let mut send_queue = lock(&session.send_queue);
+                    send_queue.cancel(id, Piece(piece));
+                    if send_queue.has_room() {
                         serve.handle_ready(session.peer, true);
                     }
                 }
             }
-            self.decide();
+            self.schedule();
             if !out.is_empty() && answers.send(out).await.is_err() {
                 return Ok(());
             }
         }
     }
 
-    /// The answer to a request for a catalog, which also carries two questions about packages.
-    fn small_blob(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
+    /// The response to a catalog request. Requests for a package's authors or path use the same message.
+    fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
         let about_package =
             || self.authors_blob(PackageId(digest)).or_else(|| self.place_blob(peer, PackageId(digest)));
         self.own_catalog(digest).or_else(about_package)
@@ -304,7 +304,7 @@ impl Shared {
             Answer::Gone(id).put(out);
             return Ok(());
         };
-        let busy = lock(&session.decided).parts.len() > DECIDED_BLOCKS;
+        let busy = lock(&session.send_queue).parts.len() > QUEUED_BLOCKS_MAX;
         let refused = if busy {
             Err(Refused::Busy(Duration::from_millis(500)))
         } else {
@@ -318,8 +318,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Decides what goes to whom next.
-    fn decide(&self) {
+    /// Moves the scheduler's outputs into the send queues of the peers.
+    fn schedule(&self) {
         let mut serve = lock(&self.serving.serve);
         while let Some(output) = serve.poll_output() {
             let (peer, part, bytes) = match output {
@@ -329,18 +329,18 @@ impl Shared {
                 Output::End { peer, request } => (peer, Part::End(request.0), 0),
             };
             let Some(session) = lock(&self.serving.sessions).get(&peer).cloned() else { continue };
-            let mut decided = lock(&session.decided);
-            decided.parts.push_back(part);
-            decided.bytes += bytes;
-            if !decided.has_room() {
+            let mut send_queue = lock(&session.send_queue);
+            send_queue.parts.push_back(part);
+            send_queue.bytes += bytes;
+            if !send_queue.has_room() {
                 serve.handle_ready(peer, false);
             }
-            drop(decided);
-            session.bell.notify_one();
+            drop(send_queue);
+            session.wake.notify_one();
         }
     }
 
-    /// Reads from the disk what was decided, ahead of what is written.
+    /// Reads the scheduled blocks from disk, ahead of the writer.
     async fn read_blocks(
         self: &Arc<Self>,
         session: &Arc<PeerSession>,
@@ -352,7 +352,7 @@ impl Shared {
             }
             let (parts, bytes) = session.take();
             if parts.is_empty() {
-                session.bell.notified().await;
+                session.wake.notified().await;
                 continue;
             }
             let shared = Arc::clone(self);
@@ -371,8 +371,8 @@ impl Shared {
         }
     }
 
-    /// Blocks. A request of which something cannot be read is gone: a download that is just put in place is
-    /// elsewhere a moment later, and may be asked for again.
+    /// Reads `parts` from disk into a batch. Blocks. A request with an unreadable block is answered with `Gone`: the
+    /// files of a download move when it is committed, and the peer may then request them again.
     fn read_parts(&self, session: &PeerSession, parts: Vec<Part>) -> Batch {
         let mut gone = lock(&session.gone);
         let mut out = Batch::new(&self.buffers);
@@ -455,13 +455,13 @@ impl Shared {
             if let Some(bytes) = bytes {
                 *lock(&self.serving.served).entry(session.peer).or_default() += out.filled as u64;
                 self.buffers.give(out.bytes);
-                let mut decided = lock(&session.decided);
-                decided.on_written(bytes, begun.elapsed());
-                let room = decided.has_room();
-                drop(decided);
+                let mut send_queue = lock(&session.send_queue);
+                send_queue.on_written(bytes, begun.elapsed());
+                let room = send_queue.has_room();
+                drop(send_queue);
                 if room {
                     lock(&self.serving.serve).handle_ready(session.peer, true);
-                    self.decide();
+                    self.schedule();
                 }
             }
         }
@@ -469,12 +469,12 @@ impl Shared {
 }
 
 impl PeerSession {
-    /// What to read next, and its bytes.
+    /// Dequeues the parts of the next batch, and returns them with their size in bytes.
     fn take(&self) -> (Vec<Part>, u64) {
-        let mut decided = lock(&self.decided);
+        let mut send_queue = lock(&self.send_queue);
         let (mut parts, mut bytes) = (Vec::new(), 0);
-        while bytes < decided.batch_bytes
-            && let Some(part) = decided.parts.pop_front()
+        while bytes < send_queue.batch_bytes
+            && let Some(part) = send_queue.parts.pop_front()
         {
             if let Part::Block { bytes: block, .. } = &part {
                 bytes += u64::from(*block);

@@ -1,20 +1,20 @@
-//! The nodes that a push means: those that can take it, and those that get nothing.
+//! Selects the targets of a push, and separates those that can receive it from those that cannot.
 
 use banyan_gossip::PeerId;
 
 use super::port::PeerRow;
 use crate::{library::push::Targets, views::Peer};
 
-/// Why a node that is meant gets nothing.
+/// The reason why a selected node cannot receive a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Absence {
     NoLibrary,
     Dead,
-    /// It has left the mesh in order, and so is not missed.
+    /// The node has left the mesh gracefully, so it does not count as a failure.
     Left,
 }
 
-/// A node that is meant and gets nothing.
+/// A selected node that cannot receive the push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Absent {
     pub(super) peer: PeerId,
@@ -23,7 +23,7 @@ pub(super) struct Absent {
 }
 
 impl Absent {
-    /// Its name and why it gets nothing.
+    /// The node's name and the reason for its absence, for a message.
     pub(super) fn describe(&self) -> String {
         let who = self.label.clone().unwrap_or_else(|| self.peer.to_string());
         match self.why {
@@ -34,8 +34,8 @@ impl Absent {
     }
 }
 
-/// The nodes that `to` means among the `live` ones and all that are `known`: those with a library, and the others. A
-/// node that is gone is not meant if a live one has its label.
+/// Selects the nodes that match `to` among the `live` and all `known` peers. Returns the live ones with a library, and
+/// the others. A departed node is not selected if a live node has its label.
 pub(super) fn select(to: &Targets, live: &[PeerRow], known: &[Peer]) -> (Vec<PeerId>, Vec<Absent>) {
     let meant = live.iter().filter(|row| to.matches(&row.peer, row.label.as_deref()));
     let (able, unable): (Vec<&PeerRow>, Vec<&PeerRow>) = meant.partition(|row| row.library.is_some());

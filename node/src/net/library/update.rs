@@ -25,15 +25,15 @@ use crate::{
     views::library::JobView,
 };
 
-/// Time for peers to say who made a package.
+/// Timeout for asking peers for the authors of a package.
 const AUTHORS_TIMEOUT: Duration = Duration::from_secs(5);
-/// After the first answer that names somebody, time for the other peers.
+/// Time left for the other peers to respond, after the first response that names an author.
 const AUTHORS_GRACE: Duration = Duration::from_millis(300);
-/// Packages of a title that an update considers, the newest first.
+/// Maximum number of versions that an update considers, newest first.
 const CANDIDATES_MAX: usize = 16;
 
 impl Shared {
-    /// The answer to the question who made a package; `None`: this node does not offer it.
+    /// The response to a request for the authors of `package`; `None` if this node does not offer it.
     pub(super) fn authors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         let authors = match self.held(package)? {
             Held::Complete { root, local, .. } if matches!(local.content, Content::Made(..)) => {
@@ -45,7 +45,8 @@ impl Shared {
         Some(author::encode(&authors))
     }
 
-    /// Asks some of `peers` who made a package, the first ones before the others. Returns also those that knew.
+    /// Asks the first `AUTHORS_MAX` of `peers` for the authors of `package`. Returns the authors, and the peers that
+    /// named any.
     pub(super) async fn ask_authors(
         self: &Arc<Self>,
         package: PackageId,
@@ -108,7 +109,7 @@ impl Shared {
             return Ok(job.view());
         };
         accepted.retain(|(version, _)| compare_versions(&version.version, &newest).is_eq());
-        // Of several under one version, the one that an author has in person is the latest.
+        // Among packages with the same version, the one that an author itself holds is the latest.
         let is_firsthand = |from: &Provenance| from.authors.iter().any(|author| from.holders.contains(&author.peer));
         if accepted.iter().any(|(_, from)| is_firsthand(from)) {
             accepted.retain(|(_, from)| is_firsthand(from));
@@ -122,7 +123,7 @@ impl Shared {
         }
     }
 
-    /// Who has a version, and who they say made it. The authors of the current version are asked first.
+    /// The holders of `version`, and the authors that they report. The authors of the `current` version are asked first.
     async fn provenance(self: &Arc<Self>, version: &ListedVersion, current: &Current) -> Provenance {
         let mut asked: Vec<PeerId> = version.peers.iter().chain(&version.partial).copied().collect();
         asked.sort_by_key(|peer| !current.provenance.authors.iter().any(|author| author.peer == *peer));

@@ -1,4 +1,4 @@
-//! Watching a shared folder, and reading what changes in it.
+//! Watches a shared folder, and rescans the packages that change.
 
 use std::{
     sync::Arc,
@@ -19,15 +19,15 @@ use crate::library::transaction::Cancel;
 
 /// All folders are read this often, even if no change was seen.
 const RESCAN: Duration = Duration::from_secs(300);
-/// Pause after a scan that made way for an operation.
+/// Delay before retrying a scan that yielded to an operation.
 const SCAN_RETRY: Duration = Duration::from_millis(500);
-/// Least time between two looks at the list of changes, which a copy of many files adds to all the time.
+/// Minimum interval between checks of the pending changes, since copying many files adds changes constantly.
 const CHANGES_EVERY: Duration = Duration::from_millis(50);
 
 impl Shared {
-    /// Reads a root, and then its folders as they change, until the node stops or the root is given up.
+    /// Scans `root`, then rescans its folders as they change, until the node stops or the root is closed.
     pub(super) async fn watch(self: Arc<Self>, root: Arc<Root>) {
-        // Looks at every folder below, which takes a while.
+        // Setting up the watcher visits every subfolder, which takes a while.
         let watched = Arc::clone(&root);
         let Ok(watcher) = self.spawn_blocking(move || watch_folder(&watched)).await else { return };
         if let Err(error) = &watcher {
@@ -37,7 +37,7 @@ impl Shared {
         let has_scanned = Arc::new(Notify::new());
         self.spawn(Arc::clone(&self).check_archives(Arc::clone(&root), Arc::clone(&has_scanned)));
         let mut rescan_at = Instant::now();
-        while !self.stop.is_cancelled() && !root.given_up.is_cancelled() {
+        while !self.stop.is_cancelled() && !root.closed_token.is_cancelled() {
             let (overflowed, due) = root.poll_changes();
             if overflowed {
                 rescan_at = rescan_at.min(Instant::now() + SCAN_RETRY);
@@ -46,7 +46,7 @@ impl Shared {
             if next > Instant::now() {
                 tokio::select! {
                     () = self.stop.cancelled() => {}
-                    () = root.given_up.cancelled() => {}
+                    () = root.closed_token.cancelled() => {}
                     () = sleep_until(next.into()) => {}
                     () = root.changed.notified() => sleep(CHANGES_EVERY).await,
                 }
@@ -54,7 +54,7 @@ impl Shared {
             }
             let (is_whole, scanned, shared) = (next == rescan_at, Arc::clone(&root), Arc::clone(&self));
             let scan = move || {
-                let stop = || shared.stop.is_cancelled() || scanned.given_up.is_cancelled();
+                let stop = || shared.stop.is_cancelled() || scanned.closed_token.is_cancelled();
                 if is_whole { scanned.scan(&stop) } else { scanned.scan_changed(&stop) }
             };
             match self.spawn_blocking(scan).await {
@@ -79,14 +79,14 @@ impl Shared {
                 let _ = self.spawn_blocking(move || root.check_archives(&cancel)).await;
             }
         };
-        self.stop.run_until_cancelled(root.given_up.run_until_cancelled(check)).await;
+        self.stop.run_until_cancelled(root.closed_token.run_until_cancelled(check)).await;
         cancel.cancel();
     }
 }
 
 fn watch_folder(root: &Arc<Root>) -> notify::Result<notify::RecommendedWatcher> {
     let watched = Arc::downgrade(root);
-    // What links lead to is no part of the library, and may be large.
+    // The targets of symbolic links are not part of the library, and may be large.
     let config = notify::Config::default().with_follow_symlinks(false);
     let handler = move |event: notify::Result<notify::Event>| {
         let Some(root) = watched.upgrade() else { return };

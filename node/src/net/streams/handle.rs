@@ -15,7 +15,7 @@ pub struct StreamHandle {
     pub(super) session: Arc<Session>,
     pub(super) key: Key,
     pub(super) id: StreamId,
-    pub(super) bells: Arc<Notifiers>,
+    pub(super) notifiers: Arc<Notifiers>,
 }
 
 impl StreamHandle {
@@ -40,8 +40,8 @@ impl StreamHandle {
         self.session.act(|link| link.try_send(Instant::now(), self.key, &payload))
     }
 
-    /// Sends a message; waits for credit, in turn with others who wait. Cancel-safe: a cancelled call has
-    /// sent nothing and cost nothing.
+    /// Sends a message, waiting for credit in turn with other senders. Cancel-safe: a cancelled call has sent nothing
+    /// and used no credit.
     ///
     /// # Errors
     /// As [`try_send`](Self::try_send), but never [`TrySendError::Backpressure`].
@@ -67,16 +67,16 @@ impl StreamHandle {
                 Ok(())
             })
         };
-        // Whoever waits goes first.
-        if self.bells.sending.try_lock().is_ok() {
+        // Take the fast path only if no other sender is waiting for credit.
+        if self.notifiers.sending.try_lock().is_ok() {
             match push() {
                 Err(TrySendError::Backpressure) => {}
                 done => return done,
             }
         }
-        let _turn = self.bells.sending.lock().await;
+        let _turn = self.notifiers.sending.lock().await;
         loop {
-            let mut writable = std::pin::pin!(self.bells.writable.notified());
+            let mut writable = std::pin::pin!(self.notifiers.writable.notified());
             writable.as_mut().enable();
             match push() {
                 Err(TrySendError::Backpressure) => writable.await,
@@ -122,7 +122,7 @@ impl StreamHandle {
             return done;
         }
         loop {
-            let mut readable = std::pin::pin!(self.bells.readable.notified());
+            let mut readable = std::pin::pin!(self.notifiers.readable.notified());
             readable.as_mut().enable();
             match pop() {
                 Some(done) => return done,
@@ -132,11 +132,11 @@ impl StreamHandle {
     }
 
     /// Closes the stream for both ends, and waits until the other end has released it; with
-    /// [`CloseBehavior::DrainThenClose`] everything has arrived there by then. A cancelled call closes all the same.
-    /// All its handles get `NotConnected` from now on.
+    /// [`CloseBehavior::DrainThenClose`] all messages have arrived by then. A cancelled call still closes the stream.
+    /// All handles of the stream get `NotConnected` from now on.
     ///
     /// # Errors
-    /// [`TrySendError::NotConnected`]: it was closed before by the other end, or the connection broke.
+    /// [`TrySendError::NotConnected`]: the other end had already closed the stream, or the connection broke.
     pub async fn close(&self, behavior: CloseBehavior) -> Result<(), TrySendError> {
         self.session.close(self.key, behavior).await
     }

@@ -22,5 +22,5 @@ pub(crate) mod session;
 pub(crate) mod task;
 
 pub use self::handle::StreamHandle;
-// Programs name it by this path, too.
+// Re-exported so that programs can import it from this module too.
 pub use super::node::Peer;

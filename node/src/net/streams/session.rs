@@ -38,7 +38,7 @@ pub(crate) struct Session {
     inner: Mutex<Inner>,
     /// Signalled when there are frames to write.
     pub(super) work: Notify,
-    /// A stream is gone.
+    /// Notified when a stream has been removed.
     gone: Notify,
     incoming: Arc<Incoming>,
 }
@@ -46,18 +46,18 @@ pub(crate) struct Session {
 #[derive(Debug, Default)]
 struct Inner {
     link: Link,
-    /// By the index of a stream.
-    bells: Vec<Arc<Notifiers>>,
-    /// Waits in [`Incoming`].
+    /// The notifiers of each stream, by the stream's index.
+    notifiers: Vec<Arc<Notifiers>>,
+    /// Whether this session is queued in [`Incoming`].
     listed: bool,
 }
 
 impl Inner {
-    fn bells(&mut self, key: Key) -> &Arc<Notifiers> {
-        if self.bells.len() <= key.index() {
-            self.bells.resize_with(key.index() + 1, Arc::default);
+    fn notifiers(&mut self, key: Key) -> &Arc<Notifiers> {
+        if self.notifiers.len() <= key.index() {
+            self.notifiers.resize_with(key.index() + 1, Arc::default);
         }
-        &self.bells[key.index()]
+        &self.notifiers[key.index()]
     }
 }
 
@@ -77,8 +77,8 @@ impl Session {
         let result = act(&mut inner.link);
         while let Some(event) = inner.link.poll_event() {
             match event {
-                Event::Readable(key) => inner.bells(key).readable.notify_waiters(),
-                Event::Writable(key) => inner.bells(key).writable.notify_waiters(),
+                Event::Readable(key) => inner.notifiers(key).readable.notify_waiters(),
+                Event::Writable(key) => inner.notifiers(key).writable.notify_waiters(),
                 Event::Gone(_) => self.gone.notify_waiters(),
                 Event::Incoming => {
                     if !std::mem::replace(&mut inner.listed, true) {
@@ -94,8 +94,8 @@ impl Session {
     }
 
     fn handle(self: &Arc<Self>, key: Key, id: StreamId) -> StreamHandle {
-        let bells = Arc::clone(lock(&self.inner).bells(key));
-        StreamHandle { session: Arc::clone(self), key, id, bells }
+        let notifiers = Arc::clone(lock(&self.inner).notifiers(key));
+        StreamHandle { session: Arc::clone(self), key, id, notifiers }
     }
 
     pub(in crate::net) async fn open(
@@ -128,7 +128,7 @@ impl Session {
             let mut gone = std::pin::pin!(self.gone.notified());
             gone.as_mut().enable();
             let (there, connected) = self.act(|link| (link.stats(key).is_some(), link.is_connected()));
-            // An answered close is one, whatever became of the connection after it.
+            // An acknowledged close has succeeded, even if the connection broke afterwards.
             if !there {
                 return Ok(());
             }
@@ -144,13 +144,13 @@ impl Session {
         self.act(|link| !link.is_empty())
     }
 
-    /// The connection is gone.
+    /// Ends all streams, because the connection has closed.
     pub(crate) fn disconnect(self: &Arc<Self>) {
         self.act(Link::disconnect);
     }
 }
 
-/// Sessions in which a peer opened a stream that nobody here took yet.
+/// The queue of sessions with incoming streams that have not been accepted yet.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
     /// Each session at most once.
@@ -167,7 +167,7 @@ impl Incoming {
         self.bell.notify_waiters();
     }
 
-    /// The node has shut down.
+    /// Makes pending and future calls of `accept` fail once the queue is empty. Called at shutdown.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         self.bell.notify_waiters();

@@ -1,4 +1,4 @@
-//! The task that carries one session: batches out, large reads in.
+//! The I/O task of one session: it writes frames in batches, and reads into a large buffer.
 
 use std::{
     io,
@@ -17,11 +17,11 @@ use crate::net::{
 };
 use crate::streams::{Batch, LinkError};
 
-/// Least and most bytes asked for by one read.
+/// Minimum and maximum size of one read, in bytes.
 const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// How late an idle stream may be noticed.
-const SWEEP: Duration = Duration::from_secs(30);
+/// Maximum interval between checks for idle streams.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for the session's first message.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -73,7 +73,7 @@ pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin)) -> Resul
     Ok(halves.map(u64::from_be_bytes).into())
 }
 
-/// Carries a session until its connection breaks. Cancel by dropping; the session is not told.
+/// Runs a session until its connection breaks. Dropping the future cancels it without disconnecting the session.
 pub(crate) async fn run(
     session: &Arc<Session>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -107,7 +107,7 @@ async fn read_frames(
 ) -> Result<(), SessionError> {
     let (mut buffer, mut room) = (BytesMut::new(), READ_BYTES_MIN);
     loop {
-        // As much is asked for, and zeroed for it, as reads have lately filled.
+        // The read size adapts to recent reads, since the buffer must be zeroed for each read.
         let filled = buffer.len();
         buffer.resize(filled + room, 0);
         let read = stream.read(&mut buffer[filled..]).await?;
@@ -127,7 +127,7 @@ async fn read_frames(
 
 async fn watch(session: &Arc<Session>) {
     loop {
-        let soon = Instant::now() + SWEEP;
+        let soon = Instant::now() + SWEEP_INTERVAL;
         let due = session.act(|link| link.poll_timeout()).map_or(soon, |at| at.min(soon));
         sleep_until(due.into()).await;
         session.act(|link| link.handle_timeout(Instant::now()));

@@ -42,7 +42,8 @@ impl ListenOptions {
 }
 
 impl Node {
-    /// Writes a message to a topic. It waits for no reader; a last value is in the data directory when the call returns.
+    /// Writes a message to a topic without waiting for readers. A retained value is in the data directory when the call
+    /// returns.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -56,7 +57,7 @@ impl Node {
         self.saved(mark).await.map(|()| id)
     }
 
-    /// As [`Node::put`], and the nodes that get the message confirm it.
+    /// Like [`Node::put`], but each node that receives the message acknowledges it.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -72,7 +73,7 @@ impl Node {
         self.saved(mark).await.map(|()| receipts)
     }
 
-    /// Returns the id, and for a last value the mark of its change.
+    /// Writes a message. Returns its id and, for a retained value, the mark with which to wait until it is saved.
     fn write(
         &self,
         topic: &str,
@@ -110,7 +111,7 @@ impl Node {
     }
 }
 
-/// Waits for what the state machine has for one handle.
+/// Waits for the state machine's results for one handle.
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) hub: Arc<Hub>,
@@ -125,7 +126,7 @@ impl Waiter {
         Self { hub: Arc::clone(hub), handle, wake }
     }
 
-    /// The first result of `poll`; `None` once the node has left. Cancel-safe.
+    /// Calls `poll` after each wake-up until it returns a value; `None` once the node has left. Cancel-safe.
     pub(super) async fn next<T>(&self, mut poll: impl FnMut(&mut Topics, Now) -> Option<T>) -> Option<T> {
         tokio::task::coop::consume_budget().await;
         loop {
@@ -143,7 +144,7 @@ impl Drop for Waiter {
     }
 }
 
-/// A subscription to topics; it ends when this is dropped. A listener that does not read holds up nobody, and is told what it lost.
+/// A subscription to topics, which ends when dropped. A slow listener blocks no writer, and is notified of lost messages.
 #[derive(Debug)]
 pub struct Listener(Waiter);
 
@@ -179,13 +180,14 @@ pub struct Receipts {
 }
 
 impl Receipts {
-    /// The message.
+    /// The id of the message.
     #[must_use]
     pub const fn id(&self) -> MessageId {
         self.id
     }
 
-    /// The next other node that has the message; `None` when this node has shut down. Cancel-safe: put a timeout around it.
+    /// The next peer that has confirmed the message; `None` when this node has shut down. Cancel-safe; use it with a
+    /// timeout.
     pub async fn next(&mut self) -> Option<PeerId> {
         let peer = self.waiter.next(|topics, _| topics.receipts(self.id.number)?.1.get(self.taken).copied()).await?;
         self.taken += 1;

@@ -1,7 +1,7 @@
 //! Topics and questions on a real network and disk.
 //!
-//! The state machine stands behind one lock, which programs and the tasks of streams take directly: no message passes through the core
-//! task. The core only supplies rows and links (`net/core/topics.rs`).
+//! The state machine is behind one lock, which programs and stream tasks take directly: no message passes through the
+//! core task. The core only supplies rows and links (`net/core/topics.rs`).
 
 mod handles;
 mod questions;
@@ -31,24 +31,24 @@ pub use self::{
 use super::{activity::Activity, host::Host, system::lock, types::BuildError};
 use crate::mesh;
 
-/// Requests for links that wait for the core.
+/// Capacity of the queue of requests to the core task.
 const REQUESTS_MAX: usize = 64;
 /// How long a leaving node waits for its readers to confirm the end of its log.
 const HANDOVER: Duration = Duration::from_secs(3);
-/// Interval between two looks at that.
-const HANDOVER_LOOK: Duration = Duration::from_millis(10);
+/// The interval between checks of whether the readers have confirmed.
+const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
-/// Gets the signs of life of a peer when its link is up; dropped if the link cannot be had.
+/// The reply channel of a link request: receives the link's activity tracker, or is dropped if there is no link.
 pub(crate) type LinkReply = oneshot::Sender<Arc<Activity>>;
 
-/// What the tasks of topics ask of the core.
+/// A request from a topics task to the core task.
 #[derive(Debug)]
 pub(crate) enum TopicsRequest {
     /// Holds the link to a peer for a stream.
     Link(StreamId, LinkReply),
-    /// The stream has ended.
+    /// Releases the link of a stream that has ended.
     LetGo(StreamId),
-    /// What the own row is to say.
+    /// Sets the topics advert in this node's row.
     Advert(Vec<u8>),
 }
 
@@ -58,12 +58,12 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     host: Host,
     requests: mpsc::Sender<TopicsRequest>,
-    /// Wakes the task of the timer and the advert, and that of the disk.
+    /// `timer` wakes the task that handles timeouts and adverts; `unsaved` wakes the task that saves last values.
     timer: Notify,
     unsaved: Notify,
-    /// `None` without a data directory.
+    /// The outcome of the last save; `None` without a data directory.
     saved: Option<watch::Receiver<Saved>>,
-    /// Handles are also dropped outside of the runtime.
+    /// Kept for spawning tasks, because handles may be dropped outside the runtime.
     runtime: tokio::runtime::Handle,
     tasks: TaskTracker,
     /// Cancelled when the node has left.
@@ -77,7 +77,7 @@ struct State {
     wakers: BTreeMap<Handle, Arc<Notify>>,
     streams: BTreeMap<StreamId, CancellationToken>,
     advert: Option<Vec<u8>>,
-    /// When the timer's task wakes by itself.
+    /// The deadline until which the timer task sleeps.
     timer: Option<Instant>,
 }
 
@@ -121,7 +121,7 @@ impl Hub {
             stopped: CancellationToken::new(),
             mqtt_clients: AtomicUsize::new(0),
         });
-        hub.spawn(Arc::clone(&hub).keep_time());
+        hub.spawn(Arc::clone(&hub).run_timer());
         if let Some(store) = store {
             hub.tasks.spawn(store.run(Arc::clone(&hub), save));
         }
@@ -132,7 +132,7 @@ impl Hub {
         self.tasks.spawn_on(self.stopped.clone().run_until_cancelled_owned(task), &self.runtime);
     }
 
-    /// Calls the state machine, and carries out what it wants.
+    /// Runs `call` on the locked state machine, then carries out the machine's outputs.
     pub(crate) fn with<T>(self: &Arc<Self>, call: impl FnOnce(&mut Topics, Now) -> T) -> T {
         self.with_state(|state, now| call(&mut state.topics, now))
     }
@@ -162,7 +162,7 @@ impl Hub {
         if state.topics.has_unsaved() {
             self.unsaved.notify_one();
         }
-        // A runtime that shuts down drops a new task at once.
+        // Unlock before spawning: a runtime that is shutting down drops a new task at once.
         drop(state);
         for (stream, end) in opened {
             self.spawn(streams::open(Arc::clone(self), stream, end));
@@ -170,7 +170,7 @@ impl Hub {
         result
     }
 
-    /// Has `waker` notified whenever the handle is woken, or no longer. The caller must poll afterwards.
+    /// Registers `waker` to be notified when `handle` is woken; `None` unregisters it. The caller must poll afterwards.
     pub(crate) fn set_waker(&self, handle: Handle, waker: Option<&Arc<Notify>>) {
         let wakers = &mut lock(&self.state).wakers;
         match waker {
@@ -179,7 +179,7 @@ impl Hub {
         }
     }
 
-    /// Ends the waking of a handle, unless it has another waker by now.
+    /// Unregisters `waker` from `handle`, unless another waker has replaced it.
     #[cfg(feature = "mqtt")]
     pub(crate) fn unset_waker(&self, handle: Handle, waker: &Arc<Notify>) {
         let wakers = &mut lock(&self.state).wakers;
@@ -188,7 +188,7 @@ impl Hub {
         }
     }
 
-    async fn keep_time(self: Arc<Self>) {
+    async fn run_timer(self: Arc<Self>) {
         loop {
             let (advert, due) = self.with_state(|state, now| {
                 state.topics.handle_timeout(now);
@@ -205,7 +205,7 @@ impl Hub {
         }
     }
 
-    /// Takes no more messages. Returns whether [`Hub::hand_over`] has anything to wait for.
+    /// Stops accepting messages. Returns whether [`Hub::hand_over`] has anything to wait for.
     pub(crate) fn leave(self: &Arc<Self>) -> bool {
         self.with(|topics, now| {
             topics.leave(now);
@@ -217,7 +217,7 @@ impl Hub {
     pub(crate) async fn hand_over(self: &Arc<Self>) {
         let confirmed = async {
             while !self.with(|topics, _| topics.is_handed_over()) {
-                sleep(HANDOVER_LOOK).await;
+                sleep(HANDOVER_POLL).await;
             }
         };
         if timeout(HANDOVER, confirmed).await.is_err() {

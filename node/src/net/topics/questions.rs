@@ -91,7 +91,7 @@ impl AskOptions {
     }
 }
 
-/// A node that a question may be meant for.
+/// A node that may be a target of a question.
 struct Candidate {
     id: PeerId,
     label: Option<String>,
@@ -100,8 +100,9 @@ struct Candidate {
 }
 
 impl Node {
-    /// Asks nodes a question. This node is among [`Target::All`] only if it has a responder. A dead node is meant unless a live one has
-    /// its label; a node that has left in order is meant only by its id.
+    /// Sends a question to nodes. [`Target::All`] includes this node only if it has a responder. A dead node is
+    /// included unless a live node has its label; a node that has left gracefully is included only if selected by its
+    /// id.
     ///
     /// # Errors
     /// [`TopicError`]: nobody was asked.
@@ -147,7 +148,7 @@ impl Node {
         Ok(Answers { waiter: Waiter::new(&self.topics, handle), labels, remaining: targets.len() })
     }
 
-    /// Answers the questions of this name that come to this node. Several responders of one name share them.
+    /// Registers a responder for incoming questions called `name`. Several responders of one name share the questions.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -163,7 +164,7 @@ impl Node {
     }
 }
 
-/// The results of a question: one for each node that is meant, in the order of their arrival.
+/// The results of a question: one for each target node, in order of arrival.
 #[derive(Debug)]
 pub struct Answers {
     waiter: Waiter,
@@ -199,7 +200,7 @@ impl Drop for Answers {
     }
 }
 
-/// Takes the questions of one name. When it is dropped, those that it has not answered fail.
+/// Receives the questions of one name. When it is dropped, its unanswered questions fail.
 #[derive(Debug)]
 pub struct Responder(Waiter);
 
@@ -212,7 +213,8 @@ impl Responder {
     /// Answers a question.
     ///
     /// # Errors
-    /// [`TopicError::UnknownQuestion`]; [`TopicError::TooLarge`], and the asker is told that the question has failed.
+    /// [`TopicError::UnknownQuestion`], or [`TopicError::TooLarge`], in which case the asker is told that the question
+    /// failed.
     pub fn reply(&self, question: &Question, payload: impl Into<Bytes>) -> Result<(), TopicError> {
         let payload = payload.into();
         self.0.hub.with(|topics, now| topics.reply(now, question.id, Ok(payload)))

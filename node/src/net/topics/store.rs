@@ -1,7 +1,7 @@
 //! The file of last values in the data directory; [`journal`] has its format.
 //!
-//! A value is written before its writer is answered, so it survives the death of the process. The file is synced within a second, for
-//! power cuts. When most of the file is outdated, a new one replaces it atomically.
+//! A value is written to the file before its `put` returns, so it survives a crash of the process. The file is synced
+//! within a second, to survive power cuts. When most of the file is outdated, a new one replaces it atomically.
 
 use std::{
     fs::{self, File},
@@ -26,9 +26,9 @@ use crate::{
 
 /// The file is rewritten when it has grown to twice its size after the last rewrite, and by this many bytes more.
 const SLACK_BYTES: u64 = 1 << 20;
-/// Longest file that is read, in bytes: one at all bounds has less than 200 MiB.
+/// Maximum size of the file, in bytes. A valid file stays below 200 MiB even with every limit reached.
 const FILE_BYTES_MAX: u64 = 512 << 20;
-/// Longest time for which a written value is not synced, and the pause after a failure.
+/// Maximum delay before a written value is synced; also the delay before a retry after a failure.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 
 /// The outcome of the last save.
@@ -77,7 +77,7 @@ impl Store {
     fn save(&mut self, values: &[Arc<Message>], is_all: bool) -> io::Result<()> {
         let mut bytes = if is_all { journal::HEADER.to_vec() } else { Vec::new() };
         values.iter().for_each(|value| journal::append(value, &mut bytes));
-        // Windows replaces no file that is open.
+        // Windows cannot replace an open file, so the file is closed before a rewrite.
         if let Some(mut file) = self.file.take().filter(|_| !is_all) {
             file.write_all(&bytes)?;
             (self.file, self.bytes) = (Some(file), self.bytes + bytes.len() as u64);
@@ -94,7 +94,7 @@ impl Store {
         Ok(())
     }
 
-    /// Saves what changes, until the node has left.
+    /// Saves changed values until the node has left.
     pub(super) async fn run(mut self, hub: Arc<Hub>, saved: watch::Sender<Saved>) {
         let mut sync_at: Option<Instant> = None;
         loop {

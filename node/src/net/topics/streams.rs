@@ -15,15 +15,15 @@ use tokio_util::sync::CancellationToken;
 use super::{Hub, TopicsRequest};
 use crate::net::{activity::Activity, host::Stream};
 
-/// How long the link and the stream may take.
+/// Timeout for establishing the link and opening the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Size of one read, and about that of one write, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// An empty frame. It opens a stream, and is sent for every [`CHUNK_BYTES`] that have come: on a slow uplink the writer's pings wait
-/// behind its messages, so it needs another sign of life.
+/// An empty frame. It opens a stream, and is sent as a keepalive after every [`CHUNK_BYTES`] received: on a slow uplink
+/// the writer's pings queue behind its messages, so the writer needs another sign of life.
 const EMPTY_FRAME: [u8; 4] = [0; 4];
 
-/// What connects a task with the state machine.
+/// The signals from the state machine to the task of one stream.
 #[derive(Debug, Default)]
 pub(super) struct End {
     pub(super) wake: Arc<Notify>,
@@ -31,7 +31,7 @@ pub(super) struct End {
 }
 
 impl Hub {
-    /// A linked peer has opened a stream.
+    /// Starts the task for a stream that the linked `peer` has opened.
     pub(crate) fn accept(self: &Arc<Self>, peer: PeerId, tags: Option<&Tags>, stream: Stream, activity: Arc<Activity>) {
         let (id, end) = self.with_state(|state, now| {
             let id = state.topics.accept(now, peer, tags);
@@ -44,7 +44,7 @@ impl Hub {
         });
     }
 
-    /// The link to a peer is gone, and with it the streams.
+    /// Closes all streams to `peer`, whose link has gone down.
     pub(crate) fn on_link_down(self: &Arc<Self>, peer: &PeerId) {
         self.with_state(|state, now| {
             let streams: Vec<StreamId> = state.streams.keys().filter(|stream| stream.peer == *peer).copied().collect();

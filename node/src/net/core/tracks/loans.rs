@@ -1,4 +1,4 @@
-//! The loans of striped tracks: from ancestors, and to nodes further down.
+//! Loans of striped tracks: borrowing stripes from ancestors, and lending them to descendants.
 
 use std::sync::Arc;
 
@@ -10,12 +10,13 @@ use crate::{
     relay::{Mode, Opening},
 };
 
-/// Most loans of one track: to the two children of a fork, and to others while the tree changes. A peer that moves has two.
+/// Maximum numbers of loans per track and per peer. Loans go to the two children of a fork, and to other peers while
+/// the tree changes. A peer that is moving has two.
 const LOANS_MAX: usize = 8;
 const LOANS_OF_PEER_MAX: usize = 2;
 
 impl Core {
-    /// A peer wants to borrow.
+    /// Starts lending stripes to `peer` on `stream`, if the peer is allowed to borrow and the limits permit.
     pub(super) fn on_loan_opening(&mut self, peer: PeerId, stream: Stream, opening: &Opening) {
         let track = opening.track.clone();
         let is_striped = self.mesh.tree(&track).is_some_and(|tree| tree.load().stripes.is_some());
@@ -34,7 +35,7 @@ impl Core {
         local.borrowers.push((peer, task.abort_handle()));
     }
 
-    /// Borrows from those whom the tree names, and lends only to those who may follow the track.
+    /// Opens loans from the lenders that the tree names, and ends the loans to peers that may no longer borrow.
     pub(super) fn tend_loans(&mut self, track: &TrackName) {
         let (Some(tree), Some(local)) = (self.mesh.tree(track), self.tracks.get_mut(track)) else { return };
         let ended =
@@ -43,7 +44,7 @@ impl Core {
         let Some((parent, source)) = tree.parent().zip(tree.source()) else { return };
         let Some((_, pulling)) = local.pulls.iter_mut().find(|((peer, _), _)| *peer == parent) else { return };
         let lenders = self.mesh.lenders(track);
-        // Stubs may still be on their way when the last lender goes: the parent answers them.
+        // Keep the loan from the parent: it answers for the stubs that are still in flight when the last lender leaves.
         pulling.loans.keep(|peer| *peer == parent || lenders.contains(peer));
         for peer in lenders {
             let way =
@@ -53,7 +54,7 @@ impl Core {
     }
 }
 
-/// Whether a peer may have a loan beside these.
+/// Whether `peer` may get another loan in addition to the existing `loans`.
 fn has_room<T>(loans: &[(PeerId, T)], peer: PeerId) -> bool {
     loans.len() < LOANS_MAX && loans.iter().filter(|(borrower, _)| *borrower == peer).count() < LOANS_OF_PEER_MAX
 }

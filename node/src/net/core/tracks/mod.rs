@@ -38,16 +38,16 @@ use crate::{
     views::Tracks,
 };
 
-/// How long it may take until every node knows who follows a track.
-const HEARD: Duration = Duration::from_millis(500);
+/// Time allowed for gossip to tell every node who subscribes to a track.
+const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a publication that has ended may hold up the next one of the track.
+/// Maximum time for which an ended publication may delay the next publication of the track.
 pub(in crate::net) const THROUGH_MAX: Duration = Duration::from_secs(2);
 
-/// How long an ended track is served to latecomers.
+/// How long an ended track is still served to late subscribers.
 const ENDED_LINGER: Duration = Duration::from_secs(60);
 
-/// Names a data stream: the peer at the other end and the parent's ticket.
+/// Identifies a data stream: the peer at the other end, and the ticket that the parent issued.
 pub(super) type StreamKey = (PeerId, u64);
 
 /// A track in which this node has a part.
@@ -60,8 +60,8 @@ pub(super) struct LocalTrack {
     ended: Option<Instant>,
     /// How long the publication is served after its end.
     served_for: Duration,
-    /// While a subscriber waits for the newest object: the time of the next search for its holder, and the pause after
-    /// that.
+    /// While a subscriber waits for the newest object: the time of the next search for a node that has the object, and
+    /// the backoff after that search.
     seeks_newest: Option<(Instant, Duration)>,
     whereabouts: Whereabouts,
     pulls: BTreeMap<StreamKey, Pulling>,
@@ -70,7 +70,7 @@ pub(super) struct LocalTrack {
     sent: BTreeMap<PeerId, Arc<Sent>>,
     /// The total sent to former children.
     sent_before: Volume,
-    /// The current borrowers, the total lent so far, and its bytes at the last traffic sample.
+    /// The current borrowers, the total lent so far, and the total in bytes at the last traffic sample.
     borrowers: Vec<(PeerId, AbortHandle)>,
     lent: Arc<Sent>,
     lent_sampled: u64,
@@ -78,26 +78,26 @@ pub(super) struct LocalTrack {
     reported: Instant,
     /// The epoch, the bytes received, and the publisher's total wait, at the last traffic sample.
     sampled: (u64, u64, Duration),
-    /// Streams of children that the tree has not judged yet.
+    /// Streams of children that the tree has not yet accepted or rejected.
     waiting: BTreeMap<StreamKey, (Stream, Opening)>,
-    /// The epoch and the ring's bounds as the tree knows them.
-    told: (u64, u64, u64),
+    /// The epoch and the ring's bounds, as last reported to the tree.
+    reported_bounds: (u64, u64, u64),
     /// When the last local subscriber left.
     unused: Option<Instant>,
     leaving: bool,
-    /// When Kademlia was last asked for the track, and how often.
+    /// The time of the last Kademlia lookup for the track, and the number of lookups so far.
     sought: (Instant, u32),
     /// Whether Kademlia names this node as a provider.
     provided: bool,
     pub(super) repair: Option<Repair>,
     switch: Option<Switch>,
-    /// Set while nothing happens on the track.
+    /// Set while the track is idle.
     rest: Option<Rest>,
-    /// When something last happened, and the bytes that had arrived by then.
+    /// The time of the last activity, and the total bytes received by then.
     active: (Instant, u64),
 }
 
-/// A repair whose first object is awaited.
+/// A repair (a change of parent after a loss) that waits for the first object from the new parent.
 #[derive(Debug)]
 pub(super) struct Repair {
     pub(super) ticket: u64,
@@ -124,10 +124,10 @@ impl LocalTrack {
             reported: now,
             sampled: (0, 0, Duration::ZERO),
             waiting: BTreeMap::new(),
-            told: (0, 0, 0),
+            reported_bounds: (0, 0, 0),
             unused: None,
             leaving: false,
-            // The table has a moment to know the origin first.
+            // Delay the first lookup, since gossip may still bring the origin into the peer table.
             sought: (now, 0),
             provided: false,
             repair: None,
@@ -143,7 +143,7 @@ impl LocalTrack {
         let before = &mut self.sent_before;
         self.sent.retain(|child, sent| {
             let fed = feeds.keys().any(|(peer, _)| peer == child);
-            // A feed that was told to end may still count.
+            // A feed that was aborted may still update its counters.
             let kept = fed || Arc::strong_count(sent) > 1;
             *before = if kept { *before } else { before.plus(sent.volume()) };
             kept
@@ -201,7 +201,7 @@ impl Core {
         let now = Instant::now();
         let former = self.tracks.get(&track).and_then(|local| local.published.as_ref());
         if former.is_some_and(|line| line.lock().end().is_some()) {
-            // Nobody may have looked after the track since.
+            // The track may not have been visited since that publication ended, so end it in the mesh now.
             self.mesh.end_publish(now, &track);
         }
         let epoch = self.mesh.publish(now, &track, terms).map_err(|error| node_error(error, &track))?;
@@ -213,7 +213,7 @@ impl Core {
         let (me, table) = (self.mesh.me(), self.mesh.table());
         line.lock().set_awaited(table.iter_live().any(|row| row.peer != me));
         if self.mesh.is_awaited(&track, epoch) {
-            line.lock().expect_child(now + HEARD);
+            line.lock().expect_child(now + GOSSIP_DELAY);
         }
         let local = self.local_track(&track);
         local.shared.begin(now, &line);
@@ -229,14 +229,14 @@ impl Core {
         Some(self.tracks.get(track)?.published.as_ref()?.epoch)
     }
 
-    /// Takes no more objects from publishers. Returns the publications of which receivers may still lack a part.
+    /// Stops accepting objects from publishers. Returns the publications that may not have been fully delivered.
     pub(super) fn shut_publications(&self) -> Vec<Arc<Watch>> {
         let in_transit = |(track, local): (&TrackName, &LocalTrack)| {
             let line = local.published.as_ref()?;
             line.shut();
             let state = line.lock();
             let has_ended = state.end().is_some();
-            // A receiver may not have found a parent yet, and the end follows the last acknowledgement.
+            // A receiver may not have found a parent yet, and the end marker is sent after the last acknowledgement.
             let is_fresh = has_ended && local.ended.is_none_or(|at| at.elapsed() < YOUNG);
             let is_owed = match state.mode() {
                 Mode::Reliable => state.stable() < state.ring().newest() || state.is_awaited(),
@@ -254,8 +254,8 @@ impl Core {
         self.tracks.iter().filter_map(in_transit).collect()
     }
 
-    /// Whether the publication that just ended here has reached all waiting subscribers. If the next one began earlier,
-    /// they would follow that one and miss this.
+    /// Whether the publication that just ended here has reached all waiting subscribers. If the next publication began
+    /// earlier, they would follow it and miss the ended one.
     pub(super) fn is_through(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };
@@ -273,7 +273,8 @@ impl Core {
             return Err(NodeError::Shutdown);
         }
         let now = Instant::now();
-        // The place first: the tree may find a parent at once, and where the pull starts depends on it.
+        // Register the subscriber first: the tree may find a parent at once, and the pull starts at the subscriber's
+        // position.
         let known = self.tracks.contains_key(&track);
         let published = inspect::has_origin(&self.mesh, &track);
         let shared = Arc::clone(&self.local_track(&track).shared);

@@ -7,11 +7,11 @@ use std::{
 
 use crate::net::line::{Line, SharedTrack};
 
-/// The bounds of the interval between visits to an idle track, which age its ring and notice its end. Otherwise the
-/// interval equals the time that the track has been silent.
+/// Minimum and maximum interval between visits to an idle track; a visit ages its ring and detects its end. Within
+/// these bounds, the interval equals the time for which the track has been idle.
 const IDLE_VISIT_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
-/// The state in which a resting track was left.
+/// A snapshot of an idle track, used to detect when the track needs a visit again.
 #[derive(Debug)]
 pub(super) struct Rest {
     until: Instant,
@@ -23,7 +23,7 @@ pub(super) struct Rest {
 impl Rest {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack, table_revision: u64) -> Self {
-        // Before the line: if another one begins after this, the track signals it.
+        // Read the counter before the line, so that a line that begins in between shows up as a change.
         let changes = shared.changed.times();
         let line = shared.line();
         let until =
@@ -31,7 +31,7 @@ impl Rest {
         Self { until, signals: changes + signals(line.as_deref()), line, table_revision }
     }
 
-    /// Whether publishers, subscribers, streams and the table have left the track as it was.
+    /// Whether the track is still idle: no visit is due, and neither the track nor the peer table has changed.
     pub(super) fn lasts(&self, now: Instant, shared: &SharedTrack, table_revision: u64) -> bool {
         now < self.until
             && table_revision == self.table_revision
@@ -39,7 +39,7 @@ impl Rest {
     }
 }
 
-/// How often objects and acknowledgements were signalled.
+/// The total number of data and acknowledgement notifications on `line`.
 fn signals(line: Option<&Line>) -> u64 {
     line.map_or(0, |line| line.data.times() + line.acks.times())
 }

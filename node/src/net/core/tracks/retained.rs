@@ -1,8 +1,8 @@
 //! The newest object of a track outlasts its publication, as a retained message of MQTT does.
 //!
-//! An ended publication is withdrawn after a minute, so that it costs the mesh nothing and later subscribers wait for the next one.
-//! Its origin keeps the newest object. A subscriber that wants that object finds the youngest holder by an inquiry, and has that
-//! node serve the publication again for a moment.
+//! An ended publication is withdrawn after a minute, so that it costs the mesh nothing and later subscribers wait for
+//! the next one. Its origin keeps the newest object. A subscriber that wants that object uses an inquiry to find the
+//! node with the most recent one, and asks that node to serve the publication again briefly.
 
 use std::{
     collections::BTreeMap,
@@ -24,10 +24,10 @@ use crate::{
     relay::{Terms, track::ReaderKind},
 };
 
-/// Most tracks, and most bytes, that a node retains. The oldest gives way.
+/// Maximum numbers of retained tracks and bytes. Beyond them, the oldest publication is evicted.
 const TRACKS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes kept beside the newest object: a ring evicts whole runs.
+/// Extra bytes kept in addition to the newest object, because a ring evicts whole runs.
 const RUN_BYTES: usize = 128 * 1024;
 /// How long a retained publication is served for each request.
 const SERVED_FOR: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ impl Retained {
         self.0.remove(track);
     }
 
-    /// Keeps the newest object of a complete publication. A video has no use for it.
+    /// Retains the newest object of a complete publication. Video tracks are skipped: a single object is of no use there.
     fn keep(&mut self, now: Instant, track: &TrackName, line: Arc<Line>, lasted: Duration, ended: Instant) {
         let mut state = line.lock();
         let newest = state.end().and_then(|end| end.checked_sub(1));
@@ -74,7 +74,7 @@ impl Retained {
 }
 
 impl Core {
-    /// The publication of a track is no longer served.
+    /// Stops serving this node's publication of `track`, and retains its newest object.
     pub(super) fn withdraw(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         if let Some(line) = local.published.take() {
@@ -89,7 +89,7 @@ impl Core {
         self.published_epoch(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
 
-    /// Looks for holders of newest objects that subscribers want and no known origin serves. One inquiry is under way at a time.
+    /// Searches for retained objects that subscribers want and no known origin serves. Only one such inquiry runs at a time.
     pub(super) fn seek_newest(&mut self, now: Instant) {
         if self.inquiries.values().any(|purpose| matches!(purpose, Purpose::Newest(_))) {
             return;

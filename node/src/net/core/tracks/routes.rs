@@ -49,9 +49,9 @@ pub(super) struct Feeding {
     reader: ReaderId,
     /// Whether the child is on another machine.
     pub(super) remote: bool,
-    /// Bytes that were given to the child's connections when traffic was last sampled.
+    /// The total bytes written to the child's connections at the last traffic sample.
     pub(super) written: u64,
-    /// The time that those connections had been blocked by then.
+    /// The total time for which those connections had been blocked at the last traffic sample.
     pub(super) blocked: Duration,
     /// Whether the child gets only the bandwidth that the others leave.
     pub(super) deferred: bool,
@@ -64,7 +64,7 @@ impl Feeding {
         (track.behind(now, self.reader), track.reach(now))
     }
 
-    /// Lapses the claim of an unresponsive child, so that it delays others no longer than a lost child would.
+    /// Sets whether the child's claim has lapsed. An unresponsive child then delays others no longer than a lost child.
     pub(super) fn tend(&self, lapsed: bool) {
         self.line.acking(|track| track.set_lapsed(self.reader, lapsed));
     }
@@ -82,9 +82,9 @@ pub(super) struct Pulling {
     publication: Publication,
     /// Whether the stream uses the link's connection.
     on_link: bool,
-    /// Whether a new stream would take a better way.
+    /// Whether a new stream would use a better network path.
     outdated: bool,
-    /// The stream on another connection whose place this one takes. It ends once this one is open.
+    /// The stream on another connection that this stream replaces. The old stream ends once this one is open.
     pub(super) replaced: Option<Box<Self>>,
 }
 
@@ -116,7 +116,7 @@ impl Core {
         self.spawn_pull(&track, (parent, ticket), publication, on_link);
     }
 
-    /// The track has turned out to be heavy: its streams move from links to data connections, where they delay no heartbeat.
+    /// Moves the streams of a heavy `track` from links to data connections, where they cannot delay heartbeats.
     pub(super) fn leave_links(&mut self, track: &TrackName) {
         let pulls = self.tracks.get(track).into_iter().flat_map(|local| &local.pulls);
         let open = pulls.filter(|(_, pulling)| pulling.on_link && pulling.begin.is_some());
@@ -201,10 +201,11 @@ impl Core {
         let Some(local) = self.tracks.get_mut(track) else { return };
         match local.pulls.remove(&(parent, ticket)) {
             Some(pulling) if owed => pulling.abort(),
-            // Another parent does not keep what its children had consumed before this node came.
+            // The new parent may have dropped objects from before this node joined it, so hold the old claim until they
+            // are consumed.
             Some(pulling) => {
                 let begun = local.pulls.values().filter_map(|other| other.begin);
-                // An error means that it has ended.
+                // An error means that the pull task has already ended.
                 let _ = pulling.leave.send(begun.map(|begin| begin.newest).max());
             }
             None => {}
@@ -243,7 +244,7 @@ impl Core {
         }
         local.waiting.insert((peer, ticket), (stream, opening));
         if local.feeds.contains_key(&(peer, ticket)) {
-            // The child moves its stream to another connection. The tree notices nothing.
+            // The child is moving its stream to another connection. The tree need not be told.
             return self.serve(track, peer, ticket);
         }
         self.mesh.handle_input(Instant::now(), mesh::Input::ChildOpened { track, peer, ticket });
@@ -344,7 +345,7 @@ impl PullEvents for Report {
     }
 
     fn gap(&mut self, from: u64, to: u64) {
-        // The event is for people; subscribers are told in any case.
+        // This event is only informational and may be dropped; subscribers learn of the gap separately.
         let _ = self.tasks.try_send(FromTask::Gap { track: self.track.clone(), from, to });
     }
 }

@@ -9,7 +9,7 @@ use banyan_gossip::TrackName;
 use banyan_proto::unstable::ms;
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{HEARD, LocalTrack, Repair, Rest};
+use super::{GOSSIP_DELAY, LocalTrack, Repair, Rest};
 use crate::{
     mesh::{self, inspect},
     net::{
@@ -25,17 +25,18 @@ use crate::{
     views::Event,
 };
 
-/// How long a node whose subscribers are done goes on feeding children that are not.
+/// How long a node keeps feeding its children an ended track after its own subscribers have left.
 const LINGER: Duration = Duration::from_secs(5);
 
 /// The first interval between Kademlia lookups for a track without a known origin. It doubles, up to 64 times this.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval between two reports of what was forwarded, and that of a light track in a crowd, where reports would outweigh the objects.
+/// Interval between reports of forwarded traffic. It is longer for a light track in a large mesh, where frequent
+/// reports would cost more than the objects.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL_LIGHT: Duration = Duration::from_secs(10);
 
-/// A track that brings this much between two ticks is heavy, whatever its origin has measured so far.
+/// A track that receives this many bytes between two ticks counts as heavy, regardless of the origin's measurement.
 const BURST_BYTES: u64 = 128 * 1024;
 
 /// How soon a track needs the next visit.
@@ -43,20 +44,20 @@ const BURST_BYTES: u64 = 128 * 1024;
 pub(in crate::net::core) enum Need {
     /// No data has moved, and nothing is pending.
     Quiet,
-    /// A few bytes have come on a slow track in a crowd.
+    /// A few bytes have arrived on a low-rate track in a large mesh.
     Slow,
     Soon,
 }
 
 impl Core {
-    /// Looks after every track that does not rest: tells the trees what the rings hold, ages the rings, notices what
-    /// publishers and subscribers have dropped.
+    /// Visits every track that is not idle: reports the rings' bounds to the trees, ages the rings, and detects dropped
+    /// publishers and subscribers.
     pub(in crate::net::core) fn tend_tracks(&mut self, now: Instant) {
         let revision = self.mesh.table().revision();
         let rests =
             |local: &LocalTrack| local.rest.as_ref().is_some_and(|rest| rest.lasts(now, &local.shared, revision));
         let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
-        // An ended publication is closed by the clock.
+        // An ended publication closes after a timeout, so it keeps the shortest visit interval.
         let silent_since = |local: &LocalTrack| if local.ended.is_some() { now } else { local.active.0 };
         let awake: Vec<_> = awake
             .map(|(track, local)| (track.clone(), Rest::begin(now, silent_since(local), &local.shared, revision)))
@@ -83,7 +84,7 @@ impl Core {
             (!self.tracks.is_empty()).then(|| now + if most < Need::Soon { QUIET_TICK } else { TRACK_TICK });
     }
 
-    /// Lets the rings of all tracks keep as much as there is memory for them.
+    /// Divides the memory budget for rings among all tracks.
     fn share_memory(&mut self) {
         let bytes_max = self.track_config.ring.bytes_max;
         if self.tracks.len() * bytes_max <= RINGS_BYTES_MAX {
@@ -101,13 +102,13 @@ impl Core {
 
     /// Whether the mesh may be too large for gossip to spread every row. Only then is Kademlia worth its cost of dozens
     /// of messages for each lookup or announcement.
-    fn is_wide(&self) -> bool {
+    fn needs_kademlia(&self) -> bool {
         self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2
     }
 
     /// Announces one of this node's tracks in Kademlia, if any is due. Hundreds at once would flood the peers.
     fn provide_next(&mut self) {
-        if self.is_wide()
+        if self.needs_kademlia()
             && let Some((track, local)) =
                 self.tracks.iter_mut().find(|(_, local)| local.published.is_some() && !local.provided)
         {
@@ -121,7 +122,7 @@ impl Core {
         }
     }
 
-    /// Looks after one track.
+    /// Does the periodic work for `track`. Returns how soon the track needs the next visit.
     pub(in crate::net::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Need {
         let Some(local) = self.tracks.get_mut(track) else {
             return Need::Quiet;
@@ -144,7 +145,7 @@ impl Core {
             if state.is_awaited() {
                 let awaited = match age {
                     Some(age) if age < YOUNG => {
-                        age < HEARD + self.mesh.crowd_delay() || self.mesh.is_awaited(track, line.epoch)
+                        age < GOSSIP_DELAY + self.mesh.crowd_delay() || self.mesh.is_awaited(track, line.epoch)
                     }
                     _ => false,
                 };
@@ -152,8 +153,8 @@ impl Core {
                 (news, quiet) = (news || !awaited, quiet && !awaited);
             }
             let bounds = (line.epoch, state.ring().oldest(), state.newest());
-            quiet &= local.told == bounds && state.has_consumed(state.newest());
-            if local.told != bounds || !quiet {
+            quiet &= local.reported_bounds == bounds && state.has_consumed(state.newest());
+            if local.reported_bounds != bounds || !quiet {
                 let (_, before) = std::mem::replace(&mut local.active, (now, state.counters().bytes));
                 arrived = local.active.1.saturating_sub(before);
                 is_urgent |= line.held.is_running() || arrived >= LIGHT_BYTES_PER_S / 2;
@@ -168,10 +169,10 @@ impl Core {
             for (ticket, next) in brought {
                 self.mesh.handle_input(now, mesh::Input::Brought { track: track.clone(), ticket, next });
             }
-            // The ring of the epoch before says nothing about the one that the tree looks for now.
+            // Report the ring's bounds only if the ring belongs to the epoch that the tree follows now.
             let followed =
                 self.mesh.tree(track).and_then(Tree::source).is_some_and(|source| source.epoch == line.epoch);
-            if followed && std::mem::replace(&mut local.told, bounds) != bounds {
+            if followed && std::mem::replace(&mut local.reported_bounds, bounds) != bounds {
                 let (_, oldest, next) = bounds;
                 self.mesh.handle_input(now, mesh::Input::Ring { track: track.clone(), oldest, next });
             }
@@ -184,7 +185,7 @@ impl Core {
         self.report_repair(track);
         self.yield_if_overtaken(now, track);
         self.close_if_done(now, track, finished);
-        let (lost, wide) = (!inspect::has_origin(&self.mesh, track), self.is_wide());
+        let (lost, wide) = (!inspect::has_origin(&self.mesh, track), self.needs_kademlia());
         if let Some(local) = self.tracks.get_mut(track) {
             let (last, times) = local.sought;
             if !lost {
@@ -266,11 +267,11 @@ impl Core {
             }
             local.ended.is_some_and(|at| now.saturating_duration_since(at) >= local.served_for) && !fed
         } else if self.mesh.is_volunteer(track) {
-            // The tree knows when nobody needs it.
+            // The tree itself decides when a volunteer is no longer needed.
             false
         } else if local.shared.lock().epochs.subscribers() == 0 {
             let since = *local.unused.get_or_insert(now);
-            // The leaves of an ended track go first, so that nobody has to look for a new parent.
+            // On an ended track the leaves unsubscribe first, so that no child has to find a new parent.
             !(finished && fed && now.saturating_duration_since(since) < LINGER)
         } else {
             local.unused = None;
@@ -284,9 +285,9 @@ impl Core {
         }
     }
 
-    /// The tree has let go of a track.
+    /// Handles the closing of a track's tree: resubscribes if subscribers remain, and otherwise removes the track.
     pub(in crate::net::core) fn on_track_closed(&mut self, track: &TrackName) {
-        // An ended publication may have made room for another track.
+        // The mesh may have evicted an ended publication to make room for another track.
         if self.mesh.tree(track).is_none() {
             self.withdraw(Instant::now(), track);
         }

@@ -11,9 +11,9 @@ use crate::mesh::{
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 
-/// A light track is left out of the samples once nothing has happened on it for this long.
+/// A light track is omitted from the samples once it has been idle for this long.
 const SAMPLED_FOR: Duration = Duration::from_millis(2_500);
-/// Interval between samples while all tracks are slow ones in a crowd, and no connection is blocked.
+/// Interval between samples while the mesh is large, all tracks have a low rate, and no connection is blocked.
 const SAMPLE_SLOW: Duration = Duration::from_secs(1);
 
 impl Core {
@@ -46,7 +46,7 @@ impl Core {
 }
 
 impl LocalTrack {
-    /// Whether children on other machines are fed.
+    /// Whether any child is on another machine.
     pub(super) fn crosses_links(&self) -> bool {
         self.feeds.values().any(|feeding| feeding.remote)
     }
@@ -66,7 +66,7 @@ impl LocalTrack {
             }
             let deferred = state.has_deferred();
             drop(state);
-            // Nobody else tells those who come last that the others have everything.
+            // Wake the feeds of deferred children: nothing else tells them that the other children have caught up.
             if deferred {
                 line.announce(now);
             }
@@ -77,7 +77,7 @@ impl LocalTrack {
             let written = sent.written();
             let bytes = written - std::mem::replace(&mut feeding.written, written);
             let (behind, reach) = feeding.behind(now);
-            // Late is not full: objects that wait for this node's processor say nothing of its uplink.
+            // Lag counts only if the connection was blocked: objects that wait for the CPU do not indicate a full uplink.
             let blocked = sent.blocked.total(now);
             let is_blocked = 4 * blocked.saturating_sub(std::mem::replace(&mut feeding.blocked, blocked)) >= period;
             let behind = if is_blocked || feeding.deferred { behind.max(sent.unsent_for(now)) } else { Duration::ZERO };

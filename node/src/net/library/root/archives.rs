@@ -1,4 +1,4 @@
-//! Trial installs of the packages that were made here, so that their author learns what guests cannot unpack.
+//! Trial installs of locally made packages, so that the author learns of archives that other nodes could not unpack.
 //!
 //! A trial reads the whole package, so its result is kept on the disk until the archives or the sentinel change.
 
@@ -34,7 +34,7 @@ struct Check {
 }
 
 impl Checks {
-    /// Blocks.
+    /// Loads the saved results; a missing or invalid file gives none. Blocks.
     pub(super) fn load(store: &impl Store) -> Self {
         let bytes = read_all(store, CHECKS, CHECKS_BYTES_MAX).ok().flatten().unwrap_or_default();
         ciborium::from_reader(&bytes[..]).unwrap_or_default()
@@ -57,7 +57,7 @@ fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
 }
 
 impl Root {
-    /// What the trials have found.
+    /// The problems found by trial installs, each prefixed with its folder.
     pub(super) fn archive_problems(&self) -> Vec<String> {
         let checks = lock(&self.checks);
         let of_folder = |(folder, check): (&String, &Check)| -> Vec<String> {
@@ -66,7 +66,7 @@ impl Root {
         checks.0.iter().flat_map(of_folder).collect()
     }
 
-    /// Tries the packages that were read since the last call, unless they were tried as they are. Blocks.
+    /// Runs trial installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
     pub(in crate::net::library) fn check_archives(&self, cancel: &Cancel) {
         let mut has_changed = false;
         for folder in std::mem::take(&mut *lock(&self.unchecked)) {

@@ -7,19 +7,19 @@ use std::{
 
 /// A folder is read when nothing in it has changed for this long.
 const QUIET: Duration = Duration::from_millis(700);
-/// The same if other files changed after the sentinel: somebody may be copying the package in, sentinel first.
+/// The quiet period if other files changed after the sentinel: the package may be being copied in, sentinel first.
 pub(super) const QUIET_UNMARKED: Duration = Duration::from_secs(3);
-/// Interval at which a folder is looked at that never gets quiet.
+/// The interval between checks of a folder that never becomes quiet.
 const BUSY_EVERY: Duration = Duration::from_secs(5);
-/// Folders that are tracked one by one. Beyond it the whole root is read.
+/// Maximum number of folders tracked individually. Beyond it, the whole root is rescanned.
 const FOLDERS_MAX: usize = 16_384;
 
-/// What a change says about a package.
+/// Whether a file change is likely to complete a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::net::library) enum Change {
-    /// It may be the last one.
+    /// This may be the last change.
     Final,
-    /// More are likely to follow.
+    /// More changes are likely to follow.
     Partial,
 }
 
@@ -28,9 +28,9 @@ pub(in crate::net::library) enum Change {
 pub(in crate::net::library) enum Due {
     /// No change has been seen for a while.
     Quiet,
-    /// It keeps changing.
+    /// The folder keeps changing.
     Busy,
-    /// The user says that it is complete.
+    /// The user has declared the folder complete.
     Asked,
 }
 
@@ -38,7 +38,7 @@ pub(in crate::net::library) enum Due {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     folders: BTreeMap<String, Pending>,
-    /// Changes were missed: any folder may have some.
+    /// Whether changes were lost, so that any folder may have changed.
     overflowed: bool,
 }
 
@@ -73,7 +73,7 @@ impl Changes {
         std::mem::take(&mut self.overflowed)
     }
 
-    /// The folders that are to be read now. A busy one stays pending.
+    /// Returns the folders that are due for a scan. A folder that is still changing stays pending.
     pub(super) fn poll_due(&mut self, now: Instant) -> Vec<(String, Due)> {
         let mut due = Vec::new();
         self.folders.retain(|folder, pending| {

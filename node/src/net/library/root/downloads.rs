@@ -19,28 +19,28 @@ const WANTED_BYTES_MAX: u64 = 1024 * 1024;
 /// The file that records which peers each package came from.
 const SOURCES: &str = ".banyan/sources";
 const SOURCES_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Peers that are remembered for a package.
+/// Maximum number of source peers remembered for a package.
 const SOURCES_MAX: usize = 16;
 
-/// What a download is for, so that it can go on after a restart.
+/// The parameters of a download, saved so that it can resume after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::net::library) struct Purpose {
     pub(in crate::net::library) package: PackageId,
     pub(in crate::net::library) name: String,
     pub(in crate::net::library) version: String,
-    /// Whether it is installed then.
+    /// Whether to install the package after the download.
     pub(in crate::net::library) install: bool,
-    /// Who says when.
+    /// The pushing peer that decides when to install, if any.
     pub(in crate::net::library) held_by: Option<PeerId>,
-    /// Who had all of it when it was begun.
+    /// The peers that had the complete package when the download began.
     #[serde(default)]
     pub(in crate::net::library) had_by: Vec<PeerId>,
-    /// Who made it.
+    /// The authors of the package.
     #[serde(default)]
     pub(in crate::net::library) authors: Vec<Author>,
 }
 
-/// Who had a package when it was fetched.
+/// The peers that had a package when it was fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sources {
     package: PackageId,
@@ -54,10 +54,10 @@ pub(super) fn load_sources(store: &impl Store) -> BTreeMap<String, Sources> {
 }
 
 impl Root {
-    /// Reserves the folder for a title that is to be fetched, and remembers what for. Blocks.
-    /// Returns also the purpose with what an earlier attempt has recorded.
+    /// Reserves a folder for a download, and saves its `purpose`. Returns the folder, and the purpose merged with the
+    /// record of an earlier attempt. Blocks.
     pub(in crate::net::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
-        let _alone = lock(&self.wanting);
+        let _alone = lock(&self.purposes_lock);
         let folder = self.folder_for_title(&purpose.name);
         let before = self.all_wanted().remove(&folder).filter(|before| before.package == purpose.package);
         if let Some(before) = before {
@@ -71,7 +71,7 @@ impl Root {
         Ok((folder, purpose))
     }
 
-    /// The folder for a title that is to be fetched: its own, or one in which no other title is or is to come.
+    /// The folder to fetch the title `name` into: its existing folder, or one that no other title uses or has reserved.
     pub(in crate::net::library) fn folder_for_title(&self, name: &str) -> String {
         let (plain, wanted) = (folder_for(name), self.all_wanted());
         let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name).map(|(folder, _)| folder.clone());
@@ -89,7 +89,7 @@ impl Root {
             Some(purpose) => Some(purpose.name.clone()),
             None => {
                 let dir = self.library.place(folder).ok()??;
-                // Without a name of its own it has that of its folder here, and that of another folder elsewhere.
+                // A sentinel without a name defaults to its folder's name, which differs between nodes; so assume `name`.
                 Some(self.title(&dir, name).ok()??.name)
             }
         };
@@ -97,21 +97,21 @@ impl Root {
         folders.find(|folder| title_in(folder).is_none_or(|title| title == name)).expect("there is always another one")
     }
 
-    /// What the download in a folder is for. Blocks.
+    /// The saved purpose of the download of `package` in `folder`. Blocks.
     pub(in crate::net::library) fn wanted(&self, folder: &str, package: PackageId) -> Option<Purpose> {
         let purpose = self.all_wanted().remove(folder).filter(|purpose| purpose.package == package)?;
         Title::new(&purpose.name, &purpose.version).is_ok().then_some(purpose)
     }
 
-    /// By folder.
+    /// The saved purposes of all downloads, by folder.
     fn all_wanted(&self) -> BTreeMap<String, Purpose> {
         let bytes = read_all(self.library.store(), WANTED, WANTED_BYTES_MAX).ok().flatten().unwrap_or_default();
         ciborium::from_reader(&bytes[..]).unwrap_or_default()
     }
 
-    /// Remembers what the download in a folder is for; `None`: there is none any more. Blocks.
+    /// Saves the purpose of the download in `folder`; `None` removes the record. Blocks.
     pub(in crate::net::library) fn want(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let _alone = lock(&self.wanting);
+        let _alone = lock(&self.purposes_lock);
         self.write_wanted(folder, purpose)
     }
 
@@ -124,14 +124,14 @@ impl Root {
         Ok(replace_file(self.library.store(), WANTED, &bytes)?)
     }
 
-    /// Who had the package in a folder when it was fetched.
+    /// The peers that had `package` when it was fetched into `folder`.
     pub(in crate::net::library) fn sources(&self, folder: &str, package: PackageId) -> Vec<PeerId> {
         let sources = lock(&self.sources);
         let found = sources.get(folder).filter(|sources| sources.package == package);
         found.map(|sources| sources.peers.clone()).unwrap_or_default()
     }
 
-    /// Remembers who has a package that was fetched. Blocks.
+    /// Saves the `peers` that had `package` when it was fetched into `folder`. Blocks.
     pub(in crate::net::library) fn fetched_from(
         &self,
         folder: &str,
@@ -148,7 +148,7 @@ impl Root {
     }
 }
 
-/// The folder for a title: its name, with what no folder may be called replaced.
+/// The folder name for the title `name`, with unsafe characters replaced.
 fn folder_for(name: &str) -> String {
     let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
     let mut folder: String = name.chars().map(plain).collect();

@@ -16,18 +16,18 @@ pub(in crate::net::library) struct Local {
     pub(in crate::net::library) title: Title,
     pub(in crate::net::library) content: Content,
     pub(in crate::net::library) installed: bool,
-    /// Whether this library has fetched it. What was made or copied there by hand is not its to replace or remove.
+    /// Whether this library fetched the package. It never replaces or removes a folder that was made or copied by hand.
     pub(in crate::net::library) fetched: bool,
 }
 
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
 pub(in crate::net::library) enum Content {
-    /// It was made by hand: the package is whatever it holds. With its encoded attributes, once a peer has asked for them.
+    /// Made by hand: the folder's files define the package. Also caches the encoded attributes once a peer requests them.
     Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>),
-    /// It was fetched: the package is what the receipt says, and the audit tells how the folder differs.
+    /// Fetched: the receipt defines the package, and the audit lists how the folder differs from it.
     Copy(Arc<Receipt>, Arc<Audit>),
-    /// It was fetched without a receipt and has been changed since. A peer that has the package knows its files.
+    /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
 }
 
@@ -48,7 +48,7 @@ impl Local {
         }
     }
 
-    /// The manifest, if the folder holds all that it lists.
+    /// The manifest, if all files that it lists are intact.
     pub(in crate::net::library) fn whole(&self) -> Option<&Arc<Manifest>> {
         self.manifest().filter(|_| !matches!(&self.content, Content::Copy(_, audit) if !audit.is_intact()))
     }
@@ -60,7 +60,7 @@ impl Local {
         }
     }
 
-    /// Who is known to have made a copy.
+    /// The known authors of a fetched package; empty for other packages.
     pub(in crate::net::library) fn authors(&self) -> &[Author] {
         self.receipt().map_or(&[], |receipt| &receipt.authors)
     }
@@ -72,7 +72,7 @@ impl Local {
         Entry { package: self.package(), title: self.title.clone(), bytes, files, holding }
     }
 
-    /// How the folder differs from the package; `None`: it is whole.
+    /// Describes how the folder differs from the package; `None` if it is intact.
     pub(in crate::net::library) fn damage(&self) -> Option<String> {
         match &self.content {
             Content::Made(..) => None,
@@ -82,7 +82,7 @@ impl Local {
     }
 }
 
-/// Names missing and changed files, each with `prefix` before it; `None`: there are none.
+/// Lists the `missing` and `changed` paths for a message, each with `prefix`; `None` if there are none.
 pub(in crate::net::library) fn differences<'a>(
     missing: impl IntoIterator<Item = &'a String>,
     changed: impl IntoIterator<Item = &'a String>,
@@ -93,7 +93,7 @@ pub(in crate::net::library) fn differences<'a>(
     (!clauses.is_empty()).then(|| clauses.join("; "))
 }
 
-/// `what` and the paths, each with `prefix` before it; `None`: there are none.
+/// Lists `paths` after the label `what`, each with `prefix`; `None` if there are no paths.
 pub(in crate::net::library) fn named<'a>(
     what: &str,
     paths: impl IntoIterator<Item = &'a String>,

@@ -1,4 +1,4 @@
-//! A folder that is shared: what is in it, and who may change it.
+//! A root, which is one shared folder: its packages, and the locking of operations on them.
 
 mod archives;
 mod changes;
@@ -48,16 +48,16 @@ use crate::{
 /// A file that makes a library folder an outbox: it is shared for one push. Nothing is fetched into it, and it is not
 /// remembered.
 pub(crate) const OUTBOX_MARKER: &str = ".banyan-outbox";
-/// The version of a package that is made here by a click.
+/// The version given to a folder that the user turns into a package.
 const FIRST_VERSION: &str = "1";
-/// Where the hashes of unchanged files are kept.
+/// The file that caches the hashes of unchanged files.
 const INDEX: &str = ".banyan/index";
-/// How long and how often it is checked whether a root that was given up is still in use.
+/// The number of checks of whether a closed root is still in use, and the interval between them.
 const RELEASE_CHECKS: u32 = 100;
 const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Problems of a root that are told.
+/// Maximum number of folder problems reported for a root.
 const PROBLEMS_MAX: usize = 32;
-/// Folders without a sentinel that are told.
+/// Maximum number of folders without a sentinel that are reported.
 const UNSHARED_MAX: usize = 64;
 
 /// What can be wrong with a root as a whole.
@@ -65,66 +65,66 @@ const UNSHARED_MAX: usize = 64;
 pub(super) enum Fault {
     /// The node's catalog has no room for all packages.
     TooMany,
-    /// Changes are not seen when they happen.
+    /// The folder cannot be watched, so changes are found only by periodic scans.
     Unwatched,
-    /// It cannot be listed.
+    /// The root's entries cannot be listed.
     Unreadable,
-    /// Its index cannot be written.
+    /// The index of hashes cannot be written.
     Index,
 }
 
 /// A library on this machine's disk.
 pub(super) type DiskLibrary = transaction::Library<FsStore>;
 
-/// See the module.
+/// An open shared folder, with the packages in it.
 #[derive(Debug)]
 pub(super) struct Root {
     pub(super) path: PathBuf,
     pub(super) library: Arc<DiskLibrary>,
     /// See [`OUTBOX_MARKER`].
     pub(super) is_outbox: bool,
-    /// By folder.
+    /// The packages, by folder.
     packages: Mutex<BTreeMap<String, Local>>,
-    /// By folder; only for those of which there is something to say.
+    /// The problems and notes, by folder; folders without any are omitted.
     remarks: Mutex<BTreeMap<String, Remarks>>,
     /// The root's current faults that concern no single folder, each with its message.
     faults: Mutex<BTreeMap<Fault, String>>,
     hashes: Mutex<Hashes>,
     checks: Mutex<Checks>,
-    /// Folders that were read since their archives were last tried.
+    /// The folders that were scanned since their last trial install.
     unchecked: Mutex<BTreeSet<String>>,
     changes: Mutex<Changes>,
     /// Wakes the task that reads changed folders.
     pub(super) changed: Notify,
-    /// Who had the package in a folder when it was fetched.
+    /// The peers that had each package when it was fetched, by folder.
     sources: Mutex<BTreeMap<String, Sources>>,
     /// Held while the record of downloads is rewritten.
-    wanting: Mutex<()>,
+    purposes_lock: Mutex<()>,
     pub(super) scanning: AtomicBool,
-    /// The package that was last said to be too large for the disk.
+    /// The package that was last refused as too large for the disk.
     pub(super) too_large: Mutex<Option<PackageId>>,
-    /// Operations that run or wait: scans make way for them.
+    /// The number of running or waiting operations. Scans yield while it is not zero.
     operations: AtomicUsize,
     turn: tokio::sync::Mutex<()>,
-    pub(super) given_up: CancellationToken,
+    pub(super) closed_token: CancellationToken,
 }
 
-/// What has become of a root's folder.
+/// Whether a root's folder still exists on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     There,
-    /// The library's own files in it were deleted.
+    /// The library's metadata in the folder was deleted.
     Emptied,
-    /// Its path leads nowhere, or to another folder or disk.
+    /// The path no longer exists, or leads to another folder or disk.
     Gone,
 }
 
-/// A scan made way for an operation.
+/// The error of a scan that yielded to an operation.
 #[derive(Debug)]
 pub(super) struct Interrupted;
 
 impl Root {
-    /// Opens a folder, and mends what was interrupted. If it is no library yet, it becomes one with the number `id`. Blocks.
+    /// Opens a folder and recovers interrupted operations. A folder that is not yet a library becomes one with `id`. Blocks.
     pub(super) fn open_as(path: &Path, id: LibraryId) -> Result<(Arc<Self>, Recovered), LibraryError> {
         let bad = |reason: String| LibraryError::BadRoot(format!("{}: {reason}", path.display()));
         let path = canonical(path).map_err(|error| bad(error.to_string()))?;
@@ -152,12 +152,12 @@ impl Root {
             changes: Mutex::default(),
             changed: Notify::new(),
             sources: Mutex::new(sources),
-            wanting: Mutex::default(),
+            purposes_lock: Mutex::default(),
             scanning: AtomicBool::new(false),
             too_large: Mutex::default(),
             operations: AtomicUsize::new(0),
             turn: tokio::sync::Mutex::default(),
-            given_up: CancellationToken::new(),
+            closed_token: CancellationToken::new(),
         };
         Ok((Arc::new(root), recovered))
     }
@@ -167,7 +167,7 @@ impl Root {
         Self::open_as(path, new_id())
     }
 
-    /// Whether `path`, by which it was opened, still leads to it. Blocks.
+    /// Checks whether `path`, by which the root was opened, still leads to the root. Blocks.
     pub(super) fn presence(&self, path: &Path) -> Presence {
         let store = self.library.store();
         if canonical(path).ok().is_none_or(|now| now != self.path) || store.is_replaced() {
@@ -177,12 +177,12 @@ impl Root {
         if is_emptied { Presence::Emptied } else { Presence::There }
     }
 
-    /// Whether no change waits to be read.
+    /// Whether no folder has changes that wait for a scan.
     pub(super) fn is_quiet(&self) -> bool {
         lock(&self.changes).poll_timeout().is_none()
     }
 
-    /// Waits a moment for the tasks that have a root which was given up: the last of them unlocks its folder.
+    /// Waits briefly until other tasks have dropped this closed root; dropping the last reference unlocks the folder.
     pub(super) async fn released(self: Arc<Self>) {
         for _ in 0..RELEASE_CHECKS {
             if Arc::strong_count(&self) == 1 {
@@ -196,7 +196,7 @@ impl Root {
         lock(&self.packages)
     }
 
-    /// What is wrong with it, then with its folders, then what else is to be said of them.
+    /// The messages for the user: the root's faults, then the problems of its folders, then other notes on the folders.
     pub(super) fn problems(&self) -> Vec<String> {
         let faults: Vec<String> = lock(&self.faults).values().cloned().collect();
         let of_archives = self.archive_problems();
@@ -209,7 +209,7 @@ impl Root {
         faults.into_iter().chain(all.take(told).cloned()).chain(more).collect()
     }
 
-    /// Folders in it that are no packages, but could be.
+    /// The root's subfolders that are not packages, but could be made into packages.
     pub(super) fn unshared(&self) -> Vec<String> {
         let remarks = lock(&self.remarks);
         let unshared = remarks.iter().filter(|(_, remarks)| remarks.is_unshared);
@@ -244,7 +244,7 @@ impl Root {
         Ok(write_new(self.library.store(), &path_of(folder, SENTINEL), text.as_bytes())?)
     }
 
-    /// Something is wrong, or no longer.
+    /// Sets `fault` with the message `text`, or clears it if `text` is `None`.
     pub(super) fn set_fault(&self, fault: Fault, text: Option<String>) {
         let mut faults = lock(&self.faults);
         match text {
@@ -257,7 +257,7 @@ impl Root {
         self.library.read_only().is_some()
     }
 
-    /// The folder of a package that is in place here.
+    /// The folder and the local state of `package`, if this root has it.
     pub(super) fn folder_of(&self, package: PackageId) -> Option<(String, Local)> {
         let packages = self.packages();
         let (folder, local) = packages.iter().find(|(_, local)| local.package() == package)?;
@@ -279,7 +279,7 @@ impl Root {
         done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
-    /// A package was put in place. Blocks.
+    /// Records that `package` was put in place in `folder`. Blocks.
     pub(super) fn arrived(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
         let receipt = self.library.receipt(folder)?.map(Arc::new);
         if receipt.as_ref().is_some_and(|receipt| receipt.title.is_none()) {
@@ -289,7 +289,7 @@ impl Root {
         Ok(())
     }
 
-    /// Something was installed or removed. Blocks.
+    /// Updates the record of `folder` after an install, an uninstall or a removal. Blocks.
     pub(super) fn changed(&self, folder: &str) {
         if self.forget_if_gone(folder) {
             return;
@@ -300,7 +300,7 @@ impl Root {
         }
     }
 
-    /// Forgets a folder that is not there any more; says whether that is so.
+    /// Forgets `folder` if it no longer exists. Returns whether it is gone.
     pub(super) fn forget_if_gone(&self, folder: &str) -> bool {
         let is_gone = !self.is_folder(folder);
         if is_gone {
@@ -322,7 +322,7 @@ impl Root {
         let local = self.read_copy(folder, package, receipt, depth, progress)?;
         self.set_local(folder, local.clone());
         if local.whole().is_none() && !self.is_read_only() {
-            // A scan that began earlier may still end with what it saw before.
+            // Schedule a rescan: a scan that began earlier may overwrite this result with a stale one.
             self.touch(folder, Change::Final);
         }
         Ok(local)
@@ -330,17 +330,17 @@ impl Root {
 
     /// Writes the missing receipt of a fetched folder from `manifest`, if the folder holds that package, and reads the
     /// folder again. Blocks.
-    pub(super) fn identify(&self, folder: &str, manifest: Arc<Manifest>, go_on: &dyn Fn() -> bool) {
+    pub(super) fn identify(&self, folder: &str, manifest: Arc<Manifest>, keep_going: &dyn Fn() -> bool) {
         let package = manifest.id();
         if self.library.owned(folder).is_ok_and(|owned| owned == Some(package)) {
             let receipt = self.add_receipt(folder, manifest);
-            if let Ok(local) = self.read_copy(folder, package, Some(receipt), Depth::Times, &mut |_| go_on()) {
+            if let Ok(local) = self.read_copy(folder, package, Some(receipt), Depth::Times, &mut |_| keep_going()) {
                 self.set_local(folder, local);
             }
         }
     }
 
-    /// The manifest of a folder that was made by hand, from its content and whatever the index says. Blocks.
+    /// Computes the manifest of a hand-made folder by hashing all its files, ignoring cached hashes. Blocks.
     pub(super) fn hash_again(&self, folder: &str, read: &mut dyn FnMut(u64) -> bool) -> Result<Manifest, LibraryError> {
         let dir = self.library.place(folder)?.ok_or_else(|| LibraryError::NotFound(folder.to_owned()))?;
         let mut index = lock(&self.hashes).index.without_hashes();
@@ -351,12 +351,12 @@ impl Root {
     }
 }
 
-/// The number for a new library.
+/// A random id for a new library.
 pub(super) fn new_id() -> LibraryId {
     LibraryId(std::array::from_fn(|_| fastrand::u8(..)))
 }
 
-/// The time since 1970, as files are stamped with it.
+/// The current Unix time in nanoseconds, the unit of file modification times.
 pub(super) fn now_ns() -> i128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128)
 }

@@ -1,4 +1,4 @@
-//! Reading the folders of a root: all of them at the start and now and then, otherwise only those that have changed.
+//! Scans the folders of a root: all of them at the start and periodically, otherwise only those that have changed.
 
 use std::{
     path::Path,
@@ -21,22 +21,22 @@ use crate::library::{
     transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER, Receipt, TransactionError},
 };
 
-/// The index is written at most this often, unless the whole root was read: it holds all packages.
+/// Minimum interval between saves of the index, which is large as it covers all packages. A full scan always saves it.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
-/// A busy folder whose size changes by less than this between two looks is not being copied; a program runs in it.
+/// A busy folder whose size changes by less than this between two checks is assumed to be in use, not being copied.
 const TRICKLE_BYTES: u64 = 64 * 1024;
 /// The version of a fetched package whose sentinel and receipt are both gone.
 const UNKNOWN_VERSION: &str = "0";
 
-/// What a folder is, apart from the package that it may hold.
+/// The problems and notes about one folder, for the user.
 #[derive(Debug, Default)]
 pub(super) struct Remarks {
-    /// Why it is not shared.
+    /// The reason why the folder is not shared.
     pub(super) problem: Option<String>,
     pub(super) others: Vec<String>,
-    /// It is no package, but could be made one.
+    /// Whether the folder is not a package, but could be made into one.
     pub(super) is_unshared: bool,
-    /// Its files and bytes at the last look, while it is being written.
+    /// The folder's file count and size in bytes at the last check, while it is being written.
     busy: Option<(usize, u64)>,
 }
 
@@ -57,7 +57,7 @@ impl Hashes {
 enum Reading {
     Package(Local),
     Nothing,
-    /// It is being written, and has this many files and bytes.
+    /// The folder is being written; holds its file count and its size in bytes.
     Busy((usize, u64)),
 }
 
@@ -75,7 +75,7 @@ pub(super) enum ReadError {
 }
 
 impl Root {
-    /// Reads every folder; makes way for operations. Blocks, for as long as the disk needs.
+    /// Scans every folder, yielding to operations. Blocks for as long as the disk needs.
     pub(in crate::net::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.turn.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
@@ -85,7 +85,7 @@ impl Root {
         self.packages().retain(|folder, _| is_there(folder));
         lock(&self.remarks).retain(|folder, _| is_there(folder));
         {
-            // Also what cannot be read just now keeps its hashes.
+            // Keep the hashes of every existing folder, even of one that cannot be read right now.
             let mut hashes = lock(&self.hashes);
             let before = hashes.index.len();
             hashes.index.retain_packages(is_there);
@@ -98,7 +98,7 @@ impl Root {
         self.read_folders(&due, stop).map_err(|_| Interrupted)
     }
 
-    /// Reads the folders whose changes are due; makes way for operations. Blocks.
+    /// Scans the folders whose changes are due, yielding to operations. Blocks.
     pub(in crate::net::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.turn.try_lock() else { return Err(Interrupted) };
         let due = lock(&self.changes).poll_due(Instant::now());
@@ -108,12 +108,12 @@ impl Root {
         })
     }
 
-    /// Returns as its error how many were read before it had to make way.
+    /// Scans the `due` folders. If interrupted, returns the number of completed folders as the error.
     fn read_folders(&self, due: &[(String, Due)], stop: &dyn Fn() -> bool) -> Result<(), usize> {
-        let go_on = || self.operations.load(Ordering::Relaxed) == 0 && !stop();
+        let keep_going = || self.operations.load(Ordering::Relaxed) == 0 && !stop();
         self.scanning.store(true, Ordering::Relaxed);
         let interrupted =
-            due.iter().position(|(folder, due)| !go_on() || self.read_folder(folder, *due, &go_on).is_err());
+            due.iter().position(|(folder, due)| !keep_going() || self.read_folder(folder, *due, &keep_going).is_err());
         self.save_index();
         self.scanning.store(false, Ordering::Relaxed);
         interrupted.map_or(Ok(()), Err)
@@ -129,16 +129,16 @@ impl Root {
         self.set_fault(super::Fault::Index, saved.err().map(|error| error.to_string()));
     }
 
-    /// Reads one folder, and takes note of what it is. The caller has the root's turn. Blocks.
+    /// Scans one folder and records the result. The caller must hold the root's `turn` lock. Blocks.
     pub(in crate::net::library) fn read_folder(
         &self,
         folder: &str,
         due: Due,
-        go_on: &dyn Fn() -> bool,
+        keep_going: &dyn Fn() -> bool,
     ) -> Result<(), Interrupted> {
         let mut hashes = lock(&self.hashes);
         let before = hashes.index.part(folder);
-        let reading = self.read(folder, due, &mut hashes.index, go_on);
+        let reading = self.read(folder, due, &mut hashes.index, keep_going);
         if matches!(reading, Ok(Reading::Nothing | Reading::Package(Local { content: Content::Copy(..), .. }))) {
             hashes.index.retain(folder, |_| false);
         }
@@ -157,10 +157,10 @@ impl Root {
                 return Ok(());
             }
             Ok(Reading::Nothing) => {
-                let others: Vec<String> = self.nearly_a_package(folder).into_iter().collect();
+                let others: Vec<String> = self.not_a_package_hint(folder).into_iter().collect();
                 Remarks { is_unshared: others.is_empty() && self.is_folder(folder), others, ..Remarks::default() }
             }
-            Err(_) if !go_on() => return Err(Interrupted),
+            Err(_) if !keep_going() => return Err(Interrupted),
             Err(error) => Remarks { problem: Some(format!("{folder}: {error}")), ..Remarks::default() },
         };
         self.packages().remove(folder);
@@ -175,7 +175,7 @@ impl Root {
             format!("{folder}: not offered to others: {damage}; {cure}")
         });
         let foreign = local.whole().and_then(|manifest| foreign_names(folder, manifest));
-        let others = foreign.into_iter().chain(self.own_local(folder, &local)).collect();
+        let others = foreign.into_iter().chain(self.reserved_folder_warning(folder, &local)).collect();
         self.set_remarks(folder, Remarks { problem, others, ..Remarks::default() });
         self.packages().insert(folder.to_owned(), local);
         lock(&self.unchecked).insert(folder.to_owned());
@@ -190,7 +190,13 @@ impl Root {
         }
     }
 
-    fn read(&self, folder: &str, due: Due, index: &mut Index, go_on: &dyn Fn() -> bool) -> Result<Reading, ReadError> {
+    fn read(
+        &self,
+        folder: &str,
+        due: Due,
+        index: &mut Index,
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<Reading, ReadError> {
         let store = self.library.store();
         if store.metadata(folder)?.is_none_or(|metadata| metadata.kind != Kind::Dir) {
             return Ok(Reading::Nothing);
@@ -198,13 +204,17 @@ impl Root {
         if let Some(package) = self.library.fetched(folder)? {
             let receipt = match self.known_receipt(folder, package)? {
                 Some(receipt) => Some(receipt),
-                None if self.library.owned(folder)?.is_some() => self.rebuild_receipt(folder, package, index, go_on)?,
-                // Copied from another library that kept no receipt: nothing tells it from one that was made here.
-                None => return self.read_made(folder, due, index, go_on),
+                None if self.library.owned(folder)?.is_some() => {
+                    self.rebuild_receipt(folder, package, index, keep_going)?
+                }
+                // Copied from another library that kept no receipt, so it is indistinguishable from a hand-made folder.
+                None => return self.read_made(folder, due, index, keep_going),
             };
-            return Ok(Reading::Package(self.read_copy(folder, package, receipt, Depth::Times, &mut |_| go_on())?));
+            return Ok(Reading::Package(
+                self.read_copy(folder, package, receipt, Depth::Times, &mut |_| keep_going())?,
+            ));
         }
-        self.read_made(folder, due, index, go_on)
+        self.read_made(folder, due, index, keep_going)
     }
 
     /// Reads a folder that was made by hand, unless it is still being written.
@@ -213,7 +223,7 @@ impl Root {
         folder: &str,
         due: Due,
         index: &mut Index,
-        go_on: &dyn Fn() -> bool,
+        keep_going: &dyn Fn() -> bool,
     ) -> Result<Reading, ReadError> {
         let store = self.library.store();
         let Some(dir) = self.library.place(folder)? else { return Ok(Reading::Nothing) };
@@ -227,12 +237,12 @@ impl Root {
         if due == Due::Busy && !is_trickle {
             return Ok(Reading::Busy(size));
         }
-        // Nobody was watching, or the folder is too new to have been watched.
+        // Recent writes may have gone unreported: the root was not watched, or the folder is too new to be watched.
         if due == Due::Quiet && is_being_written(&contents) {
             self.touch(folder, Change::Final);
             return Ok(Reading::Busy(size));
         }
-        let manifest = scan::scan_contents(store, &dir, &contents, index, now_ns(), |_| go_on())?;
+        let manifest = scan::scan_contents(store, &dir, &contents, index, now_ns(), |_| keep_going())?;
         if due == Due::Quiet && lock(&self.changes).is_pending(folder) {
             return Ok(Reading::Busy(size));
         }
@@ -282,24 +292,24 @@ impl Root {
         Ok(self.library.receipt(folder)?.map(Arc::new))
     }
 
-    /// Gives a folder a receipt that was fetched without one, if its files tell what the package was.
+    /// Rebuilds the receipt of a folder that was fetched without one, if its files still identify the package.
     fn rebuild_receipt(
         &self,
         folder: &str,
         package: PackageId,
         index: &mut Index,
-        go_on: &dyn Fn() -> bool,
+        keep_going: &dyn Fn() -> bool,
     ) -> Result<Option<Arc<Receipt>>, ReadError> {
         let store = self.library.store();
         let fetched_ns = store.metadata(&path_of(folder, PACKAGE_MARKER))?.map_or(0, |marker| marker.modified_ns);
-        let manifest = match scan::rebuild(store, folder, (package, fetched_ns), index, now_ns(), |_| go_on()) {
-            Err(error) if !go_on() => return Err(error.into()),
+        let manifest = match scan::rebuild(store, folder, (package, fetched_ns), index, now_ns(), |_| keep_going()) {
+            Err(error) if !keep_going() => return Err(error.into()),
             found => found.ok().flatten(),
         };
         Ok(manifest.map(|manifest| self.add_receipt(folder, Arc::new(manifest))))
     }
 
-    /// Writes the receipt that a folder lacks. If that fails, it holds until the node stops. Blocks.
+    /// Writes the missing receipt of `folder`. If the write fails, the receipt is kept only in memory. Blocks.
     pub(super) fn add_receipt(&self, folder: &str, manifest: Arc<Manifest>) -> Arc<Receipt> {
         let sentinel = manifest.files().iter().find(|file| file.path.as_str() == SENTINEL);
         let text = read_all(self.library.store(), &path_of(folder, SENTINEL), SENTINEL_BYTES_MAX as u64).ok().flatten();
@@ -319,23 +329,23 @@ impl Root {
         Ok(text.map(|text| Title::read(&text, folder)).transpose()?)
     }
 
-    /// What is to be said of a folder that is called like the one for what is installed, and is not that.
-    fn own_local(&self, folder: &str, local: &Local) -> Option<String> {
+    /// A warning if a hand-made package has its own `local` folder, a name that is reserved for installed files.
+    fn reserved_folder_warning(&self, folder: &str, local: &Local) -> Option<String> {
         let is_own = !local.fetched && !local.installed && self.path.join(folder).join(INSTALLED_DIR).is_dir();
         is_own.then(|| {
             format!("{folder}: shared without its folder {INSTALLED_DIR}, a name that is kept for what is installed; rename it")
         })
     }
 
-    /// Whether it is a folder itself, and not a link to one.
+    /// Whether `name` is a real folder in the root, and not a link to one.
     pub(super) fn is_folder(&self, name: &str) -> bool {
         self.path.join(name).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
     }
 
-    /// Why a folder is no package, if it seems to be meant as one.
-    fn nearly_a_package(&self, folder: &str) -> Option<String> {
+    /// A hint on why `folder` is not a package, if it seems to be meant as one.
+    fn not_a_package_hint(&self, folder: &str) -> Option<String> {
         let path = self.path.join(folder);
-        // Editors on Windows add what they do not show.
+        // Editors on Windows append `.txt`, and the extension is then hidden.
         if path.join("version.ini.txt").is_file() {
             return Some(format!("{folder}: version.ini is called version.ini.txt; rename it"));
         }
@@ -346,7 +356,7 @@ impl Root {
         Some(format!("{folder}: a link out of this folder, which is not followed; share {above} as well"))
     }
 
-    /// The system reports a change at a path. `is_in_place`: something was written there, and no name has changed.
+    /// Handles a file system event at `path`. `is_in_place` means a modification, not a creation, removal or rename.
     pub(in crate::net::library) fn on_change(&self, path: &Path, is_in_place: bool) {
         let Ok(path) = path.strip_prefix(&self.path) else { return self.on_overflow() };
         let parts: Vec<_> = path.iter().map(|part| part.to_string_lossy()).collect();
@@ -369,7 +379,7 @@ impl Root {
         self.touch(folder, change);
     }
 
-    /// The system has dropped reports of changes.
+    /// Handles the loss of file system events by requesting a full scan.
     pub(in crate::net::library) fn on_overflow(&self) {
         lock(&self.changes).handle_overflow();
         self.changed.notify_one();
@@ -380,7 +390,7 @@ impl Root {
         self.changed.notify_one();
     }
 
-    /// Whether the whole root has to be read, and otherwise when the next folder is due.
+    /// Returns whether a full scan is needed, and when the next changed folder is due.
     pub(in crate::net::library) fn poll_changes(&self) -> (bool, Option<Instant>) {
         let mut changes = lock(&self.changes);
         (changes.poll_overflow(), changes.poll_timeout())
@@ -405,7 +415,7 @@ fn is_being_written(contents: &Contents) -> bool {
     contents.files.iter().any(|file| file.metadata.modified_ns > marked && lately.contains(&file.metadata.modified_ns))
 }
 
-/// What is to be said of a package whose names not every disk can hold.
+/// A warning if the package has file names that Windows file systems cannot store.
 fn foreign_names(folder: &str, manifest: &Manifest) -> Option<String> {
     let mut foreign = manifest.files().iter().filter(|file| file.path.is_foreign_to_windows());
     let first = &foreign.next()?.path;

@@ -36,42 +36,42 @@ use crate::{
 };
 use table::Table;
 
-/// Commands that wait for one peer.
+/// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
-/// Questions to one peer that wait for an answer.
+/// Maximum number of questions queued for a peer while there is no stream to it.
 const QUESTIONS_MAX: usize = 64;
-/// What one peer sends may wait for a job in so many messages.
+/// Capacity of a job's queue of events from its sources.
 pub(super) const INBOX_MESSAGES: usize = 256;
 /// Idle timeout: after this time without a request, the stream is closed and the link is released.
 const IDLE: Duration = Duration::from_secs(10);
-/// Between attempts to reach a peer that jobs need.
+/// Minimum and maximum backoff between attempts to reach a peer that jobs need.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// A peer reads what is asked at once; one that does not is broken.
+/// Timeout for writing requests. A healthy peer reads them at once.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is asked of a peer.
+/// A command to the task that sends requests to one peer.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// A job wants to know what the peer has of a package.
+    /// Subscribes a job to the peer's set of pieces of a package, or starts the job's push.
     Attach(u64, Attached),
-    /// It wants nothing more.
+    /// The job no longer needs the peer.
     Detach(u64),
-    /// It has left the peer out: what is on its way is not waited for.
+    /// The job has excluded the peer for misbehaving; data in flight is not awaited.
     LeaveOut(u64),
     Pieces(u64, RequestId, Range<u32>),
     Cancel(u64, RequestId, Piece),
-    /// What a job has pushed to the peer: everybody has it, it may be installed.
+    /// Allows the peer to install the package that the job has pushed, since enough targets have it.
     Install(u64),
-    /// It is not to be taken any more.
+    /// Withdraws the job's push.
     Withdraw(u64),
     Question(Question),
 }
 
-/// Something that is fetched as a whole.
+/// A request for a blob that is fetched in one piece, such as a catalog or a manifest.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) what: What,
-    /// An error if the peer broke the protocol before the answer was there.
+    /// Receives the blob, or an error if the peer violated the protocol before the blob was complete.
     pub(super) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
 }
 
@@ -79,20 +79,20 @@ pub(super) struct Question {
 pub(super) enum What {
     Catalog([u8; 32]),
     Manifest(PackageId),
-    /// Who made a package. Asked as the catalog with the package's id, which nodes that do not know the question lack.
+    /// The authors of a package. Sent as a catalog request with the package's id, so older nodes answer that they lack it.
     Authors(PackageId),
-    /// The path of a package's folder at a node that it was pushed to. Asked as the catalog with the inverted id.
+    /// The path of a pushed package at its target. Sent as a catalog request with the inverted package id.
     Place(PackageId),
 }
 
-/// What a job is told.
+/// An event from a peer to a job.
 #[derive(Debug)]
 pub(super) enum FromSource {
     Up(PieceSet),
-    /// Ranges, by the first piece and the one after the last.
+    /// The ranges of pieces that the peer has gained, each as (first, exclusive end).
     Has(Vec<(u32, u32)>),
     Down,
-    /// Bytes of a piece; all of it with the last of them.
+    /// `bytes` bytes of a piece have arrived. With the last block, `whole` holds the complete piece.
     Block {
         request: RequestId,
         piece: Piece,
@@ -100,12 +100,12 @@ pub(super) enum FromSource {
         whole: Option<Vec<u8>>,
     },
     Ended(RequestId, End),
-    /// How far the peer is with what was pushed to it.
+    /// The peer's progress with the pushed package.
     Push(PushState),
     Misbehaved(String),
 }
 
-/// The peers that are asked.
+/// The command queues of the peers that this node sends requests to.
 #[derive(Debug, Default)]
 pub(super) struct Sources(Mutex<BTreeMap<PeerId, mpsc::Sender<Command>>>);
 
@@ -127,7 +127,7 @@ enum StreamError {
 }
 
 impl Shared {
-    /// Where to ask a peer.
+    /// Returns the command queue for `peer`, starting the peer's task if needed.
     pub(super) fn source(self: &Arc<Self>, peer: PeerId) -> mpsc::Sender<Command> {
         let mut sources = lock(&self.sources.0);
         if let Some(source) = sources.get(&peer).filter(|source| !source.is_closed()) {
@@ -147,7 +147,7 @@ impl Shared {
         commands
     }
 
-    /// Fetches something from a peer as a whole; nothing if the peer does not have it or cannot be reached.
+    /// Fetches the blob `what` from `peer`; `None` if the peer lacks it or is unreachable.
     ///
     /// # Errors
     /// The peer broke the protocol.
@@ -163,16 +163,16 @@ struct PeerClient {
     peer: PeerId,
     queue: mpsc::Receiver<Command>,
     jobs: BTreeMap<u64, Attached>,
-    /// Not asked yet.
+    /// The questions that have not been sent yet.
     questions: VecDeque<Question>,
 }
 
-/// A job, as who asks a peer for it knows it.
+/// A job's registration with the task of one peer.
 #[derive(Debug, Clone)]
 pub(super) struct Attached {
     manifest: Arc<Manifest>,
     events: mpsc::Sender<(PeerId, FromSource)>,
-    /// It does not fetch the package from the peer, but pushes it there.
+    /// Set if the job pushes the package to the peer instead of fetching it.
     offer: Option<Arc<Offer>>,
 }
 
@@ -203,7 +203,7 @@ impl PeerClient {
                     }
                 }
             }
-            let error = match self.converse().await {
+            let error = match self.run_stream().await {
                 Err(error) => error,
                 Ok(asked) => {
                     wait = RETRY.0;
@@ -212,14 +212,14 @@ impl PeerClient {
             };
             self.shared.port.let_go(self.peer).await;
             tracing::debug!(peer = %self.peer, error, "asked for packages");
-            // Who waits for an answer asks somebody else.
+            // Dropping the questions makes their callers try another peer.
             self.questions.clear();
             self.pause(wait).await;
             wait = (2 * wait).min(RETRY.1);
         }
     }
 
-    /// Waits, and takes commands meanwhile.
+    /// Sleeps for `time`, while still accepting commands.
     async fn pause(&mut self, time: Duration) {
         let mut over = std::pin::pin!(sleep(time));
         loop {
@@ -230,7 +230,7 @@ impl PeerClient {
         }
     }
 
-    /// Takes a command while there is no stream.
+    /// Handles a command while there is no stream.
     fn note(&mut self, command: Command) {
         match command {
             Command::Attach(job, attached) => drop(self.jobs.insert(job, attached)),
@@ -245,8 +245,8 @@ impl PeerClient {
         }
     }
 
-    /// Opens a stream and asks until it breaks; `Err` if there was none.
-    async fn converse(&mut self) -> Result<String, String> {
+    /// Opens a stream and sends requests until it ends. Returns why it ended, or `Err` if it could not be opened.
+    async fn run_stream(&mut self) -> Result<String, String> {
         let link = self.shared.port.link(self.peer).await.ok_or("there is no link")?;
         let stream = self.shared.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
         let (from_peer, to_peer) = stream.split();
@@ -261,7 +261,7 @@ impl PeerClient {
         };
         if let StreamError::Wire(error) = &error {
             let questions = std::mem::take(&mut lock(&table).questions).into_values();
-            // Who does not listen any more has asked somebody else.
+            // A failed send means that the caller has moved on to another peer.
             questions.for_each(|(question, _)| drop(question.answer.send(Err(error.clone()))));
         }
         for attached in self.jobs.values() {
@@ -296,7 +296,7 @@ impl PeerClient {
                 timeout(WRITE_TIMEOUT, write).await.map_err(|_| StreamError::Stuck)??;
                 out.clear();
             }
-            // Jobs ask for their pieces again; the answer to a question would be lost.
+            // Move only if no question is pending: jobs request their pieces again, but a question would be lost.
             if moved.load(Ordering::Relaxed) && !lock(table).has_questions() {
                 return Err(StreamError::Moved);
             }
@@ -343,9 +343,9 @@ impl PeerClient {
     }
 }
 
-/// A piece on its way.
+/// A piece that is being received, block by block.
 #[derive(Default)]
-struct Piecemeal {
+struct PartialPiece {
     id: u64,
     piece: u32,
     bytes: Vec<u8>,
@@ -360,7 +360,7 @@ async fn read(
     buffers: &Buffers,
 ) -> Result<(), StreamError> {
     let mut frame = Vec::new();
-    let mut current = Piecemeal::default();
+    let mut current = PartialPiece::default();
     loop {
         let mut head = [0; HEAD_BYTES];
         stream.read_exact(&mut head).await?;
@@ -377,18 +377,18 @@ async fn read(
             }
         };
         if let Some((attached, told)) = told {
-            // A job that has ended hears nothing.
+            // A failed send means that the job has ended.
             let _ = attached.events.send((peer, told)).await;
         }
     }
 }
 
-/// Reads bytes of a piece to where they belong. Pieces come in order, so there is one at a time.
+/// Reads one block into the buffer of the `current` piece. Pieces arrive in order, so only one is incomplete at a time.
 async fn read_block(
     stream: &mut (impl AsyncRead + Unpin),
     Head { kind, bytes }: Head,
     table: &Mutex<Table>,
-    current: &mut Piecemeal,
+    current: &mut PartialPiece,
     buffers: &Buffers,
 ) -> Result<(Attached, FromSource), StreamError> {
     let mut head = [0; BLOCK_HEAD_BYTES];
@@ -404,9 +404,9 @@ async fn read_block(
     let (request, attached) = asked.ok_or(WireError::Unasked("bytes that were not asked for"))?;
     let at = attached.manifest.locate(Piece(piece)).ok_or(WireError::Unasked("a piece that does not exist"))?;
     if offset == 0 {
-        // What was begun and given up is used again.
+        // Return the buffer of an abandoned piece to the pool.
         buffers.give(std::mem::take(&mut current.bytes));
-        *current = Piecemeal { id, piece, bytes: buffers.take(at.bytes as usize), filled: 0 };
+        *current = PartialPiece { id, piece, bytes: buffers.take(at.bytes as usize), filled: 0 };
     }
     let start = current.filled;
     if (current.id, current.piece, start) != (id, piece, offset as usize) {

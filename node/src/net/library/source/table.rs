@@ -1,4 +1,4 @@
-//! What is asked of a peer on one stream, and what the peer answers to it.
+//! Tracks the requests on one stream to a peer, and matches the peer's responses to them.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::library::{
     wire::{Answer, Ask, Blob, Offer, WireError},
 };
 
-/// What was asked on one stream and not answered yet.
+/// The pending requests on one stream, by request id.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     next: u64,
@@ -29,7 +29,7 @@ impl Table {
         self.next
     }
 
-    /// Whether somebody waits for the answer to a question.
+    /// Whether a caller still waits for the answer to any question.
     pub(super) fn has_questions(&self) -> bool {
         self.questions.values().any(|(question, _)| !question.answer.is_closed())
     }
@@ -44,7 +44,7 @@ impl Table {
         self.follows.insert(id, (job, attached, Blob::default()));
     }
 
-    /// What a job follows.
+    /// The id of the follow or push request of `job`.
     pub(super) fn follow(&self, job: u64) -> Option<u64> {
         self.follows.iter().find(|(_, (other, ..))| *other == job).map(|(id, _)| *id)
     }
@@ -55,7 +55,7 @@ impl Table {
             Ask::Unfollow(id).put(out);
             self.follows.remove(&id);
         }
-        // What is on its way comes, and is dropped.
+        // Blocks that are already in flight still arrive, and are dropped.
         for (id, (_, _, _, pieces)) in self.requests.iter().filter(|(_, (other, ..))| *other == job) {
             pieces.clone().for_each(|piece| Ask::Cancel(*id, piece).put(out));
         }
@@ -94,15 +94,15 @@ impl Table {
         }
     }
 
-    /// A request is over.
-    fn finish(&mut self, id: u64, end: End) -> Result<Told, WireError> {
+    /// Removes the finished request `id`, and returns the event for its job.
+    fn finish(&mut self, id: u64, end: End) -> Result<JobEvent, WireError> {
         let over = self.requests.remove(&id).ok_or(WireError::Unasked("the end of what was not asked"))?;
         let (job, request, attached, _) = over;
         self.ids.remove(&(job, request));
         Ok(Some((attached, FromSource::Ended(request, end))))
     }
 
-    pub(super) fn on_answer(&mut self, answer: Answer) -> Result<Told, WireError> {
+    pub(super) fn on_answer(&mut self, answer: Answer) -> Result<JobEvent, WireError> {
         let unasked = || WireError::Unasked("an answer to what was not asked");
         match answer {
             Answer::Blob(id, bytes) => {
@@ -142,8 +142,9 @@ impl Table {
         }
     }
 
-    /// Bytes of a catalog, a manifest or a set of pieces. What is not wanted any more is dropped.
-    pub(super) fn on_chunk(&mut self, id: u64, bytes: &[u8]) -> Result<Told, WireError> {
+    /// Handles a chunk of a catalog, a manifest or a set of pieces. Chunks of requests that are no longer pending are
+    /// dropped.
+    pub(super) fn on_chunk(&mut self, id: u64, bytes: &[u8]) -> Result<JobEvent, WireError> {
         if let Some((_, blob)) = self.questions.get_mut(&id) {
             blob.push(bytes)?;
             if let Some(bytes) = blob.take()
@@ -165,5 +166,5 @@ impl Table {
     }
 }
 
-/// Whom to tell what.
-type Told = Option<(Attached, FromSource)>;
+/// An event and the job to deliver it to, if any.
+type JobEvent = Option<(Attached, FromSource)>;
