@@ -1,4 +1,4 @@
-//! Relaying tracks that this node does not follow, when somebody asks who finds no slot.
+//! Relaying tracks that this node does not follow, at the request of a peer that finds no free slot.
 
 use std::{
     collections::BTreeMap,
@@ -10,16 +10,16 @@ use banyan_tree::{Right, Source, Tree, Unwilling, VOLUNTEER_SLOTS_MIN};
 
 use super::{Mesh, TRACKS_MAX};
 
-/// Most tracks relayed for others at a time; their rings share the memory that those of all tracks have.
+/// Maximum number of tracks relayed for others; their rings count against the node's shared memory limit.
 const VOLUNTEERED_MAX: usize = 256;
-/// Most summonses by one peer, over all tracks, in each [`WINDOW`].
+/// Maximum number of summon requests from one peer, over all tracks, in each [`WINDOW`].
 const ASKS_MAX: u16 = 512;
-/// See [`ASKS_MAX`].
+/// The period of the rate limit [`ASKS_MAX`].
 const WINDOW: Duration = Duration::from_secs(60);
 /// Most peers that may ask in a window; about 40 bytes each.
 const ASKERS_MAX: usize = 1024;
 
-/// The recent summonses of each peer.
+/// The rate limiter for summon requests, by peer.
 #[derive(Debug)]
 pub(super) struct Askers {
     since: Instant,
@@ -31,7 +31,7 @@ impl Askers {
         Self { since: now, asks: BTreeMap::new() }
     }
 
-    /// Counts a question. `false`: it is one too many.
+    /// Counts a request from `peer`. Returns `false` if it exceeds a limit.
     fn admit(&mut self, now: Instant, peer: PeerId) -> bool {
         if now.saturating_duration_since(self.since) >= WINDOW {
             *self = Self::new(now);
@@ -46,13 +46,13 @@ impl Askers {
 }
 
 impl Mesh {
-    /// Whether this node relays a track for others' sake alone.
+    /// Whether this node relays `track` only for others, without following it.
     #[must_use]
     pub fn is_volunteer(&self, track: &TrackName) -> bool {
         self.trees.get(track).is_some_and(Tree::is_volunteer)
     }
 
-    /// A linked peer finds every slot of a track taken, in which this node has no part.
+    /// Handles a summon request: starts relaying `track` for `from`, or returns the reason for refusing.
     pub(super) fn volunteer(
         &mut self,
         now: Instant,
@@ -94,7 +94,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Gives a track up that has ended here, or hands one over that is relayed for others. `false`: there is none.
+    /// Leaves one track that has ended or is only relayed for others. Returns `false` if there is no such track.
     pub(super) fn make_room(&mut self, now: Instant) -> bool {
         let ended = |tree: &Tree| tree.entry().is_some_and(|entry| entry.role == Role::Ended);
         let given = self.trees.iter().find(|(_, tree)| (tree.is_volunteer() || ended(tree)) && !tree.is_leaving());

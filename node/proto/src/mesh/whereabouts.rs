@@ -17,8 +17,8 @@ use crate::relay::{Mode, Track, epochs::YOUNG};
 
 /// Longest wait of the origin for one orphan.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Budget for all waits together, so that followers that come and go cannot stop a track. A wait is forgotten after a
-/// multiple of its length, given below.
+/// Budget for all waits together, so that followers that come and go cannot stall a track. The budget of a wait is refilled
+/// over `FORGOTTEN_IN` times its length.
 const WAITED_MAX: Duration = Duration::from_secs(20);
 const FORGOTTEN_IN: u32 = 3;
 /// Longest time for which a new tree counts as being built.
@@ -27,23 +27,23 @@ const FORMING_MAX: Duration = Duration::from_secs(2);
 /// The state of the followers of one track.
 #[derive(Debug, Default)]
 pub struct Whereabouts {
-    /// The epoch and the table's revision at the last look.
+    /// The epoch and the table's revision when the table was last read.
     seen: (u64, u64),
-    /// Followers that have had a parent, each with the time since which it has none.
+    /// Followers that have had a parent, each with the time at which it lost the parent, if it has.
     placed: BTreeMap<PeerId, Option<Instant>>,
     /// End of the last wait for an orphan.
     until: Option<Instant>,
     /// The used part of the budget.
     waited: Duration,
-    /// The budget is used up: the origin waits for nobody until a whole wait fits again.
+    /// Whether the budget ran out. The origin then waits for no orphan until the budget covers a whole wait again.
     rests: bool,
     /// The time and the result of the last decision whether to wait.
     decided: Option<(Instant, bool)>,
 }
 
 impl Whereabouts {
-    /// Tells this epoch of a track whom to wait for. Call it several times a second. Returns whether the publisher or the parent has
-    /// to know.
+    /// Updates which followers `track` waits for. Call it several times a second. Returns whether the publisher or the parent
+    /// must be notified.
     pub fn tend(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epoch: u64, track: &mut Track) -> bool {
         let tree = mesh.tree(name).filter(|_| track.mode() == Mode::Reliable);
         let Some((tree, source)) = tree.zip(tree.and_then(Tree::source)).filter(|(_, source)| source.epoch == epoch)
@@ -58,14 +58,14 @@ impl Whereabouts {
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
         news |= tree.state() == State::Attached && track.release_ancestors(now, tree.root_path());
-        // The children of a dead child have come here, with claims of their own. A chain would stand still until its claim lapsed.
+        // Release a dead child's claim once its children have moved here with their own. A chain would stall until it expired.
         news |= track.release_claims_if(|lost, _| {
             let is_below = |row: &&Row| row.tracks.get(name).is_some_and(|entry| entry.parent == Some(*lost));
             let has_come = |row: &Row| tree.children().any(|(child, _)| child == row.peer);
             let is_dead = mesh.links().link(lost).is_none() && tree.feeds_orphan_of(lost);
             is_dead && mesh.table().iter_live().filter(is_below).all(has_come)
         });
-        // Only while all move at once and rings are still filling: a row may be stale.
+        // Trust rows, which may be stale, only in a young publication: all nodes move at once, and the rings are still filling.
         if age < YOUNG {
             news |= track.release_claims(now, |peer| {
                 let entry = mesh.table().live(peer).and_then(|row| row.tracks.get(name));
@@ -103,7 +103,7 @@ impl Whereabouts {
             if entry.depth.is_some() {
                 self.placed.insert(row.peer, None);
             } else if before.contains_key(&row.peer) || entry.parent.is_some() && mesh.table().is_sparse(&row.peer) {
-                // A sparse row did not list the place. Its entry names the lost parent instead.
+                // A sparse row never listed the node as attached; its entry names the lost parent instead.
                 let since = before.get(&row.peer).copied().flatten().unwrap_or(now);
                 self.placed.insert(row.peer, Some(since));
                 if mesh.allows(Right::Subscribe, track, &row.peer) {

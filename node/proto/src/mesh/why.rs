@@ -1,5 +1,5 @@
-//! Why things are as they are: what a node says of its place in a track, and of another peer. Like
-//! [`inspect`](mod@super::inspect) it only looks.
+//! Diagnostics: explains this node's place in a track, and its view of another peer. Read-only, like
+//! [`inspect`](mod@super::inspect).
 
 use std::time::Instant;
 
@@ -18,7 +18,7 @@ use crate::views::{
     why::{Candidate, LinkDetail, NoLink, Past, PeerDetail, PeerTrack, Search, Suspicion, Why, WhyTrack},
 };
 
-/// Why a track or a peer is as it is. `track:` or `peer:` before the name says which is meant.
+/// Explains the track or peer that `what` names. The prefix `track:` or `peer:` selects the kind.
 ///
 /// # Errors
 /// [`NotOne`] if it names neither, or both.
@@ -38,7 +38,7 @@ pub fn why(mesh: &Mesh, now: Instant, what: &str) -> Result<Why, NotOne> {
     }
 }
 
-/// Why this node is fed on a track by whom it is; `None` if nobody knows the track.
+/// Explains this node's place and choice of parent in a track; `None` if the track is unknown.
 #[must_use]
 pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
     let called = |peer: &PeerId| inspect::name(mesh, peer);
@@ -132,7 +132,7 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
     }
 }
 
-/// What this node knows of a peer, but for its events, which only the outside keeps.
+/// This node's view of `peer`. The driver fills in the events.
 ///
 /// # Errors
 /// [`NotOne::Unknown`] if its row is not known.
@@ -219,7 +219,7 @@ fn to_me(mesh: &Mesh, track: &TrackName, peer: &PeerId) -> Option<&'static str> 
     }
 }
 
-/// An event of a tree as people see it.
+/// Converts a tree event to its user-facing form.
 #[must_use]
 pub fn event_view(track: &TrackName, event: banyan_tree::Event) -> Event {
     use banyan_tree::Event as Tree;

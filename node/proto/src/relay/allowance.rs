@@ -1,14 +1,14 @@
-//! The size of a send buffer, which should hold a short time of its connection rather than a number of bytes.
+//! Adaptive size of a send buffer, so that it holds a short time's worth of data at any connection speed.
 //!
 //! Bytes in a buffer cannot be taken back, and hide a full link from the node. With large buffers, thirty children on an uplink of
 //! 10 Mbit/s hold three seconds of it. With small ones a fast connection needs many system calls.
 
 use std::time::Duration;
 
-/// A buffer that makes its writer wait less than the first time is doubled, and one that makes it wait more than the second is halved.
+/// The allowance doubles if the writer waited less than the first time, and halves if it waited more than the second.
 const WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
 
-/// The bytes that a connection may buffer. They begin at the least.
+/// The number of bytes that a connection may buffer. It starts at the minimum.
 #[derive(Debug, Clone, Copy)]
 pub struct Allowance {
     bytes: usize,

@@ -1,17 +1,17 @@
-//! Objects from their chunks.
+//! Reassembly of objects from their chunks.
 
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{self, Chunk};
 
-/// Puts chunks together to objects again.
+/// Reassembles objects from chunks.
 #[derive(Debug, Default)]
 pub struct Assembler {
     parts: BytesMut,
 }
 
 impl Assembler {
-    /// Takes the next frame of a local reader. Returns the objects that are complete with it.
+    /// Adds a local reader's next chunk. Returns the objects that it completes, with their ids.
     pub fn take<'a>(&mut self, chunk: &'a Chunk) -> impl Iterator<Item = (u64, Bytes)> + use<'a> {
         let is_whole = chunk.first && chunk.last;
         let assembled = if is_whole { None } else { self.put(chunk) };

@@ -1,9 +1,8 @@
-//! The epochs of a track at one node: which one is held, where a pull of it starts, and which of
-//! them local subscribers have yet to read.
+//! The epochs of a track at one node: which epoch is stored, where its pull starts, and which epochs local subscribers have yet
+//! to read.
 //!
-//! A subscriber that came before a publication began gets all of it, and is told if the beginning is gone. One that comes
-//! later begins where it wants; if the publication had ended by then, it waits for the next one, unless it asks for what is
-//! still held.
+//! A subscriber that joined before a publication began gets all of it, or a gap if the beginning is gone. A later subscriber
+//! chooses its start; if the publication has ended, it waits for the next one, unless it asks for the stored objects.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +11,7 @@ use std::{
 
 use super::{Mode, Start, Track, track::ReaderId};
 
-/// Most epochs that a slow subscriber may have before it. Their rings are the worst case in memory.
+/// Maximum number of epochs queued for a slow subscriber. Each keeps its ring in memory.
 const LINES_MAX: usize = 4;
 
 /// A publication younger than this is pulled from its beginning, and kept for the members that wait for it. So a node
@@ -23,11 +22,11 @@ pub const YOUNG: Duration = Duration::from_secs(5);
 pub trait Line: Clone {
     /// The epoch.
     fn epoch(&self) -> u64;
-    /// Uses its track.
+    /// Calls `act` with the epoch's track.
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;
     /// Adds a local reader.
     fn open(&self, now: Instant, start: Start) -> ReaderId;
-    /// Removes a local reader; what is acknowledged may be more now.
+    /// Removes a local reader, which may advance the acknowledgement.
     fn close(&self, now: Instant, reader: ReaderId);
 }
 
@@ -45,13 +44,13 @@ pub struct Publication {
 /// The first objects for readers that join a running publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Late {
-    /// By default; see [`Start::Latest`].
+    /// The default first object; see [`Start::Latest`].
     pub latest: u64,
     /// The first object for readers that want the newest one at once; see [`Start::Newest`].
     pub newest: u64,
 }
 
-/// Names a local subscriber.
+/// The id of a local subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlaceId(u64);
 
@@ -60,11 +59,11 @@ pub struct PlaceId(u64);
 struct Place<L> {
     wants: Start,
     joined: Instant,
-    /// Whether the track was published then, as far as this node knew.
+    /// Whether the track had a known publisher when the subscriber joined.
     published: bool,
-    /// The epochs that it has yet to read, the one being read first.
+    /// The epochs that the subscriber has yet to read, the current one first.
     lines: VecDeque<(L, ReaderId)>,
-    /// Epochs of which it did not see the end.
+    /// The number of epochs that the subscriber did not read to their end.
     cut_short: u64,
 }
 
@@ -72,7 +71,7 @@ struct Place<L> {
 #[derive(Debug)]
 pub struct Epochs<L> {
     line: Option<L>,
-    /// The publication that the tree follows, the only one that may begin, and when its age was told.
+    /// The publication that the tree follows (no other may begin), and when its age was reported.
     following: Option<(Publication, Instant)>,
     places: BTreeMap<PlaceId, Place<L>>,
     next_place: u64,
@@ -85,7 +84,7 @@ impl<L> Default for Epochs<L> {
 }
 
 impl<L: Line> Epochs<L> {
-    /// The epoch that is held.
+    /// The line of the current epoch.
     #[must_use]
     pub const fn line(&self) -> Option<&L> {
         self.line.as_ref()
@@ -99,7 +98,7 @@ impl<L: Line> Epochs<L> {
 
     // --- Epochs ------------------------------------------------------------------------------
 
-    /// The tree follows this publication now. Its epoch may be smaller than the one before, whose origin is gone.
+    /// Records the publication that the tree now follows. Its epoch may be lower than the last, if that one's origin is gone.
     pub const fn follow(&mut self, now: Instant, publication: Publication) {
         self.following = Some((publication, now));
     }
@@ -111,7 +110,7 @@ impl<L: Line> Epochs<L> {
         Some(publication.age?.saturating_add(now.saturating_duration_since(at)))
     }
 
-    /// Whether that was less than [`YOUNG`] ago.
+    /// Whether the followed publication began less than [`YOUNG`] ago.
     #[must_use]
     pub fn is_young(&self, now: Instant) -> bool {
         self.age(now).is_some_and(|age| age < YOUNG)
@@ -131,7 +130,7 @@ impl<L: Line> Epochs<L> {
         let seen_another = !place.lines.is_empty();
         let start = match place.wants {
             Start::Id(id) if !seen_another => Start::Id(id),
-            // Also if nobody holds the beginning any more: that is reported as a gap.
+            // Even if the beginning has been evicted everywhere: that is reported as a gap.
             _ if self.came_before(place) => Start::Id(0),
             Start::Latest if !seen_another && ended => return None,
             Start::Latest if !seen_another => Start::Late(begin.latest),
@@ -147,8 +146,8 @@ impl<L: Line> Epochs<L> {
     #[must_use]
     pub fn start_of(&self, now: Instant, epoch: u64) -> Start {
         if let Some(line) = self.line.as_ref().filter(|line| line.epoch() == epoch) {
-            // An object that is here in part comes again whole; what is here of it is dropped. So does what is not
-            // sealed yet: another parent's seals are verified with what that one sent.
+            // Request a partial object again, and drop the duplicate chunks. Likewise for unsealed data: a parent's seals are
+            // verified against the chunks that the same parent sent.
             return line.with(|track| Start::Id(track.ring().verified().id));
         }
         let young = self.is_young(now);
@@ -157,22 +156,22 @@ impl<L: Line> Epochs<L> {
             _ if young || !place.lines.is_empty() => Start::Oldest,
             Start::Latest if self.came_before(place) => Start::Oldest,
             Start::Latest => Start::Stable,
-            // It may lie ahead, where others would have to wait for it.
+            // The id may be in the future, and other readers would have to wait for it.
             Start::Id(_) => Start::Oldest,
             wants => wants,
         });
         wanted.reduce(earlier).unwrap_or(Start::Oldest)
     }
 
-    /// The id after the header that is held of an epoch, to tell a parent; 0 if there is none.
+    /// The id after the stored header of `epoch`, to send to a parent; 0 if there is none.
     #[must_use]
     pub fn known_header(&self, epoch: u64) -> u64 {
         let line = self.line.as_ref().filter(|line| line.epoch() == epoch);
         line.map_or(0, |line| line.with(|track| track.marks().known_header()))
     }
 
-    /// The line of an epoch, begun if it is not there yet; see [`Epochs::begin`]. `None`: another is
-    /// followed meanwhile, and the pull that asks is about to be stopped.
+    /// The line of `epoch`, created with `line` if needed; see [`Epochs::begin`]. `None` if the tree now follows another epoch,
+    /// in which case the calling pull is about to be stopped.
     pub fn line_of(&mut self, now: Instant, epoch: u64, late: Late, line: impl FnOnce() -> L) -> Option<&L> {
         if self.following.is_none_or(|(publication, _)| publication.epoch != epoch) {
             return None;
@@ -183,8 +182,8 @@ impl<L: Line> Epochs<L> {
         self.line.as_ref()
     }
 
-    /// Begins an epoch that this node publishes; the local subscribers are put in their places at once, so that nothing
-    /// passes them by.
+    /// Begins an epoch that this node publishes. Readers for the local subscribers are opened at once, so that they miss
+    /// nothing.
     pub fn begin(&mut self, now: Instant, line: L) {
         self.follow(now, Publication { epoch: line.epoch(), age: Some(Duration::ZERO), ended: false });
         self.hold(now, line, Late::default());
@@ -195,7 +194,7 @@ impl<L: Line> Epochs<L> {
         let starts = self.places.iter().filter_map(|(id, place)| Some((*id, self.start_in(place, late, mode)?)));
         for (id, start) in starts.collect::<Vec<_>>() {
             let Some(place) = self.places.get_mut(&id) else { continue };
-            // The first is being read: the one after it gives way.
+            // The first epoch is being read, so evict the second.
             if place.lines.len() == LINES_MAX
                 && let Some((skipped, reader)) = place.lines.remove(1)
             {
@@ -241,7 +240,7 @@ impl<L: Line> Epochs<L> {
         self.places.get(&id).is_some_and(|place| place.lines.len() > 1)
     }
 
-    /// A local subscriber is done with what it reads now.
+    /// Closes a local subscriber's current epoch, so that it moves on to the next.
     pub fn leave(&mut self, now: Instant, id: PlaceId) {
         if let Some(place) = self.places.get_mut(&id)
             && let Some((line, reader)) = place.lines.pop_front()
@@ -251,8 +250,8 @@ impl<L: Line> Epochs<L> {
         }
     }
 
-    /// Epochs that a local subscriber has left without having come to their end, or never read: of each, at least one
-    /// object is missing, and nobody knows how many.
+    /// The number of epochs that a local subscriber skipped or left before their end. It has missed an unknown number of
+    /// objects of each, at least one.
     #[must_use]
     pub fn cut_short(&self, id: PlaceId) -> u64 {
         self.places.get(&id).map_or(0, |place| place.cut_short)
@@ -260,7 +259,7 @@ impl<L: Line> Epochs<L> {
 }
 
 /// Turns `Oldest` into object 0 for a reliable or ended track, so that evicted objects are reported as a gap. On a
-/// running live track `Oldest` only asks for some of the past.
+/// running live track, `Oldest` only asks for whatever is still stored.
 const fn whole_if_finite(start: Start, mode: Mode, ended: bool) -> Start {
     match (start, mode, ended) {
         (Start::Oldest, Mode::Reliable, _) | (Start::Oldest, _, true) => Start::Id(0),

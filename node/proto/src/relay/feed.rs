@@ -1,4 +1,4 @@
-//! The parent's side of a data stream: what a child gets, and what it acknowledges.
+//! The parent's side of a data stream: sends frames to a child and receives its acknowledgements.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use super::{
     track::{Read, ReaderId, ReaderKind},
 };
 
-/// A child that is fed from a [`Track`], which is the same one in every call.
+/// The stream to one child. Pass the same [`Track`] to every call.
 ///
 /// 1. Call [`Feed::fill`] at once and whenever the track has something new, and send the frames;
 /// 2. hand frames from the child to [`take_ack`];
@@ -17,15 +17,15 @@ use super::{
 #[derive(Debug)]
 pub struct Feed {
     reader: ReaderId,
-    /// Until it is sent.
+    /// The start frame, until it is sent.
     start: Option<Frame>,
     /// The unsent chunks of the header, the last one first.
     header: Vec<Chunk>,
     told_stable: u64,
-    /// Whether the child knows start points, and the last one that it was told.
+    /// Whether the child supports start points, and the last start point sent to it.
     marks: bool,
     told_start: Option<u64>,
-    /// The child knows that nothing follows.
+    /// Whether the end or the cut-off has been sent.
     ended: bool,
     splitter: Splitter,
 }
@@ -33,9 +33,9 @@ pub struct Feed {
 /// The result of [`Feed::fill`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filled {
-    /// The child was cut off and told so: once no frame comes any more, close the stream.
+    /// The child was cut off and notified: close the stream once no more frames are produced.
     pub cut_off: bool,
-    /// An acknowledgement that came ahead of the data has taken effect: wake the publisher, or tell the parent.
+    /// An acknowledgement that arrived ahead of the data has taken effect: wake the publisher, or notify the parent.
     pub acked: bool,
 }
 
@@ -45,12 +45,12 @@ pub struct Filled {
 pub struct NotAnAck;
 
 impl Feed {
-    /// Gives a child a place in the track of this epoch.
+    /// Opens a reader at `start` for a child that does not support start points.
     pub fn new(now: Instant, track: &mut Track, epoch: u64, start: Start) -> Self {
         Self::begin(now, track, epoch, start, None)
     }
 
-    /// Gives a child the place that it asks for.
+    /// Opens a reader at the start that the child's `opening` requests.
     pub fn answer(now: Instant, track: &mut Track, opening: &Opening) -> Self {
         let (epoch, start) = (opening.epoch, opening.from.into());
         match opening.header {
@@ -59,12 +59,12 @@ impl Feed {
         }
     }
 
-    /// The same for a child that knows start points. `header`: the id after the header that it has, or 0.
+    /// Opens a reader for a child that supports start points. `header`: the id after the header that the child has, or 0.
     pub fn new_marked(now: Instant, track: &mut Track, epoch: u64, start: Start, header: u64) -> Self {
         let (start, late) = track.late_start(start);
         let mut feed = Self::begin(now, track, epoch, start, Some(late));
         let begin = track.marks().header_at(late).filter(|known| known.ids().1 != header);
-        // Also if it is among the objects that follow: a reader there has the start point before it is told which they are.
+        // Send the header even if its objects follow anyway: the child's readers reach the start point before its mark arrives.
         if let Some(known) = begin.filter(|_| track.integrity() == Integrity::None) {
             feed.header = known.chunks().iter().rev().cloned().collect();
         }
@@ -88,7 +88,7 @@ impl Feed {
         }
     }
 
-    /// The child's place in the track.
+    /// The id of the child's reader.
     #[must_use]
     pub const fn reader(&self) -> ReaderId {
         self.reader
@@ -99,8 +99,8 @@ impl Feed {
         self.splitter.set_lenders(lenders);
     }
 
-    /// Gives `send` the frames that the child may have now, until they have `budget_bytes` or there
-    /// are no more. The last frame or run may be beyond the budget. If any came, call again when they are on their way.
+    /// Passes the child's next frames to `send`, until `budget_bytes` is reached or none are left. The last frame or run may
+    /// exceed the budget. If any frames were produced, call again after writing them.
     pub fn fill(&mut self, track: &mut Track, budget_bytes: usize, mut send: impl FnMut(Frame)) -> Filled {
         self.start.take().into_iter().for_each(&mut send);
         let (acked, mut bytes, mut cut_off) = (track.acked(), 0, false);
@@ -134,7 +134,7 @@ impl Feed {
             break;
         }
         self.tell_start(track, &mut send);
-        // Only a flowing track needs the mark: an idle one puts no pressure on anybody's ring.
+        // Send the stable mark only along with data: an idle track puts no pressure on any ring.
         if bytes > 0 && track.mode() == Mode::Reliable && track.stable() > self.told_stable {
             self.told_stable = track.stable();
             send(Frame::Stable(self.told_stable));
@@ -152,11 +152,10 @@ impl Feed {
     }
 }
 
-/// The id below which a child has consumed everything, for [`Track::ack`]. Of several
-/// acknowledgements the last one says it all.
+/// The id below which a child has consumed everything, for [`Track::ack`]. Acknowledgements are cumulative.
 ///
 /// # Errors
-/// [`NotAnAck`]: a child sends nothing else.
+/// [`NotAnAck`] if `frame` is of any other kind.
 pub const fn take_ack(frame: &Frame) -> Result<u64, NotAnAck> {
     match frame {
         Frame::Ack(id) => Ok(*id),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{frame::Chunk, ring::Ring};
 
-/// Most bytes of a header. With a larger one a track has none.
+/// Maximum size of a header in bytes; a larger one is dropped.
 pub const HEADER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Start points that are remembered: more than a ring holds of any video; the oldest go first.
 const STARTS_MAX: usize = 256;
@@ -19,7 +19,7 @@ const STARTS_MAX: usize = 256;
 /// The role of an object for a late reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mark {
-    /// Nothing of its own.
+    /// An ordinary object.
     #[default]
     Plain,
     /// A reader can begin with it, once it has the header.
@@ -28,10 +28,10 @@ pub enum Mark {
     Header,
 }
 
-/// The ids of the objects that are a header, the first one and the one after the last. The same twice: there is none.
+/// The half-open range of a header's object ids. An empty range means no header.
 pub type HeaderIds = (u64, u64);
 
-/// A start point, as a parent tells it.
+/// A start point as a parent announces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StartPoint {
     /// The object.
@@ -59,19 +59,19 @@ impl Header {
         self.ids
     }
 
-    /// The objects, as they travel.
+    /// The header's chunks, in wire format.
     #[must_use]
     pub fn chunks(&self) -> &[Chunk] {
         &self.chunks
     }
 
-    /// Adds a piece. `false`: the header would be too large.
+    /// Appends a chunk. Returns `false` if the header would be too large.
     fn push(&mut self, chunk: &Chunk) -> bool {
         self.bytes += chunk.payload_bytes();
         if self.bytes > HEADER_BYTES_MAX {
             return false;
         }
-        // Its memory is not to hold that of what came with it.
+        // Copy, so that the header does not keep the whole receive buffer alive.
         self.chunks.push(Chunk { wire: Bytes::copy_from_slice(&chunk.wire), ..chunk.clone() });
         if chunk.last {
             self.ids.1 = chunk.end();
@@ -83,9 +83,9 @@ impl Header {
 /// The start points of one epoch of a track, and their headers.
 #[derive(Debug, Default)]
 pub struct Marks {
-    /// The oldest first.
+    /// Start points with their headers, the oldest first.
     starts: VecDeque<(u64, Option<Arc<Header>>)>,
-    /// The header that comes, or came last.
+    /// The header that is being collected, until a start point uses it.
     coming: Option<Header>,
     /// The header of the next start point.
     header: Option<Arc<Header>>,
@@ -100,7 +100,7 @@ impl Marks {
         self.starts.is_empty()
     }
 
-    /// Notes what the origin says of an object, which is in the ring.
+    /// Records the publisher's `mark` for object `id`, which is already in `ring`.
     pub fn published(&mut self, mark: Mark, id: u64, ring: &Ring) {
         match mark {
             Mark::Plain => {}
@@ -118,7 +118,7 @@ impl Marks {
         }
     }
 
-    /// Takes a piece of a header that the parent sends before the objects.
+    /// Adds a header chunk that the parent sends ahead of the objects.
     pub fn take_header(&mut self, chunk: &Chunk) {
         let follows = self.coming.as_ref().is_some_and(|coming| {
             coming.ids.1 == chunk.id && chunk.first
@@ -128,7 +128,7 @@ impl Marks {
         self.coming = header.push(chunk).then_some(header);
     }
 
-    /// Takes a start point of which the parent tells. One whose header is not here is of no use.
+    /// Records a start point from the parent. It is ignored if its header is not available.
     pub fn take_start(&mut self, start: StartPoint, ring: &Ring) {
         if start.header.0 == start.header.1 {
             return self.add(start.id, None, ring);
@@ -163,23 +163,23 @@ impl Marks {
         self.starts.back().map(|(id, _)| *id).filter(|id| *id >= ring.oldest())
     }
 
-    /// The parent has named a start point that is yet to come.
+    /// Records a start point that the parent has announced but not yet sent.
     pub(super) const fn announce(&mut self, id: u64) {
         self.announced = Some(id);
     }
 
-    /// The start point for a reader who comes now: the newest, or the one that is on its way.
+    /// The start point for a new reader: the newest stored one, or else the announced one.
     pub(super) fn for_newcomer(&self, ring: &Ring) -> Option<u64> {
         self.newest(ring).or(self.announced.filter(|id| *id >= ring.oldest()))
     }
 
-    /// The oldest one.
+    /// The oldest start point that is still in `ring`.
     #[must_use]
     pub fn oldest(&self, ring: &Ring) -> Option<u64> {
         self.starts.iter().map(|(id, _)| *id).find(|id| *id >= ring.oldest())
     }
 
-    /// The newest start point after `told` and before `id`, to tell a child that has come so far.
+    /// The newest start point after `told` and before `id`, to announce to a child that has read up to `id`.
     #[must_use]
     pub fn between(&self, told: Option<u64>, id: u64) -> Option<StartPoint> {
         let (start, header) = self.starts.iter().rev().find(|(start, _)| *start < id)?;
@@ -187,12 +187,12 @@ impl Marks {
         told.is_none_or(|told| told < *start).then_some(StartPoint { id: *start, header })
     }
 
-    /// The header for who begins with object `id`, if that comes before it.
+    /// The header that a reader starting at object `id` needs, if the header ends before that object.
     #[must_use]
     pub fn header_at(&self, id: u64) -> Option<Arc<Header>> {
         let header = match self.starts.iter().rev().find(|(start, _)| *start <= id) {
             Some((_, header)) => header.clone(),
-            // The start point itself is told of after its object.
+            // A start point's mark arrives after its object, so use the latest header.
             None => self.coming.clone().map(Arc::new).or_else(|| self.header.clone()),
         };
         header.filter(|header| header.ids.1 <= id)

@@ -1,13 +1,12 @@
 //! How the rings of a node share memory.
 //!
-//! Each ring keeps the recent past for latecomers and repairs, up to [`RingConfig::bytes_max`]. With hundreds of tracks that
-//! would be gigabytes; so together they keep [`RINGS_BYTES_MAX`]. When there is more, the largest rings get shorter, those of
-//! live tracks first. What a reliable track owes is kept all the same; its publisher waits sooner instead.
+//! Each ring keeps recent objects for late readers and repairs, up to [`RingConfig::bytes_max`]. With hundreds of tracks that
+//! would be gigabytes, so all rings together are limited to [`RINGS_BYTES_MAX`]. Above that, the largest rings shrink, those of
+//! live tracks first. A reliable track still keeps its unacknowledged objects; its publisher blocks sooner instead.
 //!
 //! [`RingConfig::bytes_max`]: super::ring::RingConfig::bytes_max
 
-/// Most bytes that the rings of a node keep together. What reliable tracks owe may come on top of it, at a node that does
-/// not publish them itself.
+/// Maximum total bytes in a node's rings. Unacknowledged objects of reliable tracks that other nodes publish may exceed it.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The least share of a ring: enough for a burst of small objects.
@@ -16,7 +15,7 @@ const LEAST: usize = 64 * 1024;
 /// The size and the mode of a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holding {
-    /// Bytes.
+    /// The bytes in the ring.
     pub bytes: usize,
     /// Whether the track is live.
     pub live: bool,
@@ -48,7 +47,7 @@ impl Shares {
     /// is plentiful.
     #[must_use]
     pub fn next(&self, holdings: &[Holding], bytes_max: usize, total_max: usize) -> Self {
-        // Who has used up its share would keep more if it could.
+        // Assume that a ring that has filled three quarters of its share wants the maximum.
         let wish = |held: &Holding| {
             let share = self.of(held.live);
             if held.bytes >= share - share / 4 { held.bytes.max(bytes_max) } else { held.bytes }
@@ -63,7 +62,7 @@ impl Shares {
     }
 }
 
-/// The greatest share, at least [`LEAST`], with which all together keep no more than `total`.
+/// The greatest per-ring limit, at least [`LEAST`], that keeps the sum of `wishes` within `total`.
 fn level(mut wishes: Vec<usize>, total: usize) -> usize {
     if wishes.iter().sum::<usize>() <= total {
         return usize::MAX;

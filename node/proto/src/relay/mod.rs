@@ -1,10 +1,9 @@
 //! The relay of one track: frames, the ring, resume by id, de-duplication, acknowledgements.
 //!
-//! A relay keeps the recent objects of a track in one [`Ring`](ring::Ring). The ring is the only
-//! queue: each child and each local subscriber is a cursor into it, so that an object is held once
-//! however many read it, and a reader that stops costs nothing but its place. [`Track`] puts ring
-//! and readers together; see there for how a reliable track keeps its promise. The two ends of a
-//! data stream are a parent's [`Feed`] and a child's [`Pull`].
+//! A relay keeps the recent objects of a track in one [`Ring`](ring::Ring). The ring is the only queue: each child and each
+//! local subscriber is a cursor into it, so an object is stored once for all readers, and a stalled reader costs only its
+//! cursor. [`Track`] combines ring and readers, and explains how a reliable track avoids loss. The two ends of a data stream
+//! are a parent's [`Feed`] and a child's [`Pull`].
 
 pub(crate) mod allowance;
 mod assembler;
@@ -41,14 +40,14 @@ pub const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Integrity {
-    /// They are: a relay that changes them is found out and left, and nothing that it changed is handed out.
+    /// Signed: a relay that alters objects is detected and dropped, and altered objects never reach subscribers.
     Signed,
-    /// They are not: members trust one another with what they relay.
+    /// Unsigned: members trust the relays.
     #[default]
     None,
 }
 
-/// How a track is published: what its origin signs of it.
+/// The settings of a publication, which its origin signs in the deed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Terms {
     /// The treatment of subscribers that cannot keep up.
@@ -58,7 +57,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// The bits of a deed.
+    /// Encodes the terms for a deed.
     #[must_use]
     pub const fn bits(self) -> u8 {
         let signed = matches!(self.integrity, Integrity::Signed) as u8;

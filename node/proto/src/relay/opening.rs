@@ -42,12 +42,12 @@ pub enum OpeningFrom {
     Id(u64),
 }
 
-/// Bytes that are no opening. The child is at fault.
+/// The error for an invalid opening. The child is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the opening cannot be read")]
 pub struct OpeningError;
 
-/// No parent gives this ticket.
+/// The ticket that marks a borrower's stream; no parent issues it.
 const LOAN_TICKET: u64 = 0;
 
 impl Opening {
@@ -57,7 +57,7 @@ impl Opening {
         Self { track, ticket: LOAN_TICKET, epoch, from: OpeningFrom::Stable, header: None }
     }
 
-    /// Whether the sender wants to borrow, not to be fed.
+    /// Whether the sender wants to borrow stripes rather than be a child.
     #[must_use]
     pub const fn is_loan(&self) -> bool {
         self.ticket == LOAN_TICKET
@@ -84,7 +84,7 @@ impl From<Start> for OpeningFrom {
     fn from(start: Start) -> Self {
         match start {
             Start::Oldest => Self::Oldest,
-            // A child that wants only what is new must still hold what others may need of it.
+            // A child that wants only new objects must still store those that its own children may need.
             Start::Stable | Start::Latest | Start::Newest => Self::Stable,
             Start::Id(id) | Start::Late(id) => Self::Id(id),
         }

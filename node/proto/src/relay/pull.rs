@@ -1,4 +1,4 @@
-//! The child's side of a data stream: what comes from a parent, and when it is acknowledged.
+//! The child's side of a data stream: receives a parent's frames and schedules acknowledgements.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +12,17 @@ use super::{
     track::ReaderKind,
 };
 
-/// Acknowledgements wait this long for more, unless much has piled up.
+/// Delay for coalescing acknowledgements.
 const COALESCE: Duration = Duration::from_millis(10);
-/// Consumed bytes that are acknowledged at once.
+/// An acknowledgement is sent without delay once this many consumed bytes are unacknowledged.
 const COALESCE_BYTES: usize = 1024 * 1024;
-/// On a slow track they wait this long: one for each object would cost as much as the objects (at 200 objects/s
-/// 30 % of the processor time).
+/// The coalescing delay on a slow track. One acknowledgement per object would cost as much as the objects themselves (30 % of
+/// the processor time at 200 objects/s).
 const COALESCE_SLOW: Duration = Duration::from_millis(50);
-/// A track is slow if its publisher does not wait for acknowledgements and less than this comes in that time.
+/// A track is slow if its publisher does not wait for acknowledgements and fewer bytes than this arrive in `COALESCE_SLOW`.
 const SLOW_BYTES: usize = 320 * 1024;
 
-/// A stream that cannot go on; the frame that broke it changed nothing.
+/// A fatal error of a stream. The offending frame has changed nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PullError {
     /// The parent is at fault.
@@ -34,16 +34,16 @@ pub enum PullError {
     /// The parent is at fault.
     #[error("the parent sent what only a child sends, or started twice")]
     Unexpected,
-    /// The parent is at fault, and lies.
+    /// The parent sent a forged seal or forged objects.
     #[error(transparent)]
     Forged(#[from] Forged),
-    /// The parent is at fault, and lies.
+    /// The parent sent more unsealed data than an honest parent does.
     #[error("the parent sends objects without the origin's seals")]
     Unsealed,
-    /// The parent keeps the seals back, or does not get them itself.
+    /// The parent withholds the seals, or does not receive them itself.
     #[error("no seal came in time for what the parent has sent")]
     Late,
-    /// This node is.
+    /// This node is at fault.
     #[error("this node was cut off: it held up a reliable track for too long")]
     CutOff,
 }
@@ -55,8 +55,8 @@ impl From<TooMuch> for PullError {
 }
 
 impl PullError {
-    /// Whether only a parent that lies makes this happen: an honest one passes on no seal that it has not verified,
-    /// and no more without a seal than it may.
+    /// Whether the error proves that the parent is dishonest. An honest parent forwards only verified seals, and keeps to the
+    /// limit on unsealed data.
     #[must_use]
     pub const fn is_lie(&self) -> bool {
         matches!(self, Self::Forged(_) | Self::Unsealed)
@@ -68,7 +68,7 @@ impl PullError {
 pub struct Begin {
     /// The first object that comes.
     pub from: u64,
-    /// The object after the newest that the parent has begun: where the new begins.
+    /// The id after the newest object that the parent has begun to receive.
     pub newest: u64,
     /// The first object for a late reader: the newest start point, or the next new object.
     pub late: u64,
@@ -100,7 +100,7 @@ impl Begin {
         Late { latest: self.late, newest }
     }
 
-    /// The track that this stream begins, if nothing of its epoch is here yet.
+    /// Creates the track for this stream, for an epoch that this node does not store yet.
     #[must_use]
     pub fn track(&self, config: TrackConfig, integrity: Integrity) -> Track {
         let mut track = match integrity {
@@ -114,8 +114,7 @@ impl Begin {
     }
 }
 
-/// A stream from a parent, after its first frame, into a [`Track`], which is the same one in every
-/// call.
+/// The stream from one parent, after its first frame. Pass the same [`Track`] to every call.
 #[derive(Debug)]
 pub struct Pull {
     ticket: u64,
@@ -123,7 +122,7 @@ pub struct Pull {
     position: Option<Position>,
     /// The chunks that wait for a seal, on a signed track.
     unsealed: Option<Unsealed>,
-    /// The seal that was verified last, and not taken yet.
+    /// The last verified seal, until it is passed to `take`.
     verified: Option<Seal>,
 }
 
@@ -140,13 +139,13 @@ impl Pull {
         Self { unsealed: Some(Unsealed::default()), ..Self::new(ticket) }
     }
 
-    /// Whether something came for which there is no seal yet.
+    /// Whether any received chunks are still unsealed.
     #[must_use]
     pub fn waits_for_seal(&self) -> bool {
         self.unsealed.as_ref().is_some_and(|unsealed| !unsealed.is_empty())
     }
 
-    /// Verifies a seal, which is then to be taken. This is the part that takes time, and needs no track.
+    /// Verifies a seal; pass it to `take` afterwards. This is the expensive step, and needs no access to the track.
     ///
     /// # Errors
     /// [`PullError`]: close the stream.
@@ -157,8 +156,8 @@ impl Pull {
         Ok(())
     }
 
-    /// Takes the next frame; a seal after [`Pull::verify`]. Returns the objects `from..to` of which it tells that
-    /// they will not come, if there are any.
+    /// Applies the next frame to `track`; a seal must have passed [`Pull::verify`]. Returns the range `from..to` of objects
+    /// that the frame reports as missing, if any.
     ///
     /// # Errors
     /// [`PullError`]: close the stream.
@@ -174,7 +173,7 @@ impl Pull {
                     unsealed.push(position, &chunk)?;
                 }
                 let pushed = match (track.push(now, self.ticket, position, chunk), &self.unsealed) {
-                    // What this stream brought was dropped with what another did.
+                    // This stream's unsealed chunks were dropped along with another stream's; push them again.
                     (Push::Skipped, Some(unsealed)) => unsealed.push_to(track, now, self.ticket),
                     (pushed, _) => pushed,
                 };
@@ -190,7 +189,7 @@ impl Pull {
                 return track.push_gap(now, from, to).map_err(|_| PullError::Skipped);
             }
             Frame::Stable(id) => track.set_stable(id),
-            // The last seal has said so.
+            // The last seal has already marked this end.
             Frame::End(id) if self.unsealed.is_some() && track.end() == Some(id) => {}
             Frame::End(_) if self.unsealed.is_some() => return Err(PullError::Unsealed),
             Frame::End(id) => track.set_end(id),
@@ -241,9 +240,9 @@ pub struct Acks {
 pub enum AckStep {
     /// Send this frame, and poll again.
     Send(Frame),
-    /// Poll again then. Before it there is no need to.
+    /// Poll again at this time, and no sooner.
     At(Instant),
-    /// Nothing is to be told.
+    /// There is nothing to acknowledge.
     Wait,
 }
 
@@ -271,7 +270,7 @@ impl Acks {
 
     fn next_due(&self, now: Instant, track: &Track) -> Instant {
         match self.told_at.filter(|_| track.is_hurried()) {
-            // The leaves set the pace. If each relay waited as well, each level would add as much to the delay.
+            // Only leaves use the full delay; otherwise each level of relays would add it again.
             Some(last) if track.readers(ReaderKind::Child) > 0 => last + COALESCE / 4,
             Some(last) => last + COALESCE,
             None if self.slow => now + COALESCE_SLOW,

@@ -21,22 +21,22 @@ use super::{
 
 /// Most bytes of a group, headers included.
 pub const GROUP_BYTES_MAX: usize = 16 * (CHUNK_BYTES_MAX + HEADER_BYTES);
-/// Bytes that may be on their way, or in a ring, without a seal; beyond it a parent sends nothing, and the origin
-/// publishes nothing. A child takes one chunk more.
+/// Maximum unsealed bytes in flight or in a ring. At the limit a parent stops sending and the origin stops publishing. A child
+/// accepts one chunk more.
 pub const TAIL_BYTES_MAX: usize = 2 * GROUP_BYTES_MAX;
 /// Maximum number of retractions that a parent may send between two seals.
 const RETRACTIONS_MAX: u32 = 16;
 
-/// A tail below this is sealed soon after the last seal: the objects of a slow track wait for nothing.
+/// A tail smaller than this is sealed after `SMALL_PAUSE`, so that a slow track's objects are hardly delayed.
 const SMALL_BYTES: usize = 16 * 1024;
 /// The least time between two seals of small tails.
 const SMALL_PAUSE: Duration = Duration::from_millis(4);
 /// The least time between two seals of groups that are not full. Each costs every node about 50 µs.
 const PAUSE: Duration = Duration::from_millis(25);
-/// Hashed in one go: enough for BLAKE3 to use wide registers.
+/// Bytes hashed in one call: enough for BLAKE3 to use SIMD.
 const GATHER_BYTES: usize = 32 * 1024;
 
-/// The origin's word for the frames from one place to another.
+/// The origin's signature over the frames between two positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
     /// The first position of the group.
@@ -45,7 +45,7 @@ pub struct Seal {
     pub upto: Position,
     /// Whether the track ends here.
     pub last: bool,
-    /// By the origin.
+    /// The origin's signature.
     pub signature: [u8; 64],
 }
 
@@ -74,7 +74,7 @@ impl Group {
             if chunk.last {
                 whole = taken.len();
                 if index as usize >= taken.len() {
-                    // It ends an object that earlier groups began.
+                    // This chunk ends an object that began in an earlier group.
                     break;
                 }
             }
@@ -85,7 +85,7 @@ impl Group {
     }
 }
 
-/// In which publication seals hold.
+/// The publication for which seals are valid.
 #[derive(Debug, Clone)]
 pub struct Scope {
     /// The mesh.
@@ -98,19 +98,19 @@ pub struct Scope {
     pub origin: PeerId,
 }
 
-/// A seal that is not the origin's for these frames.
+/// The error for a seal that is not the origin's signature over these frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the seal is not the origin's for these objects")]
 pub struct Forged;
 
 impl Scope {
-    /// Seals a group. Only the origin's own keys make a seal that others take.
+    /// Seals a group. The seal is valid only if `keys` are the origin's.
     #[must_use]
     pub fn seal(&self, keys: &dyn Keys, group: &Group) -> Seal {
         self.sign(keys, group.from, group.upto, false, &group.chunks)
     }
 
-    /// The last seal of all: the track ends here.
+    /// Creates the final seal, which says that the track ends at `at`.
     #[must_use]
     pub fn seal_end(&self, keys: &dyn Keys, at: Position) -> Seal {
         self.sign(keys, at, at, true, &[])
@@ -159,8 +159,7 @@ impl Scope {
     }
 }
 
-/// BLAKE3 of all payloads, one after the other. Small ones are gathered first: it is several times as fast on
-/// much at a time.
+/// The BLAKE3 hash of the concatenated payloads. Small ones are batched, since BLAKE3 is several times as fast on large inputs.
 fn hash_payloads(chunks: &[Chunk]) -> blake3::Hash {
     let (mut hasher, mut gathered) = (Hasher::new(), Vec::new());
     for chunk in chunks {
@@ -217,15 +216,15 @@ pub struct Unsealed {
     retractions: u32,
 }
 
-/// More came without a seal than any honest parent sends.
+/// The error for more unsealed data, or more retractions, than an honest parent sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TooMuch;
 
 impl Unsealed {
-    /// Notes a chunk at its place. It follows the one before it: the ring sees to that.
+    /// Records `chunk` at `position`. The ring checks that chunks are consecutive.
     ///
     /// # Errors
-    /// [`TooMuch`]: nothing was noted, and it is not to be passed on.
+    /// [`TooMuch`]: the chunk was not recorded, and must not be forwarded.
     pub fn push(&mut self, position: Position, chunk: &Chunk) -> Result<(), TooMuch> {
         if self.bytes >= TAIL_BYTES_MAX {
             return Err(TooMuch);
@@ -237,28 +236,28 @@ impl Unsealed {
         Ok(())
     }
 
-    /// Gives a track all that came since the last seal.
+    /// Pushes all chunks since the last seal into `track`. Returns the result of the last push.
     pub(super) fn push_to(&self, track: &mut Track, now: Instant, ticket: u64) -> Push {
         let pushed = self.positions().zip(&self.chunks);
         pushed.map(|(position, chunk)| track.push(now, ticket, position, chunk.clone())).last().unwrap_or(Push::Skipped)
     }
 
-    /// Whether anything waits for a seal.
+    /// Whether no chunk waits for a seal.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
 
-    /// Nothing of it will be sealed on this stream.
+    /// Discards all chunks, because no seal will arrive for them on this stream.
     pub fn clear(&mut self) {
         (self.begin, self.bytes) = (None, 0);
         self.chunks.clear();
     }
 
-    /// The parent takes back what it sent from this place on.
+    /// Discards the chunks from position `to` on, which the parent has retracted.
     ///
     /// # Errors
-    /// [`TooMuch`]: too often.
+    /// [`TooMuch`] after too many retractions since the last seal.
     pub fn retract(&mut self, to: Position) -> Result<(), TooMuch> {
         self.retractions += 1;
         if self.retractions > RETRACTIONS_MAX {
@@ -279,7 +278,7 @@ impl Unsealed {
         })
     }
 
-    /// Verifies a seal for what came before it. This is the part that takes time.
+    /// Verifies `seal` against the received chunks. This is the expensive step.
     ///
     /// # Errors
     /// [`Forged`]: the parent is at fault.
@@ -288,13 +287,13 @@ impl Unsealed {
         if follows { scope.verify(keys, seal, self.group(seal)) } else { Err(Forged) }
     }
 
-    /// The chunks that a seal is for.
+    /// The chunks that `seal` covers.
     #[must_use]
     pub fn group(&self, seal: &Seal) -> &[Chunk] {
         &self.chunks[..self.positions().take_while(|position| *position < seal.upto).count()]
     }
 
-    /// Drops what a verified seal is for.
+    /// Drops the chunks that the verified `seal` covers.
     pub fn sealed(&mut self, seal: &Seal) {
         let count = self.group(seal).len();
         self.bytes -= self.chunks.drain(..count).map(|chunk| chunk.wire.len()).sum::<usize>();

@@ -5,28 +5,28 @@
 //! minimum, and shrinks when the delay is longer. At intervals a smaller window measures that minimum anew, as BBR's
 //! ProbeRTT does.
 //!
-//! If nothing at all is consumed, the cause is no queue but the claim of a lost reader. Then the window grows with
-//! time, so that the publisher keeps its pace and the other readers notice nothing.
+//! If nothing at all is consumed, the cause is a lost reader's claim rather than a queue. Then the window grows with time, so
+//! that the publisher keeps its pace and the other readers are not affected.
 
 use std::time::{Duration, Instant};
 
-/// The first window goes to all children of a tree that does not fit its uplinks yet, and news of their moves waits behind it.
+/// The initial window. Small, since it goes to all children before the tree fits its uplinks, and delays control messages.
 pub(super) const FIRST_BYTES: usize = 64 * 1024;
 /// Least size of every window after the first.
 const LEAST_BYTES: usize = 128 * 1024;
 /// The delay may reach this factor times its minimum, plus the margin below.
 const DELAY_FACTOR: f64 = 1.5;
 const DELAY_MORE: Duration = Duration::from_millis(20);
-/// On busy links, objects and acknowledgements wait a little at each level.
+/// Extra delay allowed per tree level: on busy links, objects and acknowledgements queue briefly at each.
 const DELAY_OF_LEVEL: Duration = Duration::from_millis(6);
-/// A minimum delay still holds if the number of levels has changed by no more than this part. A probe takes seconds on a long chain.
+/// The minimum delay stays valid while the number of levels changes by at most 1 / this. A probe takes seconds on a long chain.
 const LEVELS_PART: u8 = 4;
 /// Least factors by which a steady window grows and shrinks in a round.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
 /// The minimum delay is taken over one to two times this share of the probe interval.
 const LEAST_OF: f64 = 0.8;
-/// From time to time this part of the window is tried.
+/// A probe for the minimum delay shrinks the window to this fraction; probes are at least `PROBE_EVERY` apart.
 const PROBE_PART: f64 = 0.25;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 /// Least rounds between probes. A probe costs two rounds, which matters on a long path.
@@ -36,7 +36,7 @@ const PROBE_ROUNDS: u32 = 50;
 const STILL: Duration = Duration::from_millis(100);
 const STILL_DELAYS: u32 = 3;
 
-/// The window holds two of the largest objects of one to two such periods.
+/// The window always fits twice the largest object seen in the last one to two periods of this length.
 const LARGEST_OF: Duration = Duration::from_secs(10);
 
 /// The phase of the window's control.
@@ -58,18 +58,18 @@ pub struct Window {
     /// The largest object of this period and of the former one, and the start of this period.
     largest: (usize, usize),
     largest_since: Option<Instant>,
-    /// Whether the track crosses links between machines: without any there is no queue that anybody notices.
+    /// Whether the track crosses links between machines. If not, queues do not matter and the window is at its maximum.
     links: bool,
     levels: u8,
     /// The levels for which the least delay was measured.
     measured_levels: u8,
-    /// The object that this round began with, and when.
+    /// The first object id and the start time of the current round.
     round: Option<(u64, Instant)>,
     /// Time of the last consumption, or of a publication while nothing was in flight.
     moved: Option<Instant>,
     /// The id below which all readers have consumed everything.
     stable: u64,
-    /// Whether the publisher had to wait, or nearly, in this round and in the former one.
+    /// Whether the publisher was limited by the window, or nearly, in this round and in the previous one.
     limited: bool,
     was_limited: bool,
     /// Whether the publisher has ever got through a round without waiting, and so has a pace of its own to keep.
@@ -78,7 +78,7 @@ pub struct Window {
     /// The least delays of this and the former period, and when this one began.
     least: (Duration, Duration),
     since: Option<Instant>,
-    /// The last least delay that was known, on this path or a former one.
+    /// The last known minimum delay, on this path or an earlier one.
     usual: Option<Duration>,
     /// Time of the next probe.
     probe_at: Option<Instant>,
@@ -110,7 +110,7 @@ impl Window {
         }
     }
 
-    /// Bytes that may be under way.
+    /// The window size: the bytes that may be in flight.
     #[must_use]
     pub fn bytes(&self) -> usize {
         // One object is published while the one before is in flight.
@@ -118,7 +118,7 @@ impl Window {
         if self.links { self.bytes.max(two_objects).min(self.most) } else { self.most }
     }
 
-    /// The same at this time: more if nothing has been consumed for long.
+    /// The window size at `now`: larger than `bytes` if nothing has been consumed for a long time.
     #[must_use]
     pub fn bytes_at(&self, now: Instant) -> usize {
         let Some(usual) = self.usual.filter(|_| self.has_pace) else { return self.bytes() };
@@ -130,15 +130,15 @@ impl Window {
         ((self.bytes() as f64 * times) as usize).min(self.most)
     }
 
-    /// Whether the track crosses links between machines, and how many levels of relays there are. Another way has another
-    /// least delay.
+    /// Sets whether the track crosses links between machines, and its levels of relays. A large change of levels resets the
+    /// minimum delay.
     pub fn set_way(&mut self, links: bool, levels: u8) {
         self.links = links;
         self.levels = levels;
         if levels.abs_diff(self.measured_levels) > self.measured_levels / LEVELS_PART {
             self.measured_levels = levels;
             (self.least, self.since) = ((Duration::MAX, Duration::MAX), None);
-            // A queue that stands would pass for the new path's least delay, and the window would grow on top of it.
+            // A standing queue would be mistaken for the new path's minimum delay, and the window would grow on top of it.
             if self.was_limited {
                 self.probe_min_delay();
             } else if self.phase == Phase::Steady {
@@ -180,7 +180,7 @@ impl Window {
             (self.least, self.since) = ((Duration::MAX, self.least.0), Some(now));
         }
         self.least.0 = self.least.0.min(delay);
-        // A round in which somebody went says little of the way.
+        // Limit the increase: a round in which a reader was lost says little about the path.
         let most = self.usual.map_or(Duration::MAX, |usual| 2 * usual + Duration::from_millis(1));
         self.usual = Some(self.least.0.min(self.least.1).min(most));
         if let Phase::ProbeMinDelay { bytes, rounds } = self.phase {
@@ -190,7 +190,7 @@ impl Window {
             }
             return;
         }
-        // A publisher that waits for nobody does not show what fits.
+        // A publisher that is not limited by the window shows nothing about the path's capacity.
         if !self.was_limited {
             return;
         }
@@ -200,7 +200,7 @@ impl Window {
             self.phase = Phase::Steady;
             self.resize(allowed.div_duration_f64(delay).sqrt().clamp(0.5, DECREASE));
         } else {
-            // The delay grows no faster than the window; and on a long way a round takes most of a second.
+            // Grow quickly: the delay rises no faster than the window, and on a long path a round takes most of a second.
             let room = allowed.div_duration_f64(delay).sqrt().clamp(GROWTH, 2.0);
             self.resize(if self.phase == Phase::SlowStart { 2.0 } else { room });
         }
@@ -211,7 +211,7 @@ impl Window {
         }
     }
 
-    /// Begins or prolongs a probe. Its first round still waits behind the former window.
+    /// Begins or extends a probe of the minimum delay. Its first round is still queued behind the previous window.
     fn probe_min_delay(&mut self) {
         if let Phase::ProbeMinDelay { rounds, .. } = &mut self.phase {
             *rounds = 1;

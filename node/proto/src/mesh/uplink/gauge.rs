@@ -1,4 +1,4 @@
-//! The gauge: turns the lags of the children into one [`Verdict`] on their cause.
+//! The gauge: diagnoses why children lag, and reports the cause as a [`Verdict`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use super::{
 /// Time for which most children must lag before the uplink counts as full; the shorter one if an estimate predicts that.
 const FULL_FOR: Duration = Duration::from_millis(750);
 const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
-/// Gossip about a new layout competes with the children: for this time for each node of the mesh, and that at most.
+/// Gossip about a new tree layout competes with the children for the uplink: for this time per mesh node, up to the maximum.
 const GOSSIP_OF_NODE: Duration = Duration::from_millis(15);
 const GOSSIP_MAX: Duration = Duration::from_secs(3);
 /// The span over which the traffic of an uplink that is not full is averaged.
@@ -26,25 +26,26 @@ const AVERAGED_OVER: Duration = Duration::from_millis(500);
 /// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
 /// the current estimate is ignored.
 const SETTLING: Duration = Duration::from_secs(3);
-/// Time for which some children must lag before a probe looks for room. A full uplink starves some of many children at once,
-/// and far ones first; of a few near ones most would lag, so there is time to let a short lag pass.
+/// How long some children must lag before a probe tests for spare bandwidth. A full uplink starves some of many children at
+/// once, far ones first. With few near children it would make most lag, so the longer time lets a short lag pass.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
 const PROBE_AFTER_OF_FEW: Duration = Duration::from_millis(1_200);
 const FEW_CHILDREN: usize = 4;
 /// A child that lags for this long although the uplink has room has a slow path.
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
 
-/// The traffic of the last moments, each sample with the time at which it began.
+/// Recent samples of bytes sent, each with its start time.
 type Out = Recent<u64, 1_200>;
 
 /// The cause of the children's lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// No child lags, or none for long enough to tell why.
+    /// No child lags, or the lag is too short to diagnose.
     Clear,
     /// The uplink is full with this many bytes a second.
     Full(u64),
-    /// The children need far more than the inherited estimate, which will do until the remaining ones show the true rate.
+    /// The children need far more than the inherited estimate. Shed by that estimate; the remaining ones will show the true
+    /// rate.
     Overbooked,
     /// Some children lag, and only a probe can tell whether the uplink has room.
     Ambiguous(Laggards),
@@ -52,10 +53,10 @@ pub(super) enum Verdict {
     SlowPaths(Vec<SlowPath>),
 }
 
-/// The figures of an [ambiguous](Verdict::Ambiguous) lag.
+/// The measurements behind an [ambiguous](Verdict::Ambiguous) verdict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Laggards {
-    /// Bytes a second to all children, and to a late one on average.
+    /// Bytes a second: the total to all children, and the average to one late child.
     pub(super) out: u64,
     pub(super) each: u64,
     pub(super) late: BTreeSet<PeerId>,
@@ -81,16 +82,16 @@ pub(super) enum Room {
     Unknown,
     /// A probe is looking for room.
     Probing,
-    /// The last probe has found room, or none; the next one must wait.
+    /// Whether the last probe found spare bandwidth. The next probe must wait.
     Found(bool),
 }
 
-/// The knowledge that the gauge has before a sample.
+/// The estimates and the demand that are known before a sample.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Prior {
     /// This uplink's estimate.
     pub(super) own: Option<u64>,
-    /// The estimate of the uplinks above.
+    /// The uplink estimate inherited from upstream nodes.
     pub(super) inherited: Option<u64>,
     /// The usual estimate of the children, if most have one. Then it is known which of them can feed the others.
     pub(super) of_children: Option<u64>,
@@ -109,7 +110,7 @@ impl Prior {
         GOSSIP_OF_NODE.saturating_mul(self.nodes).min(GOSSIP_MAX)
     }
 
-    /// The time for which most children must lag. If they need half as much again as expected, the first sign will do.
+    /// How long most children must lag for a full uplink. Zero if they need more than 1.5 times the estimate.
     fn full_for(&self) -> Duration {
         match self.rate() {
             Some(rate) if self.needs / 3 > rate / 2 => Duration::ZERO,
@@ -119,12 +120,13 @@ impl Prior {
         }
     }
 
-    /// Whether gossip may explain a measurement: the children should fit, and it is at least two fifths of the expected rate.
+    /// Whether gossip may explain a low `measured` rate: the children should fit, and it is at least 2/5 of the estimate.
     fn may_be_gossip(&self, measured: u64) -> bool {
         self.rate().is_some_and(|rate| self.needs as f64 <= SHARE * rate as f64 && measured / 2 >= rate / 5)
     }
 
-    /// The rate to go by. Buffers make a measurement over a short `time` rough, so a prior within a factor of about 1.5 is kept.
+    /// The rate to use. Buffers make a measurement over a short `time` imprecise, so a prior within a factor of about 1.5 is
+    /// kept.
     fn refine(&self, time: Duration, measured: u64) -> u64 {
         let is_alike = |rate: &u64| measured / 3 > rate / 5 && measured / 3 < rate / 2;
         self.rate().or(self.of_children).filter(|rate| time < FULL_FOR && is_alike(rate)).unwrap_or(measured)
@@ -158,7 +160,7 @@ impl Gauge {
         self.paces.get(track)
     }
 
-    /// Takes a sample. `need` gives a track's bytes a second; `None` for an unpaced track, whose children always lag.
+    /// Records a sample. `need` gives a track's bytes a second; `None` for an unpaced track, whose children always lag.
     pub(super) fn note(
         &mut self,
         now: Instant,
@@ -193,41 +195,42 @@ impl Gauge {
         if self.lags.values().any(|lag| lag.since.is_some()) {
             self.lagged_at = now;
         }
-        // Three quarters of the near children, or half of many: TCP lets a few lucky ones have all that they need.
+        // Full if three quarters of the near children lag, or half of many: TCP lets a few lucky ones keep up.
         let (lagging, children) = self.count(|lag| !lag.is_far);
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && 2 * lagging >= children;
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
 
-    /// The number of children that lag, and of all, among those that `counts` selects.
+    /// Counts the children that `counts` selects; returns (lagging, all).
     fn count(&self, counts: impl Fn(&Lag) -> bool) -> (usize, usize) {
         let lags = self.lags.values().filter(|lag| counts(lag));
         lags.fold((0, 0), |(lagging, all), lag| (lagging + usize::from(lag.since.is_some()), all + 1))
     }
 
-    /// Whether a third of the children lag, so that some may soon be sent to others.
+    /// Whether at least two children, and a third of all, lag, so that some may soon be shed.
     pub(super) fn is_strained(&self) -> bool {
         let (lagging, children) = self.count(|_| true);
         lagging >= 2 && 3 * lagging >= children
     }
 
-    /// Whether a child of a track that `counts` is half way to being late.
+    /// Whether any child is at least half of `LATE` behind, on a track that `counts` selects.
     pub(super) fn is_slipping(&self, counts: impl Fn(&TrackName) -> bool) -> bool {
         self.lags.iter().any(|((track, _), lag)| lag.behind() >= LATE / 2 && counts(track))
     }
 
-    /// A rate that the uplink has just carried. While children lag, growing buffers may have taken up to half of the bytes.
+    /// A rate that the uplink has just carried. Halved while children lag, since growing buffers may have absorbed half.
     pub(super) fn carried(&self, now: Instant) -> u64 {
         self.rate_out(now, AVERAGED_OVER) / if self.lagged_at == now { 2 } else { 1 }
     }
 
-    /// The traffic beside a probe that got `rate`. A near child that lags took as much as the probe, and no child took more.
+    /// Estimates the traffic concurrent with a probe that reached `rate`: that rate for a lagging near child, at most that for
+    /// others.
     pub(super) fn beside_probe(&self, rate: u64) -> u64 {
         let takes = |lag: &Lag| if lag.since.is_some() && !lag.is_far { rate } else { rate.min(lag.rate()) };
         self.lags.values().map(takes).sum::<u64>() + rate.min(self.unpaced.sum())
     }
 
-    /// All traffic, if some of it belongs to an unpaced track; else 0.
+    /// The total outgoing rate if any of it belongs to an unpaced track; otherwise 0.
     pub(super) fn beside_unpaced(&self, now: Instant) -> u64 {
         if self.unpaced.sum() > 0 { self.rate_out(now, Out::SPAN) } else { 0 }
     }
@@ -268,12 +271,12 @@ impl Gauge {
         // The uplink was full already while the children became late.
         let time = lasted + LATE;
         let span = time.min(Out::SPAN);
-        // Many children on a narrow uplink may take no bytes for the whole span.
+        // With many children on a slow uplink, their sockets may accept no bytes for the whole span.
         let unseen = self.lags.values().map(Lag::unseen).sum::<u64>() as f64 / span.as_secs_f64();
         let rate = prior.refine(time, self.rate_out(now, span).max(unseen as u64));
         let is_settling = self.was_cut_within(now, SETTLING) && prior.own.is_some_and(|own| rate <= own);
         let may_be_gossip = prior.may_be_gossip(rate) && time < prior.gossip_time();
-        // Without any traffic the children wait for their first bytes.
+        // A rate of 0 means that the children are still waiting for their first bytes.
         if lasted < prior.full_for() || is_settling || may_be_gossip || rate == 0 {
             Verdict::Clear
         } else if prior.own.is_none() && prior.full_for().is_zero() {
@@ -283,8 +286,8 @@ impl Gauge {
         }
     }
 
-    /// The figures for a probe, if one should begin or go on. It goes on while any child is late: on a full uplink children
-    /// starve and catch up by turns.
+    /// The measurements for a headroom probe, if one should begin or continue. It continues while any child is late: on a full
+    /// uplink, children starve and catch up by turns.
     fn laggards(&self, now: Instant, room: Room) -> Option<Laggards> {
         let is_due = |lag: &Lag| match room {
             Room::Unknown if lag.is_far || self.lags.len() > FEW_CHILDREN => lag.has_lasted(now, PROBE_AFTER),
@@ -307,7 +310,7 @@ impl Gauge {
         self.cut_at.is_some_and(|at| now.saturating_duration_since(at) < time)
     }
 
-    /// Notes that children are shed. The remaining ones have yet to catch up, which is not their paths' fault.
+    /// Records that children were shed, and resets the lag timers: the remaining ones need time to catch up.
     pub(super) fn on_cut(&mut self, now: Instant, was_measured: bool) {
         self.cut_at = was_measured.then_some(now).or(self.cut_at);
         self.lags.values_mut().for_each(|lag| lag.since = None);

@@ -7,11 +7,11 @@ use crate::relay::allowance::Allowance;
 
 /// A child that is this far behind is late: more than a key frame or a retransmission causes.
 pub(super) const LATE: Duration = Duration::from_millis(200);
-/// A late child catches up if it has gained this much within its history: 3 % of the time.
+/// A late child counts as catching up if its lag shrank by this much in the last 500 ms (3 %).
 const GAIN: Duration = Duration::from_millis(15);
-/// A child that is behind by this share of what the ring holds is at the ring's end.
+/// A child whose lag reaches this fraction of the ring's time span is about to lose objects.
 const RING_END: f64 = 0.9;
-/// Bytes that a new connection takes into its buffers: the socket's, and one batch. They say nothing about the uplink.
+/// Bytes that a new connection absorbs in its socket buffer and one batch. They are not counted as uplink traffic.
 const BUFFER_BYTES: u64 = 2 * Allowance::LEAST_BYTES as u64;
 
 /// The recent history of one child on one track.
@@ -27,7 +27,7 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Takes a sample of a track of `need` bytes a second, 0 if unknown. Returns the bytes that have left the machine.
+    /// Records a sample; `need` is the track's bytes a second, 0 if unknown. Returns the bytes that have left the machine.
     pub(super) fn note(&mut self, now: Instant, flow: &Flow, need: u64) -> u64 {
         let buffered = flow.bytes.min(BUFFER_BYTES - self.buffered);
         self.buffered += buffered;
@@ -35,7 +35,7 @@ impl Lag {
         self.sent.push(now, now, bytes);
         self.behind.push(now, now, flow.behind);
         let before = self.behind.iter().next().map_or(Duration::ZERO, |(_, behind)| behind);
-        // At the end of a live ring a child seems to keep its distance, while it loses objects.
+        // At the oldest end of a live ring the lag stops growing, because the child loses objects instead.
         let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
         let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
         let lags = flow.behind >= LATE && (is_stuck || flow.behind + GAIN > before);
@@ -43,7 +43,7 @@ impl Lag {
         bytes
     }
 
-    /// The child's distance at the last sample.
+    /// How far behind the child was at the last sample.
     pub(super) fn behind(&self) -> Duration {
         self.behind.iter().next_back().map_or(Duration::ZERO, |(_, behind)| behind)
     }
@@ -58,7 +58,7 @@ impl Lag {
         self.since.is_some_and(|since| now >= since + time)
     }
 
-    /// Bytes that may have left unseen. A full connection takes more only after half of its buffer has gone.
+    /// Estimated bytes sent but not yet counted: a full socket accepts more only after half of its buffer has drained.
     pub(super) const fn unseen(&self) -> u64 {
         if self.since.is_some() && self.buffered >= BUFFER_BYTES / 2 { BUFFER_BYTES / 4 } else { 0 }
     }

@@ -7,9 +7,10 @@
 //!                     └─── prober ────┘
 //! ```
 //!
-//! Nobody sets a bandwidth. Ten times a second the driver reports how far behind each child is. The gauge names the cause: a
-//! full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. Then as many children stay as fit,
-//! and the others are sent to those ([`banyan_tree::Input::Fit`]). `docs/decisions/0013-trees-fit-uplinks.md` has the reasons.
+//! The bandwidth is measured, not configured. Ten times a second the driver reports how far behind each child is. The gauge
+//! finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. Then as many
+//! children stay as fit, and the rest move below them ([`banyan_tree::Input::Fit`]). See
+//! `docs/decisions/0013-trees-fit-uplinks.md`.
 
 mod estimate;
 mod gauge;
@@ -47,7 +48,7 @@ use crate::relay::Mode;
 pub struct Traffic {
     /// The tracks that this node has a part in.
     pub tracks: Vec<Carried>,
-    /// Bytes of packages.
+    /// Bytes sent for library packages.
     pub packages: u64,
 }
 
@@ -82,7 +83,7 @@ pub struct Flow {
 /// Least interval between two samples.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
-/// First and longest pause after far children were sent to other sites. They come back if they find no place there.
+/// Initial and maximum backoff after far children were sent to other sites. They return if they find no parent there.
 const CHAINING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Whether a paced track is so heavy that uplinks, and not slots, may limit the children of a node.
@@ -90,7 +91,7 @@ fn strains(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
 }
 
-/// The parts of the model.
+/// The state of the bandwidth model.
 #[derive(Debug)]
 pub(super) struct Uplink {
     gauge: Gauge,
@@ -104,7 +105,7 @@ pub(super) struct Uplink {
     /// The pause after far children were sent to other sites, and its end.
     chaining: Backoff,
     chains_from: Instant,
-    /// The number of children and the estimate that each tree was last told.
+    /// The child limit and the uplink estimate last given to each tree.
     told: BTreeMap<TrackName, (u16, Option<u64>)>,
 }
 
@@ -146,8 +147,7 @@ impl Mesh {
         }
     }
 
-    /// The peers that this node is to borrow stripes of a track from now: its linked lenders, and its parent for what they fail
-    /// to bring.
+    /// The linked peers from which to borrow stripes of `track`: its lenders, and the parent as a fallback.
     #[must_use]
     pub fn lenders(&self, track: &TrackName) -> Vec<PeerId> {
         let Some(tree) = self.trees.get(track).filter(|tree| !tree.lenders().is_empty()) else { return Vec::new() };
@@ -160,9 +160,9 @@ impl Mesh {
         self.links.link(peer).is_some() && self.slots.capacity() > 0 && self.allows(Right::Subscribe, track, peer)
     }
 
-    /// Takes a sample of the traffic, and fits the trees to the uplink.
+    /// Handles a traffic sample, and fits the trees to the uplink.
     pub(super) fn on_traffic(&mut self, now: Instant, traffic: &Traffic) {
-        // A track that the sample leaves out is silent: it takes nothing of the uplink.
+        // A track that is absent from the sample is idle and uses no bandwidth.
         let sampled = traffic.tracks.iter().map(|carried| &carried.track);
         let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
         let prior = self.prior(now, &tracks);
@@ -217,7 +217,7 @@ impl Mesh {
         }
     }
 
-    /// Takes a measurement of the uplink.
+    /// Records a measurement of the uplink and, if the estimate changes, updates the row and the shares.
     fn update_estimate(&mut self, now: Instant, rate: u64, source: Source) {
         let before = self.uplink();
         if !self.uplink.capacity.update(now, rate, source) {
@@ -236,7 +236,7 @@ impl Mesh {
 
     fn on_slow_path(&mut self, now: Instant, path: SlowPath) {
         let SlowPath { track, child, .. } = &path;
-        // Children that wait for their calls lag by design.
+        // Children that the tree has not called yet lag by design.
         let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling()) else { return };
         if path.is_far && !self.sites.is_congested(child) {
             let mut is_relieved = false;
@@ -252,8 +252,8 @@ impl Mesh {
         self.tree_input(now, track, banyan_tree::Input::SlowChild { peer: *child });
     }
 
-    /// Far children share this site's trunk, where each further copy of a paced track takes its rate from an unpaced one, and
-    /// no child lags to tell. So beside an unpaced track the sites feed each other in a chain.
+    /// While an unpaced track flows, arranges the sites of paced tracks in a chain. Each copy to a far child shares this site's
+    /// outgoing link and slows the unpaced track, without any child lagging.
     fn chain_sites_beside_unpaced(&mut self, now: Instant, tracks: &[TrackName]) {
         if !self.table().has_sites() || now < self.uplink.chains_from {
             return;
@@ -278,7 +278,7 @@ impl Mesh {
         }
     }
 
-    /// Tells the tree of a track that this node publishes its load, and lets it put its sites in order.
+    /// For a track that this node publishes: updates the tree's load, and lets the tree regroup by sites.
     fn shape_tree(&mut self, now: Instant, track: &TrackName) {
         let Some(load) = self.load_of(now, track).filter(|load| self.is_ready_for(now, track, load)) else { return };
         self.tree_input(now, track, banyan_tree::Input::Load(load));
@@ -288,7 +288,7 @@ impl Mesh {
         }
     }
 
-    /// Shares the uplink out, and tells each tree whose share has changed.
+    /// Divides the uplink among `tracks`, and notifies each tree whose share has changed.
     fn fit_trees(&mut self, now: Instant, tracks: &[TrackName]) {
         let staying = |trees: &Trees| trees.of(tracks).map(|(_, tree)| usize::from(tree.staying())).sum();
         let before: usize = staying(&self.trees);
@@ -319,8 +319,8 @@ impl Mesh {
             .is_some_and(|source| self.terms_of(track, source).mode == Mode::Live)
     }
 
-    /// Whether the origin of `track` may pass `load` on. A tree that fills uplinks is laid out by the rows of all its members, so
-    /// their roll is called. A chain or stripes wait for the rows: their shape depends on the number of members.
+    /// Whether the origin may announce `load` yet. Starts a roll call if the track fills uplinks, since its tree is laid out
+    /// from the members' rows. A chain or stripes must wait for those rows: their shape depends on the number of members.
     fn is_ready_for(&mut self, now: Instant, track: &TrackName, load: &Load) -> bool {
         let is_shaped = load.takes_all() || load.stripes.is_some();
         !self.is_fitted(load) || self.call_roll(now, track) || !is_shaped
@@ -351,10 +351,10 @@ impl Mesh {
             let (children, lenders) = followers(&Load::default()).flat_out(lenders);
             return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
         }
-        // Small changes are no news; but a child more or less may depend on a few percent more.
+        // Ignore small changes, but not a rise of a few percent: it may decide whether another child fits.
         let rate = pace.rate(now);
         let is_news = if rate.max(before.rate) < LIGHT_BYTES_PER_S {
-            // Each change costs a light track a pulse on every edge, and its pauses are no change.
+            // Each change costs a pulse on every edge, so a light track ignores all but large changes, and pauses.
             rate > before.rate * 2 || rate > 0 && rate * 4 < before.rate
         } else {
             rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9
@@ -362,7 +362,7 @@ impl Mesh {
         let rate = if is_news { rate } else { before.rate };
         let full = before.full || self.uplink.gauge.is_strained() && rate >= LIGHT_BYTES_PER_S;
         let load = Load { rate, full, ..Load::default() };
-        // Most tracks are so light that nobody need count their followers.
+        // Most tracks are too light for stripes; skip counting their followers.
         let own = self.uplink().filter(|own| rate > own / u64::from(CAPACITY_CEILING));
         let lenders = own.and_then(|own| {
             let followers = followers(&load);
@@ -378,7 +378,7 @@ impl Mesh {
     fn use_of(&self, now: Instant, track: &TrackName, tree: &Tree) -> Use {
         let load = tree.load();
         let terms = tree.source().map(|source| self.terms_of(track, source));
-        // A parent of the first release does not tell the rate.
+        // A parent of the first release does not report the rate, so measure it here.
         let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },

@@ -1,4 +1,4 @@
-//! The rate of a track, and whether its publisher has a pace of its own.
+//! The rate of a track, and whether it is *unpaced*: published as fast as the network allows.
 
 use std::{
     collections::VecDeque,
@@ -17,7 +17,7 @@ const SECONDS: usize = 10;
 /// The current second counts once it has lasted this long.
 const SECOND_BEGUN: Duration = Duration::from_millis(500);
 
-/// The bytes of the last moments. They count during a track's first second, since a source may start slowly.
+/// Bytes of the last 300 ms. Used during a track's first second, since a source may start slowly.
 type Newest = Recent<u64, 300>;
 
 /// The recent history of one track at this node.
@@ -28,7 +28,7 @@ pub(super) struct Pace {
     newest: Newest,
     /// The publisher's waits of the last half second.
     held: Recent<Duration, 499>,
-    /// Whether the track is published as fast as it goes, and when the publisher last had to wait.
+    /// Whether the track is published as fast as possible, and when the publisher last had to wait.
     pub(super) is_unpaced: bool,
     held_at: Option<Instant>,
     /// Most children that the track had here.
@@ -39,7 +39,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Takes the sample of the time from `since` to `now`.
+    /// Records the sample for the time from `since` to `now`.
     pub(super) fn note(&mut self, now: Instant, since: Instant, carried: &Carried) {
         self.newest.push(now, since, carried.arrived);
         match self.seconds.back_mut() {
@@ -65,7 +65,7 @@ impl Pace {
         if held >= HELD_LITTLE {
             self.held_at = Some(now);
         }
-        // A rate that only the chain carries must keep the chain: a flat tree would hold the publisher up again.
+        // Stay unpaced if only a chain can carry this rate: a flat tree would block the publisher again.
         let is_unheld = self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= UNHELD_FOR);
         if self.is_unpaced && is_unheld && self.rate(now) * self.children_max <= self.sent_max {
             self.is_unpaced = false;

@@ -18,19 +18,19 @@ use super::{
 };
 use crate::mesh::{Control, message::Probed};
 
-/// Most peers of one probe.
+/// Maximum number of peers that one probe tries.
 pub(super) const PEERS_MAX: usize = 2;
 /// A capacity probe ends at the first peer that gets this share of the expected rate.
 const GOOD: f64 = 0.8;
-/// An uplink has room if a train gets more than this share of its traffic, or than this many children get, whichever is less:
-/// a child's link may be far narrower than the uplink. Both are from the case `class` of `e2e links`.
+/// An uplink has room if a train exceeds this fraction of its traffic, or the traffic of this many children, whichever is less:
+/// a child's link may be far slower than the uplink. Both values come from the case `class` of `e2e links`.
 const ROOM: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
-/// If several children are late and the train meets a queue of this length, the train must get this many times as much. It can
-/// push other connections aside, and take a third of a full link.
+/// If several children are late and the train is queued for this long, the threshold is multiplied by this factor: a train can
+/// displace other connections and take a third of a full link.
 const QUEUE: Duration = Duration::from_millis(8);
 const CROWDED: u64 = 3;
-/// The train must also get this many times as much as a late child. On a full uplink it would get about the same.
+/// The train must also be this many times as fast as a late child. On a full uplink both would be about equal.
 const BEYOND_LATE: f64 = 1.5;
 /// First and longest pause between probes while their reason lasts.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
@@ -38,13 +38,13 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 /// The question that a probe answers.
 #[derive(Debug, Clone)]
 pub(super) enum Purpose {
-    /// What does the uplink carry? The caller expects this many bytes a second.
+    /// Measures the uplink's capacity; holds the expected bytes a second.
     Capacity(u64),
-    /// Has the uplink room beside these children?
+    /// Tests whether the uplink has spare bandwidth while these children lag.
     Headroom(Laggards),
 }
 
-/// The answer of a probe.
+/// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The best peer got this many bytes a second.
@@ -145,7 +145,7 @@ impl Prober {
         self.probe.iter_mut().flat_map(|probe| probe.train.take_probes()).collect()
     }
 
-    /// Notes that no child is late: a headroom probe has lost its question.
+    /// Cancels a running headroom probe, because no child is late any more.
     pub(super) fn on_calm(&mut self, now: Instant) {
         self.probe.take_if(|probe| matches!(probe.purpose, Purpose::Headroom(_)));
         if self.room.take_if(|(until, _)| now >= *until + PAUSE.0).is_some() {
@@ -159,7 +159,7 @@ impl Prober {
         }
     }
 
-    /// Goes on with the probe if its train is over. Returns the outcome once there is one.
+    /// Once the current train is over, tries the next peer or ends the probe. Returns the outcome if it has ended.
     pub(super) fn step(&mut self, now: Instant, rng: &mut fastrand::Rng) -> Option<Outcome> {
         let mut probe = self.probe.take_if(|probe| probe.train.is_over(now))?;
         probe.best = probe.best.max(probe.train.rate());

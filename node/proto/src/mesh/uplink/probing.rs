@@ -1,4 +1,4 @@
-//! The reasons and the peers for probes, and the use of their outcomes.
+//! When to probe the uplink, which peers to probe, and how to apply the results.
 
 use std::time::{Duration, Instant};
 
@@ -13,21 +13,21 @@ use super::{
 };
 use crate::mesh::{Mesh, message::Probed};
 
-/// Children that an uplink is expected to carry while no node above has an estimate.
+/// Number of children that an uplink is assumed to carry while no upstream node has an estimate.
 const EXPECTED_CHILDREN: u64 = 8;
-/// The share of a probed rate that is relied on.
+/// Safety factor on a probed rate.
 const SURE: f64 = 0.95;
 /// Time for which a probed estimate is compared with those that other nodes make at the same time.
 const COMPARED_FOR: Duration = Duration::from_secs(10);
-/// Least time from the end of the last heavy track to the closing probe. Each node draws up to as much again.
+/// Delay from the end of the last heavy track to the closing probe. Each node adds random jitter of up to the same length.
 const CLOSING_AFTER: Duration = Duration::from_millis(1_500);
 
 impl Mesh {
-    /// Probes the capacity if a track needs the estimate, and there is none or a doubtful one. All paced tracks need it
-    /// if they are `crowding` an unpaced one.
+    /// Probes the capacity if a track needs an estimate that is missing or doubtful. `crowding`: paced tracks may be slowing an
+    /// unpaced one, so all of them need it.
     pub(super) fn probe_if_due(&mut self, now: Instant, crowding: bool) {
         let own = self.uplink();
-        // The origin's children show what its uplink carries, so it probes only to try an estimate again.
+        // The origin measures its uplink by its children, so it probes only to recheck an estimate.
         let trees = self.trees.values().filter(|tree| tree.state() != State::Origin || own.is_some() || crowding);
         let loads = trees.map(Tree::load).filter(|load| load.rate > 0 && !load.takes_all() && !load.is_light());
         let needy = loads.filter(|load| crowding || strains(load) || strains(&Load { uplink: own, ..*load }));
@@ -50,7 +50,7 @@ impl Mesh {
         self.begin_probe(now, Purpose::Capacity(expected), peers);
     }
 
-    /// Probes children that are in time, or else other peers.
+    /// Starts a headroom probe, preferably to children that keep up, otherwise to other peers.
     pub(super) fn probe_headroom(&mut self, now: Instant, laggards: Laggards) {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| !laggards.late.contains(peer));
@@ -88,7 +88,7 @@ impl Mesh {
         match self.uplink.prober.step(now, &mut self.rng) {
             Some(Outcome::Rate(rate)) => {
                 let total = ((rate + self.uplink.gauge.beside_probe(rate)) as f64 * SURE) as u64;
-                // An unpaced track leaves a train so little of a slow uplink that the train may time out.
+                // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
                 let total = total.max(self.uplink.gauge.beside_unpaced(now));
                 self.update_estimate(now, total, Source::Probed);
             }

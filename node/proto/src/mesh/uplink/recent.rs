@@ -1,4 +1,4 @@
-//! Samples of the last moments.
+//! A sliding time window of samples.
 
 use std::{
     collections::VecDeque,

@@ -3,7 +3,7 @@
 use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
 use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes};
 
-/// Part of the depth limit that is left for repairs.
+/// One in this many levels of the depth limit is reserved for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
 
 /// The upper quartile of the estimates in `rows`. Most errors make an uplink look narrower than it is.
@@ -13,10 +13,10 @@ pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u6
     uplinks.get(uplinks.len() * 3 / 4).copied()
 }
 
-/// The estimate to go by for a track of `rate`. A probe that shares a link with a heavy track finds as little as half of the
-/// link, and a buffer lets it find more. With a light track that means one child more or less; with a heavy one the node would feed
-/// nobody, so the `usual` estimate replaces the `probed` one. The usual estimate may be too low while few nodes have one, so it
-/// replaces a greater estimate only if that would admit a second child.
+/// The uplink estimate to use for a track of `rate`. A probe that shares a link with a heavy track may measure only half of the
+/// link, or too much because of buffers. For a heavy track that could leave the node without children, so the mesh's `usual`
+/// estimate replaces the `probed` one. `usual` may be too low while few nodes have an estimate, so it replaces a greater
+/// `probed` only if that would admit a second child.
 pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
     let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
     let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
@@ -33,7 +33,7 @@ pub(super) struct Followers {
     leaves: usize,
     /// Whether a follower runs the first release, which knows no stripes.
     has_old: bool,
-    /// Feeders that offer too few slots to lend beside a child.
+    /// The number of feeders with too few slots to lend stripes in addition to feeding a child.
     small: usize,
     /// See [`usual_uplink`].
     pub(super) uplink: Option<u64>,
@@ -69,7 +69,7 @@ impl Followers {
         !self.has_old && self.small <= self.feeders / 10
     }
 
-    /// The most lenders for each fork with which everybody has a place.
+    /// The greatest number of lenders per fork with which all followers fit into the tree.
     fn lenders_max(&self) -> Option<u8> {
         let fit = |lenders: &u8| {
             let ends = 1 + self.feeders / (2 * usize::from(lenders + 1));
@@ -79,7 +79,7 @@ impl Followers {
         (1..=LENDERS_MAX).rev().find(fit)
     }
 
-    /// The children of each node and the lenders of each fork, for an unpaced track. `before` is the number of lenders so far.
+    /// For an unpaced track, returns the children per node and the lenders per fork. `before` is the current number of lenders.
     pub(super) fn flat_out(&self, before: Option<u8>) -> (u16, Option<u8>) {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);

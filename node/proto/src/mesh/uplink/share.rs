@@ -1,32 +1,32 @@
 //! How many children of each track share an uplink.
 //!
-//! A track may take what the others leave, and its equal part in any case. Live tracks divide the uplink as if there were no
-//! reliable ones. If that adds up to more than the uplink carries, the track with more than its part sheds children.
+//! A track may use the bandwidth that the others leave, and always at least an equal share. Live tracks divide the uplink as if
+//! there were no reliable ones. If the sum exceeds the uplink, the track that is over its share sheds children.
 //!
-//! An unpaced track goes at the rate of the busiest uplink on its way. So paced tracks make room for it: their trees become deeper.
+//! An unpaced track runs at the rate of the busiest uplink on its path. So paced tracks make room for it with deeper trees.
 
 use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
 use banyan_tree::{Load, SHARE, SHARE_ALONE};
 
-/// A refusal for lack of a place counts for this long.
+/// How long a peer that was refused for lack of room counts as unmet demand.
 pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
-/// First and longest time without a lag before one more child than fits is tried. Without an own estimate it is a tenth.
+/// Initial and maximum time without lag before one child beyond the estimate is tried. A tenth of that without an own estimate.
 const CALM: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
 /// Time that the rate of a new track takes to become known.
 const BEGUN: Duration = Duration::from_secs(2);
 
-/// A track of which a child takes less than this part of an uplink does not count when that is divided.
+/// A track that needs less than this fraction of the uplink per child is not counted when the uplink is divided.
 const HEAVY: f64 = 0.01;
-/// Such a track may always take this part.
+/// Fraction of the uplink that a track below `HEAVY` may always use.
 const SPARE: f64 = 0.02;
 
 /// Paced tracks leave an unpaced one room to grow by this factor, but may always take this share of the uplink.
 const UNPACED_GROWTH: f64 = 1.5;
 const BESIDE_UNPACED: f64 = 0.2;
 
-/// One track of those that share an uplink.
+/// One track's demand on the uplink.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Use {
     /// Bytes a second that a child takes; 0 if that is unknown, or the track is unpaced.
@@ -34,12 +34,12 @@ pub(super) struct Use {
     /// Bytes a second that all children of an unpaced track get now.
     pub(super) unpaced: u64,
     pub(super) staying: u16,
-    /// Children that stay in any case.
+    /// The minimum number of children to keep.
     pub(super) least: u16,
     pub(super) reliable: bool,
-    /// The estimate of the uplinks above.
+    /// The uplink estimate inherited from upstream nodes.
     pub(super) inherited: Option<u64>,
-    /// Whether a peer has found no place here lately.
+    /// Whether a peer was recently refused for lack of room.
     pub(super) wanted: bool,
 }
 
@@ -50,7 +50,7 @@ impl Use {
     }
 }
 
-/// Whether paced tracks with several children take so much beside an unpaced one that they may slow it down.
+/// Whether the paced tracks' children, beyond the first of each, use enough bandwidth to slow an unpaced track.
 pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
     let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
     let further: f64 = uses.iter().map(|of| of.rate as f64 * f64::from(of.staying.saturating_sub(1))).sum();
@@ -71,14 +71,14 @@ impl Rivals {
     }
 }
 
-/// The state of the sharing.
+/// The state of the division of the uplink among tracks.
 #[derive(Debug)]
 pub(super) struct Shares {
     /// Whether the next division sheds the children that do not fit.
     must_cut: bool,
-    /// The time of the last cut, and the sum of the tracks' rates that it went by.
+    /// The time of the last cut (shedding of children), and the sum of the tracks' rates at that time.
     cut: Option<(Instant, u64)>,
-    /// Children that are tried beyond the estimate because a peer has no place, and when the last was added.
+    /// Extra children allowed on trial beyond the estimate because peers were refused, and when the number last grew.
     bonus: u16,
     bonus_at: Instant,
     calm: Backoff,
@@ -93,7 +93,7 @@ impl Shares {
         self.must_cut = true;
     }
 
-    /// The uplink is full, so a bonus was in vain.
+    /// The uplink is full: withdraws the extra children, backs off, and requests a cut.
     pub(super) const fn on_full(&mut self) {
         if std::mem::replace(&mut self.bonus, 0) > 0 {
             self.calm.fail();
@@ -101,14 +101,14 @@ impl Shares {
         self.must_cut = true;
     }
 
-    /// The uplink carries more than was estimated: the new estimate includes the bonus, and former failures say nothing.
+    /// The estimate has risen and now covers the extra children: resets their number and the backoff.
     pub(super) const fn on_raised(&mut self) {
         self.bonus = 0;
         self.calm.reset();
     }
 
-    /// The number of children of each track that fit into an uplink with the `estimate`, and whether this is a cut. `lagged_at`
-    /// is the last time at which a child lagged.
+    /// Returns the child limit of each track for an uplink of `estimate`, and whether this is a cut (children may be shed).
+    /// `lagged_at` is the last time at which a child lagged.
     pub(super) fn divide(
         &mut self,
         now: Instant,
@@ -125,7 +125,7 @@ impl Shares {
                 if estimate.is_some() { self.bonus.saturating_add(1) } else { self.bonus.saturating_mul(2).max(1) };
             self.bonus_at = now;
         }
-        // A cut that went by the first, too low rate of a new track is repeated.
+        // Repeat a cut that was based on a new track's first, too low rate.
         let rate: u64 = uses.iter().map(|of| of.rate).fold(0, u64::saturating_add);
         let repeated = self.cut.filter(|(at, before)| now < *at + BEGUN && rate / 51 > before / 50).map(|(at, _)| at);
         let cut_at = std::mem::take(&mut self.must_cut).then_some(now).or(repeated);
@@ -133,8 +133,8 @@ impl Shares {
         (self.fitting(uses, estimate, cut_at.is_some()), cut_at.is_some())
     }
 
-    /// The number of children of each track that fit. It is below their present number only in a cut, or if another track has
-    /// taken its part.
+    /// The child limit of each track. It is below the current number of children only in a cut, or if another track has claimed
+    /// its share.
     pub(super) fn fitting(&self, uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
         let inherited = uses.iter().filter_map(|of| of.inherited).min();
         let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
@@ -165,7 +165,7 @@ impl Shares {
     }
 }
 
-/// Leaves as many children as fit. Those of live tracks stay longest, and the track that takes the most loses one first.
+/// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones, and the heaviest track first.
 fn cut(uses: &mut [Use], carries: f64, room: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > SPARE * carries);

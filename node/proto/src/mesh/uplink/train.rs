@@ -1,4 +1,4 @@
-//! A train of large probes to one peer: the time between their answers tells the bandwidth on the way.
+//! A packet train: a burst of large probes to one peer. The spacing of the responses gives the path's bandwidth.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::mesh::{
 const PIECE: usize = 32 * 1024;
 /// Probes at the start of a train that are not timed, because they fill buffers.
 const UNTIMED: u32 = 2;
-/// Probes that are sent at once. Two more follow each answer within [`QUICK`], so a slow path gets a short train.
+/// Probes sent at the start. Each response within [`QUICK`] releases two more, so a slow path gets a short train.
 const FIRST: u32 = 4;
 const QUICK: Duration = Duration::from_millis(125);
 /// The duration of the timed probes at the expected rate.
@@ -21,11 +21,11 @@ const TIMED: Duration = Duration::from_millis(30);
 /// Least and most timed probes.
 const TIMED_MIN: u32 = 6;
 const TIMED_MAX: u32 = 24;
-/// Timeout for a train of which a timed probe was answered.
+/// Timeout for a train once a timed probe has been answered.
 const ENOUGH_TIME: Duration = Duration::from_millis(250);
 /// Timeout for any other train.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The bit that tells the nonces of trains from those of a user's pings.
+/// The nonce bit that distinguishes train probes from a user's pings.
 const MARK: u64 = 1 << 63;
 
 /// Probes that are on their way to one peer.
@@ -52,7 +52,7 @@ struct Heard {
 }
 
 impl Heard {
-    /// The time from `then` to this answer, by the clock that shows more: queues bunch answers on one way, and probes on the other.
+    /// The time since `then`, by whichever clock shows more: queues can compress the spacing in either direction.
     fn since(&self, then: &Self) -> Duration {
         let there = Duration::from_millis(self.there.saturating_sub(then.there));
         self.here.saturating_duration_since(then.here).max(there.min(PATIENCE))
@@ -86,7 +86,7 @@ impl Train {
     }
 
     pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
-        // A stream keeps the order.
+        // Responses arrive in order, since they share a stream.
         if from == self.to && answer.nonce == self.nonce + u64::from(self.answered) {
             self.answered += 1;
             if now < self.sent + QUICK {
@@ -99,7 +99,7 @@ impl Train {
         }
     }
 
-    /// The time at which the train is over although answers are missing.
+    /// The time at which the train ends even if responses are missing.
     pub(super) fn deadline(&self) -> Instant {
         self.sent + if self.answered > UNTIMED { ENOUGH_TIME } else { PATIENCE }
     }

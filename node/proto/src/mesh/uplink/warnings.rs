@@ -39,7 +39,7 @@ impl Mesh {
         }
     }
 
-    /// Takes a child's report of a narrow link between two `ends` further down.
+    /// Handles a child's report of a narrow link between two `ends` in its subtree.
     pub(in crate::mesh) fn on_narrow_link(
         &mut self,
         now: Instant,
@@ -69,7 +69,7 @@ impl Mesh {
         }
     }
 
-    /// Warns of the tracks of this node for which the mesh's uplinks have too few places.
+    /// Warns about each track that this node publishes and that the mesh's uplinks cannot deliver to all followers.
     pub(super) fn warn_of_overload(&mut self, now: Instant) {
         if self.uplink.warnings.next_scan.is_some_and(|at| now < at) {
             return;
@@ -86,7 +86,7 @@ impl Mesh {
         (self.uplink.warnings.next_scan, self.uplink.warnings.overloaded) = (Some(now + SCAN_INTERVAL), overloaded);
     }
 
-    /// Bytes a second that would reach everybody, if a follower has no place, or a parent that cannot feed it.
+    /// If `track` overloads the mesh, the bytes a second that could reach all followers; otherwise `None`.
     fn what_would_fit(&self, track: &TrackName, tree: &Tree) -> Option<u64> {
         let (own, load) = (self.uplink()?, tree.load());
         let others = self.table().iter_live().filter(|row| row.peer != self.me);
@@ -102,7 +102,7 @@ impl Mesh {
         if !is_overbooked(tree.children().count() as u64, own) && !followers.iter().any(is_short) {
             return None;
         }
-        // A node without an estimate is taken to have this node's.
+        // Assume this node's estimate for nodes that have none.
         let relays = followers.iter().filter(|(row, _)| row.capacity > 0);
         let uplinks: Vec<u64> = relays.map(|(row, _)| row.uplink.unwrap_or(own)).collect();
         let fits = (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64;

@@ -1,4 +1,4 @@
-//! Frames from the bytes of a stream, and what makes bytes no frame.
+//! Decoding and validation of the frames in a byte stream.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -11,21 +11,21 @@ use crate::relay::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Se
 /// Largest payload of a control frame, in bytes.
 const CONTROL_BYTES_MAX: usize = 96;
 
-/// Bytes that are no frame. The sender is at fault; the stream cannot go on.
+/// An invalid frame. The sender is at fault, and the stream must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The payload is longer than its kind allows.
     #[error("frame of {length} bytes is over the limit of {limit}")]
     TooLong {
-        /// As announced.
+        /// The announced payload length.
         length: usize,
         /// The bound.
         limit: usize,
     },
-    /// Flags that mean nothing.
+    /// The flags are not defined.
     #[error("unknown frame flags {0:#04x}")]
     UnknownFlags(u8),
-    /// A control frame whose payload has another length than its kind.
+    /// A control frame with the wrong payload length for its kind.
     #[error("control frame {flags:#04x} with {length} payload bytes")]
     BadControl {
         /// The flags.
@@ -50,13 +50,13 @@ pub enum FrameError {
 /// Reads frames from the bytes of one stream and checks that chunks follow one another.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// The object whose further chunks must come next, with the chunks and bytes seen of it.
+    /// The incomplete object: its id, and the chunks and bytes received so far.
     open: Option<(u64, u32, usize)>,
     runs: bool,
 }
 
 impl Decoder {
-    /// A decoder that takes whole small objects which lie one after another together. By default each comes for itself.
+    /// A decoder that returns consecutive small objects as one run. The default decoder returns each separately.
     #[must_use]
     pub const fn with_runs() -> Self {
         Self { open: None, runs: true }
@@ -90,7 +90,7 @@ impl Decoder {
             // A gap, a new start or an end may cut an object short.
             match frame {
                 Frame::Start { .. } | Frame::Gap { .. } | Frame::End(_) => self.open = None,
-                // Chunks may begin anew in the middle of an object, whose bounds the first ones keep.
+                // A retraction may resume within an object; the chunks before it still count towards the object's limits.
                 Frame::Retract(place) => {
                     self.open =
                         (place.chunk > 0).then_some((place.id, place.chunk, place.chunk as usize * CHUNK_BYTES_MAX));
@@ -136,7 +136,7 @@ fn run(buffer: &[u8], id: u64, mut end: usize) -> (u32, usize) {
     let mut count = 1;
     while let Some((next, flags, length)) = read_header(&buffer[end..]) {
         let next_end = end + HEADER_BYTES + length;
-        // The last id of all has none after it, and stands alone.
+        // The id `u64::MAX` has no successor, so it is never part of a run.
         let follows = next != u64::MAX && id.checked_add(u64::from(count)) == Some(next);
         let whole = flags == FIRST | LAST && length <= CHUNK_BYTES_MAX && next_end <= buffer.len();
         if !follows || !whole || next_end > RUN_BYTES_MAX {

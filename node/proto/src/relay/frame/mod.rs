@@ -5,9 +5,8 @@
 //! the frame bytes as they came. Frames with the flag `CONTROL` carry no object: their kind stands
 //! in the low bits, see the table in `docs/PROTOCOL.md`.
 //!
-//! Small objects that arrive together stay together: a receiver may take a *run* of them as one [`Chunk`], whose
-//! frames lie one after another as they came. So what each of them costs at a relay is paid once for all. On the wire
-//! there are no runs.
+//! A receiver may handle consecutive small objects as one *run*: a single [`Chunk`] that holds their frames unchanged. A relay
+//! then pays the per-object cost once for the whole run. Runs do not exist on the wire.
 
 mod decoder;
 
@@ -22,7 +21,7 @@ pub const HEADER_BYTES: usize = 13;
 pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// Most bytes of a run, headers included. An object larger than that stands alone.
 pub const RUN_BYTES_MAX: usize = 64 * 1024;
-/// Most chunks of one object that a receiver takes; an origin cuts full chunks.
+/// Maximum number of chunks in one object; an origin fills every chunk but the last.
 pub const CHUNKS_MAX: u32 = (OBJECT_BYTES_MAX / CHUNK_BYTES_MAX) as u32;
 
 const FIRST: u8 = 0x01;
@@ -71,30 +70,30 @@ pub enum Frame {
     CutOff,
     /// Child to parent: the child and all below it have consumed the objects below this id.
     Ack(u64),
-    /// Child to parent, last: nothing is owed to the child any more.
+    /// Child to parent, as the last frame: the child needs no more objects, so its claim can be dropped.
     Leave,
     /// Parent to child: the origin's signature for the frames before it. Only on signed tracks.
     Seal(Seal),
-    /// Parent to child: what was sent from this place on is void, and comes anew. Only on signed tracks.
+    /// Parent to child: discard everything from this position on; it will be sent again. Only on signed tracks.
     Retract(Position),
-    /// Parent to child: a piece of the header of a track whose objects begin after it. Only to a child that knows start
-    /// points, as the next two.
+    /// Parent to child: a chunk of the track's header, if the stream starts after the header. This frame and the next two are
+    /// sent only to children that support start points.
     Header(Chunk),
     /// Parent to child: a reader can begin with this object, which was sent before.
     Mark(StartPoint),
-    /// Parent to child: the end before this id is a pause. The source may come back.
+    /// Parent to child: the end at this id is only a pause; the source may come back.
     Pause(u64),
     /// Child to parent: the number of the child's lenders. Sent only to a parent that has told the child to borrow.
     Lenders(u8),
-    /// Parent to child: the next chunk is to be borrowed. Only to a child that has told of lenders.
+    /// Parent to child: the next chunk must be borrowed. Sent only to a child that has reported lenders.
     Stub(Stub),
     /// Borrower to lender: send this chunk.
     Borrow(Stub),
-    /// Lender to borrower: the frames of the next chunk that was asked for; none if it is not held.
+    /// Lender to borrower: the frames of the next requested chunk; empty if the lender lacks it.
     Lent(Bytes),
 }
 
-/// A piece of an object, or a run of objects of one piece each, with its bytes as they travel.
+/// A piece of an object, or a run of single-chunk objects, in wire format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// The object; the first one of a run.
@@ -105,12 +104,12 @@ pub struct Chunk {
     pub first: bool,
     /// Whether it is the object's last chunk.
     pub last: bool,
-    /// Header and payload, of each object.
+    /// The encoded frames: header and payload of each object.
     pub wire: Bytes,
 }
 
 impl Chunk {
-    /// The id after its last object; the last id of all has none after it.
+    /// The id after the chunk's last object, saturating at `u64::MAX`.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.id.saturating_add(self.count as u64)
@@ -134,7 +133,7 @@ impl Chunk {
         if self.last { self.count } else { 0 }
     }
 
-    /// The ids and payloads of its objects, or of the piece that it is.
+    /// The id and payload of each object in the chunk; for a piece of an object, that piece's payload.
     pub fn payloads(&self) -> impl Iterator<Item = (u64, Bytes)> + '_ {
         let mut offset = 0;
         (0..self.count).map(move |index| {
@@ -155,7 +154,7 @@ impl Chunk {
         })
     }
 
-    /// Whether its bytes are the frames that the other fields say. Those from a [`Decoder`] always are.
+    /// Whether `wire` matches the other fields. Always true for chunks from a [`Decoder`].
     pub(super) fn is_well_formed(&self) -> bool {
         let flags = if self.first { FIRST } else { 0 } | if self.last { LAST } else { 0 };
         let rest = (self.id..self.end()).try_fold(&self.wire[..], |rest, id| {
@@ -192,7 +191,7 @@ impl Chunk {
         Self { id, count: self.count - before, wire, ..*self }
     }
 
-    /// Splits off the first objects of at most `bytes_max` together: at least one, and at most all but one.
+    /// Splits off leading objects of up to `bytes_max` in total. Always takes at least one and leaves at least one.
     pub(super) fn split_front(&mut self, bytes_max: usize) -> Self {
         let (mut count, mut offset) = (1, self.frame_end(0));
         while count + 1 < self.count {
@@ -307,7 +306,7 @@ fn header(out: &mut impl BufMut, id: u64, flags: u8, length: u32) {
     out.put_u32(length);
 }
 
-/// Id, flags and payload bytes of the frame that begins here; `None`: not all of its header is there.
+/// Parses a frame header into id, flags and payload length; `None` if the header is incomplete.
 fn read_header(bytes: &[u8]) -> Option<(u64, u8, usize)> {
     let mut header = bytes.get(..HEADER_BYTES)?;
     Some((header.get_u64(), header.get_u8(), header.get_u32() as usize))

@@ -1,29 +1,29 @@
-//! Reading a ring: each reader has a place of its own in it.
+//! Reading a ring: each reader has its own cursor.
 
 use std::time::{Duration, Instant};
 
 use super::{Cut, Held, Ring};
 use crate::relay::frame::{Chunk, Frame};
 
-/// A reader's place in a ring.
+/// A reader's position in a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
-    /// Entries of the ring's life before this place.
+    /// The index of the next entry, counted since the ring's creation.
     pub(super) entry: u64,
-    /// Bytes of that entry, a run, which are known to be before this place.
+    /// The byte offset within that entry, if it is a run, up to which it is known to be read.
     pub(super) offset: usize,
-    /// The object that comes next, or of which the rest comes next.
+    /// The id of the next object, or of the partly read one.
     pub(super) id: u64,
-    /// Seals of the ring's life before this place, for who verifies; such a reader gets whole groups.
+    /// The index of the next seal since the ring's creation. Set only for a verifying reader, which gets whole groups.
     pub(super) seals: Option<u64>,
-    /// The object that the group being read begins with, or belongs to.
+    /// The id of the first object in the group being read.
     pub(super) group: u64,
     /// Groups that end before this object are left out.
     pub(super) skip_to: u64,
 }
 
 impl Cursor {
-    /// Goes back to where something was dropped. Says whether that had been read.
+    /// Rewinds the cursor to `cut`. Returns whether it had read any of the dropped entries.
     pub fn go_back(&mut self, cut: Cut) -> bool {
         let read = self.entry > cut.entry;
         if read {
@@ -36,7 +36,7 @@ impl Cursor {
         (self.entry, self.offset) = (self.entry + 1, 0);
     }
 
-    /// Takes what is left of the entry's chunk.
+    /// Returns the unread rest of `chunk`, and advances past it.
     fn take_run(&mut self, chunk: &Chunk) -> Chunk {
         let rest = chunk.starting_with(self.id);
         self.pass_entry();
@@ -44,7 +44,7 @@ impl Cursor {
         rest
     }
 
-    /// Takes the next object of the entry's chunk, or the piece that it is.
+    /// Returns the next object of a run, or all of `chunk` if it is no run, and advances past it.
     fn take_single(&mut self, chunk: &Chunk) -> Chunk {
         if chunk.count == 1 {
             return self.take_run(chunk);
@@ -58,7 +58,7 @@ impl Cursor {
         single
     }
 
-    /// The object that comes next, or of which the rest comes next.
+    /// The id of the next object, or of the partly read one.
     #[must_use]
     pub const fn id(&self) -> u64 {
         self.id
@@ -66,15 +66,14 @@ impl Cursor {
 }
 
 impl Ring {
-    /// A cursor at object `id`, or at the nearest place after it that is held. An id beyond the
-    /// newest object waits for it.
+    /// A cursor at object `id`, or at the first stored object after it. If `id` is in the future, the cursor waits for it.
     #[must_use]
     pub fn cursor(&self, id: u64) -> Cursor {
         Cursor { entry: self.evicted + self.index_of(id) as u64, offset: 0, id, seals: None, group: id, skip_to: id }
     }
 
     pub(super) fn index_of(&self, id: u64) -> usize {
-        // What is open may still grow to the object.
+        // An open run may still grow to include `id`.
         self.entries.partition_point(|entry| !matches!(entry.what, Held::Open(_)) && entry.what.end() <= id)
     }
 
@@ -106,7 +105,7 @@ impl Ring {
         self.read_by(cursor, Cursor::take_run)
     }
 
-    /// The same for a reader that takes the objects of a run one by one.
+    /// Like `read`, but returns the objects of a run one at a time.
     pub fn read_single(&mut self, cursor: &mut Cursor) -> Option<Frame> {
         self.read_by(cursor, Cursor::take_single)
     }
@@ -148,7 +147,7 @@ impl Ring {
                 _ => {}
             }
             match &self.entries[index].what {
-                // A cursor may have been set beyond what was held then.
+                // The cursor may have been created ahead of the stored objects.
                 Held::Chunk(chunk) if chunk.end() <= cursor.id => cursor.pass_entry(),
                 Held::Chunk(chunk) => return Some(Frame::Chunk(take(cursor, chunk))),
                 Held::Open(_) => return None,

@@ -1,4 +1,4 @@
-//! Looking at what a ring holds without a cursor that reads on.
+//! Read-only access to a ring's contents, without advancing a cursor.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ impl Cursor {
 }
 
 impl Ring {
-    /// The objects `from..to` in their pieces; `None` unless all of them are held whole.
+    /// The chunks of the objects `from..to`; `None` unless all of them are completely stored.
     #[must_use]
     pub fn objects(&self, from: u64, to: u64) -> Option<Vec<Chunk>> {
         if from < self.oldest() || to > self.next.id {
@@ -60,7 +60,7 @@ impl Ring {
         (frames.iter().map(|frame| frame.len()).sum::<usize>() == bytes).then(|| frames.concat().into())
     }
 
-    /// Whether something that a reader has yet to get is not held any more.
+    /// Whether anything that `cursor` has not read yet has been evicted.
     #[must_use]
     pub fn has_lost(&self, cursor: &Cursor) -> bool {
         cursor.entry < self.evicted || self.oldest() > cursor.id

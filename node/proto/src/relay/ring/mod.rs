@@ -1,11 +1,11 @@
 //! The recent objects of a track, in order, as chunks that are shared with all who read them.
 //!
-//! The ring of a signed track knows besides how far the origin's seals reach (see [`super::seal`]). What is
-//! beyond them, the *tail*, is passed on to children but not handed to subscribers, and may be taken back.
-//! Groups are evicted as a whole, so that whoever is sent the oldest objects can verify them.
+//! The ring of a signed track also records how far the origin's seals reach (see [`super::seal`]). The unsealed rest, the
+//! *tail*, is forwarded to children but not delivered to subscribers, and may be retracted. Groups are evicted whole, so that a
+//! child that gets the oldest objects can verify them.
 //!
-//! Small objects that came as a run are one entry, which is evicted as a whole and given to children as a whole; a reader
-//! may stand in the middle of it. At the origin, what is published before anybody reads is one. A signed track has no runs.
+//! A run of small objects is one entry, which is evicted and sent to children whole; a cursor may point into it. At the origin,
+//! small objects that are published between two reads form a run. A signed track has no runs.
 
 use std::{
     cmp::Ordering,
@@ -43,8 +43,8 @@ pub struct RingConfig {
     pub age_min: Duration,
     /// This many objects are kept even when older, within `bytes_max`.
     pub objects_min: usize,
-    /// Most bytes kept. What a reliable track still owes to somebody may exceed it by as much
-    /// again, plus one largest object; never more.
+    /// Maximum bytes kept. Objects that a reliable track's readers still need may raise it to twice this plus one maximum-size
+    /// object.
     pub bytes_max: usize,
 }
 
@@ -55,24 +55,24 @@ impl Default for RingConfig {
 }
 
 impl RingConfig {
-    /// Most bytes that a ring holds whatever happens.
+    /// The hard limit on a ring's bytes, including objects that readers still need.
     #[must_use]
     pub const fn bytes_hard_max(&self) -> usize {
         2 * self.bytes_max + OBJECT_BYTES_MAX
     }
 }
 
-/// A place in the order of chunks: the object and the chunk within it that come next.
+/// A position in a track: an object id and a chunk index within that object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// The object.
     pub id: u64,
-    /// Chunks of it that are before this place.
+    /// The index of the chunk within the object.
     pub chunk: u32,
 }
 
 impl Position {
-    /// The place after a chunk that stands here.
+    /// The position after `chunk`, which is at this position.
     #[must_use]
     pub const fn after(self, chunk: &Chunk) -> Self {
         if chunk.last {
@@ -97,9 +97,9 @@ pub enum Push {
 #[derive(Debug)]
 struct Entry {
     at: Instant,
-    /// Bytes appended in the ring's life before this entry.
+    /// Total bytes appended to the ring before this entry.
     before: u64,
-    /// Chunks of the object before this one.
+    /// The index of this chunk within its object.
     index: u32,
     what: Held,
 }
@@ -113,7 +113,7 @@ impl Entry {
 #[derive(Debug)]
 enum Held {
     Chunk(Chunk),
-    /// The last entry only.
+    /// A run that may still grow. Only the last entry can be one.
     Open(Open),
     Gap {
         from: u64,
@@ -147,7 +147,7 @@ impl Held {
         }
     }
 
-    /// The last object that is evicted with it. A gap goes by where it begins.
+    /// The id of the last object that is evicted with this entry; for a gap, its first id.
     const fn last_id(&self) -> u64 {
         match self {
             Self::Chunk(_) | Self::Open(_) => self.end() - 1,
@@ -161,19 +161,19 @@ impl Held {
 pub struct Ring {
     config: RingConfig,
     entries: VecDeque<Entry>,
-    /// Entries evicted in the ring's life.
+    /// The total number of evicted entries.
     evicted: u64,
     next: Position,
     bytes: usize,
-    /// Bytes appended in the ring's life.
+    /// The total number of bytes ever appended.
     appended: u64,
-    /// Complete and begun objects held, and gaps.
+    /// The number of stored objects, complete or partial, plus gaps.
     objects: usize,
-    /// Objects below this are owed to nobody.
+    /// No reader needs the objects below this id.
     keep_from: u64,
     /// The newest start point, which is kept while the node's rings have room.
     start: u64,
-    /// Most bytes kept beside that, as the node's other rings leave it (see [`super::memory`]).
+    /// This ring's share of the node's memory, in bytes; needed objects may exceed it (see [`super::memory`]).
     share: usize,
     /// The seals, on a signed track.
     seals: Option<Seals>,
@@ -220,7 +220,7 @@ impl Ring {
         self.entries.front().map_or(self.next.id, |entry| entry.what.id())
     }
 
-    /// The id after the newest object of which anything is held.
+    /// The id after the newest object that is at least partly stored.
     #[must_use]
     pub const fn newest(&self) -> u64 {
         if self.next.chunk == 0 { self.next.id } else { self.next.id + 1 }
@@ -244,12 +244,12 @@ impl Ring {
         usize::try_from(self.appended - before).expect("no more than is held")
     }
 
-    /// Bytes appended in the ring's life, headers included.
+    /// The total number of bytes ever appended, headers included.
     pub(super) const fn appended(&self) -> u64 {
         self.appended
     }
 
-    /// Objects from `id` on are owed to somebody: keep them beyond the ordinary limits.
+    /// Keeps the objects from `id` on beyond the ordinary limits, because a reader still needs them.
     pub fn keep_from(&mut self, id: u64) {
         self.keep_from = id;
     }
@@ -259,7 +259,7 @@ impl Ring {
         self.start = id;
     }
 
-    /// Limits the ring to `bytes` from the next push or [`Ring::evict`] on, apart from objects that are owed.
+    /// Limits the ring to `bytes` from the next push or [`Ring::evict`] on, apart from objects that readers still need.
     pub fn set_share(&mut self, bytes: usize) {
         self.share = bytes.min(self.config.bytes_max);
     }
@@ -270,15 +270,15 @@ impl Ring {
         self.share
     }
 
-    /// Takes a chunk if it is the one that comes next, or of a run what comes next.
+    /// Stores `chunk` if it is the next one. Of a run that overlaps stored objects, only the new part is stored.
     pub fn push(&mut self, now: Instant, position: Position, chunk: Chunk) -> Push {
         let Some(end) = position.id.checked_add(u64::from(chunk.count)) else {
-            // No origin gets there; the id after it would not exist.
+            // The id would overflow; no honest origin gets that far.
             return Push::Skipped;
         };
         match position.cmp(&self.next) {
             Ordering::Less if end <= self.newest() => return Push::Duplicate,
-            // The whole object is said to follow one of which the end is missing.
+            // The run would continue after an object whose last chunks are missing.
             Ordering::Less if self.next.chunk > 0 => return Push::Skipped,
             Ordering::Less => self.append_run(now, chunk.starting_with(self.next.id)),
             Ordering::Equal => self.append_run(now, chunk),
@@ -316,8 +316,8 @@ impl Ring {
         self.objects += objects;
     }
 
-    /// Notes that the objects `from..to` will not come; what is here of them already stays.
-    /// Returns the missing range, cut to what is not held in full.
+    /// Records that the objects `from..to` will not arrive; those already stored stay. Returns the range that is really
+    /// missing.
     pub fn push_gap(&mut self, now: Instant, from: u64, to: u64) -> Result<Option<(u64, u64)>, Push> {
         if from > self.next.id {
             return Err(Push::Skipped);
@@ -325,7 +325,7 @@ impl Ring {
         if to <= self.next.id {
             return Ok(None);
         }
-        // What came of objects that nobody will vouch for is missing too.
+        // Unsealed chunks before the gap will never get a seal, so they count as missing too.
         self.drop_tail();
         let from = self.next.id;
         self.next = Position { id: to, chunk: 0 };
@@ -337,7 +337,7 @@ impl Ring {
         Ok(Some((from, to)))
     }
 
-    /// Drops what need not be kept any longer. Cheap when there is nothing to drop.
+    /// Evicts entries that are beyond the size or age limits. Cheap when there are none.
     pub fn evict(&mut self, now: Instant) {
         while let Some(front) = self.entries.front() {
             let others = self.objects.checked_sub(front.what.size().1.max(1));
@@ -347,7 +347,7 @@ impl Ring {
             let Some(last) = Some(()).filter(|()| over).and_then(|()| self.front_group()) else {
                 return;
             };
-            // The newest object stays also if it is larger than all that is kept: nobody has had the time to read it.
+            // Keep the newest object even if it exceeds the ring's limit: no reader has had time to read it.
             let newest = self.next.chunk == 0 && last.checked_add(1) == Some(self.next.id);
             let large = matches!(&front.what, Held::Chunk(chunk) if !chunk.last);
             let start = last >= self.start && self.share == self.config.bytes_max;
@@ -362,7 +362,7 @@ impl Ring {
         }
     }
 
-    /// The last of the objects that are evicted together with the first; `None`: it is not sealed yet.
+    /// The id of the last object that is evicted together with the oldest one; `None` if that group is not sealed yet.
     fn front_group(&self) -> Option<u64> {
         let front = self.entries.front()?;
         let Some(seals) = &self.seals else {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Entry, Held, Position, RUN_PART, Ring};
 use crate::relay::frame::{self, Chunk, HEADER_BYTES, RUN_BYTES_MAX};
 
-/// Frames up to this size may lie together at their origin. Larger ones cost little for themselves.
+/// Maximum size of a frame that the origin adds to a run. For larger ones the per-object cost is small.
 pub(super) const OPEN_OBJECT_BYTES_MAX: usize = 4 * 1024;
 
 /// Small objects of the origin that nobody has read yet: a run that may still grow.
@@ -28,7 +28,7 @@ impl Open {
 }
 
 impl Ring {
-    /// Takes the next object, which this node publishes. Small ones that nobody has read yet are a run.
+    /// Appends an object that this node publishes. Small objects that no reader has read yet are gathered in a run.
     pub fn publish(&mut self, now: Instant, payload: &[u8]) {
         let id = self.next.id;
         let bytes = HEADER_BYTES + payload.len();

@@ -8,7 +8,7 @@ use crate::relay::{
     seal::{Group, Seal, TAIL_BYTES_MAX},
 };
 
-/// A seal and its range of entries, counted over the ring's life.
+/// A seal and its range of entries, counted since the ring's creation.
 #[derive(Debug, Clone)]
 struct Sealed {
     seal: Seal,
@@ -20,32 +20,32 @@ struct Sealed {
 #[derive(Debug, Clone)]
 pub(super) struct Seals {
     held: VecDeque<Sealed>,
-    /// Seals evicted in the ring's life.
+    /// The total number of evicted seals.
     evicted: u64,
-    /// Entries of the ring's life that are verified, and what comes after them.
+    /// The total number of entries ever verified, and the position after them.
     entries: u64,
     next: Position,
-    /// Bytes appended in the ring's life before that.
+    /// The total number of bytes appended up to that position.
     appended: u64,
     /// The earliest place from which entries were dropped since [`Ring::take_cut`].
     cut: Option<Cut>,
 }
 
-/// Entries from a place on were dropped.
+/// The point from which unsealed entries were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cut {
     pub(super) entry: u64,
-    /// The place.
+    /// The position of the first dropped chunk.
     pub position: Position,
 }
 
 impl Seals {
-    /// Nothing is sealed yet; `next` is the first place.
+    /// Creates an empty list of seals for a ring that starts at `next`.
     pub(super) const fn new(next: Position) -> Self {
         Self { held: VecDeque::new(), evicted: 0, entries: 0, next, appended: 0, cut: None }
     }
 
-    /// The next seal for a reader that has come to this entry.
+    /// The next seal that is due for a reader at `entry`. `told` counts the seals that the reader has got, and is advanced.
     pub(super) fn due(&self, told: &mut u64, entry: u64) -> Option<Seal> {
         *told = self.evicted.max(*told);
         let sealed = self.at(*told).filter(|sealed| sealed.end <= entry)?;
@@ -53,12 +53,12 @@ impl Seals {
         Some(sealed.seal)
     }
 
-    /// A gap was appended: what is missing needs no seal.
+    /// Moves the verified position past a gap, which needs no seal.
     pub(super) const fn on_gap(&mut self, entries: u64, next: Position, appended: u64) {
         (self.entries, self.next, self.appended) = (entries, next, appended);
     }
 
-    /// Notes that `entries` entries have been evicted in the ring's life.
+    /// Drops the seals of evicted groups; `entries` is the total number of evicted entries.
     pub(super) fn on_evicted(&mut self, entries: u64) {
         while self.held.front().is_some_and(|sealed| sealed.begin < entries) {
             self.held.pop_front();
@@ -66,26 +66,26 @@ impl Seals {
         }
     }
 
-    /// The last object up to which all are whole and sealed by the first seals; of an object of many groups all go together.
+    /// The last object id of the oldest group that ends at an object boundary; the groups of one object are evicted together.
     pub(super) fn first_whole(&self) -> Option<u64> {
         let seal = self.held.iter().find(|sealed| sealed.seal.upto.chunk == 0)?;
         Some(seal.seal.upto.id.saturating_sub(1))
     }
 
-    /// Whether the last seal of all is there.
+    /// Whether the track's final seal has arrived.
     fn ended(&self) -> bool {
         self.held.back().is_some_and(|sealed| sealed.seal.last)
     }
 
-    /// A seal by its number in the ring's life.
+    /// The seal with index `number`, counted since the ring's creation.
     fn at(&self, number: u64) -> Option<&Sealed> {
         self.held.get(usize::try_from(number - self.evicted).expect("a cursor is never that far ahead"))
     }
 }
 
 impl Ring {
-    /// A cursor for a child of a signed track: at the beginning of the group that `id` is in, and the object
-    /// that comes first. With `exact`, groups before `id` that are not known yet are left out once they are.
+    /// A cursor for a child, at the start of the group that contains `id`, and the id of its first object. With `exact`, groups
+    /// that later turn out to end before `id` are skipped.
     #[must_use]
     pub fn group_cursor(&self, id: u64, exact: bool) -> (Cursor, u64) {
         let Some(seals) = &self.seals else {
@@ -105,7 +105,7 @@ impl Ring {
         (Cursor { entry, offset: 0, id: start, seals: Some(seals.evicted + told), group: start, skip_to }, start)
     }
 
-    /// A reader whose group was evicted before it got the seal can verify nothing of it, however much it has read.
+    /// Returns a gap for the whole group if it was evicted before the reader got its seal, since the reader cannot verify it.
     pub(super) fn missed_seal(&self, cursor: &mut Cursor) -> Option<Frame> {
         let seals = self.seals.as_ref()?;
         let told = cursor.seals.as_mut().filter(|told| **told < seals.evicted)?;
@@ -115,7 +115,7 @@ impl Ring {
         (from < to).then_some(Frame::Gap { from, to })
     }
 
-    /// Leaves out the groups before [`Cursor::skip_to`]. Returns the gap to tell of, if there is one, once that is done.
+    /// Skips the groups before [`Cursor::skip_to`]. Returns `None` while that must wait, then the gap to report, if any.
     pub(super) fn skip_groups(&self, seals: &Seals, cursor: &mut Cursor) -> Option<Option<Frame>> {
         let to = loop {
             let Some(entry) = self.entries.get(usize::try_from(cursor.entry - self.evicted).ok()?) else {
@@ -134,7 +134,7 @@ impl Ring {
                 (Held::Chunk(_), None) | (Held::Open(_), _) => return None,
             }
         };
-        // With nothing there yet, what comes next may still be before it.
+        // No entry is there yet, and the next one may still be before `skip_to`.
         if self.entries.len() as u64 + self.evicted == cursor.entry && to < cursor.skip_to {
             return None;
         }
@@ -144,7 +144,7 @@ impl Ring {
         Some((from < to).then_some(Frame::Gap { from, to }))
     }
 
-    /// A subscriber reads what is sealed; a child some of what is not yet.
+    /// Whether `cursor` may read its next entry. Subscribers read only sealed data; children also a limited unsealed tail.
     pub(super) fn may_read(&self, cursor: &Cursor) -> bool {
         let Some(seals) = &self.seals else {
             return true;
@@ -156,7 +156,7 @@ impl Ring {
         entry.is_some_and(|entry| entry.before < seals.appended + TAIL_BYTES_MAX as u64)
     }
 
-    /// Up to where everything may be handed out: all of it, or what is sealed.
+    /// The position up to which data may be delivered: the sealed part of a signed track, otherwise everything.
     #[must_use]
     pub fn verified(&self) -> Position {
         self.seals.as_ref().map_or(self.next, |seals| seals.next)
@@ -169,7 +169,7 @@ impl Ring {
         usize::try_from(self.appended - sealed).expect("no more than is held")
     }
 
-    /// Whether the end may be told: on a signed track, once that is sealed too.
+    /// Whether the track's end may be reported to readers; a signed track needs its final seal first.
     #[must_use]
     pub fn may_end(&self) -> bool {
         self.seals.as_ref().is_none_or(Seals::ended)
@@ -187,7 +187,7 @@ impl Ring {
         Group::first_of(seals.next, chunks)
     }
 
-    /// Takes a seal that was verified for these chunks. What is here in their place is replaced.
+    /// Stores a `seal` that was verified for `chunks`. Stored chunks that differ from them are replaced.
     pub fn seal(&mut self, now: Instant, seal: Seal, chunks: &[Chunk]) -> Push {
         let Some(seals) = &self.seals else {
             return Push::Skipped;
@@ -219,7 +219,7 @@ impl Ring {
         Push::Stored
     }
 
-    /// Drops what is not sealed, from this place on.
+    /// Drops the unsealed chunks from `position` on.
     pub fn drop_from(&mut self, position: Position) {
         let Some(seals) = &self.seals else {
             return;
@@ -229,7 +229,7 @@ impl Ring {
         self.truncate(index.max(sealed));
     }
 
-    /// Drops what is not sealed.
+    /// Drops all unsealed chunks.
     pub fn drop_tail(&mut self) {
         self.drop_from(Position { id: 0, chunk: 0 });
     }
@@ -254,7 +254,7 @@ impl Ring {
     }
 }
 
-/// Whether two chunks are the same bytes; mostly they are in the same place.
+/// Whether two chunks have equal bytes. Compares pointers first, since they usually share memory.
 fn is_same(held: &Chunk, other: &Chunk) -> bool {
     std::ptr::eq(held.wire.as_ptr(), other.wire.as_ptr()) && held.wire.len() == other.wire.len()
         || held.wire == other.wire

@@ -1,4 +1,4 @@
-//! The borrower's side: who is asked for which stub, and the stream put together again.
+//! The borrower's side: requests each stub's chunk from a lender, and reassembles the stream.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,8 +16,8 @@ const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
 const HELD_FRAMES_MAX: usize = 8192;
 /// Timeout for a lender's chunk. A late lender is not asked again until it has caught up.
 const PATIENCE: Duration = Duration::from_millis(750);
-/// A chunk that nobody has is asked for again after this pause, so often. During a repair above, the rings of a signed track drop
-/// what is not sealed yet, and get it anew.
+/// Retry interval and retry limit for a chunk that no peer has. During an upstream repair, the rings of a signed track drop
+/// their unsealed chunks and receive them again.
 const RETRY: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u8 = 15;
 
@@ -28,8 +28,8 @@ pub struct MergeError;
 
 /// Puts borrowed chunks into the stream of one parent.
 ///
-/// Pass it the parent's frames unless it [is full](Merger::is_full), and what lenders answer. Then send what
-/// [`Merger::poll_ask`] gives, and take frames with [`Merger::pop`].
+/// Pass it the parent's frames unless it [is full](Merger::is_full), and the lenders' responses. Then send the requests from
+/// [`Merger::poll_ask`], and take frames with [`Merger::pop`].
 #[derive(Debug)]
 pub struct Merger {
     parent: PeerId,
@@ -37,13 +37,13 @@ pub struct Merger {
     skips: bool,
     held: VecDeque<Held>,
     held_bytes: usize,
-    /// Frames that were taken: the number of the first one in `held`.
+    /// The number of frames popped so far, which is the sequence number of the first frame in `held`.
     taken: u64,
-    /// Numbers of the stubs for which somebody is to be asked.
+    /// Sequence numbers of the stubs that still need a request.
     unasked: VecDeque<u64>,
     /// Earliest time of the next request.
     retry_at: Option<Instant>,
-    /// The parent is among them, and is asked last.
+    /// The lenders, including the parent, which is asked last.
     lenders: BTreeMap<PeerId, Lender>,
 }
 
@@ -58,9 +58,9 @@ struct Held {
 
 #[derive(Debug, Default)]
 struct Lender {
-    /// Numbers of the stubs that it is to answer, in order, and when it was asked.
+    /// Pending requests, in order: each stub's sequence number and the time of the request.
     owes: VecDeque<(u64, Instant)>,
-    /// Bytes that it was asked for more than the others.
+    /// How many more bytes were requested from this lender than from the others, for load balancing.
     ahead: u64,
     is_late: bool,
 }
@@ -94,7 +94,7 @@ impl Merger {
         self.held.is_empty()
     }
 
-    /// Whether the parent has to wait.
+    /// Whether the buffer is full, so that reading from the parent must pause.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.held_bytes >= HELD_BYTES_MAX || self.held.len() >= HELD_FRAMES_MAX
@@ -111,7 +111,7 @@ impl Merger {
         self.held.push_back(Held { frame, bytes, asked: Vec::new(), retries: 0 });
     }
 
-    /// Takes what a peer sends on the stream of a loan. Its first answer is to no stub, and says that it lends.
+    /// Handles a lender's response. Its first response answers no request, and only confirms that it lends.
     pub fn on_lent(&mut self, from: PeerId, wire: Bytes) {
         let lender = self.lenders.entry(from).or_default();
         let Some((number, _)) = lender.owes.pop_front() else { return };
@@ -123,7 +123,7 @@ impl Merger {
         }
     }
 
-    /// The stream of a loan has ended.
+    /// Removes a lender whose stream has closed, and requeues its pending requests.
     pub fn on_closed(&mut self, peer: PeerId) {
         for (number, _) in self.lenders.remove(&peer).unwrap_or_default().owes {
             self.ask_another(peer, number);
@@ -197,14 +197,14 @@ impl Merger {
         Some(peer)
     }
 
-    /// The frame of this number, if it is still a stub.
+    /// The frame with sequence number `number`, if it is still a stub.
     fn stub(&mut self, number: u64) -> Option<(&mut Held, Stub)> {
         let held = self.held.get_mut(usize::try_from(number.checked_sub(self.taken)?).ok()?)?;
         let Frame::Stub(stub) = held.frame else { return None };
         Some((held, stub))
     }
 
-    /// A peer does not bring a chunk: somebody else is asked, unless that was done.
+    /// Requeues a stub that `peer` failed to deliver, unless another peer has been asked since.
     fn ask_another(&mut self, peer: PeerId, number: u64) {
         if self.stub(number).is_some_and(|(held, _)| held.asked.last() == Some(&peer)) {
             self.unasked.push_back(number);

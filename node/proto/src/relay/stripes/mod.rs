@@ -1,10 +1,9 @@
 //! The data of a [striped](banyan_tree::Stripes) track: a child gets a part of it from its parent and borrows the rest.
 //!
-//! The parent's stream still says everything in order, gaps, seals and the end included. But in place of some chunks it
-//! sends a [`Stub`], which names the chunk and its hash (`splitter.rs`). The child asks a lender for each stub, and the lender
-//! answers from its ring ([`lend`]). The [`Merger`] puts the chunks back in their places, so that a [`Pull`](super::Pull) sees
-//! the stream of an ordinary parent. A lender need not be trusted nor be there: what it fails to bring, another one does, or the
-//! parent.
+//! The parent's stream still carries everything in order, including gaps, seals and the end. But it replaces some chunks by a
+//! [`Stub`], which holds the chunk's position and hash (`splitter.rs`). The child requests each stub from a lender, which
+//! responds from its ring ([`lend`]). The [`Merger`] puts the chunks back, so that a [`Pull`](super::Pull) sees an ordinary
+//! stream. Lenders need not be trusted or reachable: if one fails, another lender or the parent supplies the chunk.
 
 mod merger;
 mod splitter;

@@ -5,16 +5,16 @@ use banyan_tree::LENDERS_MAX;
 use super::Stub;
 use crate::relay::Frame;
 
-/// A smaller chunk is sent as it is: to borrow it would take as many bytes.
+/// Smaller chunks are sent directly: borrowing one would cost as many bytes as it saves.
 const STUB_FROM_BYTES: usize = 256;
 
 /// Replaces chunks of one stream by stubs.
 ///
-/// Of *n* lenders each sends a child 1 / (2*n* + 2) of the bytes. With two such children, fork and lenders send equally much.
+/// Each of *n* lenders sends a child 1 / (2*n* + 2) of the bytes. With two such children, fork and lenders have equal load.
 #[derive(Debug, Default)]
 pub(in crate::relay) struct Splitter {
     lenders: u8,
-    /// Bytes that are still to be left out, times 2*n* + 2.
+    /// Bytes still to be replaced by stubs, multiplied by 2*n* + 2.
     owed: i64,
     /// The index of the next chunk within its object.
     index: u32,
@@ -26,7 +26,7 @@ impl Splitter {
         (self.lenders, self.owed) = (lenders.min(LENDERS_MAX), 0);
     }
 
-    /// The frame, or its stub. Every frame of the stream passes here.
+    /// Returns `frame` or its stub. Must be called for every frame of the stream.
     pub(in crate::relay) fn split(&mut self, frame: Frame) -> Frame {
         if let Frame::Retract(place) = frame {
             self.index = place.chunk;

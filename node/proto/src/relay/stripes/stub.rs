@@ -7,7 +7,7 @@ use crate::relay::{
     ring::Position,
 };
 
-/// Names a chunk, or a run of objects, and vouches for its bytes.
+/// Identifies a chunk, or a run of objects, by position and hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stub {
     pub(in crate::relay) position: Position,
@@ -29,7 +29,7 @@ impl Stub {
         Self { position, count: chunk.count, last: chunk.last, bytes: chunk.wire.len() as u32, hash }
     }
 
-    /// The chunk, if these are its bytes.
+    /// Builds the chunk from `wire`; `None` if the bytes do not match the stub.
     pub(super) fn filled(&self, wire: Bytes) -> Option<Chunk> {
         let is_same = wire.len() == self.bytes as usize && blake3::hash(&wire) == self.hash;
         let Position { id, chunk: index } = self.position;
@@ -46,7 +46,7 @@ impl Stub {
         out.put_slice(&self.hash);
     }
 
-    /// Reads a payload of [`Stub::BYTES`]; `None` if no chunk can be like that.
+    /// Decodes a payload of [`Stub::BYTES`]; `None` if it describes no valid chunk.
     pub(in crate::relay) fn decode(id: u64, mut payload: Bytes) -> Option<Self> {
         let (chunk, count, bytes) = (payload.get_u32(), payload.get_u32(), payload.get_u32());
         let (last, mut hash) = (payload.get_u8() != 0, [0; 32]);

@@ -28,7 +28,7 @@ const WINDOW_BYTES_MIN: u64 = 2 * LIVE_ACK_BYTES as u64;
 const SLOW_FACTOR: u32 = 2;
 /// A child stays slow for this many times the limit after its last skip.
 const MEMORY: u32 = 5;
-/// The bytes that one checkpoint stands for at least, and the most checkpoints of a child, of 32 bytes each.
+/// Minimum bytes between checkpoints, and the maximum number of checkpoints per child (32 bytes each).
 const CHECKPOINT_BYTES: u64 = 1024;
 const CHECKPOINTS_MAX: usize = 1024;
 
@@ -42,7 +42,7 @@ pub(super) struct Backlog {
     acked_at: Option<Instant>,
     /// For a late child: the time and the lag from which its trend is judged.
     late: Option<(Instant, Duration)>,
-    /// For a slow child: the time of its last skip, or of the verdict.
+    /// For a slow child: when it last skipped, or was classified as slow.
     slow_since: Option<Instant>,
     window_bytes: u64,
 }
@@ -114,8 +114,8 @@ impl Backlog {
         self.slow_since = Some(now);
     }
 
-    /// Ends the verdict on a child that has kept up for a while, or that stopped acknowledging with its window full.
-    /// Returns whether that lets the child get more.
+    /// Clears the slow state of a child that has kept up for a while, and both states of one that stopped acknowledging with a
+    /// full window. Returns whether that unblocks the child.
     pub(super) fn expire(&mut self, now: Instant, limit: Duration) -> bool {
         let was_full = self.is_full();
         let older = |time: Instant, age| now.saturating_duration_since(time) > age;

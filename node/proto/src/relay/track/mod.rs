@@ -1,12 +1,11 @@
-//! One epoch of a track at one node: the ring, its readers, and what is owed to them.
+//! One epoch of a track at one node: the ring, its readers, and the objects that they still need.
 //!
-//! How a reliable track loses nothing: each node tells its parent below which id it and all below
-//! it have consumed everything (an acknowledgement, the minimum over its readers). The origin takes
-//! the minimum of all as *stable* and tells it down the tree. Every ring keeps what is not stable,
-//! and the origin publishes at most [`TrackConfig::window_bytes`] beyond stable. So whatever an
-//! orphan still needs is in the ring of whichever parent it finds. A child that vanishes keeps its
-//! claim for [`TrackConfig::hold`], the time it has to turn up elsewhere; one that falls silent on an open stream, likewise.
-//! The origin waits longer for one that says that it is still looking ([`Track::set_orphans`]).
+//! How a reliable track avoids loss: each node acknowledges to its parent the id below which it and its subtree have consumed
+//! everything (the minimum over its readers). The origin's minimum is the *stable* mark, which it sends down the tree. Every
+//! ring keeps the objects that are not stable, and the origin publishes at most [`TrackConfig::window_bytes`] beyond the mark.
+//! So any parent that an orphan finds has the objects that it needs. A child that disconnects or falls silent keeps its claim
+//! for [`TrackConfig::hold`], so that it can reattach elsewhere. The origin waits longer for a child whose row says that it is
+//! still seeking a parent ([`Track::set_orphans`]).
 //!
 //! A live track waits for nobody: rings keep the recent past, and a reader that falls behind it gets a gap. So does a
 //! child whose link is slower than the track.
@@ -32,17 +31,17 @@ pub(crate) mod backlog;
 mod origin;
 mod readers;
 
-/// How a track is kept.
+/// The buffer limits and timeouts of a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrackConfig {
-    /// The ring.
+    /// The limits of the ring.
     pub ring: RingConfig,
-    /// Most bytes of a reliable track that may be published and not yet stable; how many it are follows the delay (see
-    /// [`Window`]). An object larger than that is published when everything before it is stable.
+    /// Upper limit on a reliable track's bytes that are published but not stable; the actual window adapts to the delay (see
+    /// [`Window`]). A larger object is published once everything before it is stable.
     pub window_bytes: usize,
     /// Time for which a lost reader keeps its claim on a reliable track.
     pub hold: Duration,
-    /// A reader of a reliable track that consumes nothing of what is there for this long is cut off.
+    /// A reader of a reliable track is cut off if it consumes nothing for this long although objects are available.
     pub laggard: Duration,
     /// The lag at which a reader of a live track skips to the newest start point. On a track without start points, a
     /// child that keeps lagging by more skips to the newest object.
@@ -64,7 +63,7 @@ impl Default for TrackConfig {
 /// A change of the delivering parent, for measuring the gap of a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Switch {
-    /// The ticket of the parent that delivered first after another.
+    /// The ticket of the new parent.
     pub ticket: u64,
     /// From the last chunk of the former parent to the first of this one.
     pub gap: Duration,
@@ -97,11 +96,11 @@ pub struct Track {
     end: Option<u64>,
     /// The id after the last gap.
     gap_end: Option<u64>,
-    /// The end is a pause.
+    /// Whether the end is only a pause.
     paused: bool,
-    /// A node that followed the track before it began has no parent yet.
+    /// Whether a node that subscribed before the publication began has no parent yet.
     awaited: bool,
-    /// A node has lost its parent and seeks another, so nothing more becomes stable.
+    /// Whether some node has lost its parent and seeks another; the stable mark is then frozen.
     orphans: bool,
     /// The tree is being built.
     forming: bool,
@@ -123,7 +122,7 @@ pub struct Track {
     switch: Option<Switch>,
 }
 
-/// Parents whose streams are told apart: one, another on trial, and what is on its way from former ones.
+/// Number of parent streams that are tracked: the current one, one on trial, and former ones with data still in flight.
 const PARENTS_MAX: usize = 4;
 /// Factor on [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects, but a node that was frozen
 /// until its links timed out needs all of them, and takes another second to connect.
@@ -204,7 +203,7 @@ impl Track {
         self.integrity
     }
 
-    /// The ring, to look at.
+    /// Read-only access to the ring.
     #[must_use]
     pub const fn ring(&self) -> &Ring {
         &self.ring
@@ -216,9 +215,8 @@ impl Track {
         self.end
     }
 
-    /// Whether the publisher was interrupted: more was to come. Such a track ends with a gap of one object. Every node passes
-    /// that on, also one that knows no other end than that of a complete track, and its subscribers know that something is
-    /// missing.
+    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object, so that even nodes
+    /// that do not know of interruptions forward it, and their subscribers see that something is missing.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.end.is_some() && self.end == self.gap_end
@@ -236,7 +234,7 @@ impl Track {
         &self.marks
     }
 
-    /// Below this id everyone has consumed everything.
+    /// The stable mark: all subscribers have consumed the objects below this id.
     #[must_use]
     pub const fn stable(&self) -> u64 {
         self.stable
@@ -248,7 +246,7 @@ impl Track {
         self.counters
     }
 
-    /// The id after the newest object of which anything may be believed.
+    /// The id after the newest object that is at least partly stored and, on a signed track, sealed.
     #[must_use]
     pub fn newest(&self) -> u64 {
         match self.integrity {
@@ -266,17 +264,17 @@ impl Track {
         self.readers.values().filter(|reader| reader.kind == kind).count()
     }
 
-    /// The last change of the delivering parent, taken.
+    /// Returns and clears the last change of the delivering parent.
     pub fn take_switch(&mut self) -> Option<Switch> {
         self.switch.take()
     }
 
     // --- From the parent -------------------------------------------------------------------
 
-    /// Takes a chunk from the parent of this ticket. `position` is its place in that stream.
+    /// Stores a chunk from the parent stream with `ticket`. `position` is the chunk's position in the track.
     pub fn push(&mut self, now: Instant, ticket: u64, position: Position, chunk: Chunk) -> Push {
         let (count, completed, end) = (u64::from(chunk.count), u64::from(chunk.completed()), chunk.end());
-        // Only a run may be stored of which some is here already.
+        // Only a run can be stored while some of its objects are duplicates.
         let known = self.ring.next().id.saturating_sub(position.id).min(count);
         let appended = self.ring.appended();
         let pushed = self.ring.push(now, position, chunk);
@@ -317,33 +315,33 @@ impl Track {
         self.brought.iter().copied()
     }
 
-    /// Takes a piece of the header from the parent, which sends it before the objects if they begin after it.
+    /// Adds a header chunk, which the parent sends first if the stream starts after the header.
     pub fn take_header(&mut self, chunk: &Chunk) {
-        // Nobody vouches for it on a signed track.
+        // On a signed track no seal covers this copy, so ignore it.
         if self.integrity == Integrity::None {
             self.marks.take_header(chunk);
         }
     }
 
-    /// The parent begins its stream by naming the newest start point.
+    /// Records the newest start point, which the parent announces at the start of its stream.
     pub(super) fn announce_start(&mut self, id: u64) {
         if self.integrity == Integrity::None {
             self.marks.announce(id);
         }
     }
 
-    /// The parent says that a reader can begin with an object.
+    /// Records a start point from the parent.
     pub fn take_start(&mut self, start: StartPoint) {
         self.marks.take_start(start, &self.ring);
         self.keep(self.acked());
     }
 
-    /// The parent says that the track ends with a pause.
+    /// Records that the track's end is only a pause.
     pub const fn set_paused(&mut self) {
         self.paused = true;
     }
 
-    /// Takes a gap from the parent. Returns what is missing now, if anything is.
+    /// Records a gap from the parent. Returns the range of objects that are really missing, if any.
     ///
     /// # Errors
     /// [`Push::Skipped`] if the gap does not follow what is here.
@@ -373,7 +371,7 @@ impl Track {
         Ok(())
     }
 
-    /// Drops what is not sealed, from this place on.
+    /// Drops the unsealed chunks from `place` on.
     pub fn drop_from(&mut self, place: Position) {
         self.ring.drop_from(place);
         self.after_cut();
@@ -397,19 +395,19 @@ impl Track {
         }
     }
 
-    /// The parent says that the track ends before `id`.
+    /// Records that the track ends before `id`.
     pub fn set_end(&mut self, id: u64) {
         self.end = Some(id.max(self.ring.newest()));
     }
 
-    /// The parent says that everything below `id` was consumed by everyone.
+    /// Records the parent's stable mark: all subscribers have consumed the objects below `id`.
     pub fn set_stable(&mut self, id: u64) {
         self.stable = self.stable.max(id);
         self.keep(self.acked());
     }
 
-    /// Stable may have passed readers here whose subtree moved and lagged behind: nobody but this
-    /// node may still hold what they need.
+    /// Tells the ring which objects to keep. That includes those from `acked` on even if they are stable: a subtree that moved
+    /// here may lag behind the stable mark, and no other node may still have them.
     fn keep(&mut self, acked: u64) {
         let from = match self.mode {
             _ if self.awaited => 0,

@@ -16,10 +16,11 @@ impl Track {
         self.has_room(length, self.window.bytes())
     }
 
-    /// The same at this time: a reader that has gone holds nobody up while there is room for what it may still need.
+    /// Like `may_publish`, but the window grows while a lost reader stalls the stable mark, as long as the ring has room.
     #[must_use]
     pub fn may_publish_at(&self, now: Instant, length: usize) -> bool {
-        // A tree that is still forming stands still without anybody having gone; and a publisher that waits anyway has no pace to keep.
+        // Do not grow the window while the tree is forming (it stalls with no reader lost), or for a publisher that waits
+        // anyway.
         if self.awaited || self.hurried {
             self.may_publish(length)
         } else {
@@ -42,7 +43,7 @@ impl Track {
         self.publish_marked(now, payload, Mark::Plain)
     }
 
-    /// The same, and says what the object is to a reader who comes late.
+    /// Publishes the next object with a `mark` for late readers. Returns its id.
     pub fn publish_marked(&mut self, now: Instant, payload: &[u8], mark: Mark) -> u64 {
         let id = self.ring.next().id;
         self.ring.publish(now, payload);
@@ -57,7 +58,7 @@ impl Track {
         id
     }
 
-    /// Says where the track goes: whether to other machines, and over how many levels of relays.
+    /// Describes the track's path to the window: whether it crosses `links` between machines, and its `levels` of relays.
     pub fn set_way(&mut self, links: bool, levels: u8) {
         self.window.set_way(links, levels);
     }
@@ -67,7 +68,7 @@ impl Track {
         self.hurried = hurried;
     }
 
-    /// Limits the ring to `bytes`, apart from objects that are owed. The window of a reliable track has the same limit.
+    /// Limits the ring to `bytes`, apart from objects that readers still need. A reliable track's window has the same limit.
     pub fn set_share(&mut self, bytes: usize) {
         self.ring.set_share(bytes);
     }
@@ -78,7 +79,7 @@ impl Track {
         self.hurried
     }
 
-    /// The origin's end: nothing is published after this.
+    /// Ends the publication normally; nothing is published after this.
     pub fn finish(&mut self) {
         self.end = Some(self.ring.next().id);
     }
@@ -89,38 +90,37 @@ impl Track {
         self.finish();
     }
 
-    /// The origin's end if its publisher was interrupted; see [`Track::is_interrupted`]. On a signed track everything has to be
-    /// sealed before.
+    /// Ends the publication as interrupted; see [`Track::is_interrupted`]. On a signed track, seal everything first.
     pub fn interrupt(&mut self, now: Instant) {
         let next = self.ring.next().id;
-        // It follows what is here.
+        // Cannot fail: the gap starts at the next id.
         let _ = self.ring.push_gap(now, next, next.saturating_add(1));
         self.gap_end = Some(self.ring.next().id);
         self.finish();
         self.follow_acks();
     }
 
-    /// Says whether somebody who followed the track before it began has no place in its tree yet. As long as that is so, the
-    /// first object is kept, and no more of a reliable track is published than can be kept with it.
+    /// Sets whether a node that subscribed before the publication began has not joined the tree yet. While so, the first object
+    /// is kept, and a reliable track publishes no more than fits into the ring with it.
     pub fn set_awaited(&mut self, awaited: bool) {
         self.awaited = awaited;
         self.keep(self.acked());
     }
 
-    /// Followers are on their way: until the first is here, or until then, no more of an awaited reliable track is published than
-    /// the first window. Without a reader nothing else holds the publisher back, and all children would be sent megabytes at once.
+    /// Limits an awaited reliable track to the initial window until the first child arrives, at most until `until`. Without
+    /// readers nothing else slows the publisher, and all children would then be sent megabytes at once.
     pub const fn expect_child(&mut self, until: Instant) {
         self.expects_child = Some(until);
     }
 
-    /// Says whether the tree is being built. A publisher that would fill all links waits meanwhile: each step of building
-    /// would queue behind its objects. Returns whether that is news.
+    /// Sets whether the tree is being built; returns whether that changed. Meanwhile a publisher that would fill all links
+    /// waits, or the control messages would queue behind its objects.
     pub const fn set_forming(&mut self, forming: bool) -> bool {
         std::mem::replace(&mut self.forming, forming) != forming
     }
 
-    /// Says whether somebody who had a place in the tree looks for another. Meanwhile nothing more becomes stable, so every ring
-    /// keeps what it needs. Returns whether that is news.
+    /// Sets whether some node has lost its parent and seeks another; returns whether that changed. Meanwhile the stable mark is
+    /// frozen, so every ring keeps the objects that the orphan needs.
     pub fn set_orphans(&mut self, orphans: bool) -> bool {
         let is_news = std::mem::replace(&mut self.orphans, orphans) != orphans;
         self.follow_acks();
@@ -146,7 +146,7 @@ impl Track {
         self.ring.next_group()
     }
 
-    /// At the origin, stable is what all readers have acknowledged.
+    /// Advances the origin's stable mark to the lowest acknowledgement, and updates which objects the ring keeps.
     pub(super) fn follow_acks(&mut self) {
         let acked = self.acked();
         if self.origin && !self.orphans && acked > self.stable {
@@ -156,7 +156,7 @@ impl Track {
         self.keep(acked);
     }
 
-    /// Bytes in the origin's ring that somebody may still need.
+    /// Bytes in the origin's ring that are not stable yet.
     fn owed_bytes(&self) -> usize {
         usize::try_from(self.ring.appended() - self.stable_bytes).unwrap_or(usize::MAX)
     }

@@ -14,33 +14,33 @@ use crate::relay::{
     ring::{Cursor, Position, Ring},
 };
 
-/// Most claims of lost readers kept at a time; the oldest gives way.
+/// Maximum number of claims kept for lost readers; the oldest is evicted.
 const HOLDS_MAX: usize = 64;
 
 /// Time after the loss of a child in which its row may still show the old place.
 const NEWS: Duration = Duration::from_millis(300);
 
-/// A child that is so far behind the newest object lets those wait that are deferred.
+/// Deferred children are paused while any other child lags behind the newest object by more than this.
 const LAG: Duration = Duration::from_millis(100);
 
-/// The first object of a reader.
+/// Where a reader starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// With the newest start point, or with the next object if the track has none.
+    /// At the newest start point, or at the next object if the track has none.
     Latest,
-    /// With the newest start point, or the newest object.
+    /// At the newest start point, or at the newest object if the track has none.
     Newest,
-    /// With the oldest object that is held.
+    /// At the oldest stored object.
     Oldest,
-    /// With the first object that is not stable: what a relay must hold to be of use to others.
+    /// At the first object that is not stable; a relay needs these objects to adopt orphans.
     Stable,
-    /// With this object.
+    /// At this object.
     Id(u64),
-    /// The same, and with the header before it, if the track has one.
+    /// At this object, preceded by the track's header if it has one.
     Late(u64),
 }
 
-/// Names a reader of a track.
+/// The id of a reader of a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReaderId(u64);
 
@@ -51,7 +51,7 @@ pub type Owner = (PeerId, u64);
 /// The kind of a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReaderKind {
-    /// A child, with all below it.
+    /// A child, which stands for its whole subtree.
     Child,
     /// A subscriber at this node.
     Local,
@@ -77,12 +77,12 @@ pub(super) struct Reader {
     owner: Option<Owner>,
     pub(super) cursor: Cursor,
     opened: Instant,
-    /// Consumed below this id.
+    /// The reader has consumed the objects below this id.
     acked: u64,
-    /// As far as the reader says to have consumed. A child that moves here has more from its former
-    /// parent than this one may have sent it yet; what it says counts as soon as it can be true.
+    /// The highest acknowledgement received. A child that moves here may acknowledge objects from its former parent that this
+    /// node has not sent yet; those count once the cursor has passed them.
     claimed: u64,
-    /// `acked` grew while reading.
+    /// Whether `acked` grew during a read since the last timeout check.
     caught_up: bool,
     /// Time at which `acked` last grew, or the reader had nothing left to consume.
     moved: Instant,
@@ -91,14 +91,14 @@ pub(super) struct Reader {
     lapsed: bool,
     /// The reader gets only the bandwidth that the other children leave.
     deferred: bool,
-    /// From here on it has to be told that what it read is void.
+    /// The position of a retraction that must still be sent to the reader.
     pub(super) retract: Option<Position>,
     /// The reader gets the header before its next object.
     wants_header: bool,
-    /// The first object that it got, and the id after the header that it got for itself.
+    /// The reader's first object id, and the id after the last header that it received.
     began: u64,
     headed: u64,
-    /// Goes before what comes next.
+    /// Chunks to deliver before reading on: the header, and the chunk that follows it.
     before: VecDeque<Chunk>,
     /// The object to which the reader must skip.
     skip_to: Option<u64>,
@@ -121,7 +121,7 @@ impl Reader {
         !self.cut_off && !self.lapsed
     }
 
-    /// Acknowledges what is both claimed and read. Says whether that is more than before.
+    /// Raises `acked` to the lower of `claimed` and the cursor. Returns whether it grew.
     fn follow_claim(&mut self) -> bool {
         let acked = self.claimed.min(self.cursor.id());
         let grew = acked > self.acked;
@@ -129,7 +129,7 @@ impl Reader {
         grew
     }
 
-    /// Whether the reader can use everything that it has got, even if nothing follows for a while.
+    /// Whether the reader has no partial object or unsealed group, so that sending may pause here.
     const fn is_at_boundary(&self) -> bool {
         !self.is_in_object && self.cursor.is_between_groups()
     }
@@ -160,7 +160,7 @@ impl Reader {
         Some(Frame::Gap { from, to })
     }
 
-    /// Puts the header before an object that is the first one, if the reader has not had it.
+    /// Inserts the header before the reader's first chunk, unless the reader already has that header.
     fn with_header(&mut self, frame: Option<Frame>, marks: &Marks) -> Option<Frame> {
         let Some(Frame::Chunk(chunk)) = frame else {
             return frame;
@@ -176,9 +176,9 @@ impl Reader {
 }
 
 impl Track {
-    /// Adds a reader. Returns its name and the first object id that it may get.
+    /// Adds a reader. Returns its id and the first object id that it may get.
     pub fn open_reader(&mut self, now: Instant, kind: ReaderKind, start: Start) -> (ReaderId, u64) {
-        // The gap at the end of an interrupted track is for everybody.
+        // Every reader must see the gap at the end of an interrupted track.
         let newest = self.newest() - u64::from(self.is_interrupted());
         let start_point = self.marks.for_newcomer(&self.ring);
         let id = match start {
@@ -197,8 +197,8 @@ impl Track {
         };
         let name = ReaderId(self.next_reader);
         self.next_reader += 1;
-        // What a child holds already, those below it need not have consumed: until it says how far
-        // they are, it owes everything that is not stable.
+        // A child's subtree may not have consumed the objects that the child already has. Until its first acknowledgement,
+        // assume that it needs everything that is not stable.
         let acked = match (kind, self.mode) {
             (ReaderKind::Child, Mode::Reliable) => id.min(self.stable),
             _ => id,
@@ -260,18 +260,18 @@ impl Track {
         (start, late)
     }
 
-    /// The newest start point that a reader has got and was not told of.
+    /// The newest start point after `told` whose object the reader has already read.
     #[must_use]
     pub fn start_to_tell(&self, name: ReaderId, told: Option<u64>) -> Option<StartPoint> {
         if self.marks.is_empty() {
             return None;
         }
         let start = self.marks.between(told, self.readers.get(&name)?.cursor.id())?;
-        // Nobody vouches for the header of a signed track.
+        // On a signed track no seal covers the header's copy, so announce only start points without a header.
         (self.integrity == Integrity::None || start.header.0 == start.header.1).then_some(start)
     }
 
-    /// Says whose claim a reader's is. One that the same process left behind stands no longer: this reader's covers it.
+    /// Sets the owner of a reader's claim. The new claim replaces any that the same process left behind.
     pub fn set_owner(&mut self, name: ReaderId, owner: Owner) {
         if let Some(reader) = self.readers.get_mut(&name) {
             reader.owner = Some(owner);
@@ -285,10 +285,11 @@ impl Track {
         let Some(reader) = self.readers.remove(&name) else {
             return;
         };
-        // Also one that had consumed everything: it needs what comes until it is back.
+        // Keep the claim even if the reader had consumed everything: it needs the objects published until it is back.
         let mut later = self.readers.range(name..).map(|(_, other)| other);
         let is_back = reader.owner.is_some() && later.any(|other| other.owner == reader.owner && other.has_claim());
-        // The origin's last child may have moved into a loop, and a publisher without readers outruns every ring at once.
+        // Keep the claim of the origin's last child, which may have moved into a loop: an unchecked publisher outruns every
+        // ring.
         let was_last = reader.kind == ReaderKind::Child && self.is_origin_alone();
         if (hold || was_last && self.hurried) && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
             if self.holds.len() == HOLDS_MAX {
@@ -304,12 +305,12 @@ impl Track {
         self.origin && !self.readers.values().any(|reader| reader.kind == ReaderKind::Child && reader.has_claim())
     }
 
-    /// Ends the claims of lost children that have a place elsewhere, if the publisher waits for them. Returns whether there were any.
+    /// If the publisher is waiting, ends the claims of lost children that have a new parent. Returns whether any ended.
     pub fn release_claims(&mut self, now: Instant, is_placed: impl Fn(&PeerId) -> bool) -> bool {
         self.release_claims_if(|peer, since| now >= since + NEWS && is_placed(peer))
     }
 
-    /// The same for the claims that `is_over` selects by their owners and their starts.
+    /// Like `release_claims`, for the claims that `is_over` selects by owner and start time.
     pub(crate) fn release_claims_if(&mut self, is_over: impl Fn(&PeerId, Instant) -> bool) -> bool {
         if !self.hurried || self.is_origin_alone() {
             return false;
@@ -320,8 +321,8 @@ impl Track {
         self.holds.len() < before
     }
 
-    /// Ends the claims of former children that are now among this node's `ancestors`. Such a child waits for its subtree before it
-    /// lets go, and this node, which is part of that subtree, would wait for the child. Returns whether less is claimed now.
+    /// Ends the claims of former children that are now among this node's `ancestors`. They would deadlock: such a child waits
+    /// for its subtree, which includes this node. Returns whether the acknowledgement advanced.
     pub(crate) fn release_ancestors(&mut self, now: Instant, ancestors: &[PeerId]) -> bool {
         let is_above = |owner: &Option<Owner>| owner.is_some_and(|(peer, _)| ancestors.contains(&peer));
         let above = self.readers.iter().filter(|(_, reader)| is_above(&reader.owner));
@@ -336,20 +337,20 @@ impl Track {
         self.acked() > before
     }
 
-    /// A deferred child of a live track gets nothing while another one is behind: the link does not carry all of them.
+    /// Sets whether a child is deferred. On a live track it then gets nothing while another child lags.
     pub fn set_deferred(&mut self, name: ReaderId, deferred: bool) {
         if let Some(reader) = self.readers.get_mut(&name) {
             reader.deferred = deferred;
         }
     }
 
-    /// Whether a child is deferred.
+    /// Whether any child is deferred.
     #[must_use]
     pub fn has_deferred(&self) -> bool {
         self.readers.values().any(|reader| reader.deferred)
     }
 
-    /// Whether a reader has to let others go first.
+    /// Whether the reader is deferred and must wait because another child lags.
     fn waits_for_others(&self, name: ReaderId) -> bool {
         let deferred = self.mode == Mode::Live && self.readers.get(&name).is_some_and(|reader| reader.deferred);
         let first = |reader: &&Reader| reader.kind == ReaderKind::Child && !reader.deferred && !reader.cut_off;
@@ -411,8 +412,8 @@ impl Track {
         }
     }
 
-    /// A reader has consumed everything below `id`. Stale ids change nothing, and what was not read
-    /// yet does not count as consumed.
+    /// Records that a reader has consumed everything below `id`. Stale ids are ignored, and unread objects do not count as
+    /// consumed.
     pub fn ack(&mut self, now: Instant, name: ReaderId, id: u64) {
         let Some(reader) = self.readers.get_mut(&name) else {
             return;
@@ -442,9 +443,9 @@ impl Track {
         }
     }
 
-    /// Whether the claim of a child counts. That of one which does not answer any more should not, after
-    /// [`TrackConfig::hold`](super::TrackConfig::hold): those below it have had the time to turn up elsewhere, and everybody else waits for it. If it is
-    /// heard again, it gets what the ring still holds, and is told of the rest.
+    /// Suspends or restores a child's claim. Suspend it once the child has been silent for
+    /// [`TrackConfig::hold`](super::TrackConfig::hold): its subtree has had time to reattach, and it blocks all other readers.
+    /// If the child returns, it gets the objects still in the ring, and a gap for the rest.
     pub fn set_lapsed(&mut self, name: ReaderId, lapsed: bool) {
         if let Some(reader) = self.readers.get_mut(&name)
             && std::mem::replace(&mut reader.lapsed, lapsed) != lapsed
@@ -453,13 +454,13 @@ impl Track {
         }
     }
 
-    /// Whether every reader has got all that is here.
+    /// Whether every reader has read all stored objects.
     #[must_use]
     pub fn is_read(&self) -> bool {
         self.readers.values().all(|reader| reader.cut_off || reader.cursor.id() >= self.ring.newest())
     }
 
-    /// Below this id, all readers here have consumed everything: what to tell the parent.
+    /// The id to acknowledge to the parent: all readers here have consumed the objects below it.
     #[must_use]
     pub fn acked(&self) -> u64 {
         let readers = self.readers.values().filter(|reader| reader.has_claim()).map(|reader| reader.acked);
@@ -475,14 +476,14 @@ impl Track {
     }
 
     /// The age of a live ring's oldest object, which bounds a reader's lag; `None` on a reliable track, which keeps
-    /// owed objects.
+    /// the objects that readers still need.
     #[must_use]
     pub fn reach(&self, now: Instant) -> Option<Duration> {
         let since = self.ring.holds_since().filter(|_| self.mode == Mode::Live)?;
         Some(now.saturating_duration_since(since))
     }
 
-    /// Whether nobody here or below will ask a parent for what is below this id.
+    /// Whether neither this node nor its subtree still needs objects below `id` from a parent.
     #[must_use]
     pub fn has_consumed(&self, id: u64) -> bool {
         self.mode == Mode::Live || self.acked() >= id
@@ -502,7 +503,7 @@ impl Track {
             is_released |= reader.backlog.expire(now, limit);
             let (to, limit) = match start {
                 Some(start) => (start, limit),
-                // The other half is for the data in flight.
+                // Half of the limit is left for the data in flight.
                 None if self.marks.is_empty() && reader.backlog.is_slow() => (newest, limit / 2),
                 None => continue,
             };
@@ -517,8 +518,8 @@ impl Track {
         is_released
     }
 
-    /// Lets claims expire, cuts off laggards, evicts by age. Call often: while a claim stands, the
-    /// publisher may be waiting. Returns whether readers or the parent have to know.
+    /// Expires claims, cuts off stalled readers, and evicts old objects. Call it often: the publisher may be waiting for a
+    /// claim. Returns whether readers or the parent must be notified.
     pub fn handle_timeout(&mut self, now: Instant) -> bool {
         let before = (self.holds.len(), self.readers.values().filter(|reader| reader.cut_off).count());
         self.holds.retain(|hold| now < hold.since + self.config.hold);
@@ -531,7 +532,7 @@ impl Track {
             if reader.acked >= newest || std::mem::take(&mut reader.caught_up) {
                 reader.moved = now;
             }
-            // A child waits for its own laggards, so it gets twice their time.
+            // A child may be waiting for its own stalled readers, so it gets twice the timeout.
             let patience = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
             reader.cut_off |= now.saturating_duration_since(reader.moved) > patience;
         }
