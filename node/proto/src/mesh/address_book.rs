@@ -11,7 +11,7 @@ use banyan_gossip::{MeshName, PeerId, row::ADDRESSES_MAX, table::PeerTable};
 pub const CONTACTS_MAX: usize = 32;
 /// Addresses kept of a peer in addition to those in its row: one at which this node reached it (a forwarded port, for
 /// example), and a former one.
-const EXTRA_MAX: usize = 2;
+const EXTRA_ADDRESSES_MAX: usize = 2;
 /// Longest address that is kept, in bytes.
 const ADDRESS_BYTES_MAX: usize = 128;
 /// First word of the text; the name of the mesh follows.
@@ -36,7 +36,7 @@ impl AddressBook {
             let mut words = line.split_whitespace();
             let peer = words.next()?.parse().ok()?;
             let addresses = words.filter(|address| address.starts_with('/') && address.len() <= ADDRESS_BYTES_MAX);
-            Some((peer, addresses.take(ADDRESSES_MAX + EXTRA_MAX).map(str::to_owned).collect()))
+            Some((peer, addresses.take(ADDRESSES_MAX + EXTRA_ADDRESSES_MAX).map(str::to_owned).collect()))
         };
         Self { contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect() }
     }
@@ -83,7 +83,7 @@ impl AddressBook {
             let old = before.get(&row.peer).into_iter().flatten().cloned();
             let mut addresses = row.addresses.clone();
             for address in reached(&row.peer).into_iter().chain(old) {
-                let room = addresses.len() < row.addresses.len() + EXTRA_MAX;
+                let room = addresses.len() < row.addresses.len() + EXTRA_ADDRESSES_MAX;
                 if room && address.len() <= ADDRESS_BYTES_MAX && !addresses.contains(&address) {
                     addresses.push(address);
                 }

@@ -33,7 +33,7 @@ const ORPHAN_AFTER: Duration = Duration::from_millis(400);
 /// Number of listed orphans of a track at which further orphans stay unlisted.
 const ORPHANS_MAX: usize = 4;
 /// Time for a roll call to reach the members, and for their rows to come back.
-const ROLL_CALL: Duration = Duration::from_millis(400);
+const ROLL_CALL_WAIT: Duration = Duration::from_millis(400);
 
 /// Why a sparse row lists the entry of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,7 +211,7 @@ impl Mesh {
         };
         let (_, since) = *self.budget.roll_calls.entry(track.clone()).or_insert((source, now));
         self.row_changed |= since == now;
-        now >= since + ROLL_CALL
+        now >= since + ROLL_CALL_WAIT
     }
 
     /// Whether `track` is known to be light and the row is sparse. In so large a mesh, a connection for each tree edge or a

@@ -23,10 +23,10 @@ use super::{
 };
 
 /// How long a node batches returns. Later ones are forwarded as they arrive, so that a frozen peer does not delay the others.
-const GATHER: Duration = Duration::from_millis(300);
+const BATCH_TIME: Duration = Duration::from_millis(300);
 /// How long the initiator waits for the last returns, and how long every node remembers a census.
-const WAIT: Duration = Duration::from_millis(1_500);
-const REMEMBERED: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
+const CENSUS_LIFETIME: Duration = Duration::from_secs(3);
 /// Most censuses that a node takes part in at a time, and most results that it keeps.
 pub(super) const CENSUSES_MAX: usize = 64;
 /// Maximum number of concurrent inquiries; they do not count as censuses.
@@ -37,11 +37,11 @@ const MESSAGE_STATEMENTS: usize = 128;
 /// Most items in the returns of one census: about 12 MiB. Further ones are left out.
 pub(super) const RETURNS_MAX: usize = 65_536;
 /// A result is cached for this time per live peer, multiplied by one plus the number of other nodes' recent censuses, and
-/// clamped to [`REUSE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
-const REUSE_FOR_PEER: Duration = Duration::from_millis(10);
-const REUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+/// clamped to [`CACHE_TIME_RANGE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
+const CACHE_TIME_PER_PEER: Duration = Duration::from_millis(10);
+const CACHE_TIME_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 /// How long an expired result is still shown.
-const SHOWN: Duration = Duration::from_secs(1);
+const STALE_GRACE: Duration = Duration::from_secs(1);
 
 /// The subject of a census.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -117,7 +117,7 @@ struct Wave {
     /// Peers whose final response is pending.
     awaited: BTreeSet<PeerId>,
     returns: Returns,
-    /// Whether [`GATHER`] is over, and whether the last returns were passed on.
+    /// Whether [`BATCH_TIME`] is over, and whether the last returns were passed on.
     streaming: bool,
     done: bool,
 }
@@ -130,16 +130,16 @@ impl Wave {
     fn deadline(&self) -> Instant {
         self.began
             + match self.upstream {
-                None if !self.done => WAIT,
-                Some(_) if !self.done && !self.streaming => GATHER,
-                _ => REMEMBERED,
+                None if !self.done => RESPONSE_TIMEOUT,
+                Some(_) if !self.done && !self.streaming => BATCH_TIME,
+                _ => CENSUS_LIFETIME,
             }
     }
 }
 
 /// The cached result of a census that this node started, with its expiry time.
 #[derive(Debug)]
-struct Count {
+struct CachedResult {
     returns: Returns,
     fresh_until: Instant,
 }
@@ -148,7 +148,7 @@ struct Count {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     waves: BTreeMap<u64, Wave>,
-    counts: BTreeMap<Question, Count>,
+    counts: BTreeMap<Question, CachedResult>,
     /// Results of this node's inquiries, queued for the driver.
     pub(super) answered: VecDeque<(u64, Statements)>,
 }
@@ -168,7 +168,7 @@ impl Census {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let counts = self.counts.values().map(|count| count.fresh_until + SHOWN);
+        let counts = self.counts.values().map(|count| count.fresh_until + STALE_GRACE);
         self.waves.values().map(Wave::deadline).chain(counts).min()
     }
 }
@@ -267,7 +267,7 @@ impl Mesh {
     }
 
     pub(super) fn on_census_timeout(&mut self, now: Instant) {
-        self.census.counts.retain(|_, count| now < count.fresh_until + SHOWN);
+        self.census.counts.retain(|_, count| now < count.fresh_until + STALE_GRACE);
         let due = self.census.waves.iter_mut().filter(|(_, wave)| wave.deadline() <= now);
         let due = due.map(|(id, wave)| {
             wave.streaming = true;
@@ -276,7 +276,7 @@ impl Mesh {
         for id in due.collect::<Vec<_>>() {
             self.advance_wave(now, id);
         }
-        self.census.waves.retain(|_, wave| now < wave.began + REMEMBERED);
+        self.census.waves.retain(|_, wave| now < wave.began + CENSUS_LIFETIME);
     }
 
     /// Once the returns are complete or due, forwards them upstream or, at the initiator, stores them as the result.
@@ -293,7 +293,7 @@ impl Mesh {
                 return self.census.answered.push_back((id, returns.statements));
             }
             let question = wave.question.clone();
-            return self.keep_count(now, question, returns);
+            return self.cache_result(now, question, returns);
         };
         loop {
             let message = returns.take_message();
@@ -307,15 +307,16 @@ impl Mesh {
         }
     }
 
-    fn keep_count(&mut self, now: Instant, question: Question, returns: Returns) {
+    fn cache_result(&mut self, now: Instant, question: Question, returns: Returns) {
         let others =
             self.census.waves.values().filter(|wave| wave.upstream.is_some() && !wave.is_inquiry()).count() as u32;
         let peers = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
-        let reuse = (REUSE_FOR_PEER.saturating_mul(peers).max(REUSE.0) * (1 + others)).min(REUSE.1);
+        let reuse =
+            (CACHE_TIME_PER_PEER.saturating_mul(peers).max(CACHE_TIME_RANGE.0) * (1 + others)).min(CACHE_TIME_RANGE.1);
         if self.census.counts.len() >= CENSUSES_MAX {
             self.census.counts.pop_last();
         }
-        self.census.counts.insert(question, Count { returns, fresh_until: now + reuse });
+        self.census.counts.insert(question, CachedResult { returns, fresh_until: now + reuse });
     }
 
     fn own_returns(&self, question: &Question) -> Returns {

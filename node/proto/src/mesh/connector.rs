@@ -48,16 +48,16 @@ impl Default for ConnectorConfig {
 /// Size limit of each of three maps: discovered peers that are not in the table, backoffs, and dead peers.
 const REMEMBERED_MAX: usize = 1024;
 /// Random samples from the table for each missing link; a sample may be a peer that is already linked.
-const DRAWS: usize = 4;
+const SAMPLES_PER_LINK: usize = 4;
 /// Time for which a node with other links keeps dialling a gone member.
-const LOST_LIFE: Duration = Duration::from_secs(24 * 3600);
+const REDIAL_GONE_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Maximum concurrent dials of gone members by a node that has just started or has no link. Dialling a machine that is switched
 /// off takes seconds.
-const CALLS_MAX: usize = 16;
+const GONE_DIALS_MAX: usize = 16;
 /// Duration of the start phase, in which the whole address book is dialled.
-const START: Duration = Duration::from_secs(10);
+const START_PHASE: Duration = Duration::from_secs(10);
 /// Up to this mesh size, each member dials gone peers every [`ConnectorConfig::revisit`]; larger meshes share that total rate.
-const VISITORS: usize = 16;
+const REDIALLERS_MAX: usize = 16;
 /// After this time without any link, a node dials gone members at a quarter of the rate.
 const ALONE_LONG: Duration = Duration::from_secs(60);
 /// Range of the interval between a node's visits to its bootstrap address, in units of [`ConnectorConfig::revisit`].
@@ -65,11 +65,11 @@ const ALONE_LONG: Duration = Duration::from_secs(60);
 const VISIT_AFTER: (u32, u32) = (30, 300);
 /// A link that breaks sooner than this counts as a dial that failed. Two nodes with one identity, for example, take each
 /// other's links away.
-const LASTING: Duration = Duration::from_secs(10);
+const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
 /// A pending dial is forgotten after this time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Probing speeds up when the expected number of members that died with all their neighbours reaches this.
-const UNNOTICED: f64 = 0.01;
+const UNNOTICED_DEATHS_ALARM: f64 = 0.01;
 /// Mean interval between dials of discovered peers that are not in the table: while the dialler lacks links, and once it has
 /// enough. It applies to all nodes that dial one such peer, and to one node that dials many. After the first link, gossip
 /// supplies the rest.
@@ -182,7 +182,7 @@ impl Connector {
             backoffs: BTreeMap::new(),
             dead: book.contacts().map(|(peer, addresses)| (peer, lost(addresses))).collect(),
             revisit_at: now,
-            started_until: now + START,
+            started_until: now + START_PHASE,
             alone: Some(now),
             calls: BTreeSet::new(),
             probe_at: now,
@@ -257,10 +257,10 @@ impl Connector {
 
     /// Records that a member has left gracefully.
     pub(crate) fn departed(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
-        self.miss(now, peers, peer, true);
+        self.remember_gone(now, peers, peer, true);
     }
 
-    fn miss(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, left: bool) {
+    fn remember_gone(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, left: bool) {
         let addresses = peers.row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
         if self.dead.len() < REMEMBERED_MAX || self.dead.contains_key(&peer) {
             self.dead.insert(peer, Lost { addresses, since: now, left });
@@ -269,13 +269,13 @@ impl Connector {
 
     /// Records a member's death. It is redialled at intervals; after many deaths, probes look for further ones.
     pub(crate) fn died(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
-        self.miss(now, peers, peer, false);
+        self.remember_gone(now, peers, peer, false);
         self.wake(now);
         let (before, last) = self.deaths;
         self.deaths = (if now < last + self.config.alarm { before.saturating_add(1) } else { 1 }, now);
         // Links lead to random members, so the share of the dead is the chance that one neighbour is dead.
         let (dead, live) = (f64::from(self.deaths.0), peers.live_len() as f64);
-        if live * (dead / (dead + live)).powf(self.config.max_links as f64) < UNNOTICED {
+        if live * (dead / (dead + live)).powf(self.config.max_links as f64) < UNNOTICED_DEATHS_ALARM {
             return;
         }
         if self.alarmed_until <= now {
@@ -286,7 +286,7 @@ impl Connector {
 
     /// Records the loss of the link to `peer`, and starts a backoff.
     pub(crate) fn unlinked(&mut self, now: Instant, peer: PeerId, link: &Link) {
-        let lasted = now.saturating_duration_since(link.since) >= LASTING;
+        let lasted = now.saturating_duration_since(link.since) >= STABLE_LINK_AGE;
         if lasted || link.graceful {
             self.backoffs.remove(&peer);
         } else {
@@ -305,7 +305,7 @@ impl Connector {
             }
         }
         // Back off: otherwise both ends would redial, and a dying peer takes a moment to disappear.
-        self.fail(now, peer);
+        self.start_backoff(now, peer);
         self.wake(now);
     }
 
@@ -315,7 +315,7 @@ impl Connector {
             (self.probe_at, self.answered) = (self.probe_at.min(now + self.config.probe.1), 0);
         }
         self.discovered.remove(&peer);
-        self.fail(now, peer);
+        self.start_backoff(now, peer);
         self.wake(now);
     }
 
@@ -342,7 +342,7 @@ impl Connector {
         }
     }
 
-    fn fail(&mut self, now: Instant, peer: PeerId) {
+    fn start_backoff(&mut self, now: Instant, peer: PeerId) {
         let failures = self.backoffs.get(&peer).map_or(0, |backoff| backoff.failures);
         let backoff = self.next_backoff(now, failures);
         if self.backoffs.len() >= REMEMBERED_MAX {
@@ -435,18 +435,18 @@ impl Connector {
     fn dial_members(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize, dials: &mut Vec<Dial>) {
         let wanted = self.config.max_links.saturating_sub(random + self.dialling.len() - self.calls.len());
         let before = dials.len();
-        for _ in 0..DRAWS * wanted {
+        for _ in 0..SAMPLES_PER_LINK * wanted {
             if dials.len() - before >= wanted {
                 return;
             }
-            if let Some(peer) = self.draw(peers, links) {
+            if let Some(peer) = self.sample_unlinked(peers, links) {
                 self.dial_if_due(now, peers, peer, dials);
             }
         }
     }
 
     /// Samples one live member; `None` if it is this node or already linked, even though other members may qualify.
-    fn draw(&mut self, peers: &PeerTable, links: &Links) -> Option<PeerId> {
+    fn sample_unlinked(&mut self, peers: &PeerTable, links: &Links) -> Option<PeerId> {
         let peer = peers.sample_live(&mut self.rng)?.peer;
         (peer != self.me && links.link(&peer).is_none()).then_some(peer)
     }
@@ -464,13 +464,14 @@ impl Connector {
             Some(since) if now.saturating_duration_since(since) < ALONE_LONG => self.config.revisit,
             Some(_) => self.config.revisit * 4,
             None => {
-                self.config.revisit * u32::try_from(peers.live_len() / VISITORS).unwrap_or(u32::MAX).clamp(1, 1_000)
+                self.config.revisit
+                    * u32::try_from(peers.live_len() / REDIALLERS_MAX).unwrap_or(u32::MAX).clamp(1, 1_000)
             }
         };
         self.revisit_at = now + pause / 2 + pause.mul_f64(self.rng.f64());
         let alone = self.alone.is_some();
         self.dead.retain(|peer, lost| {
-            let young = now.saturating_duration_since(lost.since) < LOST_LIFE;
+            let young = now.saturating_duration_since(lost.since) < REDIAL_GONE_FOR;
             (young || alone) && peers.live(peer).is_none()
         });
         // Peers that left gracefully are dialled only by a node without links: they may be back and know other peers.
@@ -479,7 +480,7 @@ impl Connector {
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut candidates);
         let many = alone || now < self.started_until;
-        let calls = if many { CALLS_MAX.saturating_sub(self.calls.len()) } else { 1 };
+        let calls = if many { GONE_DIALS_MAX.saturating_sub(self.calls.len()) } else { 1 };
         for peer in candidates.into_iter().take(calls) {
             if let Some(addresses) = self.addresses(peers, &peer) {
                 self.dialling.insert(peer, now);
@@ -496,7 +497,7 @@ impl Connector {
         let (calm, alarmed) = self.config.probe;
         let interval = if now < self.alarmed_until { backoff((alarmed, calm), self.answered) } else { calm };
         self.probe_at = now + interval / 2 + interval.mul_f64(self.rng.f64());
-        if let Some(peer) = (0..DRAWS).find_map(|_| self.draw(peers, links)) {
+        if let Some(peer) = (0..SAMPLES_PER_LINK).find_map(|_| self.sample_unlinked(peers, links)) {
             let before = dials.len();
             self.dial_if_due(now, peers, peer, dials);
             if dials.len() > before {

@@ -12,7 +12,7 @@ use banyan_tree::{State, StuckReason, Tree};
 use super::{Mesh, extension::Extension};
 
 /// Initial and maximum interval between the slot requests of a node that finds no free slot.
-const PLEA: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+const SLOT_REQUEST_INTERVAL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 /// Minimum interval between vacate requests that this node sends, and between those that it obeys.
 const VACATE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -26,7 +26,7 @@ pub(super) struct Fairness {
 }
 
 /// Rate limiter: sets `last` to `now` and returns `true`, unless `last` is less than [`VACATE_PAUSE`] ago.
-fn take_turn(last: &mut Option<Instant>, now: Instant) -> bool {
+fn pass_rate_limit(last: &mut Option<Instant>, now: Instant) -> bool {
     let is_due = last.is_none_or(|last| now >= last + VACATE_PAUSE);
     *last = if is_due { Some(now) } else { *last };
     is_due
@@ -46,7 +46,7 @@ impl Mesh {
             self.fairness.starving = None;
             return None;
         };
-        let (since, due) = *self.fairness.starving.get_or_insert((now, now + PLEA.0));
+        let (since, due) = *self.fairness.starving.get_or_insert((now, now + SLOT_REQUEST_INTERVAL.0));
         if now < due {
             return Some(due);
         }
@@ -60,7 +60,8 @@ impl Mesh {
         if let Some(member) = self.rng.choice(full).filter(|_| is_stuck) {
             self.send_extension(member, Extension::Starving(track));
         }
-        let next = now + (now.saturating_duration_since(since) / 8).clamp(PLEA.0, PLEA.1);
+        let next =
+            now + (now.saturating_duration_since(since) / 8).clamp(SLOT_REQUEST_INTERVAL.0, SLOT_REQUEST_INTERVAL.1);
         self.fairness.starving = Some((since, next));
         Some(next)
     }
@@ -68,7 +69,7 @@ impl Mesh {
     pub(super) fn on_starving(&mut self, now: Instant, from: PeerId, track: &TrackName) {
         let is_full = self.slots.free_for_joins(self.config.tree.repair_slots) == 0 && !self.slots.is_held_by(&from);
         let may_follow = self.trees.contains_key(track) && self.allows(banyan_tree::Right::Subscribe, track, &from);
-        if is_full && may_follow && take_turn(&mut self.fairness.asked_child, now) {
+        if is_full && may_follow && pass_rate_limit(&mut self.fairness.asked_child, now) {
             let holders = self.links.iter().map(|(peer, _)| *peer).filter(|peer| self.slots.is_held_by(peer));
             if let Some(child) = self.rng.choice(holders.collect::<Vec<_>>()) {
                 self.send_extension(child, Extension::Vacate);
@@ -77,7 +78,7 @@ impl Mesh {
     }
 
     pub(super) fn on_vacate(&mut self, now: Instant, parent: PeerId) {
-        if !take_turn(&mut self.fairness.vacated, now) {
+        if !pass_rate_limit(&mut self.fairness.vacated, now) {
             return;
         }
         let fed = self.trees.iter().filter(|(_, tree)| tree.parent() == Some(parent));

@@ -61,13 +61,13 @@ impl Default for LinkConfig {
 }
 
 /// Number of object intervals without data after which a parent is pinged.
-const PACES: u32 = 4;
+const MISSED_OBJECTS_MAX: u32 = 4;
 /// Upper limit of the estimated interval between a parent's objects.
 const PACE_MAX: Duration = Duration::from_millis(625);
 /// Time that a peer other than a parent has to answer, in addition to the round trip.
-const ANSWER: Duration = Duration::from_millis(200);
+const PING_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time after a false alarm for which a parent gets longer to answer.
-const ALARM_EASE: Duration = Duration::from_secs(30);
+const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(30);
 
 /// A node pings at most this many idle links per [`LinkConfig::ping`], but stretches that interval by at most [`STRETCH_MAX`].
 /// A peer with many links is monitored by many nodes, so its death is still detected quickly.
@@ -75,7 +75,7 @@ const PINGED_MAX: u32 = 12;
 const STRETCH_MAX: u32 = 3;
 /// How many dials for trees are remembered, and how long each counts as recent.
 const DIALS_REMEMBERED: usize = 8;
-const RECENT: Duration = Duration::from_secs(1);
+const RECENT_DIAL_AGE: Duration = Duration::from_secs(1);
 
 /// One link.
 #[derive(Debug, Clone)]
@@ -93,12 +93,12 @@ pub struct Link {
     pace: Duration,
     data_at: Option<Instant>,
     /// The time of the last false alarm, and the ping timeout that applies since.
-    alarmed: Option<(Instant, Duration)>,
+    false_alarm: Option<(Instant, Duration)>,
     pinged: Option<Instant>,
     /// The first ping after which nothing was heard.
     unanswered: Option<Instant>,
     /// Nonce and send time of the pending ping that measures the round-trip time.
-    awaited: Option<(u32, Instant)>,
+    pending_ping: Option<(u32, Instant)>,
     rtt: Option<Duration>,
     least_rtt: Option<Duration>,
     silence: Silence,
@@ -139,7 +139,7 @@ impl Link {
     /// How long the peer has been silent, if a ping has timed out. The extra silence allowed on a slow link is not counted.
     #[must_use]
     pub fn unanswered_for(&self, now: Instant) -> Option<Duration> {
-        let due = self.unanswered? + ANSWER + self.rtt.unwrap_or_default();
+        let due = self.unanswered? + PING_TIMEOUT + self.rtt.unwrap_or_default();
         (due <= now).then(|| now.saturating_duration_since(self.heard + self.slack))
     }
 
@@ -167,7 +167,9 @@ impl Link {
     fn quiet(&self, config: &LinkConfig, parent: bool) -> Duration {
         let ping = if self.slack.is_zero() { config.ping } else { self.idle_ping };
         match (parent, self.dialer) {
-            (true, _) => (self.pace * PACES).max(config.parent_ping_soonest).min(config.parent_ping.max(self.pace * 2)),
+            (true, _) => (self.pace * MISSED_OBJECTS_MAX)
+                .max(config.parent_ping_soonest)
+                .min(config.parent_ping.max(self.pace * 2)),
             (false, true) => ping,
             // One ping with its answer is a sign of life for both ends.
             (false, false) => ping * 5 / 4,
@@ -185,7 +187,7 @@ impl Link {
 
     /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: a busy machine would
     /// trigger repairs for pauses that no user notices.
-    fn patience(&self, config: &LinkConfig) -> Option<Instant> {
+    fn backup_deadline(&self, config: &LinkConfig) -> Option<Instant> {
         let asked =
             self.unanswered.filter(|_| self.slack < config.parent_lost)?.max(self.heard + self.quiet(config, true));
         Some(asked + self.answer(config, asked) + self.rtt.unwrap_or_default())
@@ -193,14 +195,14 @@ impl Link {
 
     /// The current ping timeout for a parent, without the round-trip time.
     fn answer(&self, config: &LinkConfig, now: Instant) -> Duration {
-        let lately = self.alarmed.filter(|(at, _)| now.saturating_duration_since(*at) < ALARM_EASE);
+        let lately = self.false_alarm.filter(|(at, _)| now.saturating_duration_since(*at) < FALSE_ALARM_MEMORY);
         lately.map_or(config.parent_answer, |(_, answer)| answer)
     }
 
     /// Doubles the ping timeout, because the parent was only late. A busy machine will be late again.
     fn note_false_alarm(&mut self, config: &LinkConfig) {
         let answer = 2 * self.answer(config, self.heard);
-        self.alarmed = Some((self.heard, answer.min(3 * config.parent_answer)));
+        self.false_alarm = Some((self.heard, answer.min(3 * config.parent_answer)));
     }
 
     fn given_up_at(&self, config: &LinkConfig) -> Instant {
@@ -209,7 +211,7 @@ impl Link {
 
     fn deadline(&self, config: &LinkConfig, parent: bool) -> Instant {
         let left = match (parent, self.silence) {
-            (true, Silence::None) => self.patience(config).or(Some(self.given_up_at(config))),
+            (true, Silence::None) => self.backup_deadline(config).or(Some(self.given_up_at(config))),
             (true, Silence::Noticed) => Some(self.given_up_at(config)),
             (true, Silence::GivenUp) | (false, _) => None,
         };
@@ -293,14 +295,14 @@ impl Links {
             graceful: false,
             heard: now,
             // Start with the pace of a fast track; it is still fast after the first pong has doubled it.
-            pace: self.config.parent_ping / PACES,
+            pace: self.config.parent_ping / MISSED_OBJECTS_MAX,
             data_at: None,
             slack: Duration::ZERO,
             idle_ping: self.config.ping,
-            alarmed: None,
+            false_alarm: None,
             pinged: None,
             unanswered: None,
-            awaited: None,
+            pending_ping: None,
             rtt: None,
             least_rtt: None,
             silence: Silence::None,
@@ -376,7 +378,7 @@ impl Links {
         let Some(link) = self.links.get_mut(peer) else {
             return;
         };
-        if let Some((_, sent)) = link.awaited.take_if(|(expected, _)| *expected == nonce) {
+        if let Some((_, sent)) = link.pending_ping.take_if(|(expected, _)| *expected == nonce) {
             let sample = now.saturating_duration_since(sent);
             // Smoothed as in TCP (RFC 6298): a new sample has a weight of 1/8.
             link.rtt = Some(link.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
@@ -403,7 +405,10 @@ impl Links {
             if parent && now >= link.given_up_at(config) && link.silence < Silence::GivenUp {
                 link.silence = Silence::GivenUp;
                 findings.push(Finding::GivenUp(*peer));
-            } else if parent && link.silence < Silence::Noticed && link.patience(config).is_some_and(|at| at <= now) {
+            } else if parent
+                && link.silence < Silence::Noticed
+                && link.backup_deadline(config).is_some_and(|at| at <= now)
+            {
                 link.silence = Silence::Noticed;
                 findings.push(Finding::Silent(*peer));
             }
@@ -412,10 +417,10 @@ impl Links {
                 link.unanswered.get_or_insert(now);
                 self.nonce = self.nonce.wrapping_add(1);
                 // Reuse the nonce of a pending ping, so that its late response still gives a valid round-trip time.
-                if link.awaited.is_none_or(|(_, sent)| now.saturating_duration_since(sent) > config.lost) {
-                    link.awaited = Some((self.nonce, now));
+                if link.pending_ping.is_none_or(|(_, sent)| now.saturating_duration_since(sent) > config.lost) {
+                    link.pending_ping = Some((self.nonce, now));
                 }
-                findings.push(Finding::Ping(*peer, link.awaited.map_or(self.nonce, |(nonce, _)| nonce)));
+                findings.push(Finding::Ping(*peer, link.pending_ping.map_or(self.nonce, |(nonce, _)| nonce)));
             }
         }
         self.stale = true;
@@ -455,7 +460,7 @@ impl banyan_tree::Links for Links {
     }
 
     fn recent_dials(&self, now: Instant) -> u32 {
-        self.dialled.iter().filter(|at| now < **at + RECENT).count() as u32
+        self.dialled.iter().filter(|at| now < **at + RECENT_DIAL_AGE).count() as u32
     }
 
     fn rtt(&self, peer: &PeerId) -> Option<Duration> {
@@ -578,10 +583,10 @@ mod tests {
         let (asked, finding) = next(&mut links, Duration::ZERO);
         assert!(matches!(finding, Finding::Ping(..)));
         let silence = |links: &Links, now| links.link(&PARENT).expect("linked").unanswered_for(now);
-        assert_eq!(silence(&links, asked + ANSWER - ms(1)), None);
-        assert_eq!(silence(&links, asked + ANSWER), Some(asked + ANSWER - start));
-        links.heard(asked + ANSWER, &PARENT);
-        assert_eq!(silence(&links, asked + 2 * ANSWER), None);
+        assert_eq!(silence(&links, asked + PING_TIMEOUT - ms(1)), None);
+        assert_eq!(silence(&links, asked + PING_TIMEOUT), Some(asked + PING_TIMEOUT - start));
+        links.heard(asked + PING_TIMEOUT, &PARENT);
+        assert_eq!(silence(&links, asked + 2 * PING_TIMEOUT), None);
     }
 
     #[test]

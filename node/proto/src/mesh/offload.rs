@@ -76,7 +76,7 @@ pub struct TooLong;
 
 /// The known totals of one relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Known {
+struct RelayTotals {
     now: Forwarded,
     /// The sum over the relay's earlier runs.
     before: Volume,
@@ -87,7 +87,7 @@ struct Known {
 /// The known forwarding totals of a track's relays.
 #[derive(Debug, Default)]
 pub(crate) struct Offload {
-    relays: BTreeMap<PeerId, Known>,
+    relays: BTreeMap<PeerId, RelayTotals>,
     shares: usize,
     /// The parent to which the totals were last reported.
     parent: Option<PeerId>,

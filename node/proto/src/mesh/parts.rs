@@ -18,9 +18,9 @@ use banyan_tree::{State, Tree, unstable::Offers};
 use super::{Control, Mesh, search::has_digest};
 
 /// Minimum interval between rounds of queries and responses; changes in between are batched.
-const ROUND: Duration = Duration::from_millis(50);
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before a change is sent, so that further changes are batched with it.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of tracks that a linked peer may ask about: about 400 KiB.
 const ASKED_MAX: usize = 2048;
 /// Maximum number of tracks in a message: about 150 KiB with the longest names.
@@ -64,14 +64,14 @@ struct Exchange {
 
 impl Parts {
     fn wake(&mut self, at: Instant) {
-        let at = self.last.map_or(at, |last| at.max(last + ROUND));
+        let at = self.last.map_or(at, |last| at.max(last + ROUND_INTERVAL));
         self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// Records that this node's entry for `track` has changed, and schedules a round.
     pub(super) fn note_change(&mut self, now: Instant, track: &TrackName) {
         self.changed.insert(track.clone());
-        self.wake(now + GATHER);
+        self.wake(now + BATCH_DELAY);
     }
 
     /// Schedules a round in which the queries on all links are recomputed.
@@ -116,7 +116,7 @@ impl Mesh {
             self.forget_offers(now, peer, link.asked.keys());
         }
         if self.has_unlisted() {
-            self.parts.wake(now + GATHER);
+            self.parts.wake(now + BATCH_DELAY);
         }
     }
 
@@ -130,14 +130,14 @@ impl Mesh {
     pub(super) fn watch_parts(&mut self, now: Instant) {
         let (table, trees) = self.parts.compared;
         if trees != self.trees.revision() || table != self.table().revision() && self.has_unlisted() {
-            self.parts.wake(now + GATHER);
+            self.parts.wake(now + BATCH_DELAY);
         }
     }
 
     /// Runs one round: sends changed entries and updates the queries.
     pub(super) fn exchange_parts(&mut self, now: Instant) {
         (self.parts.at, self.parts.last) = (None, Some(now));
-        self.tell_parts(now);
+        self.send_changed_parts(now);
         self.searches.curious.retain(|_, (_, until)| *until > now);
         self.ask_links(now);
         self.parts.compared = (self.table().revision(), self.trees.revision());
@@ -156,7 +156,7 @@ impl Mesh {
         (track.clone(), entry.filter(|entry| entry.depth.is_some() || !self.budget.is_sparse()))
     }
 
-    fn tell_parts(&mut self, now: Instant) {
+    fn send_changed_parts(&mut self, now: Instant) {
         let changed = std::mem::take(&mut self.parts.changed);
         // After a row change, re-add all own entries: the previous row may have listed a track and so overridden its entry.
         let version = self.table().row(&self.me).map(|row| (row.incarnation, row.version));

@@ -11,18 +11,18 @@ use banyan_tree::{State, Tree, unstable::DOUBLING};
 
 use super::{Mesh, TRACKS_MAX};
 
-/// Interval between two searches for peers in a track; doubled each time, up to [`SEARCH_LONGEST`].
-const SEARCH: Duration = Duration::from_millis(250);
+/// Interval between two searches for peers in a track; doubled each time, up to [`SEARCH_INTERVAL_MAX`].
+const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum interval between two searches.
-const SEARCH_LONGEST: Duration = Duration::from_secs(8);
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(8);
 /// Peers dialled for one track in a search.
-const DIALLED: usize = 2;
+const DIALS_PER_SEARCH: usize = 2;
 /// Maximum number of remembered false positives (peers whose digests wrongly match a track); about 40 bytes each.
-const VAIN_MAX: usize = 32;
+const FALSE_POSITIVES_MAX: usize = 32;
 /// Interval between two searches for another publisher of this node's tracks.
-const RIVALS: Duration = Duration::from_secs(1);
+const RIVAL_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which peers are asked about a track that a user has looked up and that has no tree here.
-const CURIOUS: Duration = Duration::from_secs(10);
+const LOOKUP_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The searches of a node.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Searches {
 /// The state of the search for peers in one track.
 #[derive(Debug, Default)]
 struct Search {
-    times: u32,
+    attempts: u32,
     next: Option<Instant>,
     /// False positives: peers that take no part in the track, each with the mark of its digest at that time.
     vain: BTreeMap<PeerId, u64>,
@@ -51,7 +51,7 @@ impl Searches {
     /// The owner of `row` has said that it has no part in `track`.
     pub(super) fn note_absent(&mut self, track: &TrackName, row: &Row) {
         if let (Some(search), Some(more)) = (self.tracks.get_mut(track), &row.more)
-            && (search.vain.len() < VAIN_MAX || search.vain.contains_key(&row.peer))
+            && (search.vain.len() < FALSE_POSITIVES_MAX || search.vain.contains_key(&row.peer))
         {
             search.vain.insert(row.peer, more.mark());
         }
@@ -65,7 +65,7 @@ impl Mesh {
         let unlisted = self.table().digests() > 0 && !self.trees.contains_key(&track);
         if unlisted && (known || self.searches.curious.len() < TRACKS_MAX) {
             let key = TrackKey::of(&track);
-            self.searches.curious.insert(track, (key, now + CURIOUS));
+            self.searches.curious.insert(track, (key, now + LOOKUP_LIFETIME));
             if !known {
                 self.parts.choose_anew(now);
             }
@@ -120,7 +120,7 @@ impl Mesh {
     pub(super) fn search(&mut self, now: Instant) -> Option<Instant> {
         let trees = &self.trees;
         let is_hungry = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
-        let rivals = now.saturating_duration_since(self.searches.rivals_sought) >= RIVALS;
+        let rivals = now.saturating_duration_since(self.searches.rivals_sought) >= RIVAL_SEARCH_INTERVAL;
         let seeks = |tree: &Tree| is_hungry(tree) || tree.state() == State::Origin;
         let curious = &self.searches.curious;
         let is_sought = |track: &TrackName| curious.contains_key(track) || trees.get(track).is_some_and(seeks);
@@ -148,22 +148,22 @@ impl Mesh {
             }
             // A cached entry of an unlisted origin may be stale, so a user's lookup asks the origin itself.
             let known = !origin && tree.is_some() && table.publications(track).any(|(.., of)| of.is_published());
-            if known && search.times == 0 {
+            if known && search.attempts == 0 {
                 // Let the tree try its known candidates first.
-                let at = now + SEARCH;
-                (search.times, search.next) = (1, Some(at));
+                let at = now + SEARCH_INTERVAL;
+                (search.attempts, search.next) = (1, Some(at));
                 next = Some(next.map_or(at, |next| next.min(at)));
                 continue;
             }
             let said = if known { Said::Here } else { Said::Published };
-            let mut found = named(&rows, key, said, |row| {
+            let mut found = matching_peers(&rows, key, said, |row| {
                 let vain = || row.more.as_ref().map(|more| more.mark()) == search.vain.get(&row.peer).copied();
                 self.links.link(&row.peer).is_none() && !vain()
             });
             if found.is_empty() && !known && !origin {
-                found = named(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());
+                found = matching_peers(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());
             }
-            if found.is_empty() && search.times == 0 {
+            if found.is_empty() && search.attempts == 0 {
                 // The next change of the table triggers another search.
                 continue;
             }
@@ -175,12 +175,12 @@ impl Mesh {
             // Prefer peers that are dialled anyway: one link serves many tracks.
             self.rng.shuffle(&mut found);
             found.sort_by_key(|peer| !dialled.contains_key(peer));
-            for peer in found.into_iter().take(if origin { 1 } else { DIALLED }) {
+            for peer in found.into_iter().take(if origin { 1 } else { DIALS_PER_SEARCH }) {
                 dialled.entry(peer).or_insert_with(|| track.clone());
             }
             if !origin {
-                let at = now + backoff((SEARCH, SEARCH_LONGEST), search.times);
-                (search.times, search.next) = (search.times + 1, Some(at));
+                let at = now + backoff((SEARCH_INTERVAL, SEARCH_INTERVAL_MAX), search.attempts);
+                (search.attempts, search.next) = (search.attempts + 1, Some(at));
                 next = Some(next.map_or(at, |next| next.min(at)));
             }
         }
@@ -198,6 +198,6 @@ pub(super) fn has_digest(row: &Row) -> bool {
     row.more.as_ref().is_some_and(|more| !more.is_empty())
 }
 
-fn named(rows: &[&Row], key: TrackKey, said: Said, counts: impl Fn(&Row) -> bool) -> Vec<PeerId> {
+fn matching_peers(rows: &[&Row], key: TrackKey, said: Said, counts: impl Fn(&Row) -> bool) -> Vec<PeerId> {
     rows.iter().filter(|row| row.may_say(key, said) && counts(row)).map(|row| row.peer).collect()
 }

@@ -10,7 +10,7 @@ use super::{Control, Link, Mesh, Output, connector::Dial};
 /// Number of scans for idle links in each [`link_idle`](super::Config::link_idle).
 pub(super) const IDLE_CHECKS: u32 = 12;
 /// Divisor of the idle timeout while a node has more than twice as many unused links as it may keep.
-const CROWDED: u32 = 6;
+const CROWDED_IDLE_DIVISOR: u32 = 6;
 
 impl Mesh {
     /// Dials `peer` for the tree of `track`, unless it is linked or already being dialled.
@@ -56,7 +56,7 @@ impl Mesh {
         let surplus = random.saturating_sub(2 * wanted.max(1));
         // If random links are switched off, peers depend on their link to the bootstrap node.
         let crowded = wanted > 0 && random > 4 * wanted;
-        let patience = if crowded { self.config.link_idle / CROWDED } else { self.config.link_idle };
+        let patience = if crowded { self.config.link_idle / CROWDED_IDLE_DIVISOR } else { self.config.link_idle };
         let idle = |link: &Link| now.saturating_duration_since(link.used) >= patience;
         let release = self.links.iter().filter(|(peer, link)| idle(link) && !in_use.contains(peer)).take(surplus);
         for peer in release.map(|(peer, _)| *peer).collect::<Vec<_>>() {

@@ -6,7 +6,7 @@ use super::{Mesh, inspect};
 use crate::views::peers::PeerName;
 
 /// Minimum length of an id prefix or suffix.
-const PART_MIN: usize = 3;
+const ID_PART_CHARS_MIN: usize = 3;
 
 /// Most peers that are listed when a name may mean several.
 const LISTED_MAX: usize = 16;
@@ -28,10 +28,10 @@ pub enum NotOne {
 pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
     let ids = || mesh.table().iter().map(|(_, row)| row.peer).chain([mesh.me()]);
     let called = |peer: &PeerId| inspect::name(mesh, peer).label.is_some_and(|label| label == text);
-    let part = |id: &str| text.len() >= PART_MIN && (id.starts_with(text) || id.ends_with(text));
-    let first = only(mesh, ids().filter(|peer| peer.to_string() == text).collect());
-    first.or_else(|| only(mesh, liveliest(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
-        only(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
+    let part = |id: &str| text.len() >= ID_PART_CHARS_MIN && (id.starts_with(text) || id.ends_with(text));
+    let first = unique_match(mesh, ids().filter(|peer| peer.to_string() == text).collect());
+    first.or_else(|| unique_match(mesh, liveliest(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
+        unique_match(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
     })
 }
 
@@ -47,7 +47,7 @@ fn liveliest(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
     peers
 }
 
-fn only(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
+fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
     peers.sort_unstable();
     peers.dedup();
     match peers[..] {

@@ -14,7 +14,7 @@ use banyan_tree::{Output, Tree, unstable::Offers};
 /// All trees, by track.
 #[derive(Debug, Default)]
 pub(super) struct Trees {
-    trees: BTreeMap<TrackName, Place>,
+    trees: BTreeMap<TrackName, CachedTree>,
     /// Trees that have received an input and may have pending outputs.
     touched: BTreeSet<TrackName>,
     wakes: BTreeSet<(Instant, TrackName)>,
@@ -26,7 +26,7 @@ pub(super) struct Trees {
 
 /// A tree with its cached timeout, parent and offers.
 #[derive(Debug)]
-struct Place {
+struct CachedTree {
     tree: Tree,
     key: TrackKey,
     wake: Option<Instant>,
@@ -82,13 +82,13 @@ impl Trees {
         self.revision += 1;
         self.touched.insert(track.clone());
         let key = TrackKey::of(&track);
-        self.trees.insert(track, Place { tree, key, wake: None, parent: None, offers: Offers::None });
+        self.trees.insert(track, CachedTree { tree, key, wake: None, parent: None, offers: Offers::None });
     }
 
     pub(super) fn remove(&mut self, track: &TrackName) {
         if let Some(place) = self.trees.remove(track) {
             self.revision += 1;
-            self.note(track, (place.wake, place.parent), (None, None));
+            self.update_indexes(track, (place.wake, place.parent), (None, None));
             self.touched.remove(track);
         }
     }
@@ -122,13 +122,13 @@ impl Trees {
             let now = (place.tree.poll_timeout(), place.tree.parent());
             let before = (std::mem::replace(&mut place.wake, now.0), std::mem::replace(&mut place.parent, now.1));
             let track = self.touched.pop_first().expect("there is one");
-            self.note(&track, before, now);
+            self.update_indexes(&track, before, now);
         }
         None
     }
 
     /// Updates the indexes after a tree's (timeout, parent) has changed from `before` to `now`.
-    fn note(
+    fn update_indexes(
         &mut self,
         track: &TrackName,
         before: (Option<Instant>, Option<PeerId>),

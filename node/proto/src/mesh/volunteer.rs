@@ -12,10 +12,10 @@ use super::{Mesh, TRACKS_MAX};
 
 /// Maximum number of tracks relayed for others; their rings count against the node's shared memory limit.
 const VOLUNTEERED_MAX: usize = 256;
-/// Maximum number of summon requests from one peer, over all tracks, in each [`WINDOW`].
-const ASKS_MAX: u16 = 512;
-/// The period of the rate limit [`ASKS_MAX`].
-const WINDOW: Duration = Duration::from_secs(60);
+/// Maximum number of summon requests from one peer, over all tracks, in each [`RATE_WINDOW`].
+const SUMMONS_MAX: u16 = 512;
+/// The period of the rate limit [`SUMMONS_MAX`].
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Most peers that may ask in a window; about 40 bytes each.
 const ASKERS_MAX: usize = 1024;
 
@@ -33,7 +33,7 @@ impl Askers {
 
     /// Counts a request from `peer`. Returns `false` if it exceeds a limit.
     fn admit(&mut self, now: Instant, peer: PeerId) -> bool {
-        if now.saturating_duration_since(self.since) >= WINDOW {
+        if now.saturating_duration_since(self.since) >= RATE_WINDOW {
             *self = Self::new(now);
         }
         if self.asks.len() >= ASKERS_MAX && !self.asks.contains_key(&peer) {
@@ -41,7 +41,7 @@ impl Askers {
         }
         let asks = self.asks.entry(peer).or_default();
         *asks = asks.saturating_add(1);
-        *asks <= ASKS_MAX
+        *asks <= SUMMONS_MAX
     }
 }
 

@@ -16,11 +16,11 @@ use super::Mesh;
 use crate::relay::{Mode, Track, epochs::YOUNG};
 
 /// Longest wait of the origin for one orphan.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Budget for all waits together, so that followers that come and go cannot stall a track. The budget of a wait is refilled
-/// over `FORGOTTEN_IN` times its length.
+/// over `REFILL_DIVISOR` times its length.
 const WAITED_MAX: Duration = Duration::from_secs(20);
-const FORGOTTEN_IN: u32 = 3;
+const REFILL_DIVISOR: u32 = 3;
 /// Longest time for which a new tree counts as being built.
 const FORMING_MAX: Duration = Duration::from_secs(2);
 
@@ -36,7 +36,7 @@ pub struct Whereabouts {
     /// The used part of the budget.
     waited: Duration,
     /// Whether the budget ran out. The origin then waits for no orphan until the budget covers a whole wait again.
-    rests: bool,
+    is_exhausted: bool,
     /// The time and the result of the last decision whether to wait.
     decided: Option<(Instant, bool)>,
 }
@@ -79,11 +79,13 @@ impl Whereabouts {
     fn waits(&mut self, now: Instant) -> bool {
         if let Some((at, waited)) = self.decided {
             let passed = now.saturating_duration_since(at);
-            self.waited = if waited { self.waited + passed } else { self.waited.saturating_sub(passed / FORGOTTEN_IN) };
+            self.waited =
+                if waited { self.waited + passed } else { self.waited.saturating_sub(passed / REFILL_DIVISOR) };
         }
         self.waited = self.waited.min(WAITED_MAX);
-        self.rests = self.waited == WAITED_MAX || self.rests && self.waited + PATIENCE > WAITED_MAX;
-        let waits = !self.rests && self.until.is_some_and(|until| now < until);
+        self.is_exhausted =
+            self.waited == WAITED_MAX || self.is_exhausted && self.waited + ORPHAN_WAIT_MAX > WAITED_MAX;
+        let waits = !self.is_exhausted && self.until.is_some_and(|until| now < until);
         self.decided = Some((now, waits));
         waits
     }
@@ -107,7 +109,7 @@ impl Whereabouts {
                 let since = before.get(&row.peer).copied().flatten().unwrap_or(now);
                 self.placed.insert(row.peer, Some(since));
                 if mesh.allows(Right::Subscribe, track, &row.peer) {
-                    self.until = self.until.max(Some(since + PATIENCE));
+                    self.until = self.until.max(Some(since + ORPHAN_WAIT_MAX));
                 }
             }
         }
@@ -123,7 +125,7 @@ mod tests {
         let (mut whereabouts, start) = (Whereabouts::default(), Instant::now());
         let waits = |tenth: &u64| {
             let now = start + Duration::from_millis(100 * tenth);
-            whereabouts.until = has_orphans(tenth / 10).then(|| now + PATIENCE);
+            whereabouts.until = has_orphans(tenth / 10).then(|| now + ORPHAN_WAIT_MAX);
             whereabouts.waits(now)
         };
         (0..36_000).filter(waits).collect()

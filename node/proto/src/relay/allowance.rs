@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// The allowance doubles if the writer waited less than the first time, and halves if it waited more than the second.
-const WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
+const TARGET_WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
 
 /// The number of bytes that a connection may buffer. It starts at the minimum.
 #[derive(Debug, Clone, Copy)]
@@ -33,9 +33,9 @@ impl Allowance {
 
     /// Notes that the buffer was full, and that its writer has `waited` for room.
     pub fn on_full(&mut self, waited: Duration) {
-        if waited < WAIT.0 {
+        if waited < TARGET_WAIT.0 {
             self.bytes = self.most.min(2 * self.bytes);
-        } else if waited > WAIT.1 {
+        } else if waited > TARGET_WAIT.1 {
             self.bytes = Self::LEAST_BYTES.max(self.bytes / 2);
         }
     }

@@ -56,7 +56,7 @@ pub struct PlaceId(u64);
 
 /// A local subscriber.
 #[derive(Debug)]
-struct Place<L> {
+struct LocalSubscriber<L> {
     wants: Start,
     joined: Instant,
     /// Whether the track had a known publisher when the subscriber joined.
@@ -73,7 +73,7 @@ pub struct Epochs<L> {
     line: Option<L>,
     /// The publication that the tree follows (no other may begin), and when its age was reported.
     following: Option<(Publication, Instant)>,
-    places: BTreeMap<PlaceId, Place<L>>,
+    places: BTreeMap<PlaceId, LocalSubscriber<L>>,
     next_place: u64,
 }
 
@@ -117,7 +117,7 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Whether a subscriber came before the publication that is followed began.
-    fn came_before(&self, place: &Place<L>) -> bool {
+    fn came_before(&self, place: &LocalSubscriber<L>) -> bool {
         self.following.is_some_and(|(publication, at)| match publication.age {
             Some(age) => at.checked_duration_since(place.joined).is_some_and(|waited| waited >= age),
             None => !place.published,
@@ -125,7 +125,7 @@ impl<L: Line> Epochs<L> {
     }
 
     /// A subscriber's start in the followed publication; `None` if it waits for the next one.
-    fn start_in(&self, place: &Place<L>, begin: Late, mode: Mode) -> Option<Start> {
+    fn start_in(&self, place: &LocalSubscriber<L>, begin: Late, mode: Mode) -> Option<Start> {
         let ended = self.following.is_some_and(|(publication, _)| publication.ended);
         let seen_another = !place.lines.is_empty();
         let start = match place.wants {
@@ -137,7 +137,7 @@ impl<L: Line> Epochs<L> {
             Start::Newest if !seen_another => Start::Late(begin.newest),
             _ => Start::Oldest,
         };
-        Some(whole_if_finite(start, mode, ended))
+        Some(from_zero_if_finite(start, mode, ended))
     }
 
     /// The start of a pull of this epoch: after the objects that are here, or else at the earliest start that a local
@@ -212,12 +212,12 @@ impl<L: Line> Epochs<L> {
     pub fn join(&mut self, now: Instant, wants: Start, published: bool) -> PlaceId {
         let late = |line: &L| {
             let (mode, ended) = line.with(|track| (track.mode(), track.end().is_some()));
-            (wants != Start::Latest || !ended).then(|| whole_if_finite(wants, mode, ended))
+            (wants != Start::Latest || !ended).then(|| from_zero_if_finite(wants, mode, ended))
         };
         let lines = self.line.iter().filter_map(|line| Some((line.clone(), line.open(now, late(line)?)))).collect();
         let id = PlaceId(self.next_place);
         self.next_place += 1;
-        self.places.insert(id, Place { wants, joined: now, published, lines, cut_short: 0 });
+        self.places.insert(id, LocalSubscriber { wants, joined: now, published, lines, cut_short: 0 });
         id
     }
 
@@ -260,7 +260,7 @@ impl<L: Line> Epochs<L> {
 
 /// Turns `Oldest` into object 0 for a reliable or ended track, so that evicted objects are reported as a gap. On a
 /// running live track, `Oldest` only asks for whatever is still stored.
-const fn whole_if_finite(start: Start, mode: Mode, ended: bool) -> Start {
+const fn from_zero_if_finite(start: Start, mode: Mode, ended: bool) -> Start {
     match (start, mode, ended) {
         (Start::Oldest, Mode::Reliable, _) | (Start::Oldest, _, true) => Start::Id(0),
         _ => start,

@@ -21,10 +21,10 @@ pub struct Feed {
     start: Option<Frame>,
     /// The unsent chunks of the header, the last one first.
     header: Vec<Chunk>,
-    told_stable: u64,
+    sent_stable: u64,
     /// Whether the child supports start points, and the last start point sent to it.
     marks: bool,
-    told_start: Option<u64>,
+    sent_start: Option<u64>,
     /// Whether the end or the cut-off has been sent.
     ended: bool,
     splitter: Splitter,
@@ -80,9 +80,9 @@ impl Feed {
             reader,
             start,
             header: Vec::new(),
-            told_stable: 0,
+            sent_stable: 0,
             marks,
-            told_start: None,
+            sent_start: None,
             ended: false,
             splitter: Splitter::default(),
         }
@@ -122,7 +122,7 @@ impl Feed {
                 }
                 Read::Ended if !ended => {
                     let end = track.end().unwrap_or_default();
-                    self.tell_start(track, &mut send);
+                    self.send_start_point(track, &mut send);
                     if self.marks && track.is_paused() {
                         send(Frame::Pause(end));
                     }
@@ -133,20 +133,20 @@ impl Feed {
             }
             break;
         }
-        self.tell_start(track, &mut send);
+        self.send_start_point(track, &mut send);
         // Send the stable mark only along with data: an idle track puts no pressure on any ring.
-        if bytes > 0 && track.mode() == Mode::Reliable && track.stable() > self.told_stable {
-            self.told_stable = track.stable();
-            send(Frame::Stable(self.told_stable));
+        if bytes > 0 && track.mode() == Mode::Reliable && track.stable() > self.sent_stable {
+            self.sent_stable = track.stable();
+            send(Frame::Stable(self.sent_stable));
         }
         Filled { cut_off, acked: track.acked() != acked }
     }
 
-    fn tell_start(&mut self, track: &Track, send: &mut impl FnMut(Frame)) {
+    fn send_start_point(&mut self, track: &Track, send: &mut impl FnMut(Frame)) {
         if let Some(start) =
-            Some(()).filter(|()| self.marks).and_then(|()| track.start_to_tell(self.reader, self.told_start))
+            Some(()).filter(|()| self.marks).and_then(|()| track.start_to_tell(self.reader, self.sent_start))
         {
-            self.told_start = Some(start.id);
+            self.sent_start = Some(start.id);
             send(Frame::Mark(start));
         }
     }

@@ -86,7 +86,7 @@ pub struct Marks {
     /// Start points with their headers, the oldest first.
     starts: VecDeque<(u64, Option<Arc<Header>>)>,
     /// The header that is being collected, until a start point uses it.
-    coming: Option<Header>,
+    pending_header: Option<Header>,
     /// The header of the next start point.
     header: Option<Arc<Header>>,
     /// The start point that the first parent named before it sent anything.
@@ -105,14 +105,14 @@ impl Marks {
         match mark {
             Mark::Plain => {}
             Mark::Header => {
-                let follows = self.coming.as_ref().is_some_and(|coming| coming.ids.1 == id);
-                let mut header = self.coming.take().filter(|_| follows).unwrap_or_else(|| Header::new(id));
+                let follows = self.pending_header.as_ref().is_some_and(|pending_header| pending_header.ids.1 == id);
+                let mut header = self.pending_header.take().filter(|_| follows).unwrap_or_else(|| Header::new(id));
                 let fits = ring.objects(id, id + 1).is_some_and(|chunks| chunks.iter().all(|chunk| header.push(chunk)));
-                self.coming = fits.then_some(header);
+                self.pending_header = fits.then_some(header);
                 self.header = None;
             }
             Mark::Start => {
-                self.header = self.coming.take().map(Arc::new).or_else(|| self.header.take());
+                self.header = self.pending_header.take().map(Arc::new).or_else(|| self.header.take());
                 self.add(id, self.header.clone(), ring);
             }
         }
@@ -120,12 +120,12 @@ impl Marks {
 
     /// Adds a header chunk that the parent sends ahead of the objects.
     pub fn take_header(&mut self, chunk: &Chunk) {
-        let follows = self.coming.as_ref().is_some_and(|coming| {
-            coming.ids.1 == chunk.id && chunk.first
-                || !chunk.first && coming.chunks.last().is_some_and(|last| last.id == chunk.id)
+        let follows = self.pending_header.as_ref().is_some_and(|pending_header| {
+            pending_header.ids.1 == chunk.id && chunk.first
+                || !chunk.first && pending_header.chunks.last().is_some_and(|last| last.id == chunk.id)
         });
-        let mut header = self.coming.take().filter(|_| follows).unwrap_or_else(|| Header::new(chunk.id));
-        self.coming = header.push(chunk).then_some(header);
+        let mut header = self.pending_header.take().filter(|_| follows).unwrap_or_else(|| Header::new(chunk.id));
+        self.pending_header = header.push(chunk).then_some(header);
     }
 
     /// Records a start point from the parent. It is ignored if its header is not available.
@@ -135,7 +135,7 @@ impl Marks {
         }
         let is = |header: &Header| header.ids == start.header;
         if !self.header.as_deref().is_some_and(is) {
-            let came = self.coming.take_if(|coming| is(coming));
+            let came = self.pending_header.take_if(|pending_header| is(pending_header));
             let found = came.or_else(|| {
                 let mut header = Header::new(start.header.0);
                 let chunks = ring.objects(start.header.0, start.header.1)?;
@@ -193,7 +193,7 @@ impl Marks {
         let header = match self.starts.iter().rev().find(|(start, _)| *start <= id) {
             Some((_, header)) => header.clone(),
             // A start point's mark arrives after its object, so use the latest header.
-            None => self.coming.clone().map(Arc::new).or_else(|| self.header.clone()),
+            None => self.pending_header.clone().map(Arc::new).or_else(|| self.header.clone()),
         };
         header.filter(|header| header.ids.1 <= id)
     }

@@ -10,7 +10,7 @@
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The least share of a ring: enough for a burst of small objects.
-const LEAST: usize = 64 * 1024;
+const SHARE_BYTES_MIN: usize = 64 * 1024;
 
 /// The size and the mode of a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,15 +55,15 @@ impl Shares {
         let wishes =
             |live: bool| -> Vec<usize> { holdings.iter().filter(|held| held.live == live).map(wish).collect() };
         let (live, reliable) = (wishes(true), wishes(false));
-        let least = |wishes: &[usize]| wishes.iter().map(|wish| (*wish).min(LEAST)).sum::<usize>();
+        let least = |wishes: &[usize]| wishes.iter().map(|wish| (*wish).min(SHARE_BYTES_MIN)).sum::<usize>();
         let for_reliable = total_max.saturating_sub(least(&live));
         let kept: usize = reliable.iter().sum::<usize>().min(for_reliable);
-        Self { live: level(live, total_max.saturating_sub(kept)), reliable: level(reliable, for_reliable) }
+        Self { live: fair_share(live, total_max.saturating_sub(kept)), reliable: fair_share(reliable, for_reliable) }
     }
 }
 
-/// The greatest per-ring limit, at least [`LEAST`], that keeps the sum of `wishes` within `total`.
-fn level(mut wishes: Vec<usize>, total: usize) -> usize {
+/// The greatest per-ring limit, at least [`SHARE_BYTES_MIN`], that keeps the sum of `wishes` within `total`.
+fn fair_share(mut wishes: Vec<usize>, total: usize) -> usize {
     if wishes.iter().sum::<usize>() <= total {
         return usize::MAX;
     }
@@ -75,7 +75,7 @@ fn level(mut wishes: Vec<usize>, total: usize) -> usize {
         }
         (left, count) = (left - wish, count - 1);
     }
-    (left / count.max(1)).max(LEAST)
+    (left / count.max(1)).max(SHARE_BYTES_MIN)
 }
 
 #[cfg(test)]

@@ -229,7 +229,7 @@ impl Pull {
 pub struct Acks {
     told: Option<u64>,
     /// Time of the last acknowledgement.
-    told_at: Option<Instant>,
+    last_ack_at: Option<Instant>,
     /// Deadline of the pending acknowledgement.
     due: Option<Instant>,
     slow: bool,
@@ -261,15 +261,15 @@ impl Acks {
             if piled_up < COALESCE_BYTES && now < due {
                 return AckStep::At(due);
             }
-            let elapsed = self.told_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+            let elapsed = self.last_ack_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
             self.slow = piled_up as f64 * COALESCE_SLOW.as_secs_f64() < SLOW_BYTES as f64 * elapsed.as_secs_f64();
         }
-        (self.told, self.told_at, self.due) = (Some(acked), Some(now), None);
+        (self.told, self.last_ack_at, self.due) = (Some(acked), Some(now), None);
         AckStep::Send(Frame::Ack(acked))
     }
 
     fn next_due(&self, now: Instant, track: &Track) -> Instant {
-        match self.told_at.filter(|_| track.is_hurried()) {
+        match self.last_ack_at.filter(|_| track.is_hurried()) {
             // Only leaves use the full delay; otherwise each level of relays would add it again.
             Some(last) if track.readers(ReaderKind::Child) > 0 => last + COALESCE / 4,
             Some(last) => last + COALESCE,

@@ -32,7 +32,7 @@ const SMALL_BYTES: usize = 16 * 1024;
 /// The least time between two seals of small tails.
 const SMALL_PAUSE: Duration = Duration::from_millis(4);
 /// The least time between two seals of groups that are not full. Each costs every node about 50 µs.
-const PAUSE: Duration = Duration::from_millis(25);
+const SEAL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// Bytes hashed in one call: enough for BLAKE3 to use SIMD.
 const GATHER_BYTES: usize = 32 * 1024;
 
@@ -193,7 +193,7 @@ impl Pace {
     /// fast track's in large groups.
     #[must_use]
     pub fn due(&self, now: Instant, tail_bytes: usize) -> Instant {
-        let pause = if tail_bytes < SMALL_BYTES { SMALL_PAUSE } else { PAUSE };
+        let pause = if tail_bytes < SMALL_BYTES { SMALL_PAUSE } else { SEAL_INTERVAL_MIN };
         match self.last {
             Some(last) if tail_bytes < GROUP_BYTES_MAX => now.max(last + pause),
             _ => now,

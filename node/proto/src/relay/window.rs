@@ -16,16 +16,16 @@ pub(super) const FIRST_BYTES: usize = 64 * 1024;
 const LEAST_BYTES: usize = 128 * 1024;
 /// The delay may reach this factor times its minimum, plus the margin below.
 const DELAY_FACTOR: f64 = 1.5;
-const DELAY_MORE: Duration = Duration::from_millis(20);
+const DELAY_MARGIN: Duration = Duration::from_millis(20);
 /// Extra delay allowed per tree level: on busy links, objects and acknowledgements queue briefly at each.
-const DELAY_OF_LEVEL: Duration = Duration::from_millis(6);
+const DELAY_PER_LEVEL: Duration = Duration::from_millis(6);
 /// The minimum delay stays valid while the number of levels changes by at most 1 / this. A probe takes seconds on a long chain.
 const LEVELS_PART: u8 = 4;
 /// Least factors by which a steady window grows and shrinks in a round.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
 /// The minimum delay is taken over one to two times this share of the probe interval.
-const LEAST_OF: f64 = 0.8;
+const MIN_DELAY_PERIOD_SHARE: f64 = 0.8;
 /// A probe for the minimum delay shrinks the window to this fraction; probes are at least `PROBE_EVERY` apart.
 const PROBE_PART: f64 = 0.25;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
@@ -33,11 +33,11 @@ const PROBE_EVERY: Duration = Duration::from_secs(10);
 const PROBE_ROUNDS: u32 = 50;
 
 /// A reader counts as lost when nothing was consumed for this time plus a multiple of the minimum delay.
-const STILL: Duration = Duration::from_millis(100);
-const STILL_DELAYS: u32 = 3;
+const STALL_TIME: Duration = Duration::from_millis(100);
+const STALL_DELAYS: u32 = 3;
 
 /// The window always fits twice the largest object seen in the last one to two periods of this length.
-const LARGEST_OF: Duration = Duration::from_secs(10);
+const LARGEST_OBJECT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The phase of the window's control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Window {
     pub fn bytes_at(&self, now: Instant) -> usize {
         let Some(usual) = self.usual.filter(|_| self.has_pace) else { return self.bytes() };
         let still = self.moved.map_or(Duration::ZERO, |moved| now.saturating_duration_since(moved));
-        if still < STILL.max(usual * STILL_DELAYS) {
+        if still < STALL_TIME.max(usual * STALL_DELAYS) {
             return self.bytes();
         }
         let times = still.as_secs_f64() / usual.as_secs_f64().max(0.001);
@@ -149,7 +149,7 @@ impl Window {
 
     /// Notes that object `id` of `length` bytes was published; `under_way` bytes are now in flight.
     pub fn on_published(&mut self, now: Instant, id: u64, length: usize, under_way: usize) {
-        if now >= *self.largest_since.get_or_insert(now) + LARGEST_OF {
+        if now >= *self.largest_since.get_or_insert(now) + LARGEST_OBJECT_PERIOD {
             (self.largest, self.largest_since) = ((0, self.largest.0), Some(now));
         }
         self.largest.0 = self.largest.0.max(length);
@@ -176,7 +176,7 @@ impl Window {
     fn end_round(&mut self, now: Instant, delay: Duration) {
         let period = (self.usual.unwrap_or_default() * PROBE_ROUNDS).clamp(PROBE_EVERY, 3 * PROBE_EVERY);
         let since = *self.since.get_or_insert(now);
-        if now.saturating_duration_since(since) >= period.mul_f64(LEAST_OF) {
+        if now.saturating_duration_since(since) >= period.mul_f64(MIN_DELAY_PERIOD_SHARE) {
             (self.least, self.since) = ((Duration::MAX, self.least.0), Some(now));
         }
         self.least.0 = self.least.0.min(delay);
@@ -195,7 +195,7 @@ impl Window {
             return;
         }
         let least = self.least.0.min(self.least.1);
-        let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MORE + DELAY_OF_LEVEL * u32::from(self.levels);
+        let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MARGIN + DELAY_PER_LEVEL * u32::from(self.levels);
         if delay > allowed {
             self.phase = Phase::Steady;
             self.resize(allowed.div_duration_f64(delay).sqrt().clamp(0.5, DECREASE));
@@ -295,7 +295,7 @@ mod tests {
                 let fits = MOST as f64 / way.as_secs_f64();
                 assert!(used > 0.93 * (fits / rate).min(1.0), "{used} of {rate} over {way:?}");
                 let least = Duration::from_secs_f64(2.0 * LEAST_BYTES as f64 / rate);
-                assert!(delay < way.mul_f64(1.7) + 2 * DELAY_MORE + least, "{delay:?} over {way:?} at {rate}");
+                assert!(delay < way.mul_f64(1.7) + 2 * DELAY_MARGIN + least, "{delay:?} over {way:?} at {rate}");
             }
         }
     }

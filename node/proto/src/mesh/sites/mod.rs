@@ -29,7 +29,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_
 /// link at first, and surveys add load. The backoff stays short, because a survey needs its peers to join.
 const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 /// After this time without a survey request, the next request resets the backoff.
-const CALM: Duration = Duration::from_secs(5);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 /// Duration of the vote after a survey, and the mean interval of its steps: time for a few changed rows to arrive.
 const VOTE_FOR: Duration = Duration::from_secs(2);
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
@@ -74,7 +74,7 @@ enum Reach {
 
 /// The result of a survey.
 #[derive(Debug)]
-struct Surveyed {
+struct SurveyResult {
     ended: Instant,
     /// This node's floor: its least round-trip time to any peer.
     floor: Duration,
@@ -87,7 +87,7 @@ pub(super) struct Sites {
     declared: Option<String>,
     learned: Option<String>,
     survey: Option<(Survey, Reach)>,
-    last: Option<Surveyed>,
+    last: Option<SurveyResult>,
     /// The end of the last screening that found no signs.
     screened_at: Option<Instant>,
     /// Peers that were found far. A link is full only until the trees avoid it, so later surveys do not show them as far.
@@ -177,7 +177,8 @@ impl Mesh {
         let situation = self.situation();
         let before = self.sites.wanted.replace((now, situation));
         // Do not reset the backoff if this node has recently joined a peer's survey.
-        let is_new = before.is_none_or(|(at, _)| now > at + CALM) && self.sites.has_rested(now, CALM);
+        let is_new = before.is_none_or(|(at, _)| now > at + BACKOFF_RESET_AFTER)
+            && self.sites.has_rested(now, BACKOFF_RESET_AFTER);
         if is_new || before.is_some_and(|(_, before)| before != situation) {
             self.sites.pause.reset();
         }
@@ -320,14 +321,14 @@ impl Mesh {
         } else {
             survey.usual_floor().is_some_and(|usual| stands_out(floor, usual)) && self.slots.used() == 0
         };
-        if has_far || sites.has_rested(now, 2 * CALM) {
+        if has_far || sites.has_rested(now, 2 * BACKOFF_RESET_AFTER) {
             sites.join_pause.reset();
         }
         if !has_far {
             sites.join_pause.fail();
         }
         sites.vote = has_far.then_some((now, now + VOTE_FOR));
-        sites.last = Some(Surveyed { ended: now, floor, findings });
+        sites.last = Some(SurveyResult { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(now);
         }
@@ -336,7 +337,7 @@ impl Mesh {
     /// Runs one step of the vote. In the second half (`is_late`), a node that is alone in a learned site leaves that site.
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
-        let Some(Surveyed { findings, .. }) = &sites.last else { return };
+        let Some(SurveyResult { findings, .. }) = &sites.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
         let ballot = |peer: &PeerId| Ballot {
             peer: *peer,

@@ -17,7 +17,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// Rounds after which a peer that was late in each counts as a sign of a full link.
 const ROUNDS_FOR_SIGN: usize = 3;
 /// Timeout for the answers to the last round.
-const LAST_ANSWERS: Duration = Duration::from_millis(150);
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_millis(150);
 /// Most peers in a survey.
 pub(super) const PEERS_MAX: usize = 16;
 /// A peer is far if its delay behind the quickest peer exceeds this factor times its floor, plus half this node's floor, plus
@@ -79,7 +79,7 @@ impl Survey {
         let last = *self.sent.last()?;
         Some(match self.sent.len() {
             ROUNDS if is_answered => last,
-            ROUNDS => last + LAST_ANSWERS,
+            ROUNDS => last + LAST_ROUND_TIMEOUT,
             _ => last + ROUND_INTERVAL,
         })
     }

@@ -53,7 +53,7 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     let open = scores.iter().filter(|(site, score)| is_open(site, **score));
     let chosen = match open.min_by_key(|(site, score)| (-**score, **site)) {
         Some((site, _)) => (*site).to_owned(),
-        None if is_refuted && may_found => founded(own.unwrap_or_default(), me.min(*near.first()?)),
+        None if is_refuted && may_found => new_site_name(own.unwrap_or_default(), me.min(*near.first()?)),
         None => return None,
     };
     (own != Some(&chosen)).then_some(chosen)
@@ -66,7 +66,7 @@ pub(super) fn rejoin(ballots: &[Ballot<'_>]) -> Option<String> {
 }
 
 /// Names a new site that splits off `former`. Nodes with the same `least` (smallest near peer id) get the same name.
-fn founded(former: &str, least: PeerId) -> String {
+fn new_site_name(former: &str, least: PeerId) -> String {
     let tag = blake3::keyed_hash(least.key_bytes(), former.as_bytes()).to_hex();
     let base = Some(base(former)).filter(|base| base.len() + TAG_BYTES <= SITE_BYTES_MAX).unwrap_or_default();
     format!("{base}~{}", &tag[..TAG_BYTES - 1])

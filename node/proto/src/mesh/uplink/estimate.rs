@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use banyan_gossip::unstable::Backoff;
 
 /// Factors by which observed traffic and a probe must exceed the estimate to raise it. Probes are less precise.
-const CARRIED_MORE: f64 = 1.25;
-const PROBED_MORE: f64 = 1.5;
+const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
+const PROBE_RAISE_FACTOR: f64 = 1.5;
 /// An estimate is doubtful if this uplink's peak, or the estimate inherited from upstream nodes, exceeds it by these factors.
 /// Rates differ more between hosts than over time on one host.
 const BELOW_PEAK: f64 = 1.5;
@@ -74,8 +74,8 @@ impl Capacity {
         let exceeds = |factor: f64| self.estimate.map(|known| rate as f64 > factor * known.rate as f64);
         let is_taken = match source {
             Source::Saturated => true,
-            Source::Carried => exceeds(CARRIED_MORE) == Some(true),
-            Source::Probed => rate > 0 && exceeds(PROBED_MORE) != Some(false),
+            Source::Carried => exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
+            Source::Probed => rate > 0 && exceeds(PROBE_RAISE_FACTOR) != Some(false),
         };
         if source == Source::Probed {
             self.is_outdated = false;

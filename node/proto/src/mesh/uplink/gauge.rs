@@ -19,8 +19,8 @@ use super::{
 const FULL_FOR: Duration = Duration::from_millis(750);
 const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
 /// Gossip about a new tree layout competes with the children for the uplink: for this time per mesh node, up to the maximum.
-const GOSSIP_OF_NODE: Duration = Duration::from_millis(15);
-const GOSSIP_MAX: Duration = Duration::from_secs(3);
+const GOSSIP_TIME_PER_NODE: Duration = Duration::from_millis(15);
+const GOSSIP_TIME_MAX: Duration = Duration::from_secs(3);
 /// The span over which the traffic of an uplink that is not full is averaged.
 const AVERAGED_OVER: Duration = Duration::from_millis(500);
 /// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
@@ -35,7 +35,7 @@ const FEW_CHILDREN: usize = 4;
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
 
 /// Recent samples of bytes sent, each with its start time.
-type Out = Recent<u64, 1_200>;
+type SentBytes = Recent<u64, 1_200>;
 
 /// The cause of the children's lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Prior {
     }
 
     fn gossip_time(&self) -> Duration {
-        GOSSIP_OF_NODE.saturating_mul(self.nodes).min(GOSSIP_MAX)
+        GOSSIP_TIME_PER_NODE.saturating_mul(self.nodes).min(GOSSIP_TIME_MAX)
     }
 
     /// How long most children must lag for a full uplink. Zero if they need more than 1.5 times the estimate.
@@ -137,7 +137,7 @@ impl Prior {
 #[derive(Debug)]
 pub(super) struct Gauge {
     sampled: Instant,
-    out: Out,
+    out: SentBytes,
     /// The part of the last second's traffic that belongs to unpaced tracks.
     unpaced: Recent<u64, 1_000>,
     lags: BTreeMap<(TrackName, PeerId), Lag>,
@@ -232,7 +232,7 @@ impl Gauge {
 
     /// The total outgoing rate if any of it belongs to an unpaced track; otherwise 0.
     pub(super) fn beside_unpaced(&self, now: Instant) -> u64 {
-        if self.unpaced.sum() > 0 { self.rate_out(now, Out::SPAN) } else { 0 }
+        if self.unpaced.sum() > 0 { self.rate_out(now, SentBytes::SPAN) } else { 0 }
     }
 
     /// Bytes a second that went out in the last `time`.
@@ -270,7 +270,7 @@ impl Gauge {
     fn judge_full(&self, now: Instant, lasted: Duration, prior: &Prior) -> Verdict {
         // The uplink was full already while the children became late.
         let time = lasted + LATE;
-        let span = time.min(Out::SPAN);
+        let span = time.min(SentBytes::SPAN);
         // With many children on a slow uplink, their sockets may accept no bytes for the whole span.
         let unseen = self.lags.values().map(Lag::unseen).sum::<u64>() as f64 / span.as_secs_f64();
         let rate = prior.refine(time, self.rate_out(now, span).max(unseen as u64));
@@ -303,7 +303,8 @@ impl Gauge {
         let late: BTreeSet<PeerId> = late.into_iter().map(|((_, child), _)| *child).collect();
         let in_time: BTreeSet<PeerId> = others.into_iter().map(|((_, child), _)| *child).collect();
         let in_time = in_time.difference(&late).copied().collect();
-        Some(Laggards { out: self.rate_out(now, Out::SPAN), each, late, in_time }).filter(|laggards| laggards.out > 0)
+        Some(Laggards { out: self.rate_out(now, SentBytes::SPAN), each, late, in_time })
+            .filter(|laggards| laggards.out > 0)
     }
 
     fn was_cut_within(&self, now: Instant, time: Duration) -> bool {

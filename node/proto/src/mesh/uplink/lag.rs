@@ -8,7 +8,7 @@ use crate::relay::allowance::Allowance;
 /// A child that is this far behind is late: more than a key frame or a retransmission causes.
 pub(super) const LATE: Duration = Duration::from_millis(200);
 /// A late child counts as catching up if its lag shrank by this much in the last 500 ms (3 %).
-const GAIN: Duration = Duration::from_millis(15);
+const CATCH_UP_MIN: Duration = Duration::from_millis(15);
 /// A child whose lag reaches this fraction of the ring's time span is about to lose objects.
 const RING_END: f64 = 0.9;
 /// Bytes that a new connection absorbs in its socket buffer and one batch. They are not counted as uplink traffic.
@@ -38,7 +38,7 @@ impl Lag {
         // At the oldest end of a live ring the lag stops growing, because the child loses objects instead.
         let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
         let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
-        let lags = flow.behind >= LATE && (is_stuck || flow.behind + GAIN > before);
+        let lags = flow.behind >= LATE && (is_stuck || flow.behind + CATCH_UP_MIN > before);
         self.since = lags.then(|| self.since.unwrap_or(now));
         bytes
     }

@@ -8,14 +8,14 @@ use std::{
 use super::{Carried, recent::Recent};
 
 /// A track is unpaced if its publisher waits for this long in half a second.
-const HELD: Duration = Duration::from_millis(250);
-/// An unpaced track is paced again once its publisher has waited less than this in each half second for [`UNHELD_FOR`].
-const HELD_LITTLE: Duration = Duration::from_millis(50);
-const UNHELD_FOR: Duration = Duration::from_secs(10);
+const UNPACED_WAIT_MIN: Duration = Duration::from_millis(250);
+/// An unpaced track is paced again once its publisher has waited less than this in each half second for [`PACED_AFTER`].
+const PACED_WAIT_MAX: Duration = Duration::from_millis(50);
+const PACED_AFTER: Duration = Duration::from_secs(10);
 /// A track's rate is that of the busiest of this many seconds: most encoders send a key frame within them.
 const SECONDS: usize = 10;
 /// The current second counts once it has lasted this long.
-const SECOND_BEGUN: Duration = Duration::from_millis(500);
+const PARTIAL_SECOND_MIN: Duration = Duration::from_millis(500);
 
 /// Bytes of the last 300 ms. Used during a track's first second, since a source may start slowly.
 type Newest = Recent<u64, 300>;
@@ -61,12 +61,12 @@ impl Pace {
         self.children_max = self.children_max.max(carried.flows.len() as u64);
         self.held.push(now, now, carried.held);
         let held = self.held.sum();
-        self.is_unpaced |= held >= HELD && !carried.flows.is_empty();
-        if held >= HELD_LITTLE {
+        self.is_unpaced |= held >= UNPACED_WAIT_MIN && !carried.flows.is_empty();
+        if held >= PACED_WAIT_MAX {
             self.held_at = Some(now);
         }
         // Stay unpaced if only a chain can carry this rate: a flat tree would block the publisher again.
-        let is_unheld = self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= UNHELD_FOR);
+        let is_unheld = self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= PACED_AFTER);
         if self.is_unpaced && is_unheld && self.rate(now) * self.children_max <= self.sent_max {
             self.is_unpaced = false;
         }
@@ -76,7 +76,7 @@ impl Pace {
     pub(super) fn rate(&self, now: Instant) -> u64 {
         let rate = |(begun, bytes): &(Instant, u64)| {
             let took = now.saturating_duration_since(*begun).min(Duration::from_secs(1));
-            if took < SECOND_BEGUN { 0 } else { (*bytes as f64 / took.as_secs_f64()) as u64 }
+            if took < PARTIAL_SECOND_MIN { 0 } else { (*bytes as f64 / took.as_secs_f64()) as u64 }
         };
         let known = self.seconds.iter().map(rate).max().unwrap_or(0);
         if known == 0 || self.seconds.len() > 1 {

@@ -21,17 +21,17 @@ use crate::mesh::{Control, message::Probed};
 /// Maximum number of peers that one probe tries.
 pub(super) const PEERS_MAX: usize = 2;
 /// A capacity probe ends at the first peer that gets this share of the expected rate.
-const GOOD: f64 = 0.8;
+const GOOD_RATE_FRACTION: f64 = 0.8;
 /// An uplink has room if a train exceeds this fraction of its traffic, or the traffic of this many children, whichever is less:
 /// a child's link may be far slower than the uplink. Both values come from the case `class` of `e2e links`.
 const ROOM: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
 /// If several children are late and the train is queued for this long, the threshold is multiplied by this factor: a train can
 /// displace other connections and take a third of a full link.
-const QUEUE: Duration = Duration::from_millis(8);
-const CROWDED: u64 = 3;
+const CROWDED_QUEUE_DELAY: Duration = Duration::from_millis(8);
+const CROWDED_FACTOR: u64 = 3;
 /// The train must also be this many times as fast as a late child. On a full uplink both would be about equal.
-const BEYOND_LATE: f64 = 1.5;
+const LATE_CHILD_FACTOR: f64 = 1.5;
 /// First and longest pause between probes while their reason lasts.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
@@ -66,13 +66,13 @@ impl Purpose {
     /// Whether a train was so fast that no other peer need be tried.
     fn is_met_by(&self, train: &Train) -> bool {
         let laggards = match self {
-            Self::Capacity(expected) => return train.rate() as f64 >= GOOD * *expected as f64,
+            Self::Capacity(expected) => return train.rate() as f64 >= GOOD_RATE_FRACTION * *expected as f64,
             Self::Headroom(laggards) => laggards,
         };
         let room = laggards.out as f64 * ROOM.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
-        let is_crowded = laggards.late.len() > 1 && train.queued() >= QUEUE;
-        let room = room as u64 * if is_crowded { CROWDED } else { 1 };
-        train.rate() > room.max((BEYOND_LATE * laggards.each as f64) as u64)
+        let is_crowded = laggards.late.len() > 1 && train.queued() >= CROWDED_QUEUE_DELAY;
+        let room = room as u64 * if is_crowded { CROWDED_FACTOR } else { 1 };
+        train.rate() > room.max((LATE_CHILD_FACTOR * laggards.each as f64) as u64)
     }
 }
 
@@ -251,21 +251,25 @@ mod tests {
     #[test]
     fn an_uplink_is_full_if_two_peers_can_get_little_more() {
         for part in [0.001, 0.04, 0.13] {
-            assert_eq!(check(&laggards(1, 20), 2 * QUEUE, &[part]), (2, Some(OUT)), "{part}");
+            assert_eq!(check(&laggards(1, 20), 2 * CROWDED_QUEUE_DELAY, &[part]), (2, Some(OUT)), "{part}");
         }
     }
 
     #[test]
     fn while_several_are_late_a_train_that_meets_a_queue_and_gets_a_third_shows_no_room() {
-        assert_eq!(check(&laggards(3, 20), 2 * QUEUE, &[0.33]), (2, Some(OUT)));
-        assert_eq!(check(&laggards(3, 20), 2 * QUEUE, &[0.6]), (8, None));
+        assert_eq!(check(&laggards(3, 20), 2 * CROWDED_QUEUE_DELAY, &[0.33]), (2, Some(OUT)));
+        assert_eq!(check(&laggards(3, 20), 2 * CROWDED_QUEUE_DELAY, &[0.6]), (8, None));
         assert_eq!(check(&laggards(3, 20), Duration::ZERO, &[0.33]), (8, None));
     }
 
     #[test]
     fn an_uplink_with_room_is_probed_less_and_less_often() {
-        assert_eq!(check(&laggards(1, 20), 2 * QUEUE, &[0.17]), (8, None));
-        assert_eq!(check(&laggards(1, 20), 2 * QUEUE, &[0.04, 3.0]), (16, None), "one peer has little room itself");
+        assert_eq!(check(&laggards(1, 20), 2 * CROWDED_QUEUE_DELAY, &[0.17]), (8, None));
+        assert_eq!(
+            check(&laggards(1, 20), 2 * CROWDED_QUEUE_DELAY, &[0.04, 3.0]),
+            (16, None),
+            "one peer has little room itself"
+        );
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::mesh::{Mesh, message::Probed};
 /// Number of children that an uplink is assumed to carry while no upstream node has an estimate.
 const EXPECTED_CHILDREN: u64 = 8;
 /// Safety factor on a probed rate.
-const SURE: f64 = 0.95;
+const SAFETY_FACTOR: f64 = 0.95;
 /// Time for which a probed estimate is compared with those that other nodes make at the same time.
 const COMPARED_FOR: Duration = Duration::from_secs(10);
 /// Delay from the end of the last heavy track to the closing probe. Each node adds random jitter of up to the same length.
@@ -87,7 +87,7 @@ impl Mesh {
     fn step_prober(&mut self, now: Instant) {
         match self.uplink.prober.step(now, &mut self.rng) {
             Some(Outcome::Rate(rate)) => {
-                let total = ((rate + self.uplink.gauge.beside_probe(rate)) as f64 * SURE) as u64;
+                let total = ((rate + self.uplink.gauge.beside_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
                 // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
                 let total = total.max(self.uplink.gauge.beside_unpaced(now));
                 self.update_estimate(now, total, Source::Probed);

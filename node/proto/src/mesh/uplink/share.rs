@@ -13,14 +13,14 @@ use banyan_tree::{Load, SHARE, SHARE_ALONE};
 /// How long a peer that was refused for lack of room counts as unmet demand.
 pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
 /// Initial and maximum time without lag before one child beyond the estimate is tried. A tenth of that without an own estimate.
-const CALM: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
+const EXTRA_CHILD_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
 /// Time that the rate of a new track takes to become known.
-const BEGUN: Duration = Duration::from_secs(2);
+const RATE_KNOWN_AFTER: Duration = Duration::from_secs(2);
 
 /// A track that needs less than this fraction of the uplink per child is not counted when the uplink is divided.
-const HEAVY: f64 = 0.01;
-/// Fraction of the uplink that a track below `HEAVY` may always use.
-const SPARE: f64 = 0.02;
+const HEAVY_FRACTION: f64 = 0.01;
+/// Fraction of the uplink that a track below `HEAVY_FRACTION` may always use.
+const LIGHT_TRACK_FRACTION: f64 = 0.02;
 
 /// Paced tracks leave an unpaced one room to grow by this factor, but may always take this share of the uplink.
 const UNPACED_GROWTH: f64 = 1.5;
@@ -57,7 +57,7 @@ pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
     unpaced > 0.0 && further > BESIDE_UNPACED * unpaced
 }
 
-/// The bytes a second of some tracks together, and the number of [`HEAVY`] ones.
+/// The bytes a second of some tracks together, and the number of [`HEAVY_FRACTION`] ones.
 #[derive(Debug, Clone, Copy)]
 struct Rivals {
     take: f64,
@@ -66,7 +66,7 @@ struct Rivals {
 
 impl Rivals {
     fn of<'a>(uses: impl Iterator<Item = &'a Use> + Clone, carries: f64) -> Self {
-        let heavy = uses.clone().filter(|of| of.rate as f64 >= HEAVY * carries).count();
+        let heavy = uses.clone().filter(|of| of.rate as f64 >= HEAVY_FRACTION * carries).count();
         Self { take: uses.map(|of| of.takes() as f64).sum(), heavy }
     }
 }
@@ -86,7 +86,7 @@ pub(super) struct Shares {
 
 impl Shares {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { must_cut: false, cut: None, bonus: 0, bonus_at: now, calm: Backoff::new(CALM) }
+        Self { must_cut: false, cut: None, bonus: 0, bonus_at: now, calm: Backoff::new(EXTRA_CHILD_BACKOFF) }
     }
 
     pub(super) const fn request_cut(&mut self) {
@@ -127,7 +127,8 @@ impl Shares {
         }
         // Repeat a cut that was based on a new track's first, too low rate.
         let rate: u64 = uses.iter().map(|of| of.rate).fold(0, u64::saturating_add);
-        let repeated = self.cut.filter(|(at, before)| now < *at + BEGUN && rate / 51 > before / 50).map(|(at, _)| at);
+        let repeated =
+            self.cut.filter(|(at, before)| now < *at + RATE_KNOWN_AFTER && rate / 51 > before / 50).map(|(at, _)| at);
         let cut_at = std::mem::take(&mut self.must_cut).then_some(now).or(repeated);
         self.cut = cut_at.map(|at| (at, rate)).or(self.cut);
         (self.fitting(uses, estimate, cut_at.is_some()), cut_at.is_some())
@@ -153,8 +154,8 @@ impl Shares {
         let fit = |of: &Use| {
             let rivals = if of.reliable { all } else { live };
             let others = rivals.take - of.takes() as f64;
-            let part = match (of.rate as f64 >= HEAVY * carries, of.reliable) {
-                (false, _) => SPARE * carries,
+            let part = match (of.rate as f64 >= HEAVY_FRACTION * carries, of.reliable) {
+                (false, _) => LIGHT_TRACK_FRACTION * carries,
                 (true, false) => room / live.heavy as f64,
                 (true, true) => (room - live.take) / (all.heavy - live.heavy) as f64,
             };
@@ -168,7 +169,7 @@ impl Shares {
 /// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones, and the heaviest track first.
 fn cut(uses: &mut [Use], carries: f64, room: f64) {
     loop {
-        let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > SPARE * carries);
+        let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > LIGHT_TRACK_FRACTION * carries);
         let room = if has_several { room } else { SHARE_ALONE * carries };
         if Rivals::of(uses.iter(), carries).take <= room {
             return;
@@ -176,7 +177,9 @@ fn cut(uses: &mut [Use], carries: f64, room: f64) {
         // A track's only child goes only if the uplink cannot carry it.
         let is_over = Rivals::of(uses.iter(), carries).take > SHARE * carries;
         let may_lose = uses.iter_mut().filter(|of| of.rate > 0 && of.staying > of.least.max((!is_over).into()));
-        let Some(of) = may_lose.max_by_key(|of| (of.takes() as f64 > SPARE * carries, of.reliable, of.takes())) else {
+        let Some(of) =
+            may_lose.max_by_key(|of| (of.takes() as f64 > LIGHT_TRACK_FRACTION * carries, of.reliable, of.takes()))
+        else {
             return;
         };
         of.staying -= 1;

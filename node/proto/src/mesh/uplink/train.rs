@@ -10,23 +10,23 @@ use crate::mesh::{
 };
 
 /// Bytes of one probe.
-const PIECE: usize = 32 * 1024;
+const PROBE_BYTES: usize = 32 * 1024;
 /// Probes at the start of a train that are not timed, because they fill buffers.
 const UNTIMED: u32 = 2;
-/// Probes sent at the start. Each response within [`QUICK`] releases two more, so a slow path gets a short train.
-const FIRST: u32 = 4;
-const QUICK: Duration = Duration::from_millis(125);
+/// Probes sent at the start. Each response within [`GROWTH_TIME`] releases two more, so a slow path gets a short train.
+const INITIAL_PROBES: u32 = 4;
+const GROWTH_TIME: Duration = Duration::from_millis(125);
 /// The duration of the timed probes at the expected rate.
-const TIMED: Duration = Duration::from_millis(30);
+const TIMED_DURATION: Duration = Duration::from_millis(30);
 /// Least and most timed probes.
 const TIMED_MIN: u32 = 6;
 const TIMED_MAX: u32 = 24;
 /// Timeout for a train once a timed probe has been answered.
-const ENOUGH_TIME: Duration = Duration::from_millis(250);
+const ANSWERED_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for any other train.
-const PATIENCE: Duration = Duration::from_secs(1);
+const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The nonce bit that distinguishes train probes from a user's pings.
-const MARK: u64 = 1 << 63;
+const TRAIN_NONCE_BIT: u64 = 1 << 63;
 
 /// Probes that are on their way to one peer.
 #[derive(Debug)]
@@ -55,22 +55,22 @@ impl Heard {
     /// The time since `then`, by whichever clock shows more: queues can compress the spacing in either direction.
     fn since(&self, then: &Self) -> Duration {
         let there = Duration::from_millis(self.there.saturating_sub(then.there));
-        self.here.saturating_duration_since(then.here).max(there.min(PATIENCE))
+        self.here.saturating_duration_since(then.here).max(there.min(UNANSWERED_TIMEOUT))
     }
 }
 
 impl Train {
     /// A train long enough to time a path that carries `expected` bytes a second.
     pub(super) fn new(now: Instant, to: PeerId, expected: u64, rng: &mut fastrand::Rng) -> Self {
-        let timed = (expected as f64 * TIMED.as_secs_f64() / PIECE as f64) as u32;
+        let timed = (expected as f64 * TIMED_DURATION.as_secs_f64() / PROBE_BYTES as f64) as u32;
         let pieces = UNTIMED + timed.clamp(TIMED_MIN, TIMED_MAX);
-        let nonce = MARK | (u64::from(rng.u32(..)) << 16);
+        let nonce = TRAIN_NONCE_BIT | (u64::from(rng.u32(..)) << 16);
         Self {
             to,
             nonce,
             sent: now,
             pieces,
-            allowed: FIRST,
+            allowed: INITIAL_PROBES,
             issued: 0,
             answered: 0,
             begun: None,
@@ -82,14 +82,14 @@ impl Train {
     pub(super) fn take_probes(&mut self) -> impl Iterator<Item = (PeerId, Control)> + use<> {
         let first = std::mem::replace(&mut self.issued, self.allowed);
         let (to, nonces) = (self.to, self.nonce + u64::from(first)..self.nonce + u64::from(self.allowed));
-        nonces.map(move |nonce| (to, Control::Probe(Probe { nonce, reach: false, padding: vec![0; PIECE] })))
+        nonces.map(move |nonce| (to, Control::Probe(Probe { nonce, reach: false, padding: vec![0; PROBE_BYTES] })))
     }
 
     pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
         // Responses arrive in order, since they share a stream.
         if from == self.to && answer.nonce == self.nonce + u64::from(self.answered) {
             self.answered += 1;
-            if now < self.sent + QUICK {
+            if now < self.sent + GROWTH_TIME {
                 self.allowed = self.pieces.min(self.allowed + 2);
             }
             self.last = Heard { here: now, there: answer.unix_ms };
@@ -101,7 +101,7 @@ impl Train {
 
     /// The time at which the train ends even if responses are missing.
     pub(super) fn deadline(&self) -> Instant {
-        self.sent + if self.answered > UNTIMED { ENOUGH_TIME } else { PATIENCE }
+        self.sent + if self.answered > UNTIMED { ANSWERED_TIMEOUT } else { UNANSWERED_TIMEOUT }
     }
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
@@ -110,14 +110,15 @@ impl Train {
 
     /// The time that the first probes spent in queues: their delay beyond what their bytes explain.
     pub(super) fn queued(&self) -> Duration {
-        let sending = Duration::from_secs_f64(f64::from(UNTIMED) * PIECE as f64 / self.rate().max(1) as f64);
-        self.begun.map_or(PATIENCE, |begun| begun.here.saturating_duration_since(self.sent).saturating_sub(sending))
+        let sending = Duration::from_secs_f64(f64::from(UNTIMED) * PROBE_BYTES as f64 / self.rate().max(1) as f64);
+        self.begun
+            .map_or(UNANSWERED_TIMEOUT, |begun| begun.here.saturating_duration_since(self.sent).saturating_sub(sending))
     }
 
     /// Bytes a second that reached the peer. The duration of the whole train bounds the rate if the answers were bunched.
     pub(super) fn rate(&self) -> u64 {
         let per_second = |pieces: u32, took: Duration| {
-            f64::from(pieces) * PIECE as f64 / took.max(Duration::from_millis(1)).as_secs_f64()
+            f64::from(pieces) * PROBE_BYTES as f64 / took.max(Duration::from_millis(1)).as_secs_f64()
         };
         let most = 1.5 * per_second(self.answered, self.last.here.saturating_duration_since(self.sent));
         self.begun.map_or(0, |begun| per_second(self.answered - UNTIMED, self.last.since(&begun)).min(most) as u64)
@@ -132,11 +133,20 @@ mod tests {
     fn train(carries: f64, heard: impl Fn(Duration) -> Duration) -> Train {
         let (sent, to) = (Instant::now(), peer(1));
         let last = Heard { here: sent, there: 0 };
-        let mut train =
-            Train { to, nonce: MARK, sent, pieces: 12, allowed: 12, issued: 12, answered: 0, begun: None, last };
+        let mut train = Train {
+            to,
+            nonce: TRAIN_NONCE_BIT,
+            sent,
+            pieces: 12,
+            allowed: 12,
+            issued: 12,
+            answered: 0,
+            begun: None,
+            last,
+        };
         for piece in 0..12_u32 {
-            let came = Duration::from_secs_f64(f64::from(piece + 1) * PIECE as f64 / carries);
-            let (nonce, unix_ms) = (MARK + u64::from(piece), 1_000_000 + came.as_millis() as u64);
+            let came = Duration::from_secs_f64(f64::from(piece + 1) * PROBE_BYTES as f64 / carries);
+            let (nonce, unix_ms) = (TRAIN_NONCE_BIT + u64::from(piece), 1_000_000 + came.as_millis() as u64);
             let answer = Probed { nonce, unix_ms, version: String::new(), reached: Vec::new() };
             train.on_answer(sent + heard(came), peer(2), &answer);
             train.on_answer(sent + heard(came), to, &answer);
@@ -148,7 +158,7 @@ mod tests {
     fn the_rate_of_an_uplink_is_found_even_if_the_answers_are_bunched() {
         for mbit in [5.0, 20.0, 100.0] {
             let carries = mbit * 125_000.0;
-            let together = |came: Duration| came.max(Duration::from_secs_f64(12.0 * PIECE as f64 / carries));
+            let together = |came: Duration| came.max(Duration::from_secs_f64(12.0 * PROBE_BYTES as f64 / carries));
             for train in [train(carries, |came| came), train(carries, together)] {
                 assert!((train.rate() as f64 / carries - 1.0).abs() < 0.1, "{mbit}: {}", train.rate());
             }
@@ -169,13 +179,13 @@ mod tests {
             }
             count as u32
         };
-        assert_eq!([2, 200].map(Duration::from_millis).map(sent), [UNTIMED + TIMED_MAX, FIRST]);
+        assert_eq!([2, 200].map(Duration::from_millis).map(sent), [UNTIMED + TIMED_MAX, INITIAL_PROBES]);
     }
 
     #[test]
     fn a_peer_that_says_nothing_is_given_up_and_tells_nothing() {
         let train = Train { answered: 0, begun: None, ..train(1e6, |came| came) };
-        assert!(!train.is_over(train.sent + PATIENCE / 2) && train.is_over(train.sent + PATIENCE));
+        assert!(!train.is_over(train.sent + UNANSWERED_TIMEOUT / 2) && train.is_over(train.sent + UNANSWERED_TIMEOUT));
         assert_eq!(train.rate(), 0);
     }
 }

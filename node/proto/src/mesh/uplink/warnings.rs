@@ -17,7 +17,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const OVERLOADED_FOR: Duration = Duration::from_secs(8);
 const NARROW_FOR: Duration = Duration::from_secs(4);
 /// Interval between repetitions of a warning.
-const REPEAT: Duration = Duration::from_secs(30);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// Most narrow links that are reported in that interval.
 const NARROW_MAX: usize = 64;
 
@@ -57,7 +57,7 @@ impl Mesh {
         let [Some(from), Some(to)] = ends.map(|end| self.table().site(&end).map(str::to_owned)) else { return };
         let Some(tree) = self.trees.get(&track) else { return };
         let (reported, key) = (&mut self.uplink.warnings.narrow, (track.clone(), to.clone()));
-        reported.retain(|_, at| now < *at + REPEAT);
+        reported.retain(|_, at| now < *at + REPEAT_INTERVAL);
         if reported.len() == NARROW_MAX || reported.contains_key(&key) {
             return;
         }
@@ -76,9 +76,9 @@ impl Mesh {
         }
         let mut overloaded = BTreeMap::new();
         for (track, tree) in self.trees.iter().filter(|(_, tree)| tree.state() == State::Origin) {
-            let Some(fits) = self.what_would_fit(track, tree) else { continue };
+            let Some(fits) = self.deliverable_rate(track, tree) else { continue };
             let due = self.uplink.warnings.overloaded.get(track).map_or(now + OVERLOADED_FOR, |due| *due);
-            overloaded.insert(track.clone(), if due <= now { now + REPEAT } else { due });
+            overloaded.insert(track.clone(), if due <= now { now + REPEAT_INTERVAL } else { due });
             if due <= now {
                 self.outputs.push_back(Output::Event(Event::TooMuch(track.clone(), tree.load().rate, fits)));
             }
@@ -87,7 +87,7 @@ impl Mesh {
     }
 
     /// If `track` overloads the mesh, the bytes a second that could reach all followers; otherwise `None`.
-    fn what_would_fit(&self, track: &TrackName, tree: &Tree) -> Option<u64> {
+    fn deliverable_rate(&self, track: &TrackName, tree: &Tree) -> Option<u64> {
         let (own, load) = (self.uplink()?, tree.load());
         let others = self.table().iter_live().filter(|row| row.peer != self.me);
         let followers: Vec<(&Row, &TrackEntry)> =

@@ -278,7 +278,7 @@ impl Ring {
         };
         match position.cmp(&self.next) {
             Ordering::Less if end <= self.newest() => return Push::Duplicate,
-            // The run would continue after an object whose last chunks are missing.
+            // The whole object is said to follow one of which the end is missing.
             Ordering::Less if self.next.chunk > 0 => return Push::Skipped,
             Ordering::Less => self.append_run(now, chunk.starting_with(self.next.id)),
             Ordering::Equal => self.append_run(now, chunk),

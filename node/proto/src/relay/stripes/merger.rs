@@ -15,10 +15,10 @@ use crate::relay::{Frame, Integrity, Mode, Terms};
 const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
 const HELD_FRAMES_MAX: usize = 8192;
 /// Timeout for a lender's chunk. A late lender is not asked again until it has caught up.
-const PATIENCE: Duration = Duration::from_millis(750);
+const LENDER_TIMEOUT: Duration = Duration::from_millis(750);
 /// Retry interval and retry limit for a chunk that no peer has. During an upstream repair, the rings of a signed track drop
 /// their unsealed chunks and receive them again.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u8 = 15;
 
 /// Why the parent's stream cannot go on.
@@ -59,7 +59,7 @@ struct Held {
 #[derive(Debug, Default)]
 struct Lender {
     /// Pending requests, in order: each stub's sequence number and the time of the request.
-    owes: VecDeque<(u64, Instant)>,
+    pending: VecDeque<(u64, Instant)>,
     /// How many more bytes were requested from this lender than from the others, for load balancing.
     ahead: u64,
     is_late: bool,
@@ -114,8 +114,8 @@ impl Merger {
     /// Handles a lender's response. Its first response answers no request, and only confirms that it lends.
     pub fn on_lent(&mut self, from: PeerId, wire: Bytes) {
         let lender = self.lenders.entry(from).or_default();
-        let Some((number, _)) = lender.owes.pop_front() else { return };
-        lender.is_late &= !lender.owes.is_empty();
+        let Some((number, _)) = lender.pending.pop_front() else { return };
+        lender.is_late &= !lender.pending.is_empty();
         let Some((held, stub)) = self.stub(number) else { return };
         match stub.filled(wire) {
             Some(chunk) => held.frame = Frame::Chunk(chunk),
@@ -125,7 +125,7 @@ impl Merger {
 
     /// Removes a lender whose stream has closed, and requeues its pending requests.
     pub fn on_closed(&mut self, peer: PeerId) {
-        for (number, _) in self.lenders.remove(&peer).unwrap_or_default().owes {
+        for (number, _) in self.lenders.remove(&peer).unwrap_or_default().pending {
             self.ask_another(peer, number);
         }
     }
@@ -133,7 +133,7 @@ impl Merger {
     /// The time at which [`Merger::poll_ask`] must be called, even if nothing arrives.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.next_late().map(|(at, _)| at).into_iter().chain(self.retry_at).min()
+        self.next_lender_timeout().map(|(at, _)| at).into_iter().chain(self.retry_at).min()
     }
 
     /// The next stub to send to a lender.
@@ -141,9 +141,9 @@ impl Merger {
     /// # Errors
     /// [`MergeError`]: close the parent's stream.
     pub fn poll_ask(&mut self, now: Instant) -> Result<Option<(PeerId, Stub)>, MergeError> {
-        self.pass_over_the_late(now);
+        self.time_out_lenders(now);
         if self.retry_at.take_if(|at| *at <= now).is_some() {
-            self.forget_who_was_asked();
+            self.reset_asked_peers();
         }
         while self.retry_at.is_none()
             && let Some(number) = self.unasked.pop_front()
@@ -165,7 +165,7 @@ impl Merger {
                 None if held.retries == RETRIES_MAX => return Err(MergeError),
                 None => {
                     held.retries += 1;
-                    self.retry_at = Some(now + RETRY);
+                    self.retry_at = Some(now + RETRY_INTERVAL);
                     self.unasked.push_front(number);
                 }
             }
@@ -187,12 +187,12 @@ impl Merger {
     /// Assigns a stub to the lender that was asked for the fewest bytes, among those not in `asked`.
     fn choose(&mut self, now: Instant, number: u64, stub: &Stub, asked: &[PeerId]) -> Option<PeerId> {
         let parent = self.parent;
-        let is_open = |lender: &Lender| !lender.is_late && lender.owes.len() < 2 * HELD_FRAMES_MAX;
+        let is_open = |lender: &Lender| !lender.is_late && lender.pending.len() < 2 * HELD_FRAMES_MAX;
         let open = self.lenders.iter_mut().filter(|(peer, lender)| is_open(lender) && !asked.contains(peer));
         let (&peer, lender) = open.min_by_key(|(peer, lender)| (**peer == parent, lender.ahead))?;
         let least = lender.ahead;
         lender.ahead += u64::from(stub.bytes);
-        lender.owes.push_back((number, now));
+        lender.pending.push_back((number, now));
         self.lenders.values_mut().for_each(|lender| lender.ahead = lender.ahead.saturating_sub(least));
         Some(peer)
     }
@@ -211,23 +211,23 @@ impl Merger {
         }
     }
 
-    fn forget_who_was_asked(&mut self) {
+    fn reset_asked_peers(&mut self) {
         for number in self.unasked.clone() {
             self.stub(number).into_iter().for_each(|(held, _)| held.asked.clear());
         }
     }
 
     /// The next lender to time out, and its deadline. The parent has none: the tree watches it.
-    fn next_late(&self) -> Option<(Instant, PeerId)> {
+    fn next_lender_timeout(&self) -> Option<(Instant, PeerId)> {
         let watched = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
-        watched.filter_map(|(peer, lender)| Some((lender.owes.front()?.1 + PATIENCE, *peer))).min()
+        watched.filter_map(|(peer, lender)| Some((lender.pending.front()?.1 + LENDER_TIMEOUT, *peer))).min()
     }
 
-    fn pass_over_the_late(&mut self, now: Instant) {
-        while let Some((_, peer)) = self.next_late().filter(|(at, _)| *at <= now) {
+    fn time_out_lenders(&mut self, now: Instant) {
+        while let Some((_, peer)) = self.next_lender_timeout().filter(|(at, _)| *at <= now) {
             let lender = self.lenders.entry(peer).or_default();
             lender.is_late = true;
-            for (number, _) in lender.owes.clone() {
+            for (number, _) in lender.pending.clone() {
                 self.ask_another(peer, number);
             }
         }

@@ -27,7 +27,7 @@ const WINDOW_BYTES_MIN: u64 = 2 * LIVE_ACK_BYTES as u64;
 /// A child is slow at this multiple of the limit. Up to there it may be waiting for the tree to fit the uplinks.
 const SLOW_FACTOR: u32 = 2;
 /// A child stays slow for this many times the limit after its last skip.
-const MEMORY: u32 = 5;
+const SLOW_MEMORY_FACTOR: u32 = 5;
 /// Minimum bytes between checkpoints, and the maximum number of checkpoints per child (32 bytes each).
 const CHECKPOINT_BYTES: u64 = 1024;
 const CHECKPOINTS_MAX: usize = 1024;
@@ -121,7 +121,8 @@ impl Backlog {
         let older = |time: Instant, age| now.saturating_duration_since(time) > age;
         let is_silent = was_full && self.acked_at.is_some_and(|at| older(at, silence_max(limit)));
         self.late.take_if(|_| is_silent);
-        self.slow_since.take_if(|since| is_silent || older(*since, silence_max(limit).saturating_mul(MEMORY)));
+        self.slow_since
+            .take_if(|since| is_silent || older(*since, silence_max(limit).saturating_mul(SLOW_MEMORY_FACTOR)));
         was_full && !self.is_full()
     }
 }

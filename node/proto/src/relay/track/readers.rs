@@ -18,10 +18,10 @@ use crate::relay::{
 const HOLDS_MAX: usize = 64;
 
 /// Time after the loss of a child in which its row may still show the old place.
-const NEWS: Duration = Duration::from_millis(300);
+const ROW_UPDATE_DELAY: Duration = Duration::from_millis(300);
 
 /// Deferred children are paused while any other child lags behind the newest object by more than this.
-const LAG: Duration = Duration::from_millis(100);
+const DEFER_LAG: Duration = Duration::from_millis(100);
 
 /// Where a reader starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ pub(super) struct Reader {
     wants_header: bool,
     /// The reader's first object id, and the id after the last header that it received.
     began: u64,
-    headed: u64,
+    header_end: u64,
     /// Chunks to deliver before reading on: the header, and the chunk that follows it.
     before: VecDeque<Chunk>,
     /// The object to which the reader must skip.
@@ -154,7 +154,7 @@ impl Reader {
             && self.began <= first
             && end <= from
         {
-            self.headed = end;
+            self.header_end = end;
         }
         (self.cursor, self.began, self.wants_header) = (cursor, to, self.kind == ReaderKind::Local);
         Some(Frame::Gap { from, to })
@@ -166,8 +166,8 @@ impl Reader {
             return frame;
         };
         self.wants_header = false;
-        if let Some(header) = marks.header_at(chunk.id).filter(|header| header.ids().1 != self.headed) {
-            self.headed = header.ids().1;
+        if let Some(header) = marks.header_at(chunk.id).filter(|header| header.ids().1 != self.header_end) {
+            self.header_end = header.ids().1;
             self.before.extend(header.chunks().iter().cloned());
         }
         self.before.push_back(chunk);
@@ -218,7 +218,7 @@ impl Track {
             retract: None,
             wants_header: kind == ReaderKind::Local && !matches!(start, Start::Id(_)),
             began: id,
-            headed: 0,
+            header_end: 0,
             before: VecDeque::new(),
             skip_to: None,
             is_in_object: false,
@@ -307,7 +307,7 @@ impl Track {
 
     /// If the publisher is waiting, ends the claims of lost children that have a new parent. Returns whether any ended.
     pub fn release_claims(&mut self, now: Instant, is_placed: impl Fn(&PeerId) -> bool) -> bool {
-        self.release_claims_if(|peer, since| now >= since + NEWS && is_placed(peer))
+        self.release_claims_if(|peer, since| now >= since + ROW_UPDATE_DELAY && is_placed(peer))
     }
 
     /// Like `release_claims`, for the claims that `is_over` selects by owner and start time.
@@ -354,7 +354,7 @@ impl Track {
     fn waits_for_others(&self, name: ReaderId) -> bool {
         let deferred = self.mode == Mode::Live && self.readers.get(&name).is_some_and(|reader| reader.deferred);
         let first = |reader: &&Reader| reader.kind == ReaderKind::Child && !reader.deferred && !reader.cut_off;
-        deferred && self.readers.values().filter(first).any(|reader| self.ring.lags(&reader.cursor) > LAG)
+        deferred && self.readers.values().filter(first).any(|reader| self.ring.lags(&reader.cursor) > DEFER_LAG)
     }
 
     /// A reader's next frame, in whole runs. A live subscriber gets single objects, since it may still have to skip the
