@@ -160,7 +160,7 @@ impl<S: Store> Walk<'_, S> {
             if path.is_reserved() {
                 continue;
             }
-            // What has gone meanwhile is not part of it.
+            // Skip entries that were removed since the listing.
             let Some(metadata) = self.store.metadata(&at)? else { continue };
             self.visit(path, at, metadata)?;
         }
@@ -251,7 +251,7 @@ fn hash_file<S: Store>(
         return Ok(hashes.clone());
     }
     let file = store.open(place, Access::Read)?;
-    // One byte more shows that the file has grown.
+    // Read one byte beyond the size, to detect that the file has grown.
     let mut buffer = vec![0; metadata.size.saturating_add(1).min(PIECE_BYTES.into()) as usize];
     let (mut hasher, mut offset) = (FileHasher::new(), 0);
     loop {
@@ -276,8 +276,8 @@ fn hash_file<S: Store>(
     Ok(hashes)
 }
 
-/// The saved manifest of a package that was fetched to a disk without file modes, where all files or none look
-/// executable.
+/// The manifest that was saved with a package on a disk without file modes. On such a disk all files have the same
+/// executable bit, so the result is `None` if the bits of `files` differ.
 fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<Manifest>, ScanError> {
     let is_mixed = files.windows(2).any(|pair| pair[0].metadata.executable != pair[1].metadata.executable);
     if is_mixed {

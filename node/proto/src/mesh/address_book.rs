@@ -11,7 +11,7 @@ use banyan_gossip::{MeshName, PeerId, row::ADDRESSES_MAX, table::PeerTable};
 pub const CONTACTS_MAX: usize = 32;
 /// Addresses kept of a peer in addition to those in its row: one at which this node reached it (a forwarded port, for
 /// example), and a former one.
-const EXTRA_MAX: usize = 2;
+const EXTRA_ADDRESSES_MAX: usize = 2;
 /// Longest address that is kept, in bytes.
 const ADDRESS_BYTES_MAX: usize = 128;
 /// First word of the text; the name of the mesh follows.
@@ -24,8 +24,8 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Reads what [`AddressBook::to_text`] wrote for the same mesh. Of a damaged text it takes what can be read: a book
-    /// is a help, and never a reason not to start.
+    /// Parses the output of [`AddressBook::to_text`] for the same mesh. Damaged lines are skipped, so that a bad file never
+    /// prevents a start.
     #[must_use]
     pub fn parse(text: &str, mesh: &MeshName) -> Self {
         let mut lines = text.lines();
@@ -36,7 +36,7 @@ impl AddressBook {
             let mut words = line.split_whitespace();
             let peer = words.next()?.parse().ok()?;
             let addresses = words.filter(|address| address.starts_with('/') && address.len() <= ADDRESS_BYTES_MAX);
-            Some((peer, addresses.take(ADDRESSES_MAX + EXTRA_MAX).map(str::to_owned).collect()))
+            Some((peer, addresses.take(ADDRESSES_MAX + EXTRA_ADDRESSES_MAX).map(str::to_owned).collect()))
         };
         Self { contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect() }
     }
@@ -56,8 +56,8 @@ impl AddressBook {
         self.contacts.iter().map(|(peer, addresses)| (*peer, &addresses[..]))
     }
 
-    /// Brings the book up to date; `reached` is the address by which a peer was dialled, `sought` says whether one who is
-    /// gone may come back. Returns whether anything has changed.
+    /// Updates the book and returns whether it changed. `reached` gives the address at which a peer was dialled; `sought` says
+    /// whether a peer that is gone may come back.
     pub(super) fn refresh(
         &mut self,
         me: PeerId,
@@ -68,7 +68,7 @@ impl AddressBook {
     ) -> bool {
         let before = std::mem::take(&mut self.contacts);
         let known = before.keys().filter_map(|peer| peers.live(peer));
-        // A small mesh is taken as a whole; of a large one, a few are drawn.
+        // Consider all peers of a small mesh, and a random sample of a large one.
         let small = peers.live_len() <= 2 * CONTACTS_MAX;
         let all = peers.iter_live().take(if small { usize::MAX } else { 0 });
         let drawn: Vec<_> =
@@ -83,7 +83,7 @@ impl AddressBook {
             let old = before.get(&row.peer).into_iter().flatten().cloned();
             let mut addresses = row.addresses.clone();
             for address in reached(&row.peer).into_iter().chain(old) {
-                let room = addresses.len() < row.addresses.len() + EXTRA_MAX;
+                let room = addresses.len() < row.addresses.len() + EXTRA_ADDRESSES_MAX;
                 if room && address.len() <= ADDRESS_BYTES_MAX && !addresses.contains(&address) {
                     addresses.push(address);
                 }

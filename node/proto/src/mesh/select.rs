@@ -5,37 +5,37 @@ use banyan_gossip::{PeerId, table::Status};
 use super::{Mesh, inspect};
 use crate::views::peers::PeerName;
 
-/// Least characters of a part of an id.
-const PART_MIN: usize = 3;
+/// Minimum length of an id prefix or suffix.
+const ID_PART_CHARS_MIN: usize = 3;
 
 /// Most peers that are listed when a name may mean several.
 const LISTED_MAX: usize = 16;
 
-/// No peer is meant for sure.
+/// The error for a name that does not identify exactly one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotOne {
-    /// None has this name.
+    /// No peer matches the name.
     Unknown,
-    /// Several do; some of them.
+    /// Several peers match; holds some of them.
     Ambiguous(Vec<PeerName>),
 }
 
-/// The peer that is meant. A whole id or a label comes first; then the beginning or the end of an id. Of several peers with
-/// one label the live ones count, because a replaced machine leaves its label behind.
+/// The peer that `text` names. A full id is tried first, then a label, then a prefix or suffix of an id. If several peers
+/// have the label, live peers are preferred, because a replaced machine stays in the table with its label.
 ///
 /// # Errors
 /// [`NotOne`].
 pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
     let ids = || mesh.table().iter().map(|(_, row)| row.peer).chain([mesh.me()]);
     let called = |peer: &PeerId| inspect::name(mesh, peer).label.is_some_and(|label| label == text);
-    let part = |id: &str| text.len() >= PART_MIN && (id.starts_with(text) || id.ends_with(text));
-    let first = only(mesh, ids().filter(|peer| peer.to_string() == text).collect());
-    first.or_else(|| only(mesh, liveliest(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
-        only(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
+    let part = |id: &str| text.len() >= ID_PART_CHARS_MIN && (id.starts_with(text) || id.ends_with(text));
+    let first = unique_match(mesh, ids().filter(|peer| peer.to_string() == text).collect());
+    first.or_else(|| unique_match(mesh, liveliest(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
+        unique_match(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
     })
 }
 
-/// The peers that are alive; else those under suspicion; else all.
+/// Keeps the live ones of `peers`; if there are none, the suspected ones; otherwise all.
 fn liveliest(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
     let rank = |peer: &PeerId| match mesh.table().status(peer) {
         None | Some(Status::Alive) => 0,
@@ -47,7 +47,7 @@ fn liveliest(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
     peers
 }
 
-fn only(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
+fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
     peers.sort_unstable();
     peers.dedup();
     match peers[..] {

@@ -17,7 +17,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const OVERLOADED_FOR: Duration = Duration::from_secs(8);
 const NARROW_FOR: Duration = Duration::from_secs(4);
 /// Interval between repetitions of a warning.
-const REPEAT: Duration = Duration::from_secs(30);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// Most narrow links that are reported in that interval.
 const NARROW_MAX: usize = 64;
 
@@ -39,7 +39,7 @@ impl Mesh {
         }
     }
 
-    /// Takes a child's report of a narrow link between two `ends` further down.
+    /// Handles a child's report of a narrow link between two `ends` in its subtree.
     pub(in crate::mesh) fn on_narrow_link(
         &mut self,
         now: Instant,
@@ -57,7 +57,7 @@ impl Mesh {
         let [Some(from), Some(to)] = ends.map(|end| self.table().site(&end).map(str::to_owned)) else { return };
         let Some(tree) = self.trees.get(&track) else { return };
         let (reported, key) = (&mut self.uplink.warnings.narrow, (track.clone(), to.clone()));
-        reported.retain(|_, at| now < *at + REPEAT);
+        reported.retain(|_, at| now < *at + REPEAT_INTERVAL);
         if reported.len() == NARROW_MAX || reported.contains_key(&key) {
             return;
         }
@@ -69,16 +69,16 @@ impl Mesh {
         }
     }
 
-    /// Warns of the tracks of this node for which the mesh's uplinks have too few places.
+    /// Warns about each track that this node publishes and that the mesh's uplinks cannot deliver to all followers.
     pub(super) fn warn_of_overload(&mut self, now: Instant) {
         if self.uplink.warnings.next_scan.is_some_and(|at| now < at) {
             return;
         }
         let mut overloaded = BTreeMap::new();
         for (track, tree) in self.trees.iter().filter(|(_, tree)| tree.state() == State::Origin) {
-            let Some(fits) = self.what_would_fit(track, tree) else { continue };
+            let Some(fits) = self.deliverable_rate(track, tree) else { continue };
             let due = self.uplink.warnings.overloaded.get(track).map_or(now + OVERLOADED_FOR, |due| *due);
-            overloaded.insert(track.clone(), if due <= now { now + REPEAT } else { due });
+            overloaded.insert(track.clone(), if due <= now { now + REPEAT_INTERVAL } else { due });
             if due <= now {
                 self.outputs.push_back(Output::Event(Event::TooMuch(track.clone(), tree.load().rate, fits)));
             }
@@ -86,8 +86,8 @@ impl Mesh {
         (self.uplink.warnings.next_scan, self.uplink.warnings.overloaded) = (Some(now + SCAN_INTERVAL), overloaded);
     }
 
-    /// Bytes a second that would reach everybody, if a follower has no place, or a parent that cannot feed it.
-    fn what_would_fit(&self, track: &TrackName, tree: &Tree) -> Option<u64> {
+    /// If `track` overloads the mesh, the bytes a second that could reach all followers; otherwise `None`.
+    fn deliverable_rate(&self, track: &TrackName, tree: &Tree) -> Option<u64> {
         let (own, load) = (self.uplink()?, tree.load());
         let others = self.table().iter_live().filter(|row| row.peer != self.me);
         let followers: Vec<(&Row, &TrackEntry)> =
@@ -102,7 +102,7 @@ impl Mesh {
         if !is_overbooked(tree.children().count() as u64, own) && !followers.iter().any(is_short) {
             return None;
         }
-        // A node without an estimate is taken to have this node's.
+        // Assume this node's estimate for nodes that have none.
         let relays = followers.iter().filter(|(row, _)| row.capacity > 0);
         let uplinks: Vec<u64> = relays.map(|(row, _)| row.uplink.unwrap_or(own)).collect();
         let fits = (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64;
