@@ -91,7 +91,7 @@ impl From<RxError> for LinkError {
 /// All streams between this node and one peer, while one connection lasts.
 ///
 /// - *Application:* [`open`](Self::open), [`accept`](Self::accept), [`try_send`](Self::try_send),
-/// [`read`](Self::read), [`close`](Self::close), [`stats`](Self::stats). A stale [`Key`] matches no stream.
+///   [`read`](Self::read), [`close`](Self::close), [`stats`](Self::stats). A stale [`Key`] matches no stream.
 /// - *Connection:* pass received bytes to [`handle_bytes`](Self::handle_bytes); take outgoing frames from
 ///   [`fill`](Self::fill) until it is empty, and again after [`take_wake`](Self::take_wake) said so.
 /// - *Time:* call [`handle_timeout`](Self::handle_timeout) when [`poll_timeout`](Self::poll_timeout) is due.

@@ -18,7 +18,7 @@ use crate::{
 
 /// Maximum number of nodes, limited because one process holds all their sockets.
 const NODES_MAX: i64 = 64;
-/// The default maximum depth of a tree.
+/// The longest chain that this command builds, in levels.
 const DEPTH_MAX: u16 = 16;
 /// The maximum `--rate`, in objects per second.
 const RATE_MAX: i64 = 1_000_000;

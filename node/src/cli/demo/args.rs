@@ -11,7 +11,7 @@ use crate::{
 
 /// Maximum number of nodes, limited because each is a process with its own sockets and threads.
 const NODES_MAX: i64 = 64;
-/// The default maximum depth of a tree.
+/// The longest chain that this command builds, in levels.
 const DEPTH_MAX: u16 = 16;
 /// Nodes that are never killed: the publisher and two that receive.
 const SPARED: u16 = 3;

@@ -95,7 +95,7 @@ const INTRODUCTION: &str = "\
 # Benchmarks
 
 Banyan beside what else one could use, on the same work and in one run: [on links that have a rate](#links), and
-[on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md) and [the library](benchmarks/library.md) have pages of their own.
+[on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md), [crowds](benchmarks/crowds.md) and [the library](benchmarks/library.md) have pages of their own.
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner
@@ -148,15 +148,6 @@ const HOW: &str = "\
   no node feeds more than others by design) one of the first three that joined. The gap is the longest time that any survivor
   had no new object; lost and doubled are deliveries, over all survivors.
 - All systems run on one tokio runtime with a thread a core, except zenoh, which brings its own threads.
-
-## 200 nodes on one machine
-
-```sh
-cargo build --release -p banyan-node --bins --example crowd && tests/crowd.sh 200 50
-```
-
-On two cores all are attached to one track 6.7 s after the first was started, and take 29 % of a core together at rest. Half of the answers to `banyan status`,
-`peers` and `tree` take at most 5 ms, 95 % at most 6 ms. `tests/rejoin.sh` kills a node again and again: it is back after 0.18 s, at most 0.29 s.
 
 ## Where the CPU goes
 
