@@ -9,7 +9,7 @@ use super::{
     nal::{Codec, Unit, units},
 };
 
-/// Zeros that may belong to the next start code.
+/// Maximum number of trailing zero bytes that may belong to the next start code.
 const ZEROS_MAX: usize = 3;
 
 /// Finds access units that are key frames.
@@ -24,9 +24,9 @@ pub(super) struct AnnexB {
 /// The NAL units seen before the next picture.
 #[derive(Debug, Default)]
 struct Before {
-    /// How much has been looked at, in bytes. 0 within a picture.
+    /// The number of bytes scanned so far. 0 within a picture.
     seen: usize,
-    /// Where the first parameter set begins and the last one ends, if its end has come.
+    /// The start offset of the first parameter set, and the end offset of the last one once that is known.
     parameters: Option<(usize, Option<usize>)>,
     /// A bit for each kind of parameter set seen.
     kinds: u8,
@@ -51,7 +51,7 @@ impl AnnexB {
         Self { codec, parameters: Vec::new(), before: Before::default() }
     }
 
-    /// Whether parameter sets of all kinds have come before a picture.
+    /// Whether all kinds of parameter sets have been seen before the next picture.
     fn has_parameters(&self) -> bool {
         self.before.kinds + 1 == 1 << self.codec.parameter_kinds()
     }
@@ -83,7 +83,7 @@ impl Format for AnnexB {
             }
             let picture = match self.codec.unit(unit[0]) {
                 Unit::Slice { key } => Some((head, key && self.codec.is_first_slice(unit))),
-                // These belong to another picture. There may have been none behind those before.
+                // These parameter sets belong to another picture: the previous ones may have had no picture after them.
                 Unit::Parameters(0) if self.has_parameters() => Some((begin, false)),
                 Unit::Parameters(kind) => {
                     self.before.kinds |= 1 << kind;
@@ -104,7 +104,7 @@ impl Format for AnnexB {
             self.before.seen = head;
         }
         if self.before.seen > 0 {
-            // So much of a start code may have come.
+            // The last two bytes may be the beginning of a start code.
             self.before.seen = self.before.seen.max(bytes.len().saturating_sub(2));
             return Step::More;
         }

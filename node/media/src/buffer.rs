@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 /// A contiguous byte queue. Bytes pushed while it is empty are not copied.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
-    /// Bytes as they came. Either these or `joined` are empty.
+    /// The bytes of a single push, not copied. At least one of this field and `joined` is empty.
     whole: Bytes,
     joined: BytesMut,
 }
@@ -34,7 +34,7 @@ impl Buffer {
         if self.joined.is_empty() { &self.whole } else { &self.joined }
     }
 
-    /// How many bytes there are.
+    /// The number of queued bytes.
     pub(super) fn len(&self) -> usize {
         self.as_slice().len()
     }

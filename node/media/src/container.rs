@@ -63,7 +63,7 @@ const TESTS: [(Container, Test); 10] = [
     (Container::Jpeg, |bytes| begins_with(bytes, &[0xFF, 0xD8, 0xFF])),
 ];
 
-/// Whether a stream is in a container: `None` if too little has come.
+/// Whether a stream has a given container format. `None` if more bytes are needed.
 type Answer = Option<bool>;
 type Test = fn(&[u8]) -> Answer;
 
@@ -80,7 +80,7 @@ pub(super) fn guess(bytes: &[u8]) -> Guess {
     guess
 }
 
-/// Whether the bytes begin with these.
+/// Whether `bytes` begins with `magic`. `None` if more bytes are needed.
 fn begins_with(bytes: &[u8], magic: &[u8]) -> Answer {
     let length = bytes.len().min(magic.len());
     if bytes[..length] != magic[..length] { Some(false) } else { (length == magic.len()).then_some(true) }

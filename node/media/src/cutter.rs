@@ -12,10 +12,10 @@ use super::{
 
 /// Cuts a stream into pieces and marks them. The pieces together are the stream, byte for byte.
 ///
-/// Give it what was read with [`Cutter::push`] and take pieces with [`Cutter::next_piece`] until there are none; at the
-/// end of the stream take the rest with [`Cutter::finish`]. It holds back only what it cannot decide about, at most
-/// [`HEADER_BYTES_MAX`](super::HEADER_BYTES_MAX) bytes of a header, or of a picture
-/// [`OBJECT_BYTES_MAX`](banyan_proto::relay::OBJECT_BYTES_MAX).
+/// Add input with [`Cutter::push`] and call [`Cutter::next_piece`] until it returns `None`. At the end of the stream,
+/// get the remaining pieces with [`Cutter::finish`]. The cutter buffers only bytes that it cannot classify yet: at most
+/// [`HEADER_BYTES_MAX`](super::HEADER_BYTES_MAX) for a header, or
+/// [`OBJECT_BYTES_MAX`](banyan_proto::relay::OBJECT_BYTES_MAX) for a picture.
 #[derive(Debug)]
 pub struct Cutter {
     piece_bytes_max: usize,
@@ -140,7 +140,7 @@ impl Cutter {
             return Some(Span { bytes: taken as u64, kind: Kind::Plain });
         }
         if let Stage::Known(format) = &mut self.stage {
-            // What is decided must not depend on how much more has come already.
+            // Limit the scanned bytes, so that the result does not depend on how much input is buffered.
             let shown = &rest[..rest.len().min(format.held_bytes_max())];
             match format.scan(shown) {
                 Step::Take(bytes, kind) => {

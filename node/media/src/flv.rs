@@ -10,12 +10,12 @@ use super::{
 const MAGIC: [u8; 4] = *b"FLV\x01";
 /// Maximum size of the file header, in bytes. The only existing version has 9.
 const HEAD_BYTES_MAX: u32 = 256;
-/// Length of a tag's own fields, and of the field behind each tag, in bytes.
+/// The lengths of a tag's header and of the size field after each tag, in bytes.
 const TAG_HEAD_BYTES: usize = 11;
 const TRAILER_BYTES: usize = 4;
 /// Maximum audio tags in a header. Audio may begin before the video settings arrive.
 const SOUND_TAGS_MAX: usize = 16;
-/// Without video, starts are at least this far apart.
+/// Minimum interval between start points in an audio-only stream, in milliseconds.
 const SOUND_MS_MIN: u32 = 100;
 
 /// Finds key frames.
@@ -48,7 +48,7 @@ enum Holds {
         key: bool,
     },
     Sound,
-    /// The end of a sequence, a command.
+    /// Any other valid tag, such as an end of sequence or a command.
     Other,
     /// Not a valid tag.
     Nothing,
@@ -98,7 +98,8 @@ impl Flv {
         Step::More
     }
 
-    /// Whether the last start without video is long ago.
+    /// Whether an audio tag at `time_ms` is far enough from the last start point to be the next one. If so, records its
+    /// time.
     fn is_time(&mut self, time_ms: u32) -> bool {
         let is_time = self.sound_ms.is_none_or(|last| time_ms.wrapping_sub(last) >= SOUND_MS_MIN);
         if is_time {
@@ -129,7 +130,7 @@ impl Tag {
 
 fn sound(data: &[u8]) -> Holds {
     match data {
-        // AAC, and codecs that are named by four letters.
+        // The configuration of AAC, or of a codec that is identified by a FourCC.
         [0xA0..=0xAF, 0] | [0x90, _] => Holds::Settings { video: false },
         [0x90..=0x9F, _] if data[0] & 0x0F != 1 => Holds::Other,
         _ => Holds::Sound,
@@ -139,7 +140,7 @@ fn sound(data: &[u8]) -> Holds {
 fn video(data: &[u8]) -> Holds {
     let [head, kind] = *data else { return Holds::Other };
     let key = head >> 4 & 7 == 1;
-    // The codec is named by four letters, or is H.264, H.265 or an older one without settings.
+    // The codec is identified by a FourCC, or is H.264, H.265, or an older codec that has no configuration.
     let kind = match (head & 0x80 != 0, head & 0x0F) {
         (true, 3) => 1,
         (true, kind) => kind,

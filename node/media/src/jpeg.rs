@@ -21,7 +21,7 @@ pub(super) struct Jpeg {
     in_scan: bool,
 }
 
-/// The next part of a picture.
+/// The result of scanning a picture's markers.
 enum Next {
     More,
     End,
@@ -65,9 +65,9 @@ impl Jpeg {
             let (Some(ff), Some(marker)) = (bytes.get(self.seen), bytes.get(self.seen + 1)) else { return Next::More };
             match marker {
                 _ if *ff != 0xFF => return Next::Broken,
-                // An 0xFF of the data, or a restart within it.
+                // An escaped 0xFF byte or a restart marker in the entropy-coded data.
                 0x00 | 0xD0..=0xD7 if self.in_scan => self.seen += 2,
-                // Markers may be filled up with more of these.
+                // A marker may be preceded by 0xFF fill bytes.
                 0xFF => self.seen += 1,
                 0xD9 => {
                     self.seen += 2;

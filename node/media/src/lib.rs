@@ -1,29 +1,28 @@
-//! Where a reader can begin in a stream of audio or video.
+//! Finds the points at which a player can join an audio or video stream.
 //!
-//! Whoever comes late to a live stream needs two things: the *header* of its container (tables, codec settings), and to
-//! begin at a *start point*, mostly a key frame. [`Cutter`] takes the stream as it is read and gives pieces of it that
-//! together are the same bytes, each with a [`Mark`]: header and everything from any start on is a stream that a player
-//! can begin with.
+//! A viewer who joins a live stream late needs two things: the container's *header* (tables, codec settings), and a
+//! *start point*, usually a key frame. [`Cutter`] splits the stream into pieces without changing any byte, and gives
+//! each piece a [`Mark`]. The header followed by everything from any start point on is a playable stream.
 //!
-//! | container | header | a start |
+//! | container | header | start point |
 //! |---|---|---|
-//! | MPEG-TS | PAT to PMT, when they first come or changed | the packet in which a key frame begins |
+//! | MPEG-TS | PAT to PMT, the first time and after each change | the packet in which a key frame begins |
 //! | fragmented MP4 | `ftyp` to `moov` | the boxes before a fragment that begins with a sync sample |
 //! | WebM, Matroska | everything before the first cluster | a cluster whose video begins with a key frame |
-//! | Ogg | the pages with the headers of codecs | a page that begins with a packet, of Theora a key frame |
-//! | FLV | the file's, script data, codec settings | a key frame |
-//! | WAV | everything before the samples | each piece: they hold whole sample frames |
+//! | Ogg | the pages with codec headers | a page that begins with a packet (for Theora, with a key frame) |
+//! | FLV | the file header, script data, codec settings | a key frame |
+//! | WAV | everything before the samples | each piece, since pieces hold whole sample frames |
 //! | H.264, H.265 | the first parameter sets, and changed ones | an access unit with a key frame |
 //! | Motion JPEG | none | each picture, which is one piece |
 //!
-//! Where there is only sound, one can begin nearly anywhere: with each fragment, cluster or page, and in MPEG-TS and FLV,
-//! whose parts are short, every 100 ms.
+//! An audio-only stream has a start point at each fragment, cluster or page. In MPEG-TS and FLV, whose packets are
+//! short, it has one every 100 ms.
 //!
-//! MPEG-TS is also known if it does not begin with a packet, or has 192 or 204 bytes a packet: then after its first 2 KiB.
+//! MPEG-TS that begins mid-packet, or has packets of 192 or 204 bytes, is detected after its first 2 KiB.
 //!
-//! What is unknown, or broken beyond finding back, flows as it was read. Marks depend on the stream alone, never on how
-//! it was cut when it was read. Each container is one file here, a `Format` that is shown the bytes that have no mark
-//! yet; the cutter keeps them, and sees that nobody holds more than a bound.
+//! Unknown formats, and streams too damaged to resynchronise, are passed through unmarked. Marks depend only on the
+//! stream's content, never on the sizes of the reads. Each container has one file with a `Format`, which scans the
+//! bytes that have no mark yet. The cutter buffers those bytes and limits their number.
 //!
 //! Programs depend on `banyan-node`, which re-exports this crate in `media` and `rtmp`.
 
@@ -81,7 +80,7 @@ pub mod unstable {
     }
 }
 
-/// A piece of a stream: a future object.
+/// A piece of a stream, to be published as one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     /// The bytes, unchanged.

@@ -43,7 +43,7 @@ pub(super) struct Matroska {
     is_lost: bool,
 }
 
-/// The meaning of a child element for its cluster.
+/// What a child element reveals about whether its cluster is a start point.
 enum ClusterEvidence {
     Nothing,
     /// The cluster's first video block, and whether it is a key frame.
@@ -124,7 +124,7 @@ impl Matroska {
         self.seen = self.seen.max(head_bytes);
         while let Some(element) = bytes.get(self.seen..).and_then(Element::read) {
             if !is_of_cluster(element.id) || element.body_bytes > HEADER_BYTES_MAX as u64 {
-                // It has no video, or is broken.
+                // The cluster has no video, or is malformed.
                 return Step::take(self.seen, Kind::Plain);
             }
             match self.says(&element) {
@@ -147,7 +147,7 @@ impl Matroska {
             },
             _ => return ClusterEvidence::Nothing,
         };
-        // Track, two bytes of time, flags.
+        // A block begins with its track number, a two-byte timestamp and flags.
         let head = block.and_then(|block| number(block).and_then(|(track, at)| Some((track, u8_at(block, at + 2)?))));
         match head {
             None if element.whole().is_none() => ClusterEvidence::More,

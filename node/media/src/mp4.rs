@@ -10,7 +10,7 @@ use super::{
     fields::{u32_at, u64_at},
 };
 
-/// The sample is no sync sample.
+/// The sample flag that marks a sample as not being a sync sample.
 pub(super) const NON_SYNC: u32 = 0x0001_0000;
 /// The two bits that say whether the sample depends on others, and their value if it does.
 const DEPENDS: u32 = 0x0300_0000;
@@ -21,19 +21,19 @@ const DEPENDS_YES: u32 = 0x0100_0000;
 pub(super) struct Mp4 {
     /// The held bytes scanned so far: complete boxes only.
     seen: usize,
-    /// The sample flags that the header gives each video track.
+    /// The default sample flags of each video track, by track id.
     video: BTreeMap<u32, u32>,
     /// Whether sync was lost.
     is_lost: bool,
 }
 
-/// The beginning of a box.
+/// A box header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head {
     pub(super) kind: [u8; 4],
     /// The length of the box header, in bytes.
     pub(super) bytes: usize,
-    /// Length of the box, in bytes. The last box may have none: it ends with the file.
+    /// The length of the box, in bytes. `u64::MAX` for a last box that extends to the end of the file.
     pub(super) box_bytes: u64,
 }
 
@@ -179,7 +179,7 @@ pub(super) fn child<'a>(bytes: &'a [u8], kind: &[u8; 4]) -> Option<&'a [u8]> {
     boxes(bytes).find(|(found, _)| found == kind).map(|(_, payload)| payload)
 }
 
-/// The video tracks of a `moov` with their sample flags; `None` if no fragments follow it.
+/// The default sample flags of the video tracks in `moov`, by track id. `None` if the file is not fragmented.
 fn video_tracks(moov: &[u8]) -> Option<BTreeMap<u32, u32>> {
     let mvex = child(moov, b"mvex")?;
     let defaults = boxes(mvex).filter(|(kind, _)| kind == b"trex");

@@ -64,7 +64,7 @@ impl Codec {
         }
     }
 
-    /// Whether a unit is of no use behind a length: a delimiter, or filler data.
+    /// Whether a unit is a delimiter or filler data. Length-prefixed samples need neither.
     pub(super) const fn is_filling(self, head: u8) -> bool {
         match self {
             Self::H264 => matches!(head & 0x1F, 9 | 12),
@@ -80,7 +80,7 @@ impl Codec {
         });
         let payload = if is_information { unescaped(unit) } else { return false };
         let mut rest = payload.get(self.head_bytes()..).unwrap_or_default();
-        // Type and size of a message are sums of bytes, up to the first one below 255.
+        // The type and the size of an SEI message are each coded as a sum of bytes, ending with the first byte below 255.
         let number = |rest: &mut &[u8]| {
             let last = rest.iter().position(|byte| *byte != 0xFF)?;
             let number = 0xFF * last + usize::from(rest[last]);
@@ -113,11 +113,11 @@ impl Codec {
     }
 }
 
-/// Where units begin: behind each start code, `00 00 01`.
+/// The offsets of the NAL units in `bytes`. Each follows a start code, `00 00 01`.
 pub(super) fn units(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let mut at = 2;
     std::iter::from_fn(move || {
-        // Behind a byte that is not 0, no start code can end in the next two.
+        // After a non-zero byte, no start code can end in the next two bytes.
         while let Some(byte) = bytes.get(at) {
             let is_end = *byte == 1 && bytes[at - 1] == 0 && bytes[at - 2] == 0;
             at += if *byte == 0 { 1 } else { 3 };

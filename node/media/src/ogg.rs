@@ -133,7 +133,7 @@ impl<'a> Page<'a> {
         let head = bytes.first_chunk::<HEAD_BYTES>()?;
         let lengths = bytes.get(HEAD_BYTES..HEAD_BYTES + usize::from(head[26]))?;
         let ends_packet = |length: &u8| *length < u8::MAX;
-        // The rest of a packet that began in a page before.
+        // Count the segments that continue a packet from an earlier page.
         let continued = match lengths.iter().position(ends_packet) {
             _ if head[5] & CONTINUED == 0 => 0,
             Some(last) => last + 1,

@@ -14,7 +14,7 @@ const RUN: usize = 7;
 /// The packet size in the first [`PROBE_BYTES`] of a stream, if it is MPEG-TS.
 pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
     let bytes = &bytes[..bytes.len().min(PROBE_BYTES)];
-    // The second condition keeps out a mere run of this byte: the control bits of a packet are never both 0.
+    // The second condition rejects a plain run of sync bytes: a packet's adaptation field control bits are never both 0.
     let is_packet = |at: usize| bytes.get(at) == Some(&SYNC) && bytes.get(at + 3).is_some_and(|bits| bits & 0x30 != 0);
     let is_text = bytes.iter().all(|byte| *byte != 0 && *byte != 0xFF);
     let has_run = |stride: &usize| (0..bytes.len()).any(|at| (0..RUN).all(|index| is_packet(at + index * stride)));
@@ -26,7 +26,7 @@ pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
 pub(super) struct Packets {
     stride: usize,
     held: BytesMut,
-    /// Whether the next packet is expected behind `skip` more bytes.
+    /// Whether the splitter is in sync: the next packet is expected after `skip` more bytes.
     in_step: bool,
     skip: usize,
 }

@@ -1,4 +1,4 @@
-//! The tables of an MPEG transport stream (ISO/IEC 13818-1): which programs there are, and what each is made of.
+//! The tables of an MPEG transport stream (ISO/IEC 13818-1), which list its programs and their streams.
 
 use super::{
     fields::{u8_at, u16_at},
@@ -20,7 +20,7 @@ const EAC3_SOUND: &str = "E-AC-3 sound";
 const LEFT_OUT: (u8, &[u8]) = (0xBA, b"BNYN");
 /// Maximum length of those names, in bytes, so that the map fits one packet.
 const LEFT_OUT_BYTES_MAX: usize = 96;
-/// The end of the name of a stream that this descriptor lists.
+/// The suffix appended to the name of each stream that the `LEFT_OUT` descriptor lists.
 pub(super) const OF_THE_SOURCE: &str = " of the source";
 
 /// Table id of the program association table.
@@ -31,7 +31,7 @@ pub(super) const PMT: u8 = 2;
 /// Reassembles the sections of one table from packets.
 #[derive(Debug, Default)]
 pub(super) struct Sections {
-    /// The beginning of a section whose end has not come.
+    /// The bytes received so far of an incomplete section.
     begun: Vec<u8>,
 }
 
@@ -52,11 +52,11 @@ pub(super) struct Entry<'a> {
     pub(super) descriptors: &'a [u8],
 }
 
-/// A stream to watch for starts.
+/// A program's reference stream, in which start points are looked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Watched {
     pub(super) pid: u16,
-    /// `None` for sound.
+    /// The video codec. `None` for audio.
     pub(super) video: Option<Video>,
 }
 
@@ -70,7 +70,7 @@ impl Sections {
             }
             return self.complete(table_id);
         }
-        // The end of the section before comes first.
+        // The payload begins with the rest of the previous section.
         let (pointer, rest) = payload.split_first()?;
         let (end, beginning) = rest.split_at_checked(usize::from(*pointer))?;
         if !self.begun.is_empty() {
@@ -102,7 +102,7 @@ pub(super) fn programs(pat: &[u8]) -> Vec<u16> {
 /// The number of each program, and the PID of its map.
 pub(super) fn services(pat: &[u8]) -> impl Iterator<Item = (u16, u16)> {
     let entries = entries(pat, SECTION_HEAD_BYTES).chunks_exact(4);
-    // Program 0 is the network.
+    // Program number 0 refers to the network information table.
     entries.filter_map(|entry| Some((u16_at(entry, 0).filter(|number| *number > 0)?, u16_at(entry, 2)? & 0x1FFF)))
 }
 
@@ -115,7 +115,7 @@ pub(super) fn streams(pmt: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (stream_type, pid, length) = (u8_at(rest, 0)?, u16_at(rest, 1)? & 0x1FFF, u16_at(rest, 3)?);
         let (entry, behind) = rest.split_at((5 + usize::from(length & 0x0FFF)).min(rest.len()));
         rest = behind;
-        // On discs 0x86 is a kind of DTS, as 0x85 is. Elsewhere it is cues for advertising.
+        // On Blu-ray discs, type 0x86 is DTS audio, like 0x85. Elsewhere it carries cues for advertising.
         let stream_type = if is_disc && stream_type == 0x86 { 0x85 } else { stream_type };
         Some(Entry { stream_type, pid, descriptors: &entry[5..] })
     })
@@ -152,7 +152,7 @@ pub(super) fn video(stream_type: u8, descriptors: &[u8]) -> Option<Video> {
         0x1B | 0x20 => Some(Video::Nal(Codec::H264)),
         0x24 => Some(Video::Nal(Codec::H265)),
         0x10 | 0x21 | 0x32 | 0x33 | 0x42 | 0xD1 | 0xD2 | 0xEA => Some(Video::Other),
-        // Private data, which may say what it is.
+        // Private data, whose registration descriptor may name the codec.
         0x06 => match registration(descriptors)? {
             b"HEVC" => Some(Video::Nal(Codec::H265)),
             b"AV01" | b"VC-1" | b"VVC " | b"drac" => Some(Video::Other),
@@ -175,7 +175,7 @@ pub(super) fn name(stream_type: u8, descriptors: &[u8]) -> Option<&'static str> 
 
 /// The name of a stream's codec, if the stream is sound.
 fn sound(stream_type: u8, descriptors: &[u8]) -> Option<&'static str> {
-    // DVB marks private data by descriptors of its own (ETSI EN 300 468), others by a registration.
+    // DVB identifies private data by its own descriptors (ETSI EN 300 468); other systems use a registration descriptor.
     let has = |tag| stream_type == 0x06 && descriptor(descriptors, tag).is_some();
     Some(match (stream_type, registration(descriptors)) {
         (0x03 | 0x04, _) => "MP2 or MP3 sound",
@@ -221,7 +221,7 @@ pub(super) fn registration(descriptors: &[u8]) -> Option<&[u8; 4]> {
     descriptor(descriptors, 0x05)?.first_chunk()
 }
 
-/// The content of the first descriptor with a tag.
+/// The body of the first descriptor with the given `tag`.
 fn descriptor(mut descriptors: &[u8], tag: u8) -> Option<&[u8]> {
     loop {
         let (head, rest) = descriptors.split_first_chunk::<2>()?;

@@ -1,7 +1,7 @@
-//! The newest segments of a track, and the playlist that names them (RFC 8216).
+//! The newest HLS segments of a track, and their playlist (RFC 8216).
 //!
-//! A segment ends where a key frame begins. The target duration is that of the longest segment when the playlist is first
-//! asked for, and must never change (6.2.1): from then on a segment that would be longer ends between key frames.
+//! A segment ends where a key frame begins. The first request for the playlist fixes the target duration at that of the
+//! longest segment, and it must never change (6.2.1). From then on, a segment that would be longer ends between key frames.
 
 use std::{collections::VecDeque, fmt::Write};
 
@@ -16,7 +16,7 @@ const SEGMENT_TICKS: i64 = TICKS_PER_S;
 /// The bounds of the target duration, in seconds.
 const TARGET_S_MIN: i64 = 2;
 const TARGET_S_MAX: i64 = 20;
-/// A segment may be longer than the target by less than half a second (4.3.3.1), in ticks.
+/// The amount by which a segment may exceed the target duration, in ticks: just under half a second (4.3.3.1).
 const ROUNDING: i64 = 44_000;
 /// Maximum size of a segment, in bytes and in samples.
 const SEGMENT_BYTES_MAX: usize = 12 * 1024 * 1024;
@@ -47,7 +47,7 @@ pub struct Segments {
     breaks: u64,
     writer: Option<Writer>,
     open: Open,
-    /// Whether the next segment does not continue the one before.
+    /// Whether a discontinuity precedes the next segment.
     is_break: bool,
     ended: bool,
 }
@@ -107,7 +107,7 @@ impl Segments {
         self.next
     }
 
-    /// Whether there is something to list.
+    /// Whether the playlist has at least one segment.
     pub fn is_ready(&self) -> bool {
         !self.kept.is_empty()
     }
@@ -186,7 +186,7 @@ impl Segments {
         let (Some(writer), Some(begin)) = (&mut self.writer, open.begin) else { return };
         let (header, data) = writer.segment(&open.samples);
         let is_start = open.has_key.unwrap_or(!writer.has_video());
-        // One picture may stand for longer than a segment may last. Players are told that the time jumps behind it.
+        // A single picture may last longer than a segment may. Then the next segment is marked as a discontinuity.
         let whole = end.saturating_sub(begin);
         let (ticks, is_break) = (whole.clamp(90, ticks_max), std::mem::replace(&mut self.is_break, whole > ticks_max));
         self.kept.push_back(Segment { number: self.next, ticks, is_break, is_start, expires: 0, header, data });
@@ -195,9 +195,9 @@ impl Segments {
         self.slide();
     }
 
-    /// Takes old segments off the playlist. Each stays for its own duration and that of the playlist (6.2.2).
+    /// Removes old segments from the playlist. Each stays available for its own duration plus the playlist's (6.2.2).
     fn slide(&mut self) {
-        // Until the target is fixed, it is not known how much has to be listed.
+        // No segment is removed from the playlist until the target duration, and so the minimum length, is fixed.
         let listed: i64 = self.kept.range(self.unlisted..).map(|segment| segment.ticks).sum();
         let (mut rest, mut first) = (listed, self.unlisted);
         for at in self.unlisted + 1..=self.kept.len().saturating_sub(LISTED) {
@@ -228,7 +228,7 @@ impl Segments {
         }
     }
 
-    /// The playlist. Segments lie below `base`, and `query` follows their names.
+    /// Renders the playlist and fixes the target duration. Segment URLs begin with `base` and end with `query`.
     pub fn playlist(&mut self, base: &str, query: &str) -> String {
         if !std::mem::replace(&mut self.is_target_fixed, true) {
             self.refit_open();
@@ -260,7 +260,7 @@ impl Segments {
         text
     }
 
-    /// Cuts the open segment anew, since it may be longer already than the target that was just fixed.
+    /// Cuts the open segment again, since it may already exceed the target duration that was just fixed.
     fn refit_open(&mut self) {
         let begin = self.open.begin;
         for sample in std::mem::replace(&mut self.open, Open { begin, ..Open::default() }).samples {
@@ -268,7 +268,7 @@ impl Segments {
         }
     }
 
-    /// A file that the playlist names, and its type.
+    /// The MIME type and the content of the segment or initialization segment called `name`.
     pub fn file(&self, name: &str) -> Option<(&'static str, Bytes)> {
         let (number, kind) = name.split_once('.')?;
         let number: u64 = number.parse().ok()?;

@@ -1,4 +1,4 @@
-//! One program out of a multiplex of MPEG-TS. Television calls a program a service.
+//! Extracting one program from an MPEG-TS multiplex. In broadcasting, a program is called a service.
 
 use super::{
     fields::u16_at,
@@ -10,10 +10,10 @@ use super::{
 /// Why a service cannot be taken out of a stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
-    /// The stream has no packets.
+    /// The stream is not MPEG-TS.
     #[error("it is no MPEG-TS, and has no services")]
     Container,
-    /// The first table lists these numbers alone.
+    /// The first program association table lacks the service. Holds the service numbers that the table lists.
     #[error("it has no such service, but {}", .0.iter().map(u16::to_string).collect::<Vec<_>>().join(", "))]
     Unknown(Vec<u16>),
 }
@@ -28,7 +28,7 @@ pub struct Service {
     pat: Sections,
     pmt: Sections,
     pmt_pid: Option<u16>,
-    /// The PIDs of its streams and of its clock.
+    /// The PIDs of the service's streams and of its program clock.
     pids: Vec<u16>,
     counter: u8,
 }
@@ -40,7 +40,7 @@ impl Service {
         Self { number, ..Self::default() }
     }
 
-    /// Takes the next bytes, and gives the packets of the service.
+    /// Adds the next bytes, and returns the packets of the service.
     ///
     /// # Errors
     /// [`ServiceError`].
@@ -79,7 +79,7 @@ impl Service {
     fn association(&mut self, packet: &Packet<'_>, out: &mut Vec<u8>) -> Result<(), ServiceError> {
         let Some(table) = self.pat.push(packet.begins, packet.payload, PAT) else { return Ok(()) };
         let found = psi::services(&table).find(|(number, _)| *number == self.number);
-        // A service that was there may come back.
+        // If the service disappears from the table, keep its PID, since the service may return.
         let pid = found.map(|(_, pid)| pid).or(self.pmt_pid);
         let pid =
             pid.ok_or_else(|| ServiceError::Unknown(psi::services(&table).map(|(number, _)| number).collect()))?;

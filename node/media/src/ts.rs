@@ -1,8 +1,8 @@
-//! MPEG transport stream (ISO/IEC 13818-1), in packets of 188 bytes, which may have 4 or 16 more between them.
+//! MPEG transport stream (ISO/IEC 13818-1). Packets have 188 bytes, and may be separated by 4 or 16 extra bytes.
 //!
-//! The header is the program association table to the program map table that is followed: of the first program that has
-//! video, or is there at all. Players find the tables by themselves, since they are repeated; with a header they need
-//! not wait. After a loss of sync, bytes are plain data up to the next two valid packets.
+//! The header runs from the program association table to the program map table of the selected program: the first with
+//! video, or else the first. The tables repeat, so players would find them anyway; the header saves the wait. After a
+//! loss of sync, bytes are plain data up to the next two valid packets.
 
 use super::{
     Format, HEADER_BYTES_MAX, Kind, Step,
@@ -15,7 +15,7 @@ use super::{
 pub(super) const PACKET_BYTES: usize = 188;
 /// The byte that each packet begins with.
 pub(super) const SYNC: u8 = 0x47;
-/// Without video, starts are at least this far apart, in ticks of 90 kHz: 100 ms.
+/// Minimum interval between start points in an audio-only stream, in ticks of 90 kHz: 100 ms.
 const SOUND_TICKS_MIN: u64 = 9_000;
 /// Time stamps have 33 bits.
 const TICKS_MASK: u64 = (1 << 33) - 1;
@@ -30,7 +30,7 @@ pub(super) struct Ts {
     in_step: bool,
     pat: Table,
     pmt_pids: Vec<u16>,
-    /// The program that is followed.
+    /// The PID of the selected program's map table.
     pmt_pid: Option<u16>,
     pmt: Table,
     watched: Option<Watched>,
@@ -65,7 +65,7 @@ pub(super) struct Packet<'a> {
 /// The beginning of a PES packet: a part of an elementary stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pes<'a> {
-    /// Time stamps of 33 bits.
+    /// The presentation and decoding timestamps, of 33 bits each.
     pub(super) shown: Option<u64>,
     pub(super) decoded: Option<u64>,
     /// The length of the whole payload, if declared.
@@ -74,7 +74,7 @@ pub(super) struct Pes<'a> {
     pub(super) data: &'a [u8],
 }
 
-/// Whether a stream begins with packets; `None` if too little has come.
+/// Whether `bytes` begins with MPEG-TS packets. `None` if more bytes are needed.
 pub(super) fn begins(bytes: &[u8]) -> Option<bool> {
     if *bytes.first()? != SYNC {
         return Some(false);
@@ -90,7 +90,7 @@ impl Format for Ts {
     fn scan(&mut self, bytes: &[u8]) -> Step {
         let stride = PACKET_BYTES + self.between;
         if !self.in_step {
-            // What may be a packet is held until the next one begins.
+            // A possible packet is buffered until the next sync byte confirms it.
             let is_packet = |at: usize| bytes[at] == SYNC && bytes.get(at + stride).is_none_or(|next| *next == SYNC);
             match (0..bytes.len()).find(|at| is_packet(*at)) {
                 Some(0) if bytes.len() <= stride => return Step::More,
@@ -100,7 +100,7 @@ impl Format for Ts {
         }
         if bytes[0] != SYNC {
             self.in_step = false;
-            // A header with a gap is none. The next tables are one.
+            // A header with a gap is invalid, so the next tables form a new header.
             self.is_stale |= self.header_bytes.take().is_some();
             return self.scan(bytes);
         }
@@ -147,7 +147,8 @@ impl Ts {
         Some(Kind::Plain)
     }
 
-    /// Takes a packet of the program association table; tells whether a header begins with it.
+    /// Adds a packet of the program association table. Returns whether it begins a header; `None` if the next packet is
+    /// needed.
     fn begins_header(&mut self, packet: &Packet<'_>, behind: &[u8]) -> Option<bool> {
         let section = self.pat.next.push(packet.begins, packet.payload, PAT);
         if let Some(section) = section.filter(|section| *section != self.pat.section) {
@@ -160,14 +161,14 @@ impl Ts {
         if !packet.begins || self.is_stale {
             return Some(packet.begins);
         }
-        // The map may have changed alone. It mostly comes right behind.
+        // The program map may have changed on its own. It is usually in the next packet.
         let behind = Packet::read(behind.get(..PACKET_BYTES)?);
         let map = behind.filter(|behind| behind.begins && Some(behind.pid) == self.pmt_pid);
         let map = map.and_then(|map| Sections::default().push(true, map.payload, PMT));
         Some(map.is_some_and(|map| map != self.pmt.section))
     }
 
-    /// Takes a packet of a program map table; tells whether it completes a header.
+    /// Adds a packet of a program map table. Returns whether it completes a header.
     fn ends_header(&mut self, packet: &Packet<'_>) -> bool {
         let Some(section) = self.pmt.next.push(packet.begins, packet.payload, PMT) else { return false };
         let watched = psi::watched(&section);

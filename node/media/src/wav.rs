@@ -14,7 +14,7 @@ const ENDLESS_BYTES: u32 = 0x7FFF_0000;
 #[derive(Debug)]
 pub(super) struct Wav {
     piece_bytes_max: usize,
-    /// How much of a header has been looked at, in bytes.
+    /// The number of header bytes scanned so far.
     seen: usize,
     frame_bytes: usize,
     /// The remaining bytes of sample data.
@@ -44,7 +44,7 @@ impl Wav {
                 let Some(frame_bytes) = chunk.get(20..22) else { return Step::More };
                 self.frame_bytes = usize::from(u16::from_le_bytes([frame_bytes[0], frame_bytes[1]])).max(1);
             }
-            // Chunks are filled up to an even length.
+            // Chunks are padded to an even length.
             self.seen += CHUNK_HEAD_BYTES + (length as usize).next_multiple_of(2);
         }
         Step::More
@@ -57,7 +57,7 @@ impl Format for Wav {
             let magic = &bytes[..bytes.len().min(4)];
             return match MAGICS.iter().any(|known| known.starts_with(magic)) {
                 true => self.header(bytes),
-                // Chunks behind the samples.
+                // Chunks after the sample data.
                 false => Step::take(next_of(bytes, &MAGICS), Kind::Plain),
             };
         }

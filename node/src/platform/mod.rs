@@ -1,16 +1,16 @@
-//! What differs between systems. `unix/` and `windows/` have the same modules with the same functions; the rest of the
-//! program does not ask which system it runs on.
+//! Platform-specific code. `unix/` and `windows/` have the same modules with the same functions, so the rest of the
+//! program is independent of the operating system.
 //!
-//! | module | what |
+//! | module | content |
 //! |---|---|
 //! | `console` | standard input and output, colours |
-//! | `files` | files that only their owner may read, how they are replaced, room on disks |
+//! | `files` | owner-only files, atomic replacement, free disk space |
 //! | `folders` | where settings and state are kept |
 //! | `local` | the local API's listener and its client |
 //! | `network` | options of sockets, the machine's names and interfaces |
-//! | `process` | what a process costs and may have; child processes |
-//! | `signals` | what asks the program to end |
-//! | `supervisor` | who started the program and wants to hear of it |
+//! | `process` | resource use and limits; child processes |
+//! | `signals` | the signals that stop the program |
+//! | `supervisor` | notifications to a service manager such as systemd |
 //! | `users` | the users of this machine |
 
 #[cfg(unix)]
@@ -32,7 +32,7 @@ pub(crate) use windows::*;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SocketError {
-    /// Another node answers there.
+    /// Another node is listening on the path.
     #[error("a node already answers on {}", .0.display())]
     Live(PathBuf),
     /// There is a file that is no socket.
@@ -41,10 +41,10 @@ pub enum SocketError {
     /// The path does not fit a socket address.
     #[error("the path of the socket has {} bytes, at most {} are possible: {}", .0.as_os_str().len(), local::PATH_BYTES_MAX, .0.display())]
     TooLong(PathBuf),
-    /// The folder belongs to somebody else.
+    /// The socket's folder belongs to another user.
     #[error("the folder {} belongs to another user", .0.display())]
     ForeignFolder(PathBuf),
-    /// The system refused.
+    /// The operating system reported an error.
     #[error("cannot open the socket {}: {source}", .path.display())]
     Io {
         /// The path at fault.
@@ -54,7 +54,7 @@ pub enum SocketError {
     },
 }
 
-/// Whether a socket can be at this path.
+/// Checks that `path` is short enough for a socket address.
 ///
 /// # Errors
 /// [`SocketError::TooLong`].
@@ -74,7 +74,7 @@ pub(crate) enum Signal {
     Hangup,
 }
 
-/// How an interface carries packets, the best first.
+/// The link type of a network interface, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Medium {
     Wired,

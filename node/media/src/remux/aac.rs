@@ -1,7 +1,7 @@
 //! AAC: its configuration (ISO/IEC 14496-3, 1.6.2.1), and the frames that MPEG-TS carries (ADTS).
 //!
-//! A layout of channels that has no number is described by a program config element (PCE). MP4 and FLV have that element
-//! in the configuration, ADTS at the beginning of a frame.
+//! A channel layout without a standard number is described by a program config element (PCE). MP4 and FLV store the PCE
+//! in the configuration; ADTS stores it at the beginning of a frame.
 
 use bytes::Bytes;
 
@@ -12,15 +12,15 @@ use super::{
 };
 
 const RATES: [u32; 13] = [96000, 88200, 64000, 48000, 44100, 32000, 24000, 22050, 16000, 12000, 11025, 8000, 7350];
-/// Samples of sound in a frame.
+/// The number of audio samples in a frame.
 pub(super) const FRAME_SAMPLES: u32 = 1024;
-/// The id of a PCE in a frame, of three bits.
+/// The three-bit element id of a PCE in a frame.
 const PCE: u32 = 5;
 
 /// The state of a stream of ADTS.
 #[derive(Debug, Default)]
 pub(super) struct Adts {
-    /// The last configuration with a PCE. Some muxers write that element once.
+    /// The last configuration with a PCE. Some muxers write the PCE only once.
     described: Option<Bytes>,
 }
 
@@ -70,7 +70,7 @@ impl<'a> Config<'a> {
         };
         let mut bits = Bits::new(config);
         let (first, core_rate, layout) = (object_type(&mut bits)?, rate(&mut bits)?, bits.number(4)?);
-        // High efficiency names its own rate, then the type of its core.
+        // HE-AAC adds its own sample rate, followed by the object type of its core codec.
         let core = matches!(first, 5 | 29).then(|| rate(&mut bits).and_then(|_| object_type(&mut bits))).flatten();
         bits.skip(1);
         if bits.bit() == Some(true) {
@@ -102,10 +102,10 @@ pub(super) fn config_bits(bytes: &[u8]) -> Option<usize> {
     Some(rest.position())
 }
 
-/// A frame of ADTS; `None` if ADTS cannot hold it. Each frame gets the PCE, so that a viewer can begin anywhere.
+/// Wraps `data` in an ADTS frame; `None` if ADTS cannot hold it. The PCE is repeated, so that a viewer can join anywhere.
 pub(super) fn with_head(config: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     let Config { object_type, rate, layout, mut rest } = Config::read(config)?;
-    // ADTS knows the first four types alone; what extends them plays as the plain one.
+    // ADTS can signal only object types 1 to 4. Any other type is signalled as AAC-LC.
     let object_type = if (1..=4).contains(&object_type) { object_type as u8 } else { 2 };
     let rate_index = (0..RATES.len()).min_by_key(|index| RATES[*index].abs_diff(rate))? as u8;
     let mut pce = Writer::default();

@@ -35,8 +35,8 @@ const fn version(head: &[u8; HEAD_BYTES]) -> u8 {
     head[5] >> 3
 }
 
-/// Parses a whole frame. Frames of further substreams are left out: the first one is a complete program of up to 5.1
-/// channels.
+/// Parses a whole frame. Frames of additional substreams are dropped: the first substream is a complete program of up
+/// to 5.1 channels.
 pub(super) fn frame<'a>(gather: &mut Gather, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let head = bytes.first_chunk()?;
     if version(head) <= 8 {
@@ -72,7 +72,7 @@ fn enhanced(bytes: &[u8]) -> Option<Frame<'_>> {
         None => (RATES.get(code)? / 2, 6),
     };
     let (mode, low, version) = (bits.number(3)?, bits.number(1)?, bits.number(5)?);
-    // The data rate stays 0: the size of frames may vary, and a changed configuration makes players start anew.
+    // The data rate stays 0: frame sizes may vary, and a changed configuration makes players restart.
     let config = fields(&[(0, 16), (rate_code, 2), (version, 5), (0, 5), (mode, 3), (low, 1), (0, 8)]);
     let channels = CHANNELS[mode as usize] + low as u16;
     let stream = sound_stream(b"ec-3", rate, channels, |out| put_box(out, b"dec3", |out| out.extend(config)));

@@ -9,10 +9,10 @@ use super::{
     SAMPLE_BYTES_MAX,
 };
 
-/// Most time stamps that wait for an access unit; the oldest go first.
+/// Maximum number of timestamps that wait for an access unit. The oldest is evicted first.
 const STAMPS_MAX: usize = 16;
 
-/// The times of a picture, in ticks.
+/// The presentation and decoding timestamps of a picture, in ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) shown: i64,
@@ -33,7 +33,7 @@ pub(super) struct AccessUnit {
 pub(super) struct Splitter {
     codec: nal::Codec,
     held: Vec<u8>,
-    /// Bytes of `held` in which all start codes were looked at.
+    /// The number of bytes of `held` that have been searched for start codes.
     scanned: usize,
     has_slice: bool,
     /// The offset of the first NAL unit after the last slice that could begin an access unit. The next slice decides
@@ -59,7 +59,8 @@ impl Splitter {
         }
     }
 
-    /// Notes a stamp at the current place. Some muxers repeat a picture's stamp with each of its parts.
+    /// Records a timestamp at the current offset. Ignores repeats: some muxers send the timestamp with each part of a
+    /// picture.
     pub(super) fn stamp(&mut self, stamp: Stamp) {
         if self.newest.replace(stamp) == Some(stamp) {
             return;
@@ -70,7 +71,7 @@ impl Splitter {
         self.stamps.push_back((self.held.len(), stamp));
     }
 
-    /// Takes the next bytes; `false` if the access unit has become too large and is dropped.
+    /// Appends `bytes`. Returns `false` if the access unit has become too large and was dropped.
     pub(super) fn push(&mut self, bytes: &[u8]) -> bool {
         let fits = self.held.len() + bytes.len() <= SAMPLE_BYTES_MAX;
         if fits {

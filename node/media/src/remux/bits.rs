@@ -1,4 +1,4 @@
-//! The headers of codecs, bit by bit.
+//! Bit-level reading and writing of codec headers.
 
 /// A reader of bits, most significant first.
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ impl<'a> Bits<'a> {
         Some(bit == 1)
     }
 
-    /// A number of at most 32 bits.
+    /// Reads an unsigned integer of `bits` bits, at most 32.
     pub(super) fn number(&mut self, bits: u32) -> Option<u32> {
         (0..bits).try_fold(0u32, |number, _| Some(number << 1 | u32::from(self.bit()?)))
     }
@@ -43,7 +43,7 @@ impl<'a> Bits<'a> {
         self.bytes.get(self.at.div_ceil(8)..).unwrap_or_default()
     }
 
-    /// An Exp-Golomb number.
+    /// Reads an unsigned Exp-Golomb number.
     pub(super) fn golomb(&mut self) -> Option<u32> {
         let mut zeros = 0;
         while !self.bit()? {
@@ -55,7 +55,7 @@ impl<'a> Bits<'a> {
         Some((1u32 << zeros) - 1 + self.number(zeros)?)
     }
 
-    /// An Exp-Golomb number with a sign.
+    /// Reads a signed Exp-Golomb number.
     pub(super) fn signed(&mut self) -> Option<i64> {
         let number = i64::from(self.golomb()?);
         Some(if number % 2 == 1 { number / 2 + 1 } else { -(number / 2) })
@@ -75,7 +75,7 @@ impl Writer {
         Self { bytes, free: 0 }
     }
 
-    /// Writes the lowest `bits` of a number.
+    /// Writes the lowest `bits` bits of `number`.
     pub(super) fn put(&mut self, number: u32, bits: u32) {
         for bit in (0..bits).rev() {
             if self.free == 0 {

@@ -9,10 +9,10 @@ use super::{
 
 /// Duration of a fragment, in ticks: 80 ms. Shorter fragments cost more bytes, longer ones more delay.
 const FRAGMENT_TICKS: i64 = 7_200;
-/// A fragment also ends at this size, in bytes: the pictures of a source whose clock stands still last only one tick.
+/// Maximum size of a fragment, in bytes. Needed if the source's clock stands still: each picture then lasts only one tick.
 const FRAGMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Converter of a track's objects. Its methods are those of [`Follower`], and add their result to `out`.
+/// Converts a track's objects. The methods match those of [`Follower`], and append their output to `out`.
 #[derive(Debug)]
 pub struct Converter {
     follower: Follower,
@@ -68,7 +68,7 @@ impl Converter {
         Self { follower: Follower::default(), writer }
     }
 
-    /// Takes the next bytes.
+    /// Adds the next bytes of the track, and appends the converted output to `out`.
     ///
     /// # Errors
     /// [`Unplayable`].
@@ -95,7 +95,7 @@ impl Converter {
         }
     }
 
-    /// The source has paused or ended.
+    /// Writes all buffered samples to `out`, because the source has paused or ended.
     ///
     /// # Errors
     /// [`Unplayable`].
@@ -108,9 +108,9 @@ impl Converter {
         Ok(())
     }
 
-    /// The source starts again with the next bytes.
+    /// Flushes to `out`, and treats the next bytes as the beginning of a new stream.
     pub fn restart(&mut self, out: &mut Vec<u8>) {
-        // The next source gets its own verdict.
+        // An error of the old source does not apply to the new one.
         let _ = self.flush(out);
         self.follower.restart();
         if let Writer::Ts { passage, .. } = &mut self.writer {
@@ -146,7 +146,7 @@ impl Converter {
             match (&mut self.writer, event) {
                 (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, look),
                 (Writer::Ts { writer, passage: TsRoute::AsItIs(_), .. }, Event::Streams(streams)) => {
-                    // A later source with the same streams is not told again.
+                    // The follower does not announce the same streams again for a later source, so create the writer now.
                     *writer = Some(TsWriter::new(streams));
                 }
                 (Writer::Ts { passage: TsRoute::AsItIs(_), .. }, Event::Sample(_)) => {}
@@ -195,7 +195,7 @@ impl Fragmenter {
                 if sample.kind == Kind::Video && sample.key {
                     self.flush(out);
                 }
-                // Each stream has its own span: one of them may lag.
+                // Measure the duration for each stream separately, since one stream may lag.
                 let first = self.held.iter().find(|first| first.kind == sample.kind).unwrap_or(&sample).time;
                 let is_full = sample.end().saturating_sub(first) >= FRAGMENT_TICKS;
                 self.held_bytes += sample.data.len();

@@ -1,6 +1,6 @@
 //! Demuxing H.264, H.265, AAC, Opus, MP3 and AC-3 from FLV, and from RTMP messages, which are FLV tag bodies.
 //!
-//! Enhanced RTMP names codecs by four letters, and may carry several tracks of a kind. Track 0 is taken.
+//! Enhanced RTMP identifies codecs by FourCC, and may carry several tracks of a kind. Only track 0 is used.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -17,7 +17,7 @@ use super::{
 const HEAD_BYTES: usize = 11;
 const SOUND_TAG: u8 = 8;
 const VIDEO_TAG: u8 = 9;
-/// Packet types, old and enhanced.
+/// Packet types, in both legacy and enhanced RTMP.
 const CONFIGURATION: u8 = 0;
 const FRAMES: u8 = 1;
 const FRAMES_WITHOUT_DELAY: u8 = 3;
@@ -29,7 +29,7 @@ pub struct FlvReader {
     /// Whether `held` may begin in the middle of a tag.
     is_lost: bool,
     pictures: Option<Pictures>,
-    /// The reader of MP3, AC-3 or E-AC-3, with the four letters of its codec.
+    /// The reader of MP3, AC-3 or E-AC-3, with the FourCC of its codec.
     frames: Option<([u8; 4], Frames)>,
     /// The last picture, held until its duration is known. Until then it has the duration of the previous picture.
     before: Option<Sample>,
@@ -62,7 +62,7 @@ impl FlvReader {
         loop {
             if self.held.starts_with(b"FLV\x01") {
                 let Some(length) = u32_at(&self.held, 5) else { return };
-                // The length of the tag before, which there is none of, follows the head.
+                // The file header is followed by a four-byte previous tag size, although no tag precedes it.
                 let length = length.clamp(9, 256) as usize + 4;
                 if self.held.len() < length {
                     return;
@@ -71,7 +71,7 @@ impl FlvReader {
             }
             let Some(head) = self.held.first_chunk::<HEAD_BYTES>().copied() else { return };
             let length = u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
-            // A tag's type alone is too easily met by chance, and the length behind it would swallow up to 16 MiB.
+            // After a loss of sync, check more than the tag type: a chance match could swallow up to 16 MiB.
             let is_plausible = !self.is_lost || head[0] >> 5 == 0 && head[8..] == [0; 3] && length > 0;
             self.is_lost = !(matches!(head[0] & 0x1F, SOUND_TAG | VIDEO_TAG | 18) && is_plausible);
             if self.is_lost {
@@ -84,7 +84,7 @@ impl FlvReader {
             let tag = self.held.split_to(HEAD_BYTES + length + 4).freeze();
             let time = u32::from_be_bytes([head[7], head[4], head[5], head[6]]);
             let body = tag.slice(HEAD_BYTES..HEAD_BYTES + length);
-            // Each error is among the names of what is left out.
+            // Errors can be ignored here: each is also recorded in the list of dropped streams.
             let _ = match head[0] & 0x1F {
                 SOUND_TAG => self.sound(time, &body),
                 VIDEO_TAG => self.video(time, &body),
@@ -113,7 +113,7 @@ impl FlvReader {
         self.gather.next()
     }
 
-    /// Takes a message with sound, with its time in milliseconds.
+    /// Adds an audio message with its timestamp in milliseconds.
     ///
     /// # Errors
     /// [`FlvError`]; the message was left out.
@@ -161,7 +161,7 @@ impl FlvReader {
         Ok(())
     }
 
-    /// Takes a message with video, with its time in milliseconds.
+    /// Adds a video message with its timestamp in milliseconds.
     ///
     /// # Errors
     /// [`FlvError`]; the message was left out.
@@ -217,13 +217,13 @@ impl FlvReader {
     }
 }
 
-/// A codec's four letters, a packet type, and data.
+/// A codec's FourCC, a packet type, and the payload.
 type Packet<'a> = ([u8; 4], u8, &'a [u8]);
 
-/// The packet of track 0 in an enhanced message: `Some(None)` if it has other tracks alone, `None` if
-/// it is broken. `multitrack` is the packet type that says that tracks follow.
+/// The packet of track 0 in an enhanced message. `Some(None)` if the message has only other tracks, `None` if it is
+/// malformed. `multitrack` is the packet type of a multitrack message.
 fn enhanced(mut packet: u8, multitrack: u8, mut rest: &[u8]) -> Option<Option<Packet<'_>>> {
-    // Modifiers stand before the true packet type.
+    // Skip the modifiers that precede the actual packet type.
     while packet == 7 {
         let (length, behind) = match rest {
             [0xFF, high, low, behind @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), behind),

@@ -33,10 +33,10 @@ pub(super) struct Placer {
 }
 
 impl Follower {
-    /// Takes the next bytes.
+    /// Adds the next bytes of the track.
     ///
     /// # Errors
-    /// [`Unplayable`]: nothing comes until the source starts again.
+    /// [`Unplayable`]: no events follow until the source restarts.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Unplayable> {
         let pushed = self.reader.push(bytes);
         self.pump();
@@ -60,7 +60,7 @@ impl Follower {
         if is_unknown { Err(RemuxError::Container(None).into()) } else { Ok(()) }
     }
 
-    /// The source starts again with the next bytes.
+    /// Flushes, and treats the next bytes as the beginning of a new stream.
     pub fn restart(&mut self) {
         let _ = self.flush();
         self.reader = Reader::default();

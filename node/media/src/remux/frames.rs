@@ -6,9 +6,9 @@ use std::borrow::Cow;
 
 use super::{Kind, Stream, aac, ac3, gather::Gather, latm, mpeg_audio, rescale, sound_sample};
 
-/// The bytes that every framing needs to tell the length of a frame.
+/// The number of header bytes that gives the length of a frame in every framing.
 pub(super) const HEAD_BYTES: usize = 7;
-/// The most timestamps that wait for a frame: a frame is confirmed by the next header, which may have a timestamp too.
+/// Maximum number of pending timestamps. A frame is confirmed by the next header, which may have a timestamp too.
 const STAMPS_MAX: usize = 4;
 
 /// The format of a stream's frames, with the state that lasts from frame to frame.
@@ -53,7 +53,7 @@ impl Frames {
         self.in_step |= self.held.is_empty();
         self.stamps.push((self.held.len(), time));
         if self.stamps.len() > STAMPS_MAX {
-            // The first one belongs to the frame that is still incomplete.
+            // Keep the first timestamp: it belongs to the frame that is still incomplete.
             self.stamps.remove(1);
         }
     }

@@ -4,22 +4,22 @@ use std::collections::VecDeque;
 
 use super::{Event, Kind, Sample, Stream, Streams, TICKS_PER_S};
 
-/// Timeouts, in ticks, for a silent stream while the other one runs. A player accepts only one header, so announced
-/// video gets longer, and video that only lacks its key frame gets longest.
+/// Timeouts for the first sample of a missing stream, in ticks of the other stream. A player accepts only one header, so
+/// the wait is longer for announced video, and longest for video that only lacks its key frame.
 const WAIT: i64 = TICKS_PER_S;
 const ANNOUNCED_WAIT: i64 = 5 * TICKS_PER_S;
 const KEY_WAIT: i64 = 15 * TICKS_PER_S;
-/// Most bytes and most samples that are held back.
+/// Limits on the buffered samples: their total size in bytes, and their number.
 const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const HELD_MAX: usize = 8192;
 /// Maximum number of names kept for streams that are left out.
 const NAMES_MAX: usize = 8;
 
-/// The events of a reader.
+/// A demuxer's event queue. It buffers samples until the set of streams is known.
 #[derive(Debug, Default)]
 pub(super) struct Gather {
     streams: Streams,
-    /// The kinds that the container announces; `None` if it does not say.
+    /// The kinds of streams that the container announces. `None` if it has no such list.
     expects: Option<Vec<Kind>>,
     is_video_coming: bool,
     /// Whether the wait for the expected kinds is over.
@@ -28,7 +28,7 @@ pub(super) struct Gather {
     is_told: bool,
     held: VecDeque<Sample>,
     held_bytes: usize,
-    /// The time of the first sample that is held: video, sound.
+    /// The time of the first buffered sample of each kind: video, audio.
     firsts: [Option<i64>; 2],
     events: VecDeque<Event>,
     left_out: Vec<String>,
@@ -78,7 +78,7 @@ impl Gather {
         }
     }
 
-    /// Leaves out a stream that was expected, and waits for it no longer.
+    /// Records the expected stream of `kind` as dropped under `name`, and stops waiting for it.
     pub(super) fn give_up(&mut self, kind: Kind, name: &str) {
         self.leave_out(name);
         self.expects.iter_mut().for_each(|kinds| kinds.retain(|expected| *expected != kind));
@@ -110,7 +110,7 @@ impl Gather {
         }
     }
 
-    /// Ends the wait. The stream that begins earlier goes first, so that a time line can begin with it.
+    /// Releases the buffered samples. A sample of the stream that begins earlier goes first, to start the time line.
     pub(super) fn flush(&mut self) {
         if self.held.is_empty() {
             return;

@@ -22,7 +22,7 @@ struct Sequence {
     luma_depth: u8,
     chroma_depth: u8,
     frames_only: bool,
-    /// Bits of a slice header between the id of its parameter set and its field flag.
+    /// The number of bits in a slice header between the parameter set id and the field flag.
     frame_number_bits: u32,
 }
 
@@ -40,7 +40,7 @@ impl Field {
     }
 }
 
-/// The id of a parameter set of a kind; `None` if the set is broken.
+/// The id of the parameter set `set` of the given `kind`. `None` if the set is malformed.
 pub(super) fn set_id(kind: u8, set: &[u8]) -> Option<u32> {
     match kind {
         0 => sequence(set).map(|sequence| sequence.id).filter(|id| *id < 32),
@@ -65,9 +65,9 @@ pub(super) fn field(sequence_set: &[u8], slice: &[u8]) -> Option<Field> {
     bits.bit()?.then_some(Field { frame_number, is_bottom: bits.bit()? })
 }
 
-/// A stream with these parameter sets: sequence, picture.
+/// Builds a stream from its parameter sets, grouped by kind: sequence, picture.
 pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
-    // A record cannot count more.
+    // A configuration record holds at most 31 sequence and 255 picture parameter sets.
     let [sequences, pictures] = [(&sets[0], 31), (&sets[1], 255)].map(|(sets, most)| &sets[..sets.len().min(most)]);
     let first = sequences.first()?;
     let sequence = sequence(first)?;

@@ -10,9 +10,9 @@ use super::{
     nals::{put_units, take_units},
 };
 
-/// General profile, tier and level, as they stand in a parameter set and in the record, in bytes.
+/// The size of the general profile, tier and level in a parameter set or a configuration record, in bytes.
 const PROFILE_BYTES: usize = 12;
-/// The NAL unit type of the first kind of parameter sets.
+/// The NAL unit type of a video parameter set, the first of the three kinds.
 const VIDEO_SET: u8 = 32;
 
 struct Sequence {
@@ -27,7 +27,7 @@ struct Sequence {
     chroma_depth: u8,
 }
 
-/// A stream with these parameter sets: video, sequence, picture.
+/// Builds a stream from its parameter sets, grouped by kind: video, sequence, picture.
 pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
     if sets.iter().any(Vec::is_empty) {
         return None;
@@ -49,7 +49,7 @@ pub(super) fn aspect(set: &[u8]) -> Option<(u32, u32)> {
     sequence(set)?.aspect
 }
 
-/// The id of a parameter set of a kind; `None` if the set is broken.
+/// The id of the parameter set `set` of the given `kind`. `None` if the set is malformed.
 pub(super) fn set_id(kind: u8, set: &[u8]) -> Option<u32> {
     match kind {
         0 => set.get(2).map(|byte| u32::from(byte >> 4)),

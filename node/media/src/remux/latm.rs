@@ -53,7 +53,7 @@ fn configuration(bits: &mut Bits<'_>) -> Option<Stream> {
         value(bits)?;
     }
     bits.skip(1);
-    // The numbers of further frames, programs and layers.
+    // The counts of additional frames, programs and layers must all be 0.
     bits.number(13).filter(|further| *further == 0)?;
     let config_bits = if is_version_1 {
         value(bits)? as usize

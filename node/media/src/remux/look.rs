@@ -12,7 +12,7 @@ const ASPECTS: [(u32, u32); 16] = [
     (80, 33), (18, 11), (15, 11), (64, 33), (160, 99), (4, 3), (3, 2), (2, 1),
 ];
 
-/// Properties of a video that its container states, beside those of [`Stream`].
+/// The rotation and pixel aspect ratio that a container declares for a video, in addition to its [`Stream`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Look {
     /// Quarter turns clockwise, 0 to 3.
@@ -22,7 +22,7 @@ pub(crate) struct Look {
 }
 
 impl Look {
-    /// The quarter turns of a track's matrix.
+    /// The rotation that an MP4 track matrix describes, in quarter turns clockwise.
     pub(super) fn turns_of(matrix: [i32; 5]) -> u8 {
         TURNS.iter().position(|turn| turn.map(i32::signum) == matrix.map(i32::signum)).unwrap_or(0) as u8
     }
@@ -33,7 +33,7 @@ impl Look {
         [a, b, u, c, d, 0, 0, 0, 0x4000_0000]
     }
 
-    /// The aspect ratio of pixels that are not square: the container's, else that of the sequence parameter set.
+    /// The pixel aspect ratio from the container, or else from the sequence parameter set. `None` for square pixels.
     pub(super) fn aspect_of(self, stream: &Stream) -> Option<(u32, u32)> {
         let coded = || {
             let codec = nals::codec(stream)?;
@@ -46,7 +46,7 @@ impl Look {
         self.aspect.or_else(coded).filter(|(width, height)| width != height && *width > 0 && *height > 0)
     }
 
-    /// The rotation as a NAL unit, a display orientation message: MPEG-TS has no field for it.
+    /// The rotation as a display orientation SEI unit, since MPEG-TS has no field for it. `None` without rotation.
     pub(super) fn orientation(self, codec: nal::Codec) -> Option<Vec<u8>> {
         let anticlockwise = (4 - self.turns % 4) << 3;
         (self.turns != 0).then(|| match codec {

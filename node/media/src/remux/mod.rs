@@ -5,9 +5,9 @@
 //! bytes ─► Reader ─► Event: Streams, Sample, Sample, … ─► Timeline ─► Mp4Writer or TsWriter ─► bytes
 //! ```
 //!
-//! In between a [`Sample`] is one picture or one packet of sound. Time is counted in ticks of 90 kHz, and video as MP4
-//! has it: NAL units behind their lengths. Parameter sets are in the stream's configuration, and in a sample only where
-//! they differ from it. Of a container with several videos or sounds the first one that is known is taken.
+//! A [`Sample`] is one picture or one audio packet. Times are in ticks of 90 kHz. Video is stored as in MP4, as
+//! length-prefixed NAL units. Parameter sets are in the stream's configuration; a sample carries only those that differ
+//! from it. If a container has several video or audio streams, the first supported one of each kind is used.
 
 mod aac;
 mod ac3;
@@ -59,11 +59,11 @@ pub use ts_out::TsWriter;
 
 use super::container::{Container, Guess, guess};
 
-/// Ticks of a second.
+/// Ticks per second.
 pub const TICKS_PER_S: i64 = 90_000;
 /// Maximum size of a sample, in bytes. Larger samples are dropped.
 pub const SAMPLE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The duration of a picture where it is not known, in ticks: 40 ms.
+/// The default duration of a picture, in ticks: 40 ms.
 const PICTURE_TICKS: u32 = 3_600;
 /// Maximum duration of a picture, in ticks. A longer step counts as a clock jump.
 const PAUSE_MAX: i64 = 120 * TICKS_PER_S;
@@ -108,12 +108,12 @@ pub struct Stream {
     pub channels: u16,
 }
 
-/// The streams that belong together.
+/// The video and audio streams of one source.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Streams {
-    /// The pictures, if there are any.
+    /// The video stream, if there is one.
     pub video: Option<Stream>,
-    /// The sound, if there is any.
+    /// The audio stream, if there is one.
     pub sound: Option<Stream>,
 }
 
@@ -139,7 +139,7 @@ pub struct Sample {
 pub enum Event {
     /// The streams of the following samples.
     Streams(Streams),
-    /// The next sample, of each stream in the order of decoding.
+    /// The next sample. The samples of each stream come in decoding order.
     Sample(Sample),
 }
 
@@ -155,10 +155,10 @@ pub enum RemuxError {
 }
 
 impl Container {
-    /// Whether the stream that starts with `begun` is WebM rather than Matroska.
+    /// Detects whether the stream that starts with `begun` is WebM or Matroska, and returns that container.
     ///
     /// # Errors
-    /// It is neither.
+    /// The stream is neither WebM nor Matroska.
     pub fn webm(begun: &[u8]) -> Result<Self, RemuxError> {
         match guess(begun) {
             Guess::Known(found @ (Self::WebM | Self::Matroska)) => Ok(found),
@@ -169,7 +169,7 @@ impl Container {
 }
 
 impl Stream {
-    /// The stream type in MPEG-TS, if that can carry this stream.
+    /// The MPEG-TS stream type. `None` if MPEG-TS cannot carry this stream.
     fn ts_type(&self) -> Option<u8> {
         Some(match (self.codec, self.config.get(4..8)) {
             (Codec::H264, _) => 0x1B,
@@ -189,7 +189,7 @@ impl Stream {
 }
 
 impl Streams {
-    /// The stream of a kind.
+    /// The stream of the given `kind`, if there is one.
     #[must_use]
     pub const fn of(&self, kind: Kind) -> Option<&Stream> {
         match kind {
@@ -220,13 +220,13 @@ impl Sample {
     }
 }
 
-/// A packet of sound; times are in ticks.
+/// Builds an audio sample. `time` and `duration` are in ticks.
 fn sound_sample(time: i64, duration: i64, data: &[u8]) -> Sample {
     let duration = u32::try_from(duration).unwrap_or(0);
     Sample { kind: Kind::Sound, time, delay: 0, duration, key: true, data: Bytes::copy_from_slice(data) }
 }
 
-/// Converts a time from one clock to another, to the nearest tick.
+/// Converts `time` from the clock rate `from` to the clock rate `to`, rounding to the nearest unit.
 fn rescale(time: i64, from: u32, to: u32) -> i64 {
     let (from, to) = (i128::from(from.max(1)), i128::from(to));
     i64::try_from((i128::from(time) * to + from / 2).div_euclid(from)).unwrap_or(0)

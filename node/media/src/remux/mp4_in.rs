@@ -24,12 +24,12 @@ pub(super) struct Mp4Reader {
     held: BytesMut,
     /// The offset of `held` in the file.
     position: u64,
-    /// The offset up to which bytes are of no interest.
+    /// The file offset up to which bytes are skipped.
     skip_to: u64,
     /// The end offset of the current `mdat` box.
     data_end: Option<u64>,
     tracks: Vec<Track>,
-    /// The samples of the current fragment whose data is to come, by offset.
+    /// The samples of the current fragment whose data has not arrived yet, sorted by offset.
     planned: VecDeque<Place>,
     /// The lowest data offset in the fragment, if offsets are absolute. The stream may lack the beginning of the file.
     absolute: Option<u64>,
@@ -54,12 +54,12 @@ impl Mp4Reader {
         self.tracks.iter_mut().for_each(Track::lose);
     }
 
-    /// The look of the video.
+    /// The rotation and pixel aspect ratio of the video track.
     pub(super) fn look(&self) -> Look {
         self.tracks.iter().find(|track| track.kind() == Some(Kind::Video)).map(|track| track.look).unwrap_or_default()
     }
 
-    /// Parses `moov`. For video and for audio, picks the first of the tracks that the most players can play.
+    /// Parses `moov`. For video and for audio, picks the first track with the most widely supported codec.
     pub(super) fn header(&mut self, moov: &Bytes) {
         self.release();
         let traks = boxes(moov).filter(|(kind, _)| kind == b"trak").take(TRACKS_MAX);
@@ -91,7 +91,7 @@ impl Mp4Reader {
         self.tracks[track].end_index();
     }
 
-    /// Takes the data of a sample.
+    /// Passes the sample at `place`, with its `data`, to its track.
     pub(super) fn take(&mut self, place: Place, data: Bytes) {
         self.tracks[place.track].take(&mut self.gather, Sample { data, ..place.sample });
     }
@@ -110,7 +110,7 @@ impl Mp4Reader {
         }
         let head = Head::read(&self.held);
         let Some(head) = head.filter(|head| head.box_bytes < u64::MAX || head.kind == *b"mdat") else {
-            // Something is missing: on with the next header or fragment.
+            // Data is missing: skip to the next header or fragment.
             self.held.get(Head::BYTES_MAX)?;
             let next = (1..self.held.len()).find(|at| may_begin(&self.held[*at..])).unwrap_or(self.held.len());
             self.skip_to = self.position.saturating_add(next as u64);
@@ -176,7 +176,7 @@ impl Mp4Reader {
         }
         self.skip_to = self.position + data.len() as u64;
         match indexed {
-            // A broken index may promise millions of samples in bytes that have passed.
+            // A corrupt index may list millions of samples at offsets that have already passed.
             Some(track) if offset < self.position => self.end_index(track),
             Some(track) => {
                 self.tracks[track].take_indexed(track).into_iter().for_each(|place| self.take(place, data.clone()))

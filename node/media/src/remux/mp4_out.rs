@@ -17,7 +17,7 @@ const NON_SYNC: u32 = 0x0101_0000;
 pub struct Mp4Writer {
     streams: Streams,
     sequence: u32,
-    /// When the last sound began and was over, in samples of sound.
+    /// The start and end time of the last audio packet, in audio samples.
     last_sound: Option<(i64, i64)>,
     /// Parameter sets that key frames carry once the streams have changed: some players ignore a second header.
     sets: Vec<u8>,
@@ -37,7 +37,7 @@ impl Mp4Writer {
         Self { streams, sequence: 0, last_sound: None, sets: Vec::new(), look: Look { turns: 0, aspect: None } }
     }
 
-    /// Changes the streams. What follows needs another header.
+    /// Changes the streams. The following fragments need a new header.
     pub fn change(&mut self, streams: Streams) {
         let sets = streams.video.as_ref().map(nals::sets_with_lengths).unwrap_or_default();
         *self = Self { sequence: self.sequence, sets, ..Self::new(streams) };
@@ -89,14 +89,14 @@ impl Mp4Writer {
         self.sequence = self.sequence.wrapping_add(1);
         let data_bytes: usize = runs.iter().flat_map(|(_, _, samples)| samples).map(|sample| sample.data.len()).sum();
         let mut out = Vec::with_capacity(data_bytes + 200 + 16 * samples.len());
-        // Where it is said at which byte a run's data begins.
+        // The positions of the runs' data offset fields in `out`. They are filled in below.
         let mut offsets = Vec::new();
         let before = |sample: &Sample| if sample.kind == Kind::Video && sample.key { &self.sets[..] } else { &[] };
         put_box(&mut out, b"moof", |out| {
             put_full(out, b"mfhd", 0, 0, |out| out.put_u32(self.sequence));
             for (kind, scale, samples) in &runs {
                 put_box(out, b"traf", |out| {
-                    // Data is counted from this fragment's beginning.
+                    // Data offsets are relative to the beginning of this fragment.
                     put_full(out, b"tfhd", 0, 0x02_0000, |out| out.put_u32(track_id(*kind)));
                     let spans = spans(samples, *scale, &mut self.last_sound);
                     put_full(out, b"tfdt", 1, 0, |out| out.put_i64(spans[0].0));
@@ -229,7 +229,7 @@ fn put_entry(out: &mut Vec<u8>, stream: &Stream, aspect: Option<(u32, u32)>) {
             out.put_bytes(0, 16);
             out.put_u16(stream.size.0);
             out.put_u16(stream.size.1);
-            // 72 dots an inch, one picture a sample, no name of the encoder, 24 bits of colour.
+            // 72 dpi, one frame per sample, no encoder name, 24-bit colour.
             [0x0048_0000, 0x0048_0000, 0].into_iter().for_each(|field| out.put_u32(field));
             out.put_u16(1);
             out.put_bytes(0, 32);
@@ -255,7 +255,7 @@ fn put_entry(out: &mut Vec<u8>, stream: &Stream, aspect: Option<(u32, u32)>) {
 fn put_descriptors(out: &mut Vec<u8>, config: &[u8]) {
     let length = config.len().min(100) as u8;
     out.put_slice(&[3, 23 + length, 0, 0, 0]);
-    // AAC, sound, no buffer size, no rates.
+    // Object type AAC, stream type audio; the buffer size and the bit rates are 0.
     out.put_slice(&[4, 15 + length, 0x40, 0x15]);
     out.put_bytes(0, 11);
     out.put_slice(&[5, length]);

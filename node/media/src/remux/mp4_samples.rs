@@ -10,7 +10,7 @@ use super::{
     Kind, Sample, rescale,
 };
 
-/// Most samples of a fragment, and of a track's index: three days at 60 pictures a second.
+/// Maximum number of samples in a fragment, and in a track's index. The latter is three days at 60 pictures a second.
 const FRAGMENT_SAMPLES_MAX: usize = 1 << 16;
 const INDEX_SAMPLES_MAX: u32 = 1 << 24;
 
@@ -29,18 +29,18 @@ pub(super) struct Place {
 pub(super) struct Timing {
     /// Time units per second.
     pub(super) scale: u32,
-    /// The addend of the edit list, in ticks.
+    /// The time offset from the edit list, in ticks.
     pub(super) shift: i64,
     /// The default duration, size and flags of samples.
     pub(super) defaults: [u32; 3],
-    /// When the next sample is decoded, in units.
+    /// The decoding time of the next sample, in units of `scale`.
     pub(super) next: i64,
-    /// How much earlier samples are decoded than the file says, in ticks.
+    /// The amount subtracted from decoding times so that no composition offset is negative, in ticks.
     pub(super) lead: i32,
 }
 
 impl Timing {
-    /// The next sample, without data. Times are in units.
+    /// Builds the next sample, without data, and advances the clock. `duration` and `delay` are in units of `scale`.
     fn sample(&mut self, duration: u32, delay: i32, key: bool) -> Sample {
         let ticks = |time: i64| rescale(time, self.scale, 90_000);
         let (time, end) = (self.next, self.next.saturating_add(duration.into()));
@@ -71,12 +71,12 @@ impl Timing {
 #[derive(Debug)]
 pub(super) struct Index {
     count: u32,
-    /// The size of all samples, or the bits of each entry in `sizes`.
+    /// `Ok`: the size that all samples share. `Err`: the width of each entry in `sizes`, in bits.
     size: Result<u32, u8>,
     sizes: Bytes,
     durations: Runs,
     delays: Runs,
-    /// The numbers of the sync samples to come; `None` if all are.
+    /// The numbers of the remaining sync samples. `None` if every sample is a sync sample.
     keys: Option<Bytes>,
     /// The remaining chunk runs, the table of chunk offsets, and the size of one offset.
     chunk_runs: Bytes,
@@ -90,7 +90,7 @@ pub(super) struct Index {
     offset: u64,
 }
 
-/// A table of counts and values.
+/// A run-length encoded table: each entry is a count and a value.
 #[derive(Debug)]
 struct Runs {
     entries: Bytes,
@@ -138,7 +138,7 @@ impl Index {
         })
     }
 
-    /// The next sample; `None` at the end, and where the tables are broken.
+    /// The next sample. `None` at the end, or if the tables are malformed.
     pub(super) fn next(&mut self, timing: &mut Timing) -> Option<Place> {
         let at = (self.taken < self.count).then_some(self.taken as usize)?;
         while self.left == 0 {

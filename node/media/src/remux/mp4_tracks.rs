@@ -103,7 +103,7 @@ impl Track {
     pub(super) fn describe(&mut self, gather: &mut Gather) {
         match &mut self.coding {
             Coding::Nal(pictures, record) => {
-                // Without a usable record the samples may still bring their parameter sets.
+                // Even without a usable record, the samples may carry their own parameter sets.
                 pictures.configure(gather, record);
             }
             Coding::Plain(kind, stream) => gather.stream(*kind, stream.clone()),
@@ -137,7 +137,7 @@ impl Track {
         }
     }
 
-    /// Takes a sample with its data.
+    /// Passes a complete sample on to `gather`, unless the sample is empty or the track is ignored.
     pub(super) fn take(&mut self, gather: &mut Gather, sample: Sample) {
         match &mut self.coding {
             _ if sample.data.is_empty() => {}
@@ -156,7 +156,7 @@ impl Coding {
         let (name, content) = boxes(entries).next()?;
         let head_bytes = match kind {
             Kind::Video => 78,
-            // QuickTime has longer versions.
+            // QuickTime's versions 1 and 2 of the audio sample entry are longer.
             Kind::Sound => 28 + [0, 16, 36].get(usize::from(u16_at(content, 8)?)).copied().unwrap_or(0),
         };
         let inner = content.get(head_bytes..).unwrap_or_default();

@@ -62,7 +62,7 @@ pub(super) fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     Header::read(head).map(|header| header.frame_bytes)
 }
 
-/// Parses a whole frame. One that the standard forbids is left out, since it makes Chromium stop the video too.
+/// Parses a whole frame. A frame that the standard forbids is dropped, since it makes Chromium stop the video too.
 pub(super) fn frame<'a>(gather: &mut Gather, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let header = Header::read(bytes.first_chunk()?)?;
     if !header.is_allowed {

@@ -31,7 +31,7 @@ pub(super) fn has_start_code(bytes: &[u8]) -> bool {
     bytes.starts_with(&[0, 0, 1]) || bytes.starts_with(&[0, 0, 0, 1])
 }
 
-/// The units between start codes; none is empty.
+/// Splits `bytes` at start codes into non-empty NAL units.
 pub(super) fn split(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut begins = nal::units(bytes).peekable();
     std::iter::from_fn(move || {

@@ -73,7 +73,7 @@ pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
             break;
         }
     }
-    // What is to be trimmed at either end.
+    // Skip the optional start and end trim fields.
     let trims = 2 * usize::from(head[1] >> 4 & 1) + 2 * usize::from(head[1] >> 3 & 1);
     let mut behind = behind.get(trims..)?;
     if head[1] & 4 != 0 {

@@ -5,15 +5,15 @@
 
 /// The maximum reorder depth of H.264 and H.265.
 const WAITING_MAX: usize = 16;
-/// A longer step is another clock, in ticks: 10 s.
+/// A step longer than this is a clock jump, in ticks: 10 s.
 const STEP_MAX: i64 = 900_000;
 
 /// A generator of decoding times.
 #[derive(Debug, Default)]
 pub(super) struct Order {
-    /// When pictures are shown, the earliest first.
+    /// The presentation times of the waiting pictures, earliest first.
     waiting: Vec<i64>,
-    /// How many wait.
+    /// The reorder depth: the number of pictures that wait.
     depth: usize,
     last: Option<i64>,
 }

@@ -14,14 +14,14 @@ use super::{
     programs::Programs,
 };
 
-/// A longer step in MPEG-TS is another clock, in ticks: 10 s.
+/// A step longer than this in MPEG-TS is a clock jump, in ticks: 10 s.
 const STEP_MAX: u64 = 900_000;
 /// The Matroska elements whose children hold times: segment, info, cluster, block group.
 const PARENTS: [u32; 4] = [0x1853_8067, 0x1549_A966, 0x1F43_B675, 0xA0];
 const TIME_SCALE: u32 = 0x2A_D7B1;
 const CLUSTER_TIME: u32 = 0xE7;
 const BLOCKS: [u32; 2] = [0xA1, 0xA3];
-/// Bytes of a number, or of the track and time of a block, at most.
+/// Maximum size of an integer element, or of a block's track number and timestamp, in bytes.
 const FIELD_BYTES_MAX: u64 = 10;
 
 /// Cuts a stream into parts, each of which is due at one time.
@@ -82,7 +82,7 @@ impl Pacer {
         };
         if let Some(time) = time {
             let last = *self.last.get_or_insert(time);
-            // Pictures that are out of order step back a little.
+            // Reordered pictures step back a little. Only a large step counts as a clock jump.
             if time.abs_diff(last) > step_max || time < last.saturating_sub(90_000) {
                 self.last = Some(time);
             } else if time > last {
@@ -134,7 +134,7 @@ fn block_time(
             id if BLOCKS.contains(&id) => {
                 let offset = number(field).and_then(|(_, at)| u16_at(field, at)).unwrap_or(0) as i16;
                 let ns = (i128::from(*cluster) + i128::from(offset)).saturating_mul((*unit_ns).into());
-                // The head goes out now, so that the caller sees progress.
+                // Write the element header now, so that the caller sees progress.
                 let head_bytes = element.head_bytes;
                 out.extend_from_slice(&held.split_to(head_bytes));
                 *left -= head_bytes as u64;

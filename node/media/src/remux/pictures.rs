@@ -25,7 +25,7 @@ pub(super) struct Pictures {
     codec: nal::Codec,
     splitter: Splitter,
     sets: Sets,
-    /// Bytes of the length before a NAL unit of a whole sample.
+    /// The size of each NAL unit's length prefix in MP4 and FLV samples, in bytes.
     length_bytes: usize,
     is_described: bool,
     stage: Stage,
@@ -38,7 +38,7 @@ pub(super) struct Pictures {
 enum Stage {
     /// No key frame has come since the beginning, or since a gap.
     Waiting,
-    /// Pictures that are shown before this time may refer to some before the first key frame.
+    /// Just after the first key frame, with its presentation time. Pictures shown earlier may refer to missing pictures.
     Leading(i64),
     Running,
 }
@@ -51,7 +51,7 @@ struct Clock {
     states_decoding: bool,
     /// The last stamped decoding time, its composition offset, and the number of access units since.
     last: Option<(i64, i32, u32)>,
-    /// The last distance of two access units, in ticks.
+    /// The last measured interval between two access units, in ticks.
     step: Option<u32>,
 }
 
@@ -101,7 +101,7 @@ impl Pictures {
         self.length_bytes = length_bytes;
         self.take_sets(&sets);
         if let Some(stream) = self.sets.new_stream() {
-            // The source's own record may say more than the sets do.
+            // Prefer the source's own record, which may hold more information than the parameter sets.
             let is_usable = length_bytes == 4 && sets.len() >= self.codec.parameter_kinds().into();
             self.describe(gather, if is_usable { Stream { config: record.clone(), ..stream } } else { stream });
         }
@@ -114,7 +114,7 @@ impl Pictures {
             (_, false) if nals::has_start_code(&sample.data) => nals::split(&sample.data).collect(),
             (units, _) => units,
         };
-        // Some phones put a whole picture, with its start codes, behind the length of one prefix unit.
+        // Some phones wrap a whole picture, with its start codes, in one length-prefixed delimiter or SEI unit.
         if let [unit] = units[..]
             && self.codec.base_unit(unit) == Unit::Prefix
         {
@@ -126,7 +126,7 @@ impl Pictures {
         }
     }
 
-    /// Notes a time stamp at the current place of the byte stream.
+    /// Records a timestamp at the current offset of the byte stream.
     pub(super) fn stamp(&mut self, stamp: Stamp) {
         self.splitter.stamp(stamp);
     }
@@ -252,7 +252,7 @@ impl Pictures {
 }
 
 impl Clock {
-    /// A sample without data that has the times of an access unit; `None` before the first stamp.
+    /// Returns the times of `unit` as a sample without data. `None` before the first timestamp.
     fn place(&mut self, unit: &AccessUnit, is_random_access: bool) -> Option<Sample> {
         let (time, delay) = match (unit.stamp, &mut self.last) {
             (Some(stamp), _) => self.stamped(stamp, is_random_access),
@@ -287,7 +287,7 @@ impl Clock {
     }
 }
 
-/// The duration of a picture: the time until `next`, or `before` if the clock jumps there.
+/// The duration of the picture at `time`: until `next`, or the previous duration `before` if `next` is unknown or jumps.
 pub(super) fn duration(time: i64, next: Option<i64>, before: Option<u32>) -> u32 {
     match next.map(|next| next.saturating_sub(time)) {
         Some(ticks @ 0..=PAUSE_MAX) => ticks.max(1) as u32,

@@ -29,7 +29,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// Largest index of an MP4 file, in bytes. A film of three hours has about 10 MiB.
 const INDEX_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
-/// Why a file cannot be played, or not any further.
+/// The reason why a file cannot be played, or why playback stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaybackError {
     /// The file cannot be read.
@@ -53,7 +53,7 @@ pub struct Playback<R> {
     source: Source,
     placer: Placer,
     fragmenter: Fragmenter,
-    /// When the current round began, and when the last part was due, in ticks.
+    /// The start time of the current pass through the file, and the due time of the last part, in ticks.
     begun: i64,
     due: i64,
     has_played: bool,
@@ -69,9 +69,9 @@ enum Source {
 
 #[derive(Debug, Clone, Copy)]
 enum Indexed {
-    /// The samples of the index are being read, and are all.
+    /// Reading the indexed samples of a file without fragments.
     Alone,
-    /// An indexed MP4 file with fragments that follow at this offset.
+    /// Reading the indexed samples of a file whose fragments follow at this offset.
     Before(u64),
     Over,
 }
@@ -129,7 +129,7 @@ impl<R: Read + Seek> Playback<R> {
         Ok(Some((Duration::from_micros(micros), out.into())))
     }
 
-    /// Writes one event or part; `false` if more has to be read.
+    /// Writes one event or part to `out`. Returns `false` if more input is needed.
     fn write(&mut self, out: &mut Vec<u8>) -> bool {
         let (event, look) = match &mut self.source {
             Source::Mp4(reader, _) => (reader.gather.next(), reader.look()),

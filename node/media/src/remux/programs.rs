@@ -48,7 +48,7 @@ impl Programs {
         let is_overdue = program.rounds >= MAP_REPEATS_MAX;
         match &self.chosen {
             Some((_, chosen)) if *chosen == map => None,
-            // Several programs may share a PID; bytes 3 and 4 are the number.
+            // Several programs may share a PID. Bytes 3 and 4 of a map are its program number.
             Some((pid, chosen)) if *pid == packet.pid && (chosen[3..5] == map[3..5] || self.programs.len() == 1) => {
                 Some(self.choose(packet.pid, map))
             }

@@ -1,10 +1,10 @@
-//! The messages of an encoder as MPEG-TS.
+//! Converting an encoder's RTMP messages to MPEG-TS.
 
 use bytes::Bytes;
 
 use super::{FlvError, FlvReader, Kind, TsMuxer};
 
-/// Converter of the video and sound that come by RTMP.
+/// Converts the video and audio messages of an RTMP stream to MPEG-TS.
 #[derive(Debug, Default)]
 pub struct Pushed {
     reader: FlvReader,
@@ -28,10 +28,10 @@ impl Pushed {
         self.reader.gather.flush();
     }
 
-    /// The packets for the messages so far.
+    /// Returns the MPEG-TS packets produced since the last call.
     pub fn output(&mut self) -> Vec<u8> {
         let names = self.reader.gather.left_out().iter().map(String::as_str);
-        // The other names are those of single messages.
+        // List only dropped audio streams. The other names describe single dropped messages.
         self.muxer.name_left_out(&names.filter(|name| name.contains("sound")).collect::<Vec<_>>());
         let mut out = Vec::new();
         while let Some(event) = self.reader.next() {

@@ -13,13 +13,13 @@ use super::{
     ts_in::TsReader,
 };
 
-/// A stream whose first bytes, up to this number, contain no control character is text rather than MPEG-TS.
+/// Minimum number of bytes needed to reject an all-printable stream as text rather than MPEG-TS.
 const TEXT_BYTES: usize = 8;
 
-/// Takes streams out of MPEG-TS, MP4 or FLV: give it bytes in any pieces, and take events until there are none.
+/// Demuxes MPEG-TS, MP4 or FLV. Push bytes in pieces of any size, then take events until there are none.
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// The beginning, until the container is known.
+    /// The first bytes, buffered until the container is detected.
     begun: Vec<u8>,
     container: Option<Inner>,
 }
@@ -93,7 +93,7 @@ impl Reader {
         self.gather().map(Gather::flush);
     }
 
-    /// Whether bytes have come, but too few to know their container.
+    /// Whether bytes have arrived, but too few to detect the container.
     pub(super) const fn is_undecided(&self) -> bool {
         !self.begun.is_empty()
     }

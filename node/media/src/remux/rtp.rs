@@ -1,4 +1,4 @@
-//! Takes H.264 (RFC 6184), H.265 (RFC 7798), AAC (RFC 3640) and Opus (RFC 7587) out of the packets of RTP.
+//! Depacketizing H.264 (RFC 6184), H.265 (RFC 7798), AAC (RFC 3640) and Opus (RFC 7587) from RTP.
 
 use bytes::{BufMut, Bytes};
 
@@ -14,7 +14,7 @@ use super::{
 
 const START_CODE: [u8; 4] = [0, 0, 0, 1];
 
-/// How the packets of a stream are filled.
+/// The payload format of an RTP stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RtpFormat {
     /// H.264, with the parameter sets from the session description.
@@ -65,7 +65,8 @@ struct Video {
     pictures: Pictures,
     /// The time of the last packet, and whether it had the marker.
     last: Option<(i64, bool)>,
-    /// Whether the marker means the end of a picture; `None` until one has ended. Some cameras mark every NAL unit.
+    /// Whether the marker bit means the end of a picture. `None` until a picture has ended. Some cameras mark every NAL
+    /// unit.
     marks_ends: Option<bool>,
     /// Whether the first fragment of the current NAL unit has arrived.
     is_in_unit: bool,
@@ -85,7 +86,7 @@ impl RtpReader {
         Self { streams, gather }
     }
 
-    /// Takes the next packet of the stream with this index.
+    /// Adds the next packet of the stream at `index` in the list of formats.
     pub fn push(&mut self, index: usize, packet: RtpPacket<'_>) {
         match self.streams.get_mut(index) {
             Some(Payload::Video(video)) => video.push(&mut self.gather, packet),
@@ -152,7 +153,7 @@ impl Video {
         if self.unpack(gather, packet).is_none() {
             self.lose();
         }
-        // Without the marker a picture ends where the next one begins, which costs its time.
+        // Without a reliable marker bit, a picture ends only when the next one begins, which adds one picture of delay.
         if packet.ends && self.marks_ends == Some(true) {
             self.pictures.end(gather);
         }
@@ -196,7 +197,8 @@ impl Video {
     }
 
     fn begin_unit(&mut self, gather: &mut Gather, time: i64, bytes: &[u8]) {
-        // Cameras send parameter sets with any time. Some put them into one unit with the slice, behind start codes.
+        // Cameras give parameter sets arbitrary timestamps. Some pack the sets and the slice into one unit, with start
+        // codes.
         let is_set = matches!(self.pictures.codec().base_unit(bytes), Unit::Parameters(_));
         if !is_set || bytes.len() <= 2 || nal::units(bytes).next().is_some() {
             self.pictures.stamp(Stamp { shown: time, decoded: None });

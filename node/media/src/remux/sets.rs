@@ -1,7 +1,7 @@
 //! The parameter sets of a video, kept by kind and id as a decoder keeps them.
 //!
-//! The configuration of a [`Stream`] changes only with a sequence parameter set, since players begin anew then. Other
-//! changes travel inside the samples: with the picture that needs them, and from then on with every key frame.
+//! The configuration of a [`Stream`] changes only with a sequence parameter set, since such a change restarts players.
+//! Other changed sets are sent in band: with the picture that needs them, and from then on with every key frame.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::{
     nals::trimmed,
 };
 
-/// Most bytes of all sets together. Further ones are ignored.
+/// Maximum total size of the parameter sets, in bytes. Sets beyond this limit are ignored.
 const BYTES_MAX: usize = 60_000;
 
 /// The kind of a parameter set, most general first, and its id.
@@ -55,7 +55,7 @@ impl Sets {
                 continue;
             }
             if key.0 + 1 == picture_kind {
-                // Picture parameter sets of the replaced one would not parse any more.
+                // The picture parameter sets of the replaced sequence parameter set would no longer parse.
                 if before.is_some() && came.keys().any(|(kind, _)| *kind == picture_kind) {
                     self.sets.retain(|(kind, _), _| *kind != picture_kind);
                 }

@@ -37,7 +37,7 @@ impl Survey {
         let bytes = &bytes[..bytes.len().min(BYTES_MAX - self.begun.len())];
         self.begun.extend_from_slice(bytes);
         let is_read = self.reader.push(bytes).is_ok();
-        // Whoever dropped a stream of the source has reported it already.
+        // Streams that were dropped before this MPEG-TS was written have been reported already.
         let names = self.reader.left_out().iter().filter(|name| !name.ends_with(psi::OF_THE_SOURCE));
         let shortfall = match &names.cloned().collect::<Vec<_>>()[..] {
             _ if is_whole_mp4(&self.begun) => Some(Shortfall::WholeMp4),

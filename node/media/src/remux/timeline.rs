@@ -17,9 +17,9 @@ pub struct Timeline {
     waits_for_key: bool,
     /// The offsets added to the current source's times: video, audio. They differ if the two clocks do.
     shifts: [Option<i64>; 2],
-    /// When the current source began.
+    /// The start time of the current source on the time line, in ticks.
     begun: i64,
-    /// When the last sample began and was over: video, sound.
+    /// The start and end time of the last sample of each kind: video, audio.
     lasts: [Option<(i64, i64)>; 2],
 }
 
@@ -40,7 +40,7 @@ impl Timeline {
         }
         let shift = self.shift(&sample);
         let (due, last) = (sample.time.saturating_add(shift), self.lasts[index]);
-        // Sound that overlaps is pressed together, so that it is in step again soon.
+        // Overlapping audio packets are placed closer together, so that the audio soon catches up.
         let step = if is_video { 1 } else { i64::from(sample.duration / 4).max(1) };
         let earliest = last.map_or(0, |(begin, _)| begin.saturating_add(step));
         if !is_video && due < earliest && self.shifts[index].is_none() {
@@ -49,7 +49,7 @@ impl Timeline {
         sample.time = due.max(earliest);
         let late = i32::try_from(sample.time.saturating_sub(due)).unwrap_or(i32::MAX);
         sample.delay = sample.delay.saturating_sub(late).max(0);
-        // A picture lasts for as long as a pause. If the sound has paused too, the clock has jumped.
+        // A picture may last through a long pause. But if the audio has paused too, the clock has jumped.
         if is_video
             && let (Some(_), Some((_, sound_end))) = (self.shifts[1], self.lasts[1])
             && i64::from(sample.duration) > STEP_MAX
@@ -72,7 +72,7 @@ impl Timeline {
             _ => ((self.begun - EARLY_MAX).max(newest - 3 * STEP_MAX), newest),
         };
         let time = |shift: &i64| sample.time.saturating_add(*shift);
-        // Sound may have paused, or come later, while the video went on.
+        // Audio may have paused, or started late, while the video continued.
         let fits = |shift: &i64| time(shift) >= floor && time(shift).saturating_sub(newest) < STEP_MAX;
         let fitting =
             [own, other].into_iter().flatten().filter(fits).min_by_key(|shift| time(shift).abs_diff(expected));

@@ -22,9 +22,9 @@ use super::{
 
 /// The width of a timestamp, in bits.
 const STAMP_BITS: u32 = 33;
-/// Most packets that wait for the tables, 3 MiB; the oldest go first.
+/// Maximum number of packets buffered until the tables arrive: 3 MiB. The oldest is evicted first.
 const EARLY_MAX: usize = 16 * 1024;
-/// Most bytes of Opus that wait for the end of their packet.
+/// Maximum number of bytes buffered for an incomplete Opus packet.
 const OPUS_BYTES_MAX: usize = 64 * 1024;
 const NULL_PID: u16 = 0x1FFF;
 
@@ -90,7 +90,7 @@ impl TsReader {
         Some((self.streams.len(), self.left_out?))
     }
 
-    /// Whether the audio is in a format of television, which may hold more than is read here.
+    /// Whether the audio is LATM, MPEG audio or AC-3. These broadcast formats may hold more than this reader extracts.
     pub(super) fn has_broadcast_sound(&self) -> bool {
         let is_broadcast = |frames: &Frames| !matches!(frames.framing, Framing::Adts(_));
         self.streams.iter().any(|stream| matches!(&stream.coding, Coding::Frames(frames) if is_broadcast(frames)))
@@ -184,7 +184,8 @@ impl Elementary {
         if bytes[3] & 0xC0 != 0 {
             return gather.leave_out("scrambled packets");
         }
-        // Joined files count anew where a PES packet begins. One without a length may have ended with a full packet.
+        // In concatenated files the continuity counter restarts with a PES packet. A PES packet without a length may have
+        // ended without stuffing.
         let may_count_anew = packet.begins && (self.is_at_end || self.missing.is_none());
         match self.last.replace(*bytes) {
             None if !packet.begins => {
@@ -192,7 +193,7 @@ impl Elementary {
                 return;
             }
             Some(last) if last[..4] == bytes[..4] && last.ends_with(packet.payload) => return, // Sent twice.
-            // Some muxers do not count at all.
+            // A counter step of 0 is no loss: some muxers never increment the counter.
             Some(last) if bytes[3].wrapping_sub(last[3]) & 0xF > 1 && !may_count_anew => {
                 gather.leave_out("frames with lost packets");
                 self.coding.drop_frame();
@@ -218,7 +219,7 @@ impl Elementary {
             }
             (data, self.missing) = (pes.data, pes.data_bytes);
         }
-        // The length of a large picture may have overflowed, so it cuts nothing off.
+        // The declared length of a large picture may have overflowed, so it is not used to truncate the data.
         self.missing = self.missing.and_then(|missing| missing.checked_sub(data.len()));
         self.is_at_end = self.missing.map_or(packet.is_stuffed, |missing| missing == 0);
         self.coding.push(gather, data);

@@ -17,7 +17,7 @@ const VIDEO_PID: u16 = 0x100;
 const SOUND_PID: u16 = 0x101;
 /// The lead of timestamps over the program clock, in ticks: 200 ms of buffer for late data.
 const TIMESTAMP_LEAD: i64 = 18_000;
-/// The tables come at least this often, in ticks: 500 ms.
+/// Maximum interval between repeats of the tables, in ticks: 500 ms.
 const TABLES_EVERY: i64 = 45_000;
 const HEAD_BYTES: usize = 4;
 
@@ -27,9 +27,9 @@ pub struct TsWriter {
     streams: Streams,
     /// The continuity counters: PAT, PMT, video, audio.
     counters: [u8; 4],
-    /// When the tables were written last.
+    /// The time at which the tables were last written, in ticks.
     tables: Option<i64>,
-    /// The version of the map. Receivers read a map again only if its version is another one.
+    /// The version of the program map. Receivers parse a map again only if its version changes.
     version: u8,
     /// The descriptors of the program.
     descriptors: Vec<u8>,
@@ -52,7 +52,7 @@ impl TsWriter {
         Self { streams, counters: [0; 4], tables: None, version: 0, descriptors: Vec::new(), look: Look::default() }
     }
 
-    /// Changes the streams; the samples from here on are of the new ones.
+    /// Changes the streams. All following samples must belong to the new streams.
     pub fn change(&mut self, streams: Streams) {
         let descriptors = std::mem::take(&mut self.descriptors);
         *self = Self { counters: self.counters, version: (self.version + 1) % 32, descriptors, ..Self::new(streams) };
@@ -85,7 +85,7 @@ impl TsWriter {
             (sample.time + i64::from(sample.delay.max(0)) + TIMESTAMP_LEAD, sample.time + TIMESTAMP_LEAD);
         let mut part = vec![0, 0, 1, stream_id];
         let head_bytes = if shown == decoded { 8 } else { 13 };
-        // Pictures may be longer than can be said.
+        // A picture may be too long for the length field, so video uses 0, which means unbounded.
         let length = if sample.kind == Kind::Video { 0 } else { u16::try_from(data.len() + head_bytes).unwrap_or(0) };
         part.put_u16(length);
         if shown == decoded {
@@ -136,7 +136,7 @@ impl TsWriter {
     }
 }
 
-/// The id and the data of a sample as MPEG-TS carries it.
+/// The PES stream id and the PES payload for `sample`.
 fn payload(stream: &Stream, look: Look, sample: &Sample) -> Option<(u8, Bytes)> {
     Some(match stream.codec {
         Codec::H264 | Codec::H265 => {
@@ -148,7 +148,7 @@ fn payload(stream: &Stream, look: Look, sample: &Sample) -> Option<(u8, Bytes)> 
     })
 }
 
-/// A time stamp of 33 bits behind a mark of 4.
+/// Encodes `time` as a 33-bit PES timestamp after the 4-bit prefix `mark`.
 pub(super) fn stamp(mark: u8, time: i64) -> [u8; 5] {
     let part = |shift: u32, bits: u32| (time >> shift & ((1 << bits) - 1)) as u16;
     let [high, low] = [part(15, 15) << 1 | 1, part(0, 15) << 1 | 1].map(u16::to_be_bytes);
@@ -158,7 +158,7 @@ pub(super) fn stamp(mark: u8, time: i64) -> [u8; 5] {
 fn write_packets(out: &mut Vec<u8>, pid: u16, counter: &mut u8, mut rest: &[u8], clock: Option<i64>, key: bool) {
     let mut begins = true;
     while !rest.is_empty() {
-        // Options, clock, and as many bytes of filling as are needed.
+        // The adaptation field: flags, program clock reference, and stuffing as needed.
         let mut adaptation = Vec::new();
         if begins && (clock.is_some() || key) {
             adaptation.push(u8::from(key) << 6 | u8::from(clock.is_some()) << 4);

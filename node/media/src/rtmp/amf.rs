@@ -1,4 +1,4 @@
-//! The values of commands (Action Message Format 0).
+//! Reading and writing the values in RTMP commands (Action Message Format 0).
 
 use bytes::BufMut;
 
@@ -25,13 +25,13 @@ impl Value {
         fields.iter().find(|(field, _)| field == name).map(|(_, value)| value)
     }
 
-    /// An object with texts.
+    /// Builds an object whose fields are all strings.
     pub(super) fn texts(fields: &[(&str, &str)]) -> Self {
         Self::Object(fields.iter().map(|(name, text)| ((*name).to_owned(), Self::Text((*text).to_owned()))).collect())
     }
 }
 
-/// Reads all values; `None` if one is broken.
+/// Parses all values in `bytes`. `None` if any is malformed.
 pub(super) fn read(mut bytes: &[u8]) -> Option<Vec<Value>> {
     let mut values = Vec::new();
     while !bytes.is_empty() {
@@ -101,7 +101,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     Some(*taken)
 }
 
-/// Writes values, whose texts are shorter than 64 KiB.
+/// Encodes `values`. Strings must be shorter than 64 KiB.
 pub(super) fn write(values: &[Value]) -> Vec<u8> {
     let mut out = Vec::new();
     values.iter().for_each(|value| put(&mut out, value));

@@ -29,7 +29,7 @@ pub(super) struct Chunks {
     size: usize,
     streams: BTreeMap<u32, ChunkStream>,
     held_bytes: usize,
-    /// Whether the encoder has left the extended time out of a chunk without a header. Encoders differ in this.
+    /// Whether the encoder has omitted the extended timestamp from a type 3 chunk. Some encoders repeat it, others do not.
     omits_extended: bool,
 }
 
@@ -69,7 +69,7 @@ impl Chunks {
         let mut rest: &[u8] = held;
         let Some((id, format)) = head(&mut rest) else { return Ok(None) };
         let known = self.streams.get(&id);
-        // Some encoders begin a chunk stream with a header that lacks only the message stream.
+        // Some encoders begin a chunk stream with a type 1 header, which lacks only the message stream id.
         if known.is_none() && format > 1 {
             return Err(RtmpError::NoBeginning);
         }
@@ -127,7 +127,7 @@ impl Chunks {
     }
 }
 
-/// The number of the chunk stream, and how much of the header follows.
+/// Parses a chunk's basic header. Returns the chunk stream id and the type of the message header, 0 to 3.
 fn head(rest: &mut &[u8]) -> Option<(u32, u8)> {
     let first = *rest.first()?;
     let (id, length) = match first & 0x3F {

@@ -1,8 +1,8 @@
 //! The server side of RTMP, for encoders that push: OBS, ffmpeg, cameras.
 //!
-//! [`Session`] is one connection without IO: it takes bytes, and gives bytes and the encoder's requests. The node's
-//! server publishes the stream as MPEG-TS. It is written here because the known crates lack three guarantees: bounded
-//! nesting of values, correct interleaving of messages, and bounded buffers.
+//! [`Session`] is one connection without IO: it consumes received bytes, and yields bytes to send and the encoder's
+//! requests. The node's server publishes the stream as MPEG-TS. RTMP is implemented here because the known crates lack
+//! three guarantees: bounded nesting of values, correct interleaving of messages, and bounded buffers.
 
 mod amf;
 mod chunks;
@@ -13,19 +13,19 @@ mod tests;
 
 pub use session::{Ask, Refusal, Session};
 
-/// Why a connection cannot go on. The encoder is at fault.
+/// A protocol error by the encoder, which ends the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RtmpError {
     /// The connection does not begin with an RTMP handshake.
     #[error("this is no RTMP")]
     Handshake,
-    /// A message is larger than any picture, or too many are begun at once.
+    /// A message exceeds its size limit, or too many messages are incomplete at once.
     #[error("a message is too large")]
     TooLarge,
     /// A chunk continues a chunk stream that was never started.
     #[error("a message goes on that has not begun")]
     NoBeginning,
-    /// The words of a command cannot be read.
+    /// The AMF values of a command are malformed or missing.
     #[error("a command cannot be read")]
     Command,
 }

@@ -18,7 +18,7 @@ const CHUNK_BYTES: u32 = 4096;
 const WINDOW_BYTES: u32 = 2_500_000;
 /// Maximum size of a command, in bytes. Its values take up to 32 times as much memory, before any key is checked.
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
-/// The message stream that every encoder gets.
+/// The message stream id that is assigned to every encoder.
 const STREAM: u32 = 1;
 
 /// A request or a media message from the encoder.
@@ -45,7 +45,7 @@ pub enum Ask {
     End,
 }
 
-/// Why a stream is not taken, in the words of the protocol.
+/// The reason for refusing a stream, as an RTMP status code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// The name is wrong, or in use.
@@ -74,7 +74,7 @@ pub struct Session {
 enum Stage {
     #[default]
     Hello,
-    /// The answer to our part of the handshake comes.
+    /// Waiting for the encoder's response to the server's handshake (C2).
     Answer,
     Messages,
 }
@@ -83,7 +83,7 @@ impl Session {
     /// Takes the next bytes.
     ///
     /// # Errors
-    /// [`RtmpError`]: the connection cannot go on.
+    /// [`RtmpError`]: the connection must be closed.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RtmpError> {
         self.held.extend_from_slice(bytes);
         self.received = self.received.wrapping_add(bytes.len() as u32);
@@ -156,7 +156,7 @@ impl Session {
             (9, _) => self.asks.push_back(Ask::Video { time_ms, body }),
             (22, _) => self.aggregate(time_ms, body),
             (20, _) => self.command(&body)?,
-            // The same behind a byte that says that newer values may come.
+            // An AMF3 command: an AMF0 command after one format byte.
             (17, _) => self.command(body.get(1..).unwrap_or_default())?,
             _ => {}
         }
@@ -210,7 +210,7 @@ impl Session {
                 self.asks.push_back(Ask::Publish(format!("{}/{key}", self.path)));
             }
             "deleteStream" | "closeStream" | "FCUnpublish" => self.asks.push_back(Ask::End),
-            // Nothing is played from here.
+            // This server does not support playback.
             "play" => self.status("error", "NetStream.Play.StreamNotFound", "this node takes streams alone"),
             _ if call > 0.0 => self.answer("_result", call, &[Value::Null, Value::Null]),
             _ => {}

@@ -12,7 +12,7 @@ const MEDIA_MAX: usize = 32;
 /// The streams used from a camera: the first supported video and the first supported audio.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
-    /// The address of the whole session, which may be relative.
+    /// The control URL of the whole session, which may be relative.
     pub control: Option<String>,
     /// One or two streams.
     pub media: Vec<Medium>,
@@ -28,15 +28,15 @@ pub struct Medium {
     pub(super) payload_type: u8,
     /// The RTP clock rate, in Hz.
     pub(super) rate: u32,
-    /// `None` for MPEG-TS.
+    /// The payload format. `None` for MPEG-TS.
     pub(super) format: Option<RtpFormat>,
 }
 
 impl Description {
-    /// Reads a description.
+    /// Parses an SDP session description.
     ///
     /// # Errors
-    /// The names of the camera's codecs, if it has video and none is known, or nothing known at all.
+    /// The names of the camera's codecs, if none of its video codecs is supported, or if it has no supported stream at all.
     pub fn read(text: &str) -> Result<Self, String> {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         let sections = || lines.chunk_by(|_, next| !next.starts_with("m=")).take(MEDIA_MAX);

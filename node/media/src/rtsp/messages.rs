@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Longest head or body of an answer, in bytes.
+/// Maximum size of a response's header section or body, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
 
 /// The peer does not speak RTSP.
@@ -13,18 +13,18 @@ pub struct Malformed;
 /// A message of a camera.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// The answer to a request.
+    /// The response to a request.
     Response(Response),
     /// A packet of RTP or RTCP, and its channel.
     Packet(u8, Bytes),
 }
 
-/// An answer.
+/// An RTSP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    /// Its status code.
+    /// The status code.
     pub status: u16,
-    /// Its body.
+    /// The body.
     pub body: String,
     head: String,
 }
@@ -38,13 +38,13 @@ pub struct Messages {
 }
 
 impl Response {
-    /// The values of the headers with a name.
+    /// The values of all headers called `name`, ignoring case.
     pub fn headers(&self, name: &str) -> impl Iterator<Item = &str> {
         let fields = self.head.lines().filter_map(|line| line.split_once(':'));
         fields.filter(move |(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
     }
 
-    /// The value of the first header with a name.
+    /// The value of the first header called `name`, ignoring case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers(name).next()
@@ -64,7 +64,7 @@ impl Messages {
         self.held.extend_from_slice(bytes);
     }
 
-    /// The next message, or `None` until more bytes come. Other bytes, a camera's own requests too, are skipped.
+    /// The next message, or `None` until more bytes arrive. Other bytes are skipped, including requests from the camera.
     ///
     /// # Errors
     /// [`Malformed`].

@@ -48,7 +48,7 @@ pub fn without_rtp(datagram: &[u8]) -> &[u8] {
         !payload.is_empty()
             && payload.chunks(PACKET_BYTES).all(|packet| packet.len() == PACKET_BYTES && packet[0] == SYNC)
     };
-    // A piece of plain MPEG-TS that was cut anywhere may look like a header by chance. Payload type 33 is MPEG-TS.
+    // Plain MPEG-TS that was cut mid-packet may look like an RTP header by chance. Payload type 33 is MPEG-TS.
     let packet = Packet::read(datagram).filter(|packet| matches!(packet.payload_type, 33 | 96..));
     packet.map(|packet| packet.payload).filter(is_ts).unwrap_or(datagram)
 }

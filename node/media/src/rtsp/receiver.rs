@@ -14,7 +14,7 @@ use crate::remux::{RtpPacket, RtpReader, TICKS_PER_S, TsMuxer};
 
 /// `RTP-Info` and sender reports are ignored if they disagree with the arrival times by more than this, in ticks.
 const SKEW_MAX: u64 = 5 * TICKS_PER_S as u64;
-/// A smaller correction is not worth a hole, in ticks: 20 ms.
+/// Minimum clock correction, in ticks: 20 ms. A smaller one is not worth the gap that it causes.
 const CORRECTION_MIN: u64 = 1_800;
 /// A packet at most this many sequence numbers behind the newest one is late or a duplicate.
 const LATE_MAX: u16 = 64;
@@ -36,9 +36,9 @@ struct Stream {
     control: String,
     payload_type: u8,
     rate: u32,
-    /// The time stamp of the moment of `PLAY`, as `RTP-Info` says.
+    /// The RTP timestamp at the moment of `PLAY`, from `RTP-Info`.
     announced: Option<u32>,
-    /// The last sender report: wall clock, and time stamp.
+    /// The last sender report: its wall clock time in ticks, and its RTP timestamp.
     report: Option<(i64, u32)>,
     /// The newest packet: its sequence number, its timestamp, and the clock units since the first packet.
     last: Option<(u16, u32, i64)>,
@@ -64,7 +64,7 @@ impl Receiver {
         Self { streams, reader, muxer, out: Vec::new(), is_corrected: false, has_lost: false }
     }
 
-    /// Takes the header `RTP-Info` of the answer to `PLAY`. It counts only if it names all streams.
+    /// Applies the `RTP-Info` header of the `PLAY` response. The header is ignored unless it lists all streams.
     pub fn announce(&mut self, info: &str) {
         let announced = |stream: &Stream| {
             let is_own = |entry: &&str| parameter(entry, "url").is_some_and(|url| url.ends_with(&stream.control));
@@ -77,14 +77,14 @@ impl Receiver {
             .for_each(|(stream, stamp)| stream.announced = Some(stamp));
     }
 
-    /// Takes a packet of RTCP.
+    /// Adds an RTCP packet of stream `index`. Only sender reports are used.
     pub fn report(&mut self, index: usize, bytes: &[u8]) {
         if let Some(stream) = self.streams.get_mut(index) {
             stream.report = sender_report(bytes).or(stream.report);
         }
     }
 
-    /// Adds an RTP packet that came `arrived` after `PLAY`. Returns whether it belongs to stream `index`.
+    /// Adds an RTP packet; `arrived` is the time since `PLAY`. Returns whether the packet belongs to stream `index`.
     pub fn packet(&mut self, index: usize, bytes: &[u8], arrived: Duration) -> bool {
         let (Some(stream), Some(packet)) = (self.streams.get_mut(index), Packet::read(bytes)) else { return false };
         if packet.payload_type != stream.payload_type {
@@ -92,7 +92,7 @@ impl Receiver {
         }
         let Some(lost) = stream.advance(&packet, arrived) else { return true };
         self.has_lost |= lost;
-        // A header that is wrong about one stream is right about another only by chance.
+        // If `RTP-Info` is wrong for one stream, do not trust it for the others.
         if stream.announced.is_none() {
             self.streams.iter_mut().for_each(|stream| stream.announced = None);
         }
@@ -109,7 +109,7 @@ impl Receiver {
         true
     }
 
-    /// The MPEG-TS for the packets so far.
+    /// Returns the MPEG-TS produced since the last call.
     pub fn output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
@@ -120,7 +120,8 @@ impl Receiver {
         self.has_lost
     }
 
-    /// Delays the stream that the sender reports show to be early. A step back would overlap what was written.
+    /// Delays the stream that the sender reports show to be early. Moving the other stream back would overlap earlier
+    /// output.
     fn correct(&mut self) {
         let [first, second] = &mut self.streams[..] else { return };
         let wall_at_zero =
@@ -154,7 +155,7 @@ impl Stream {
         Some(packet.sequence != sequence.wrapping_add(1))
     }
 
-    /// The time of a stamp near the newest one, in ticks.
+    /// Converts an RTP timestamp near the newest one to ticks. `None` before the first packet.
     fn time(&self, stamp: u32) -> Option<i64> {
         let (_, last, units) = self.last?;
         self.origin.checked_add(self.ticks(units.checked_add(since(last, stamp))?))

@@ -22,7 +22,7 @@ pub(crate) fn has_colours() -> bool {
     env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// Whether a terminal can be drawn on.
+/// Whether the terminal supports escape sequences for redrawing the screen.
 pub(crate) fn can_draw() -> bool {
     env::var_os("TERM").is_some_and(|term| term != "dumb")
 }

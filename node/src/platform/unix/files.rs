@@ -1,4 +1,4 @@
-//! Files that only their owner may read, and disks.
+//! Owner-only files and folders, and free disk space.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,7 +12,7 @@ use rustix::{
     process::geteuid,
 };
 
-/// Makes a folder that only its owner may enter, and those above it.
+/// Creates a folder and its missing parents, accessible only to the owner.
 pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -34,7 +34,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     File::open(folder(path))?.sync_all()
 }
 
-/// Whether files can be made and replaced in the folder of this one.
+/// Whether files can be created and replaced in the folder that contains `path`.
 pub(crate) fn can_replace(path: &Path) -> bool {
     access(folder(path), Access::WRITE_OK).is_ok()
 }
@@ -43,8 +43,8 @@ fn folder(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Opens a file of secrets, which other users must not be able to read. `own`: the node writes it itself, and it may be
-/// missing. The error says why in words.
+/// Opens a secret file, and checks that other users cannot read it. If `own` is set, the node writes the file itself, and
+/// a missing file gives `None`. The error is a message for the user.
 pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -84,13 +84,13 @@ fn check_private(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), St
     }
 }
 
-/// Bytes that are free for this user on the disk that a folder is on.
+/// The bytes available to this user on the disk that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let disk = statvfs(path)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// A path without links, as people write it.
+/// The absolute form of `path`, with symbolic links resolved.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     path.canonicalize()
 }

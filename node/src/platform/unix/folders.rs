@@ -7,20 +7,20 @@ use std::{
 
 use banyan_gossip::MeshName;
 
-/// Where the settings of a mesh are looked for, in words.
+/// The search path for a mesh's settings file, as text for messages.
 pub(crate) const SETTINGS: &str = "~/.config/banyan/MESH.toml, else /etc/banyan/MESH.toml";
 
-/// The user's state: `$XDG_STATE_HOME`, else `~/.local/state`.
+/// The user's state folder: `$XDG_STATE_HOME`, else `~/.local/state`.
 pub(crate) fn state() -> Option<PathBuf> {
     given_or_home(env::var_os("XDG_STATE_HOME").map(PathBuf::from), env::home_dir(), ".local/state")
 }
 
-/// The user's settings: `$XDG_CONFIG_HOME`, else `~/.config`.
+/// The user's settings folder: `$XDG_CONFIG_HOME`, else `~/.config`.
 pub(crate) fn settings() -> Option<PathBuf> {
     given_or_home(env::var_os("XDG_CONFIG_HOME").map(PathBuf::from), env::home_dir(), ".config")
 }
 
-/// The settings of all users.
+/// The system-wide settings folder.
 pub(crate) fn settings_of_all() -> Option<PathBuf> {
     Some("/etc".into())
 }
@@ -30,7 +30,7 @@ pub(crate) const fn is_planted(_: &Path) -> bool {
     false
 }
 
-/// Where the system's service has its socket.
+/// The socket path of the system-wide service for `mesh`.
 pub(crate) fn service_socket(mesh: &MeshName) -> Option<PathBuf> {
     Some(format!("/run/banyan/{mesh}.sock").into())
 }

@@ -1,8 +1,8 @@
 //! The unix socket of a node's API: its path and its ownership.
 //!
-//! A socket file outlives a killed node. So a file that nobody answers on is replaced, one that
-//! somebody answers on is refused, and anything that is not a socket is never touched. Looking and
-//! replacing happen under a lock on the folder, so that of two nodes started at once one wins.
+//! A socket file outlives a killed node. So a stale socket file is replaced, a socket with a listener is an error, and
+//! a file that is not a socket is never touched. The check and the replacement happen under a lock on the folder, so
+//! that only one of two nodes started at once succeeds.
 
 use std::{
     fs::{self, DirBuilder, File, Permissions, TryLockError},
@@ -22,12 +22,12 @@ use crate::platform::{SocketError, check_length};
 
 /// Longest path that a unix socket can have, in bytes.
 pub const PATH_BYTES_MAX: usize = if cfg!(any(target_os = "android", target_os = "linux")) { 107 } else { 103 };
-/// Connections that wait to be accepted.
+/// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 128;
-/// How often the folder's lock is tried, 50 ms apart.
+/// The number of attempts to lock the folder, 50 ms apart.
 const LOCK_TRIES: u32 = 40;
 
-/// Where the node of a mesh is reached: `$XDG_RUNTIME_DIR/banyan/<mesh>.sock`, else below
+/// The default socket path for `mesh`: `$XDG_RUNTIME_DIR/banyan/<mesh>.sock`, else below
 /// `/run/user/<uid>`, else `/tmp/banyan-<uid>`.
 #[must_use]
 pub fn default_path(mesh: &MeshName) -> PathBuf {
@@ -121,7 +121,7 @@ fn make_folder(folder: &Path) -> Result<(), SocketError> {
     if !folder.is_dir() {
         DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
     }
-    // A folder that others could have made first, or can swap sockets in, is not to be trusted as ours.
+    // Check the owner and mode of our own folder: another user could have created it first, or could swap sockets in it.
     let ours = folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with("banyan"));
     if ours {
         let found = fs::symlink_metadata(folder).map_err(failed)?;
@@ -146,7 +146,7 @@ fn take_lock(folder: &File) -> io::Result<()> {
     Err(io::Error::other("another program holds a lock on its folder"))
 }
 
-/// Removes a socket file that nobody answers on.
+/// Removes a stale socket file. Fails if the socket has a listener, or if the file is not a socket.
 fn clear(path: &Path) -> Result<(), SocketError> {
     let failed = |source| SocketError::Io { path: path.to_owned(), source };
     let found = match fs::symlink_metadata(path) {
@@ -163,7 +163,7 @@ fn clear(path: &Path) -> Result<(), SocketError> {
             fs::remove_file(path).map_err(failed)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        // Connected, or full, or not ours to ask: somebody is there.
+        // Success, a full backlog or a denied permission: assume that a node is listening.
         _ => Err(SocketError::Live(path.to_owned())),
     }
 }

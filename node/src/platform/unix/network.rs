@@ -25,7 +25,7 @@ pub(crate) fn resolver_file() -> PathBuf {
     "/etc/resolv.conf".into()
 }
 
-/// Lets a UDP socket share its port with all others that ask for the same.
+/// Lets a UDP socket share its port with other sockets that set the same options.
 pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)
@@ -41,10 +41,10 @@ pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
     group
 }
 
-/// The address to bind a socket to that both hears an mDNS group and sends to it.
+/// The bind address for a socket that both receives from and sends to an mDNS `group`.
 ///
-/// Bound to the group, the socket leaves unicast packets to the system's own responder (RFC 6762, 15.1), and over IPv6 it hears
-/// its own interface only. The BSDs would send from the group's address, so they get the wildcard.
+/// A socket bound to the group leaves unicast packets to the system's own responder (RFC 6762, 15.1), and over IPv6
+/// receives only on its own interface. The BSDs would send from the group's address, so they bind the wildcard address.
 pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     match group {
         _ if cfg!(any(target_os = "android", target_os = "linux")) => group,
@@ -53,7 +53,7 @@ pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Keeps an IPv4 socket from hearing groups that only other sockets have joined, on whichever interface.
+/// Stops an IPv4 socket from receiving multicast groups that only other sockets have joined, on any interface.
 pub(crate) fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]
     socket.set_multicast_all_v4(false)?;
@@ -81,7 +81,7 @@ pub(crate) fn is_card(interface: &str) -> bool {
 
 /// The medium of an interface, by sysfs or else by the usual names.
 pub(crate) fn medium(interface: &str) -> Medium {
-    /// The types of sysfs for Ethernet and `InfiniBand`.
+    /// The sysfs interface types of Ethernet and `InfiniBand`.
     const WIRED: [u64; 2] = [1, 32];
     let is_named = |prefixes: &[&str]| prefixes.iter().any(|prefix| interface.starts_with(prefix));
     let kind = read_number(&Path::new("/sys/class/net").join(interface).join("type"));
@@ -105,8 +105,7 @@ fn has(interface: &str, what: &str) -> bool {
     Path::new("/sys/class/net").join(interface).join(what).exists()
 }
 
-/// The interfaces that are up, but for the loopback one, and the size of their packets; `None` where the system does not
-/// say.
+/// The name and MTU of each interface that is up, except loopback. `None` if the system does not report them.
 pub(crate) fn mtus() -> Option<Vec<(String, u64)>> {
     let is_up = |interface: &Path| {
         let state = fs::read_to_string(interface.join("operstate")).unwrap_or_default();
@@ -123,7 +122,7 @@ pub(crate) fn mtus() -> Option<Vec<(String, u64)>> {
     Some(mtus)
 }
 
-/// Largest buffers that a UDP socket may ask for, to receive and to send, in bytes; `None` where the system does not say.
+/// The maximum receive and send buffer sizes of a UDP socket, in bytes. `None` if the system does not report them.
 pub(crate) fn udp_buffers_max() -> Option<(u64, u64)> {
     let read = |name: &str| read_number(&Path::new("/proc/sys/net/core").join(name));
     Some((read("rmem_max")?, read("wmem_max")?))

@@ -14,12 +14,12 @@ pub(crate) fn cpu_seconds() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Memory that is resident, in bytes; `None` where the system does not say.
+/// The resident memory, in bytes. `None` if the system does not report it.
 pub(crate) fn memory_bytes() -> Option<u64> {
     status("VmRSS:")
 }
 
-/// Most memory that was resident at any time, in bytes; `None` where the system does not say.
+/// The peak resident memory, in bytes. `None` if the system does not report it.
 pub(crate) fn memory_peak_bytes() -> Option<u64> {
     status("VmHWM:")
 }
@@ -46,7 +46,7 @@ pub(crate) fn raise_open_files_max() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // macOS reports no hard limit, but refuses a soft one above `OPEN_MAX`.
     let current = maximum.or(cfg!(target_os = "macos").then_some(10_240));
-    // Without it, fewer nodes work.
+    // A failure is not fatal: it only limits how many nodes can run.
     let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn reexec(words: &[OsString], variables: &[(String, String)]) {
     }
 }
 
-/// The command that opens an address in the user's browser, if there is a screen.
+/// The command that opens a URL in the user's browser. `None` without a graphical display.
 pub(crate) fn opener() -> Option<&'static str> {
     if cfg!(target_os = "macos") {
         return Some("open");
@@ -86,7 +86,7 @@ pub(crate) const fn is_clicked() -> bool {
     false
 }
 
-/// Stops a process without ending it, as if its host were cut off.
+/// Suspends a child process with SIGSTOP, as if its host were cut off.
 pub(crate) fn freeze(process: &Child) -> io::Result<()> {
     let id = process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or(io::ErrorKind::NotFound)?;
     Ok(kill_process(id, Signal::STOP)?)

@@ -1,4 +1,4 @@
-//! Tells a supervisor such as systemd that the node is ready and alive, as sd_notify(3) has it.
+//! Notifies a supervisor such as systemd that the node is ready and alive, using the sd_notify(3) protocol.
 
 use std::{
     env, io,
@@ -31,7 +31,7 @@ impl Supervisor {
     /// Sends a state: `READY=1`, `WATCHDOG=1`, `STOPPING=1`, …
     pub(crate) fn tell(&self, state: &str) {
         if let Some((socket, address)) = &self.0 {
-            // A supervisor that does not listen is not waited for.
+            // Best effort: never block on a supervisor that is not reading.
             let _ = socket.send_to_addr(state.as_bytes(), address);
         }
     }
@@ -57,7 +57,7 @@ fn abstract_name(_: &str) -> io::Result<SocketAddr> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Whether standard error is the journal of systemd, which then names its device and inode.
+/// Whether standard error is the systemd journal, that is, whether `JOURNAL_STREAM` holds its device and inode.
 pub(crate) fn is_journal() -> bool {
     let named = env::var("JOURNAL_STREAM").unwrap_or_default();
     fstat(io::stderr()).is_ok_and(|stderr| named == format!("{}:{}", stderr.st_dev, stderr.st_ino))

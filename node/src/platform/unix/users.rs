@@ -6,12 +6,12 @@ use std::{
     net::{SocketAddr, SocketAddrV4},
 };
 
-/// The connections of this machine. A program can reach an IPv4 address by a socket for IPv6.
+/// The kernel's tables of TCP connections. Both are needed, since an IPv6 socket can connect to an IPv4 address.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
-/// Most bytes of a table that are read: about 400,000 connections.
+/// Maximum number of bytes read from a table: about 400,000 connections.
 const TABLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// The number of the user who runs this program.
+/// The effective uid of this process.
 pub(crate) fn own() -> u32 {
     rustix::process::geteuid().as_raw()
 }
@@ -27,7 +27,7 @@ pub(crate) fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u3
     })
 }
 
-/// Looks for the client's end: number, local and remote address, state, queues, timer, retransmissions, user, …
+/// Finds the uid of the client's socket. Columns: number, local and remote address, state, queues, timer, retransmits, uid.
 fn find(table: &str, client: SocketAddrV4, server: SocketAddrV4) -> Option<u32> {
     let [client, server] = [client, server].map(written);
     table.lines().skip(1).find_map(|line| {
@@ -40,7 +40,7 @@ fn find(table: &str, client: SocketAddrV4, server: SocketAddrV4) -> Option<u32> 
     })
 }
 
-/// An address in the format of those tables: its bytes as a native-endian number.
+/// Formats `address` as in the kernel's TCP tables: the IP address as a native-endian number, and the port, in hex.
 fn written(address: SocketAddrV4) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
 }

@@ -1,5 +1,5 @@
-//! Standard input and output. A console takes text and not bytes, which the standard library knows; pipes and files are
-//! used without its buffer in between.
+//! Standard input and output. A console needs text rather than bytes, so it goes through the standard library. Pipes and
+//! files are used directly, without the standard library's buffer.
 
 use std::{
     fs::File,
@@ -52,7 +52,7 @@ pub(crate) fn has_colours() -> bool {
     supports_ansi()
 }
 
-/// Whether a terminal can be drawn on.
+/// Whether the terminal supports escape sequences for redrawing the screen.
 pub(crate) fn can_draw() -> bool {
     supports_ansi()
 }

@@ -1,7 +1,7 @@
-//! Files that only their owner may read, and disks.
+//! Owner-only files and folders, and free disk space.
 //!
-//! A file has the access list of its folder. Folders below the user's profile are for the user alone; one that is made
-//! elsewhere gets a list of its own.
+//! A file inherits the access control list of its folder. Folders below the user's profile are already private; a folder
+//! created elsewhere gets its own list.
 
 use std::{
     env,
@@ -15,12 +15,12 @@ use std::{
 
 use super::process::user_sid;
 
-/// How long another program, a virus scanner above all, may hold a file that is to be replaced.
+/// How long to retry while another program, typically a virus scanner, has a file open.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The errors for a file that is open elsewhere: access denied, sharing violation, lock violation.
 const IN_USE: [i32; 3] = [5, 32, 33];
 
-/// Makes a folder that only its owner may enter, and those above it.
+/// Creates a folder that only its owner may access, and its missing parents.
 pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -81,13 +81,14 @@ pub(crate) fn retry_while_in_use<T>(mut operation: impl FnMut() -> io::Result<T>
     }
 }
 
-/// Whether files can be made and replaced in the folder of this one.
+/// Whether files can be created and replaced in the folder that contains `path`.
 pub(crate) fn can_replace(path: &Path) -> bool {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     tempfile::tempfile_in(folder).is_ok()
 }
 
-/// Opens a file of secrets. `own`: the node writes it itself, and it may be missing. The error says why in words.
+/// Opens a secret file. If `own` is set, the node writes the file itself, and a missing file gives `None`. The error is a
+/// message for the user.
 pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     match retry_while_in_use(|| File::open(path)) {
         Ok(file) => Ok(Some(file)),
@@ -96,7 +97,7 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
     }
 }
 
-/// Bytes that are free for this user on the disk that a folder is on.
+/// The bytes available to this user on the disk that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     fs4::available_space(path)
 }

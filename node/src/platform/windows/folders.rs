@@ -1,4 +1,4 @@
-//! Where settings and state are kept: below the user's profile, and below `C:\ProgramData` for all.
+//! The folders for settings and state: below the user's profile, or below `C:\ProgramData` for all users.
 
 use std::{
     env,
@@ -10,26 +10,26 @@ use banyan_gossip::MeshName;
 
 use super::process::user_sid;
 
-/// Where the settings of a mesh are looked for, in words.
+/// The search path for a mesh's settings file, as text for messages.
 pub(crate) const SETTINGS: &str = r"%APPDATA%\banyan\MESH.toml, else %PROGRAMDATA%\banyan\MESH.toml";
 
-/// The user's state.
+/// The user's state folder.
 pub(crate) fn state() -> Option<PathBuf> {
     named("LOCALAPPDATA")
 }
 
-/// The user's settings.
+/// The user's settings folder.
 pub(crate) fn settings() -> Option<PathBuf> {
     named("APPDATA")
 }
 
-/// The settings of all users.
+/// The system-wide settings folder.
 pub(crate) fn settings_of_all() -> Option<PathBuf> {
     named("PROGRAMDATA")
 }
 
-/// Whether a file below [`settings_of_all`] was put there by another ordinary user, as Windows allows by default. Its
-/// owner tells: the system, the administrators and this user are trusted. `false` if the owner cannot be found out.
+/// Whether a file below [`settings_of_all`] was put there by another ordinary user, as Windows allows by default. Files
+/// owned by the system, the administrators or this user are trusted. `false` if the owner cannot be determined.
 pub(crate) fn is_planted(path: &Path) -> bool {
     const TRUSTED: [&str; 2] = ["S-1-5-18", "S-1-5-32-544"];
     const SCRIPT: &str =

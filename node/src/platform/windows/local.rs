@@ -1,7 +1,7 @@
 //! The named pipe on which a node serves its API.
 //!
-//! A path that is not one of a pipe stands for a pipe whose name follows from it, so that `--socket` takes the same paths
-//! on all systems.
+//! An ordinary file path is mapped to a pipe name derived from it, so that `--socket` accepts the same paths on all
+//! systems.
 
 use std::{
     env,
@@ -30,14 +30,14 @@ use tokio::{
 
 /// Longest path that a pipe can have, in bytes.
 pub const PATH_BYTES_MAX: usize = 256;
-/// Where all pipes are.
+/// The prefix of all pipe names.
 const PIPES: &str = r"\\.\pipe\";
 /// The error for a pipe whose instances are all busy.
 const BUSY: i32 = 231;
-/// How long a client waits for an instance.
+/// How long a client waits for a free pipe instance.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where the node of a mesh is reached: `\\.\pipe\banyan-USER-MESH`.
+/// The default pipe path for `mesh`: `\\.\pipe\banyan-USER-MESH`.
 #[must_use]
 pub fn default_path(mesh: &MeshName) -> PathBuf {
     format!("{PIPES}banyan-{}-{mesh}", env::var("USERNAME").unwrap_or_default()).into()
@@ -57,7 +57,7 @@ fn pipe(path: &Path) -> io::Result<String> {
 #[derive(Debug)]
 pub(crate) struct Pipe<T>(T);
 
-/// The node's end.
+/// The server end of a connection.
 pub(crate) type Stream = Pipe<NamedPipeServer>;
 
 impl<T: AsyncRead + Unpin> AsyncRead for Pipe<T> {
@@ -96,7 +96,7 @@ pub(crate) async fn connect(path: &Path) -> io::Result<Pipe<NamedPipeClient>> {
     }
 }
 
-/// A pipe. Dropping it removes it.
+/// A listening named pipe. Dropping it removes the pipe.
 #[derive(Debug)]
 pub struct Socket {
     path: PathBuf,
@@ -106,8 +106,8 @@ pub struct Socket {
     _anchor: Anchor,
 }
 
-/// The first instance of a pipe, whose access list holds for all of them while it is there. It is connected to this
-/// process itself, so that no client gets it.
+/// The first instance of a pipe. While it exists, its access control list applies to all instances. This process
+/// connects to it, so that no client can.
 #[derive(Debug)]
 struct Anchor {
     _first: PipeListener<Bytes, Bytes>,
@@ -115,7 +115,7 @@ struct Anchor {
 }
 
 impl Socket {
-    /// Opens the pipe that `path` stands for, for this user and the system alone. Must be called within a tokio runtime.
+    /// Opens the pipe for `path`, accessible only to this user and the system. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// [`SocketError`].
@@ -125,11 +125,11 @@ impl Socket {
         let name = pipe(path).map_err(failed)?;
         match ClientOptions::new().open(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // Connected, or full, or not ours to ask: somebody is there.
+            // Success, a busy pipe or a denied permission: assume that a node is listening.
             _ => return Err(SocketError::Live(path.to_owned())),
         }
         let anchor = anchor(&name).map_err(|error| match error.kind() {
-            // Another one was faster.
+            // Another node created the pipe first.
             io::ErrorKind::PermissionDenied => SocketError::Live(path.to_owned()),
             _ => failed(error),
         })?;
@@ -142,11 +142,11 @@ impl Socket {
         let mut next = self.next.lock().await;
         loop {
             let connected = next.connect().await;
-            // There is always one more instance, so that clients find the pipe.
+            // Always keep a spare instance, so that clients find the pipe.
             let stream = std::mem::replace(&mut *next, instance(&self.name)?);
             match connected {
                 Ok(()) => return Ok(Pipe(stream)),
-                // The client was gone again at once.
+                // The client disconnected immediately.
                 Err(error) => tracing::debug!(%error, "a connection came to nothing"),
             }
         }
@@ -173,7 +173,7 @@ fn anchor(name: &str) -> io::Result<Anchor> {
     loop {
         match ClientOptions::new().open(name) {
             Ok(own) => return Ok(Anchor { _first: first, _own: own }),
-            // A client was faster. It is let go, and tries again.
+            // A client connected first. Disconnect it; it will retry.
             Err(error) if error.raw_os_error() == Some(BUSY) => drop(first.accept()?),
             Err(error) => return Err(error),
         }

@@ -1,5 +1,5 @@
-//! Windows 10 and later. Without `unsafe`, which is forbidden here: what the system offers to C alone is left out, and
-//! docs/WINDOWS.md names it.
+//! Windows 10 and later. `unsafe` is forbidden here, so features that need the system's C API are left out.
+//! docs/WINDOWS.md lists them.
 
 #[cfg(feature = "net")]
 pub(crate) mod console;

@@ -26,7 +26,7 @@ pub(crate) fn resolver_file() -> PathBuf {
     PathBuf::new()
 }
 
-/// Lets a UDP socket share its port with all others that ask for the same.
+/// Lets a UDP socket share its port with other sockets that set the same option.
 pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)
 }
@@ -45,7 +45,7 @@ pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
     }
 }
 
-/// The address to bind a socket to that both hears an mDNS group and sends to it.
+/// The bind address for a socket that both receives from and sends to an mDNS `group`.
 pub(crate) const fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     SocketAddr::new(bound_for_group(group.ip()), group.port())
 }
@@ -83,17 +83,17 @@ pub(crate) fn medium(interface: &str) -> Medium {
     }
 }
 
-/// The speed of a network card in Mbit/s: not known here.
+/// The speed of a network card in Mbit/s. Always `None` on Windows.
 pub(crate) const fn speed_mbit(_interface: &str) -> Option<u64> {
     None
 }
 
-/// The interfaces that are up, and the size of their packets: not known here.
+/// The name and MTU of each interface that is up. Always `None` on Windows.
 pub(crate) const fn mtus() -> Option<Vec<(String, u64)>> {
     None
 }
 
-/// Largest buffers that a UDP socket may ask for, to receive and to send, in bytes: not known here.
+/// The maximum receive and send buffer sizes of a UDP socket, in bytes. Always `None` on Windows.
 pub(crate) const fn udp_buffers_max() -> Option<(u64, u64)> {
     None
 }

@@ -14,12 +14,12 @@ pub(crate) fn cpu_seconds() -> f64 {
     of_this(kind, |process| process.accumulated_cpu_time() as f64 / 1e3).unwrap_or_default()
 }
 
-/// Memory that is resident, in bytes; `None` where the system does not say.
+/// The resident memory, in bytes. `None` if the system does not report it.
 pub(crate) fn memory_bytes() -> Option<u64> {
     of_this(ProcessRefreshKind::nothing().with_memory(), Process::memory)
 }
 
-/// Most memory that was resident at any time, in bytes: not known here.
+/// The peak resident memory, in bytes. Always `None` on Windows.
 pub(crate) const fn memory_peak_bytes() -> Option<u64> {
     None
 }
@@ -36,7 +36,7 @@ fn of_this<T>(what: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Opt
     system.process(id).map(read)
 }
 
-/// How many files this process has open: not known here.
+/// The number of files that this process has open. Always `None` on Windows.
 pub(crate) const fn open_files() -> Option<usize> {
     None
 }
@@ -49,7 +49,7 @@ pub(crate) const fn open_files_max() -> Option<u64> {
 /// Does nothing: Windows has no limit on open files.
 pub(crate) const fn raise_open_files_max() {}
 
-/// All limits of this process, as text for people: there are none.
+/// The resource limits of this process as text. Always empty on Windows.
 pub(crate) const fn limits() -> String {
     String::new()
 }
@@ -67,7 +67,7 @@ pub(crate) const fn opener() -> Option<&'static str> {
     Some("rundll32 url.dll,FileProtocolHandler")
 }
 
-/// Whether the program was started by a click on its file, so that the console is its own and closes with it.
+/// Whether the program was started from Explorer. Its console window then closes when the program exits.
 pub(crate) fn is_clicked() -> bool {
     let parent = of_this(ProcessRefreshKind::nothing(), Process::parent).flatten();
     let mut system = System::new();
@@ -77,7 +77,7 @@ pub(crate) fn is_clicked() -> bool {
     })
 }
 
-/// Stops a process without ending it, as if its host were cut off: Windows has nothing of the kind.
+/// Always fails: suspending a child process is not supported on Windows.
 pub(crate) fn freeze(_: &Child) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "Windows cannot freeze a process"))
 }

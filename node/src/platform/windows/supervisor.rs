@@ -18,7 +18,7 @@ impl Supervisor {
     }
 }
 
-/// Whether standard error is a log that takes priorities.
+/// Whether standard error is the systemd journal. Always `false` on Windows.
 pub(crate) const fn is_journal() -> bool {
     false
 }

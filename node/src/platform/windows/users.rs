@@ -1,13 +1,13 @@
-//! The users of this machine. They have no numbers here, and cannot read each other's command lines.
+//! The users of this machine. On Windows they have no uids, and cannot read each other's command lines.
 
 use std::net::SocketAddr;
 
-/// The number of the user who runs this program.
+/// The uid of this process. Always 0 on Windows.
 pub(crate) const fn own() -> u32 {
     0
 }
 
-/// The number of the user who connected from `client` to `server`: not known here.
+/// The uid of the process that connected from `client` to `server`. Always `None` on Windows.
 pub(crate) const fn of_connection(_client: SocketAddr, _server: SocketAddr) -> Option<u32> {
     None
 }
