@@ -18,14 +18,14 @@ pub(super) struct AnnexB {
     codec: Codec,
     /// The parameter sets of the last header.
     parameters: Vec<u8>,
-    before: Before,
+    preamble: Preamble,
 }
 
 /// The NAL units seen before the next picture.
 #[derive(Debug, Default)]
-struct Before {
+struct Preamble {
     /// The number of bytes scanned so far. 0 within a picture.
-    seen: usize,
+    scanned: usize,
     /// The start offset of the first parameter set, and the end offset of the last one once that is known.
     parameters: Option<(usize, Option<usize>)>,
     /// A bit for each kind of parameter set seen.
@@ -48,17 +48,17 @@ pub(super) fn codec(bytes: &[u8]) -> Option<Option<Codec>> {
 
 impl AnnexB {
     pub(super) fn new(codec: Codec) -> Self {
-        Self { codec, parameters: Vec::new(), before: Before::default() }
+        Self { codec, parameters: Vec::new(), preamble: Preamble::default() }
     }
 
     /// Whether all kinds of parameter sets have been seen before the next picture.
     fn has_parameters(&self) -> bool {
-        self.before.kinds + 1 == 1 << self.codec.parameter_kinds()
+        self.preamble.kinds + 1 == 1 << self.codec.parameter_kinds()
     }
 
     /// The end of the parameter sets before a picture, if they form a new header.
     fn new_header(&mut self, bytes: &[u8]) -> Option<usize> {
-        let (begin, end) = self.before.parameters?;
+        let (begin, end) = self.preamble.parameters?;
         let parameters = &bytes[begin..end?];
         let is_new = self.has_parameters() && self.parameters != parameters;
         if is_new {
@@ -70,15 +70,15 @@ impl AnnexB {
 
 impl Format for AnnexB {
     fn scan(&mut self, bytes: &[u8]) -> Step {
-        while let Some(head) = units(&bytes[self.before.seen..]).next().map(|at| at + self.before.seen) {
+        while let Some(head) = units(&bytes[self.preamble.scanned..]).next().map(|at| at + self.preamble.scanned) {
             // A zero before the start code belongs to it.
             let begin = head - 3 - usize::from(head > 3 && bytes[head - 4] == 0);
-            let is_within = self.before.seen == 0;
+            let is_within = self.preamble.scanned == 0;
             if is_within && begin > 0 {
                 return Step::take(begin, Kind::Plain);
             }
             let Some(unit) = bytes[head..].first_chunk::<3>() else { return Step::More };
-            if let Some((_, end @ None)) = &mut self.before.parameters {
+            if let Some((_, end @ None)) = &mut self.preamble.parameters {
                 *end = Some(begin);
             }
             let picture = match self.codec.unit(unit[0]) {
@@ -86,8 +86,8 @@ impl Format for AnnexB {
                 // These parameter sets belong to another picture: the previous ones may have had no picture after them.
                 Unit::Parameters(0) if self.has_parameters() => Some((begin, false)),
                 Unit::Parameters(kind) => {
-                    self.before.kinds |= 1 << kind;
-                    self.before.parameters = Some((self.before.parameters.map_or(begin, |(begin, _)| begin), None));
+                    self.preamble.kinds |= 1 << kind;
+                    self.preamble.parameters = Some((self.preamble.parameters.map_or(begin, |(begin, _)| begin), None));
                     None
                 }
                 Unit::Other if is_within => Some((head, false)),
@@ -95,17 +95,17 @@ impl Format for AnnexB {
             };
             if let Some((end, is_key)) = picture {
                 let header = self.new_header(bytes);
-                self.before = Before::default();
+                self.preamble = Preamble::default();
                 return match header {
                     Some(end) => Step::take(end, Kind::Header),
                     None => Step::take(end, if is_key { Kind::Start } else { Kind::Plain }),
                 };
             }
-            self.before.seen = head;
+            self.preamble.scanned = head;
         }
-        if self.before.seen > 0 {
+        if self.preamble.scanned > 0 {
             // The last two bytes may be the beginning of a start code.
-            self.before.seen = self.before.seen.max(bytes.len().saturating_sub(2));
+            self.preamble.scanned = self.preamble.scanned.max(bytes.len().saturating_sub(2));
             return Step::More;
         }
         let zeros = bytes.iter().rev().take(ZEROS_MAX).take_while(|byte| **byte == 0).count();

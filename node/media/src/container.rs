@@ -50,7 +50,7 @@ pub(super) enum Guess {
 }
 
 /// Each container with its detection function.
-const TESTS: [(Container, Test); 10] = [
+const DETECTORS: [(Container, Detector); 10] = [
     (Container::MpegTs, ts::begins),
     (Container::Mp4, is_mp4),
     (Container::WebM, |bytes| matroska::doc_type(bytes).map(|kind| kind == Some(b"webm"))),
@@ -64,14 +64,14 @@ const TESTS: [(Container, Test); 10] = [
 ];
 
 /// Whether a stream has a given container format. `None` if more bytes are needed.
-type Answer = Option<bool>;
-type Test = fn(&[u8]) -> Answer;
+type Detection = Option<bool>;
+type Detector = fn(&[u8]) -> Detection;
 
 /// Detects the container from the first bytes of a stream.
 pub(super) fn guess(bytes: &[u8]) -> Guess {
     let mut guess = Guess::Unknown;
-    for (container, test) in TESTS {
-        match test(bytes) {
+    for (container, detect) in DETECTORS {
+        match detect(bytes) {
             Some(true) => return Guess::Known(container),
             Some(false) => {}
             None => guess = Guess::More,
@@ -81,12 +81,12 @@ pub(super) fn guess(bytes: &[u8]) -> Guess {
 }
 
 /// Whether `bytes` begins with `magic`. `None` if more bytes are needed.
-fn begins_with(bytes: &[u8], magic: &[u8]) -> Answer {
+fn begins_with(bytes: &[u8], magic: &[u8]) -> Detection {
     let length = bytes.len().min(magic.len());
     if bytes[..length] != magic[..length] { Some(false) } else { (length == magic.len()).then_some(true) }
 }
 
-fn is_mp4(bytes: &[u8]) -> Answer {
+fn is_mp4(bytes: &[u8]) -> Detection {
     // The first box is small: its length begins with two zeros.
     let (length, kind) = bytes.split_at(bytes.len().min(4));
     match begins_with(length, &[0, 0])? {
@@ -95,7 +95,7 @@ fn is_mp4(bytes: &[u8]) -> Answer {
     }
 }
 
-fn is_wav(bytes: &[u8]) -> Answer {
+fn is_wav(bytes: &[u8]) -> Detection {
     let (riff, kind) = bytes.split_at(bytes.len().min(8));
     let riff = &riff[..riff.len().min(4)];
     match begins_with(riff, b"RIFF")? || begins_with(riff, b"RF64")? {

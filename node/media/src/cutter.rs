@@ -21,7 +21,7 @@ pub struct Cutter {
     piece_bytes_max: usize,
     buffer: Buffer,
     /// The piece at the front of the buffer, which may still grow.
-    open: Open,
+    open: OpenPiece,
     /// The scanned bytes that follow the open piece.
     span: Span,
     stage: Stage,
@@ -30,7 +30,7 @@ pub struct Cutter {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Open {
+struct OpenPiece {
     bytes: usize,
     kind: Kind,
 }
@@ -51,7 +51,7 @@ enum Stage {
     Probing(Vec<u8>),
     Known(Box<dyn Format>),
     /// The stream is passed through without scanning.
-    Flowing,
+    PassThrough,
 }
 
 impl Cutter {
@@ -62,7 +62,7 @@ impl Cutter {
         Self {
             piece_bytes_max: piece_bytes_max.max(1),
             buffer: Buffer::default(),
-            open: Open { bytes: 0, kind: Kind::Plain },
+            open: OpenPiece { bytes: 0, kind: Kind::Plain },
             span: Span { bytes: 0, kind: Kind::Plain },
             stage: Stage::New,
             container: None,
@@ -79,12 +79,12 @@ impl Cutter {
     pub fn next_piece(&mut self) -> Option<Piece> {
         loop {
             if self.span.bytes == 0 {
-                let Some(span) = self.find() else { return self.close() };
+                let Some(span) = self.scan_span() else { return self.close() };
                 self.span = span;
             }
             if self.open.bytes == 0 {
                 self.open.kind = self.span.kind;
-            } else if !self.span.kind.goes_on_with(self.open.kind) {
+            } else if !self.span.kind.can_append_to(self.open.kind) {
                 return self.close();
             }
             let room = if self.open.kind == Kind::Whole { usize::MAX } else { self.piece_bytes_max };
@@ -114,7 +114,7 @@ impl Cutter {
     }
 
     /// Scans the bytes after the open piece.
-    fn find(&mut self) -> Option<Span> {
+    fn scan_span(&mut self) -> Option<Span> {
         let rest = &self.buffer.as_slice()[self.open.bytes..];
         if rest.is_empty() {
             return None;
@@ -135,7 +135,8 @@ impl Cutter {
             if seen.len() == PROBE_BYTES {
                 let stride = packets::stride(seen);
                 self.container = stride.map(|_| Container::MpegTs);
-                self.stage = stride.map_or(Stage::Flowing, |stride| Stage::Known(Box::new(Ts::with_stride(stride))));
+                self.stage =
+                    stride.map_or(Stage::PassThrough, |stride| Stage::Known(Box::new(Ts::with_stride(stride))));
             }
             return Some(Span { bytes: taken as u64, kind: Kind::Plain });
         }
@@ -148,7 +149,7 @@ impl Cutter {
                     return Some(Span { bytes, kind });
                 }
                 Step::More if shown.len() < format.held_bytes_max() && !self.ended => return None,
-                Step::More | Step::Flow => self.stage = Stage::Flowing,
+                Step::More | Step::Flow => self.stage = Stage::PassThrough,
             }
         }
         Some(Span { bytes: u64::MAX, kind: Kind::Plain })
@@ -163,7 +164,7 @@ impl Cutter {
 
 impl Kind {
     /// Whether bytes of this kind may be appended to a piece of the kind `begun`.
-    fn goes_on_with(self, begun: Self) -> bool {
+    fn can_append_to(self, begun: Self) -> bool {
         match self {
             Self::Plain => matches!(begun, Self::Plain | Self::Start),
             Self::Header => begun == Self::Header,

@@ -22,24 +22,24 @@ const SOUND_MS_MIN: u32 = 100;
 #[derive(Debug, Default)]
 pub(super) struct Flv {
     /// The bytes of the header scanned so far, and the number of audio tags in them.
-    seen: usize,
+    scanned: usize,
     sound_tags: usize,
     has_video: bool,
     /// Whether sync was lost. Only a new file header restores it.
-    is_lost: bool,
+    is_out_of_sync: bool,
     /// The time of the last start point in an audio-only stream.
-    sound_ms: Option<u32>,
+    last_start_ms: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Tag {
     tag_bytes: usize,
     time_ms: u32,
-    holds: Holds,
+    content: TagContent,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Holds {
+enum TagContent {
     /// Script data or codec configuration.
     Settings {
         video: bool,
@@ -51,7 +51,7 @@ enum Holds {
     /// Any other valid tag, such as an end of sequence or a command.
     Other,
     /// Not a valid tag.
-    Nothing,
+    Invalid,
 }
 
 impl Format for Flv {
@@ -60,17 +60,17 @@ impl Format for Flv {
             return self.header(bytes);
         }
         let Some(tag) = Tag::read(bytes) else { return Step::More };
-        self.is_lost |= tag.holds == Holds::Nothing;
-        if self.is_lost {
+        self.is_out_of_sync |= tag.content == TagContent::Invalid;
+        if self.is_out_of_sync {
             return Step::take(next_of(bytes, &[MAGIC]), Kind::Plain);
         }
-        let is_start = match tag.holds {
-            Holds::Settings { .. } | Holds::Other | Holds::Nothing => false,
-            Holds::Video { key } => {
+        let is_start = match tag.content {
+            TagContent::Settings { .. } | TagContent::Other | TagContent::Invalid => false,
+            TagContent::Video { key } => {
                 self.has_video = true;
                 key
             }
-            Holds::Sound => !self.has_video && self.is_time(tag.time_ms),
+            TagContent::Sound => !self.has_video && self.is_audio_start(tag.time_ms),
         };
         Step::take(tag.tag_bytes, if is_start { Kind::Start } else { Kind::Plain })
     }
@@ -83,29 +83,29 @@ impl Flv {
         if head_bytes > HEAD_BYTES_MAX {
             return Step::take(MAGIC.len(), Kind::Plain);
         }
-        if self.seen == 0 {
-            *self = Self { seen: head_bytes as usize + TRAILER_BYTES, ..Self::default() };
+        if self.scanned == 0 {
+            *self = Self { scanned: head_bytes as usize + TRAILER_BYTES, ..Self::default() };
         }
-        while let Some(tag) = bytes.get(self.seen..).and_then(Tag::read) {
+        while let Some(tag) = bytes.get(self.scanned..).and_then(Tag::read) {
             let announces_video = flags & 1 == 1 && !self.has_video;
-            match tag.holds {
-                Holds::Settings { video } => self.has_video |= video,
-                Holds::Sound if announces_video && self.sound_tags < SOUND_TAGS_MAX => self.sound_tags += 1,
-                _ => return Step::take(std::mem::take(&mut self.seen), Kind::Header),
+            match tag.content {
+                TagContent::Settings { video } => self.has_video |= video,
+                TagContent::Sound if announces_video && self.sound_tags < SOUND_TAGS_MAX => self.sound_tags += 1,
+                _ => return Step::take(std::mem::take(&mut self.scanned), Kind::Header),
             }
-            self.seen += tag.tag_bytes;
+            self.scanned += tag.tag_bytes;
         }
         Step::More
     }
 
     /// Whether an audio tag at `time_ms` is far enough from the last start point to be the next one. If so, records its
     /// time.
-    fn is_time(&mut self, time_ms: u32) -> bool {
-        let is_time = self.sound_ms.is_none_or(|last| time_ms.wrapping_sub(last) >= SOUND_MS_MIN);
-        if is_time {
-            self.sound_ms = Some(time_ms);
+    fn is_audio_start(&mut self, time_ms: u32) -> bool {
+        let is_audio_start = self.last_start_ms.is_none_or(|last| time_ms.wrapping_sub(last) >= SOUND_MS_MIN);
+        if is_audio_start {
+            self.last_start_ms = Some(time_ms);
         }
-        is_time
+        is_audio_start
     }
 }
 
@@ -118,27 +118,27 @@ impl Tag {
         Some(Self {
             tag_bytes: TAG_HEAD_BYTES + data_bytes + TRAILER_BYTES,
             time_ms: u32::from_be_bytes([head[7], head[4], head[5], head[6]]),
-            holds: match head[0] {
+            content: match head[0] {
                 8 => sound(data),
                 9 => video(data),
-                18 => Holds::Settings { video: false },
-                _ => Holds::Nothing,
+                18 => TagContent::Settings { video: false },
+                _ => TagContent::Invalid,
             },
         })
     }
 }
 
-fn sound(data: &[u8]) -> Holds {
+fn sound(data: &[u8]) -> TagContent {
     match data {
         // The configuration of AAC, or of a codec that is identified by a FourCC.
-        [0xA0..=0xAF, 0] | [0x90, _] => Holds::Settings { video: false },
-        [0x90..=0x9F, _] if data[0] & 0x0F != 1 => Holds::Other,
-        _ => Holds::Sound,
+        [0xA0..=0xAF, 0] | [0x90, _] => TagContent::Settings { video: false },
+        [0x90..=0x9F, _] if data[0] & 0x0F != 1 => TagContent::Other,
+        _ => TagContent::Sound,
     }
 }
 
-fn video(data: &[u8]) -> Holds {
-    let [head, kind] = *data else { return Holds::Other };
+fn video(data: &[u8]) -> TagContent {
+    let [head, kind] = *data else { return TagContent::Other };
     let key = head >> 4 & 7 == 1;
     // The codec is identified by a FourCC, or is H.264, H.265, or an older codec that has no configuration.
     let kind = match (head & 0x80 != 0, head & 0x0F) {
@@ -148,8 +148,8 @@ fn video(data: &[u8]) -> Holds {
         (false, _) => 1,
     };
     match kind {
-        0 => Holds::Settings { video: true },
-        1 if head >> 4 & 7 != 5 => Holds::Video { key },
-        _ => Holds::Other,
+        0 => TagContent::Settings { video: true },
+        1 if head >> 4 & 7 != 5 => TagContent::Video { key },
+        _ => TagContent::Other,
     }
 }

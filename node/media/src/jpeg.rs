@@ -11,18 +11,18 @@ use super::{
 };
 
 /// The first bytes of a picture: its start marker, and the first byte of the next marker.
-const BEGINNING: [u8; 3] = [0xFF, 0xD8, 0xFF];
+const MAGIC: [u8; 3] = [0xFF, 0xD8, 0xFF];
 
 /// Finds whole pictures.
 #[derive(Debug, Default)]
 pub(super) struct Jpeg {
     /// The bytes of the picture scanned so far, and whether they end inside entropy-coded data.
-    seen: usize,
+    scanned: usize,
     in_scan: bool,
 }
 
 /// The result of scanning a picture's markers.
-enum Next {
+enum ScanResult {
     More,
     End,
     Broken,
@@ -30,16 +30,16 @@ enum Next {
 
 impl Format for Jpeg {
     fn scan(&mut self, bytes: &[u8]) -> Step {
-        let beginning = &bytes[..bytes.len().min(BEGINNING.len())];
-        if !BEGINNING.starts_with(beginning) {
-            return Step::take(next_of(bytes, &[BEGINNING]), Kind::Plain);
+        let beginning = &bytes[..bytes.len().min(MAGIC.len())];
+        if !MAGIC.starts_with(beginning) {
+            return Step::take(next_of(bytes, &[MAGIC]), Kind::Plain);
         }
-        self.seen = self.seen.max(2);
-        let step = match self.walk(bytes) {
-            Next::End => Step::take(self.seen, Kind::Whole),
-            Next::Broken => Step::take(self.seen, Kind::Plain),
-            Next::More if bytes.len() >= OBJECT_BYTES_MAX => Step::take(bytes.len(), Kind::Plain),
-            Next::More => return Step::More,
+        self.scanned = self.scanned.max(2);
+        let step = match self.scan_markers(bytes) {
+            ScanResult::End => Step::take(self.scanned, Kind::Whole),
+            ScanResult::Broken => Step::take(self.scanned, Kind::Plain),
+            ScanResult::More if bytes.len() >= OBJECT_BYTES_MAX => Step::take(bytes.len(), Kind::Plain),
+            ScanResult::More => return Step::More,
         };
         *self = Self::default();
         step
@@ -52,35 +52,37 @@ impl Format for Jpeg {
 
 impl Jpeg {
     /// Skips from marker to marker, up to the end of `bytes`.
-    fn walk(&mut self, bytes: &[u8]) -> Next {
+    fn scan_markers(&mut self, bytes: &[u8]) -> ScanResult {
         loop {
             if self.in_scan {
-                let Some(rest) = bytes.get(self.seen..) else { return Next::More };
+                let Some(rest) = bytes.get(self.scanned..) else { return ScanResult::More };
                 let Some(ff) = rest.iter().position(|byte| *byte == 0xFF) else {
-                    self.seen = bytes.len();
-                    return Next::More;
+                    self.scanned = bytes.len();
+                    return ScanResult::More;
                 };
-                self.seen += ff;
+                self.scanned += ff;
             }
-            let (Some(ff), Some(marker)) = (bytes.get(self.seen), bytes.get(self.seen + 1)) else { return Next::More };
+            let (Some(ff), Some(marker)) = (bytes.get(self.scanned), bytes.get(self.scanned + 1)) else {
+                return ScanResult::More;
+            };
             match marker {
-                _ if *ff != 0xFF => return Next::Broken,
+                _ if *ff != 0xFF => return ScanResult::Broken,
                 // An escaped 0xFF byte or a restart marker in the entropy-coded data.
-                0x00 | 0xD0..=0xD7 if self.in_scan => self.seen += 2,
+                0x00 | 0xD0..=0xD7 if self.in_scan => self.scanned += 2,
                 // A marker may be preceded by 0xFF fill bytes.
-                0xFF => self.seen += 1,
+                0xFF => self.scanned += 1,
                 0xD9 => {
-                    self.seen += 2;
-                    return Next::End;
+                    self.scanned += 2;
+                    return ScanResult::End;
                 }
-                0x00..=0xBF | 0xD0..=0xD8 => return Next::Broken,
+                0x00..=0xBF | 0xD0..=0xD8 => return ScanResult::Broken,
                 _ => {
-                    let Some(length) = u16_at(bytes, self.seen + 2) else { return Next::More };
+                    let Some(length) = u16_at(bytes, self.scanned + 2) else { return ScanResult::More };
                     if length < 2 {
-                        return Next::Broken;
+                        return ScanResult::Broken;
                     }
                     self.in_scan = *marker == 0xDA;
-                    self.seen += 2 + usize::from(length);
+                    self.scanned += 2 + usize::from(length);
                 }
             }
         }

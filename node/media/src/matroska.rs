@@ -27,20 +27,20 @@ const BLOCK_GROUP: u32 = 0xA0;
 const BLOCK: u32 = 0xA1;
 const REFERENCE_BLOCK: u32 = 0xFB;
 /// The other children of a cluster: timestamp, position, previous size, silent tracks, encrypted block, void, checksum.
-const OTHERS_OF_CLUSTERS: [u32; 7] = [0xE7, 0xA7, 0xAB, 0x5854, 0xAF, 0xEC, 0xBF];
+const OTHER_CLUSTER_CHILDREN: [u32; 7] = [0xE7, 0xA7, 0xAB, 0x5854, 0xAF, 0xEC, 0xBF];
 /// The other children of a segment: seek head, info, tracks, cues, tags, chapters, attachments.
-const OTHERS_OF_SEGMENTS: [u32; 7] =
+const OTHER_SEGMENT_CHILDREN: [u32; 7] =
     [0x114D_9B74, 0x1549_A966, TRACKS, 0x1C53_BB6B, 0x1254_C367, 0x1043_A770, 0x1941_A469];
 
 /// Finds clusters whose video begins with a key frame.
 #[derive(Debug, Default)]
 pub(super) struct Matroska {
     /// The held bytes scanned so far: complete elements only.
-    seen: usize,
+    scanned: usize,
     /// Number of the first track that is video.
     video: Option<u64>,
     /// Whether sync was lost. The next header or cluster restores it.
-    is_lost: bool,
+    is_out_of_sync: bool,
 }
 
 /// What a child element reveals about whether its cluster is a start point.
@@ -67,13 +67,13 @@ pub(super) fn doc_type(bytes: &[u8]) -> Option<Option<&[u8]>> {
 impl Format for Matroska {
     fn scan(&mut self, bytes: &[u8]) -> Step {
         let Some(element) = Element::read(bytes) else { return Step::More };
-        self.is_lost &= !matches!(element.id, EBML | CLUSTER);
+        self.is_out_of_sync &= !matches!(element.id, EBML | CLUSTER);
         let step = match element.id {
-            _ if self.is_lost => self.resynchronise(bytes),
+            _ if self.is_out_of_sync => self.resynchronise(bytes),
             EBML => self.header(bytes),
             CLUSTER => self.cluster(bytes, element.head_bytes),
             SEGMENT => Step::take(element.head_bytes, Kind::Plain),
-            id if (is_of_cluster(id) || OTHERS_OF_SEGMENTS.contains(&id))
+            id if (is_cluster_child(id) || OTHER_SEGMENT_CHILDREN.contains(&id))
                 && element.body_bytes <= OBJECT_BYTES_MAX as u64 =>
             {
                 Step::Take(element.head_bytes as u64 + element.body_bytes, Kind::Plain)
@@ -81,7 +81,7 @@ impl Format for Matroska {
             _ => self.resynchronise(bytes),
         };
         if step != Step::More {
-            self.seen = 0;
+            self.scanned = 0;
         }
         step
     }
@@ -90,17 +90,17 @@ impl Format for Matroska {
 impl Matroska {
     /// Resynchronises at the next header or cluster.
     fn resynchronise(&mut self, bytes: &[u8]) -> Step {
-        self.is_lost = true;
+        self.is_out_of_sync = true;
         Step::take(next_of(bytes, &[EBML.to_be_bytes(), CLUSTER.to_be_bytes()]), Kind::Plain)
     }
 
     /// Scans the header up to the first cluster.
     fn header(&mut self, bytes: &[u8]) -> Step {
-        while let Some(element) = bytes.get(self.seen..).and_then(Element::read) {
+        while let Some(element) = bytes.get(self.scanned..).and_then(Element::read) {
             match element.id {
-                CLUSTER => return Step::take(self.seen, Kind::Header),
+                CLUSTER => return Step::take(self.scanned, Kind::Header),
                 SEGMENT => {
-                    self.seen += element.head_bytes;
+                    self.scanned += element.head_bytes;
                     continue;
                 }
                 0 => return self.resynchronise(bytes),
@@ -111,7 +111,7 @@ impl Matroska {
             if element.id == TRACKS {
                 self.video = video_track(body);
             }
-            self.seen += element.head_bytes + body.len();
+            self.scanned += element.head_bytes + body.len();
         }
         Step::More
     }
@@ -121,16 +121,16 @@ impl Matroska {
         if self.video.is_none() {
             return Step::take(head_bytes, Kind::Start);
         }
-        self.seen = self.seen.max(head_bytes);
-        while let Some(element) = bytes.get(self.seen..).and_then(Element::read) {
-            if !is_of_cluster(element.id) || element.body_bytes > HEADER_BYTES_MAX as u64 {
+        self.scanned = self.scanned.max(head_bytes);
+        while let Some(element) = bytes.get(self.scanned..).and_then(Element::read) {
+            if !is_cluster_child(element.id) || element.body_bytes > HEADER_BYTES_MAX as u64 {
                 // The cluster has no video, or is malformed.
-                return Step::take(self.seen, Kind::Plain);
+                return Step::take(self.scanned, Kind::Plain);
             }
-            match self.says(&element) {
-                ClusterEvidence::Nothing => self.seen += element.head_bytes + element.body_bytes as usize,
+            match self.evidence(&element) {
+                ClusterEvidence::Nothing => self.scanned += element.head_bytes + element.body_bytes as usize,
                 ClusterEvidence::Video { key } => {
-                    return Step::take(self.seen, if key { Kind::Start } else { Kind::Plain });
+                    return Step::take(self.scanned, if key { Kind::Start } else { Kind::Plain });
                 }
                 ClusterEvidence::More => return Step::More,
             }
@@ -138,7 +138,7 @@ impl Matroska {
         Step::More
     }
 
-    fn says(&self, element: &Element<'_>) -> ClusterEvidence {
+    fn evidence(&self, element: &Element<'_>) -> ClusterEvidence {
         let block = match element.id {
             SIMPLE_BLOCK => Some(element.body),
             BLOCK_GROUP => match element.whole() {
@@ -163,8 +163,8 @@ impl Matroska {
     }
 }
 
-fn is_of_cluster(id: u32) -> bool {
-    matches!(id, SIMPLE_BLOCK | BLOCK_GROUP) || OTHERS_OF_CLUSTERS.contains(&id)
+fn is_cluster_child(id: u32) -> bool {
+    matches!(id, SIMPLE_BLOCK | BLOCK_GROUP) || OTHER_CLUSTER_CHILDREN.contains(&id)
 }
 
 /// The number of the first track that is video.

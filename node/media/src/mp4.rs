@@ -20,11 +20,11 @@ const DEPENDS_YES: u32 = 0x0100_0000;
 #[derive(Debug, Default)]
 pub(super) struct Mp4 {
     /// The held bytes scanned so far: complete boxes only.
-    seen: usize,
+    scanned: usize,
     /// The default sample flags of each video track, by track id.
     video: BTreeMap<u32, u32>,
     /// Whether sync was lost.
-    is_lost: bool,
+    is_out_of_sync: bool,
 }
 
 /// A box header.
@@ -39,16 +39,16 @@ pub(super) struct Head {
 
 impl Format for Mp4 {
     fn scan(&mut self, bytes: &[u8]) -> Step {
-        if self.is_lost {
+        if self.is_out_of_sync {
             match (0..bytes.len()).find(|at| may_begin(&bytes[*at..])) {
                 Some(0) if bytes.len() < Head::BYTES_MAX => return Step::More,
-                Some(0) => self.is_lost = false,
+                Some(0) => self.is_out_of_sync = false,
                 plain => return Step::take(plain.unwrap_or(bytes.len()), Kind::Plain),
             }
         }
-        let step = self.walk(bytes);
+        let step = self.scan_boxes(bytes);
         if step != Step::More {
-            self.seen = 0;
+            self.scanned = 0;
         }
         step
     }
@@ -56,19 +56,19 @@ impl Format for Mp4 {
 
 impl Mp4 {
     /// Skips from box to box until the boxes so far can be classified.
-    fn walk(&mut self, bytes: &[u8]) -> Step {
+    fn scan_boxes(&mut self, bytes: &[u8]) -> Step {
         let in_header = bytes.get(4..8) == Some(b"ftyp");
         loop {
-            let rest = bytes.get(self.seen..).unwrap_or_default();
+            let rest = bytes.get(self.scanned..).unwrap_or_default();
             let Some(head) = Head::read(rest) else {
                 if rest.len() < Head::BYTES_MAX {
                     return Step::More;
                 }
-                self.is_lost = true;
-                return Step::take(self.seen.max(1), Kind::Plain);
+                self.is_out_of_sync = true;
+                return Step::take(self.scanned.max(1), Kind::Plain);
             };
             let held = match &head.kind {
-                _ if self.seen == 0 && in_header => true,
+                _ if self.scanned == 0 && in_header => true,
                 b"ftyp" => false,
                 b"moov" | b"free" | b"skip" | b"uuid" | b"pdin" if in_header => true,
                 _ if in_header => return Step::Flow,
@@ -76,9 +76,9 @@ impl Mp4 {
                 _ => false,
             };
             if !held {
-                return match self.seen {
+                return match self.scanned {
                     0 => Step::Take(head.box_bytes, Kind::Plain),
-                    seen => Step::take(seen, Kind::Plain),
+                    scanned => Step::take(scanned, Kind::Plain),
                 };
             }
             if head.box_bytes > HEADER_BYTES_MAX as u64 {
@@ -87,17 +87,17 @@ impl Mp4 {
             let Some(payload) = usize::try_from(head.box_bytes).ok().and_then(|end| rest.get(head.bytes..end)) else {
                 return Step::More;
             };
-            self.seen += head.bytes + payload.len();
+            self.scanned += head.bytes + payload.len();
             match &head.kind {
                 b"moov" => match video_tracks(payload) {
                     Some(video) => self.video = video,
                     None => return Step::Flow,
                 },
-                b"moof" if self.is_start(payload) => return Step::take(self.seen, Kind::Start),
-                b"moof" => return Step::take(self.seen, Kind::Plain),
+                b"moof" if self.is_start(payload) => return Step::take(self.scanned, Kind::Start),
+                b"moof" => return Step::take(self.scanned, Kind::Plain),
                 _ => continue,
             }
-            return Step::take(self.seen, Kind::Header);
+            return Step::take(self.scanned, Kind::Header);
         }
     }
 

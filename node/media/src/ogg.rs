@@ -19,7 +19,7 @@ const FIRST: u8 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Ogg {
     /// The length of the header pages scanned so far, in bytes.
-    seen: usize,
+    scanned: usize,
     /// The streams that the header names, by serial number.
     streams: Vec<(u32, Codec)>,
 }
@@ -39,7 +39,7 @@ enum Codec {
 #[derive(Debug, Clone, Copy)]
 struct Page<'a> {
     flags: u8,
-    is_at_zero: bool,
+    is_granule_zero: bool,
     serial: u32,
     page_bytes: usize,
     /// The first bytes of the first packet that begins in the page.
@@ -64,10 +64,10 @@ impl Format for Ogg {
 impl Ogg {
     /// Scans up to the first page after the header.
     fn header(&mut self, bytes: &[u8]) -> Step {
-        if self.seen == 0 {
+        if self.scanned == 0 {
             self.streams.clear();
         }
-        while let Some(rest) = bytes.get(self.seen..).filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = bytes.get(self.scanned..).filter(|rest| !rest.is_empty()) {
             let magic = &rest[..rest.len().min(MAGIC.len())];
             let page = if MAGIC.starts_with(magic) { Page::read(rest) } else { break };
             let Some(page) = page else { return Step::More };
@@ -76,12 +76,12 @@ impl Ogg {
             } else if !self.codec(&page).is_some_and(|codec| codec.is_header(&page)) {
                 break;
             }
-            self.seen += page.page_bytes;
+            self.scanned += page.page_bytes;
         }
-        if self.seen >= bytes.len() {
+        if self.scanned >= bytes.len() {
             return Step::More;
         }
-        Step::take(std::mem::take(&mut self.seen), Kind::Header)
+        Step::take(std::mem::take(&mut self.scanned), Kind::Header)
     }
 
     fn codec(&self, page: &Page<'_>) -> Option<Codec> {
@@ -122,7 +122,7 @@ impl Codec {
             Self::Flac => packet.first() != Some(&0xFF),
             Self::Theora => packet.first().is_some_and(|head| head & 0x80 != 0),
             Self::Skeleton => true,
-            Self::Other => page.is_at_zero,
+            Self::Other => page.is_granule_zero,
         }
     }
 }
@@ -146,7 +146,7 @@ impl<'a> Page<'a> {
         let packet = bytes.get(packet_at..packet_at + packet_bytes.min(PACKET_HEAD_BYTES))?;
         Some(Self {
             flags: head[5],
-            is_at_zero: head[6..14] == [0; 8],
+            is_granule_zero: head[6..14] == [0; 8],
             serial: u32::from_le_bytes([head[14], head[15], head[16], head[17]]),
             page_bytes: HEAD_BYTES + lengths.len() + sum(lengths),
             packet: (!begun.is_empty()).then_some(packet),

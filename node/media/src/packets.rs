@@ -9,7 +9,7 @@ const STRIDES: [usize; 3] = [PACKET_BYTES, 192, 204];
 /// Bytes examined to recognise MPEG-TS in a stream that does not begin with a packet.
 pub(super) const PROBE_BYTES: usize = 2048;
 /// The number of consecutive sync bytes that confirms a packet size.
-const RUN: usize = 7;
+const SYNC_RUN: usize = 7;
 
 /// The packet size in the first [`PROBE_BYTES`] of a stream, if it is MPEG-TS.
 pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
@@ -17,7 +17,7 @@ pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
     // The second condition rejects a plain run of sync bytes: a packet's adaptation field control bits are never both 0.
     let is_packet = |at: usize| bytes.get(at) == Some(&SYNC) && bytes.get(at + 3).is_some_and(|bits| bits & 0x30 != 0);
     let is_text = bytes.iter().all(|byte| *byte != 0 && *byte != 0xFF);
-    let has_run = |stride: &usize| (0..bytes.len()).any(|at| (0..RUN).all(|index| is_packet(at + index * stride)));
+    let has_run = |stride: &usize| (0..bytes.len()).any(|at| (0..SYNC_RUN).all(|index| is_packet(at + index * stride)));
     STRIDES.into_iter().find(has_run).filter(|_| !is_text)
 }
 
@@ -25,19 +25,19 @@ pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
 #[derive(Debug)]
 pub(super) struct Packets {
     stride: usize,
-    held: BytesMut,
+    buffer: BytesMut,
     /// Whether the splitter is in sync: the next packet is expected after `skip` more bytes.
-    in_step: bool,
+    in_sync: bool,
     skip: usize,
 }
 
 impl Packets {
     pub(super) fn new(stride: usize) -> Self {
-        Self { stride, held: BytesMut::new(), in_step: false, skip: 0 }
+        Self { stride, buffer: BytesMut::new(), in_sync: false, skip: 0 }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     /// Drops the incomplete packet.
@@ -47,20 +47,20 @@ impl Packets {
 
     /// The next packet. While in sync, a packet is returned without waiting for the following sync byte.
     pub(super) fn next(&mut self) -> Option<[u8; PACKET_BYTES]> {
-        let skip = self.skip.min(self.held.len());
-        self.held.advance(skip);
+        let skip = self.skip.min(self.buffer.len());
+        self.buffer.advance(skip);
         self.skip -= skip;
-        self.in_step &= *self.held.first()? == SYNC;
-        if !self.in_step {
-            let is_sync = |at: usize| self.held.get(at).is_none_or(|byte| *byte == SYNC);
+        self.in_sync &= *self.buffer.first()? == SYNC;
+        if !self.in_sync {
+            let is_sync = |at: usize| self.buffer.get(at).is_none_or(|byte| *byte == SYNC);
             let begins = |at: &usize| is_sync(*at) && is_sync(at + self.stride) && is_sync(at + 2 * self.stride);
-            let at = (0..self.held.len()).find(begins).unwrap_or(self.held.len());
-            self.held.advance(at);
-            self.held.get(2 * self.stride)?;
-            self.in_step = true;
+            let at = (0..self.buffer.len()).find(begins).unwrap_or(self.buffer.len());
+            self.buffer.advance(at);
+            self.buffer.get(2 * self.stride)?;
+            self.in_sync = true;
         }
-        let packet = *self.held.first_chunk()?;
-        self.held.advance(PACKET_BYTES);
+        let packet = *self.buffer.first_chunk()?;
+        self.buffer.advance(PACKET_BYTES);
         self.skip = self.stride - PACKET_BYTES;
         Some(packet)
     }

@@ -32,7 +32,7 @@ pub(super) const PMT: u8 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Sections {
     /// The bytes received so far of an incomplete section.
-    begun: Vec<u8>,
+    partial: Vec<u8>,
 }
 
 /// A program's video codec, as needed to find key frames.
@@ -65,29 +65,29 @@ impl Sections {
     /// checksum.
     pub(super) fn push(&mut self, begins: bool, payload: &[u8], table_id: u8) -> Option<Vec<u8>> {
         if !begins {
-            if !self.begun.is_empty() {
-                self.begun.extend_from_slice(payload);
+            if !self.partial.is_empty() {
+                self.partial.extend_from_slice(payload);
             }
             return self.complete(table_id);
         }
         // The payload begins with the rest of the previous section.
         let (pointer, rest) = payload.split_first()?;
         let (end, beginning) = rest.split_at_checked(usize::from(*pointer))?;
-        if !self.begun.is_empty() {
-            self.begun.extend_from_slice(end);
+        if !self.partial.is_empty() {
+            self.partial.extend_from_slice(end);
         }
         let before = self.complete(table_id);
-        self.begun.clear();
-        self.begun.extend_from_slice(beginning);
+        self.partial.clear();
+        self.partial.extend_from_slice(beginning);
         self.complete(table_id).or(before)
     }
 
     fn complete(&mut self, table_id: u8) -> Option<Vec<u8>> {
-        let length = 3 + usize::from(u16_at(&self.begun, 1)? & 0x0FFF);
-        if self.begun.len() < length && length <= SECTION_BYTES_MAX {
+        let length = 3 + usize::from(u16_at(&self.partial, 1)? & 0x0FFF);
+        if self.partial.len() < length && length <= SECTION_BYTES_MAX {
             return None;
         }
-        let mut section = std::mem::take(&mut self.begun);
+        let mut section = std::mem::take(&mut self.partial);
         section.truncate(length);
         let is_current = section[0] == table_id && u8_at(&section, 5)? & 1 == 1;
         (is_current && length >= SECTION_HEAD_BYTES + CHECKSUM_BYTES && checksum(&section) == 0).then_some(section)

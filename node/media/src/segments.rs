@@ -23,7 +23,7 @@ const SEGMENT_BYTES_MAX: usize = 12 * 1024 * 1024;
 const SEGMENT_SAMPLES_MAX: usize = 16 * 1024;
 /// The number of segments in the playlist, which also covers at least three target durations (6.2.2). More would add
 /// delay in players that start at the first segment; with fewer, Chromium stalls.
-const LISTED: usize = 3;
+const LISTED_MIN: usize = 3;
 /// The playlist also reaches back to a key frame, up to this duration in ticks.
 const LISTED_TICKS_MAX: i64 = 30 * TICKS_PER_S;
 /// Limits on all stored segments, including those recently removed from the playlist. They apply above about 60 Mbit/s.
@@ -44,17 +44,17 @@ pub struct Segments {
     /// Whether a player has seen the target duration.
     is_target_fixed: bool,
     /// The number of discontinuities before the first listed segment.
-    breaks: u64,
+    discontinuities: u64,
     writer: Option<Writer>,
-    open: Open,
+    open: OpenSegment,
     /// Whether a discontinuity precedes the next segment.
-    is_break: bool,
+    is_discontinuity: bool,
     ended: bool,
 }
 
 /// The segment being written.
 #[derive(Debug, Default)]
-struct Open {
+struct OpenSegment {
     /// The start time. `None` until the first sample.
     begin: Option<i64>,
     samples: Vec<Sample>,
@@ -68,7 +68,7 @@ struct Segment {
     number: u64,
     ticks: i64,
     /// Whether a discontinuity precedes this segment.
-    is_break: bool,
+    is_discontinuity: bool,
     /// Whether a player can start at this segment.
     is_start: bool,
     /// For a segment that has left the playlist: the value of `total` at which it may be deleted.
@@ -94,10 +94,10 @@ impl Segments {
             total: 0,
             target_s: TARGET_S_MIN,
             is_target_fixed: false,
-            breaks: 0,
+            discontinuities: 0,
             writer: None,
-            open: Open::default(),
-            is_break: false,
+            open: OpenSegment::default(),
+            is_discontinuity: false,
             ended: false,
         }
     }
@@ -137,7 +137,7 @@ impl Segments {
         match event {
             Event::Streams(streams) => {
                 self.flush();
-                self.is_break = self.is_ready();
+                self.is_discontinuity = self.is_ready();
                 self.writer = Some(Writer::new(self.writer.take(), streams, look, self.next));
             }
             Event::Sample(sample) => {
@@ -181,15 +181,16 @@ impl Segments {
     }
 
     fn close(&mut self, end: i64) {
-        let open = std::mem::replace(&mut self.open, Open { begin: Some(end), ..Open::default() });
+        let open = std::mem::replace(&mut self.open, OpenSegment { begin: Some(end), ..OpenSegment::default() });
         let ticks_max = self.ticks_max();
         let (Some(writer), Some(begin)) = (&mut self.writer, open.begin) else { return };
         let (header, data) = writer.segment(&open.samples);
         let is_start = open.has_key.unwrap_or(!writer.has_video());
         // A single picture may last longer than a segment may. Then the next segment is marked as a discontinuity.
         let whole = end.saturating_sub(begin);
-        let (ticks, is_break) = (whole.clamp(90, ticks_max), std::mem::replace(&mut self.is_break, whole > ticks_max));
-        self.kept.push_back(Segment { number: self.next, ticks, is_break, is_start, expires: 0, header, data });
+        let (ticks, is_discontinuity) =
+            (whole.clamp(90, ticks_max), std::mem::replace(&mut self.is_discontinuity, whole > ticks_max));
+        self.kept.push_back(Segment { number: self.next, ticks, is_discontinuity, is_start, expires: 0, header, data });
         (self.next, self.total) = (self.next + 1, self.total + ticks);
         self.target_s = self.target_s.max((ticks + TICKS_PER_S / 2) / TICKS_PER_S);
         self.slide();
@@ -200,7 +201,7 @@ impl Segments {
         // No segment is removed from the playlist until the target duration, and so the minimum length, is fixed.
         let listed: i64 = self.kept.range(self.unlisted..).map(|segment| segment.ticks).sum();
         let (mut rest, mut first) = (listed, self.unlisted);
-        for at in self.unlisted + 1..=self.kept.len().saturating_sub(LISTED) {
+        for at in self.unlisted + 1..=self.kept.len().saturating_sub(LISTED_MIN) {
             let is_too_long = rest > LISTED_TICKS_MAX;
             rest -= self.kept[at - 1].ticks;
             if self.is_target_fixed
@@ -213,7 +214,8 @@ impl Segments {
         while self.unlisted < first {
             let segment = &mut self.kept[self.unlisted];
             segment.expires = self.total + segment.ticks + listed;
-            (self.breaks, self.unlisted) = (self.breaks + u64::from(segment.is_break), self.unlisted + 1);
+            (self.discontinuities, self.unlisted) =
+                (self.discontinuities + u64::from(segment.is_discontinuity), self.unlisted + 1);
         }
         let mut bytes: usize = self.kept.iter().map(|segment| segment.data.len()).sum();
         while let Some(oldest) = self.kept.front() {
@@ -222,7 +224,7 @@ impl Segments {
                 return;
             }
             bytes -= oldest.data.len();
-            self.breaks += u64::from(self.unlisted == 0 && oldest.is_break);
+            self.discontinuities += u64::from(self.unlisted == 0 && oldest.is_discontinuity);
             self.unlisted = self.unlisted.saturating_sub(1);
             self.kept.pop_front();
         }
@@ -238,11 +240,11 @@ impl Segments {
         let mut text = format!(
             "#EXTM3U\n#EXT-X-VERSION:6\n#EXT-X-TARGETDURATION:{}\n#EXT-X-MEDIA-SEQUENCE:{first}\n\
              #EXT-X-DISCONTINUITY-SEQUENCE:{}\n",
-            self.target_s, self.breaks,
+            self.target_s, self.discontinuities,
         );
         let mut header = None;
         for segment in self.kept.iter().skip(self.unlisted) {
-            if segment.is_break {
+            if segment.is_discontinuity {
                 text.push_str("#EXT-X-DISCONTINUITY\n");
             }
             let own = segment.header.as_ref().map(|(number, _)| *number);
@@ -263,7 +265,7 @@ impl Segments {
     /// Cuts the open segment again, since it may already exceed the target duration that was just fixed.
     fn refit_open(&mut self) {
         let begin = self.open.begin;
-        for sample in std::mem::replace(&mut self.open, Open { begin, ..Open::default() }).samples {
+        for sample in std::mem::replace(&mut self.open, OpenSegment { begin, ..OpenSegment::default() }).samples {
             self.take(Event::Sample(sample), Look::default());
         }
     }

@@ -23,7 +23,7 @@ pub enum ServiceError {
 pub struct Service {
     number: u16,
     /// The first bytes, held until the packet size is known.
-    begun: Vec<u8>,
+    probe: Vec<u8>,
     packets: Option<Packets>,
     pat: Sections,
     pmt: Sections,
@@ -48,12 +48,12 @@ impl Service {
         match &mut self.packets {
             Some(packets) => packets.push(bytes),
             None => {
-                self.begun.extend_from_slice(bytes);
-                if self.begun.len() >= PROBE_BYTES {
-                    let begun = std::mem::take(&mut self.begun);
+                self.probe.extend_from_slice(bytes);
+                if self.probe.len() >= PROBE_BYTES {
+                    let probe = std::mem::take(&mut self.probe);
                     self.packets
-                        .insert(Packets::new(packets::stride(&begun).ok_or(ServiceError::Container)?))
-                        .push(&begun);
+                        .insert(Packets::new(packets::stride(&probe).ok_or(ServiceError::Container)?))
+                        .push(&probe);
                 }
             }
         }
@@ -61,7 +61,7 @@ impl Service {
         while let Some(bytes) = self.packets.as_mut().and_then(Packets::next) {
             let Some(packet) = Packet::read(&bytes) else { continue };
             if packet.pid == 0 {
-                self.association(&packet, &mut out)?;
+                self.rewrite_pat(&packet, &mut out)?;
             } else if Some(packet.pid) == self.pmt_pid {
                 let map = self.pmt.push(packet.begins, packet.payload, PMT);
                 if let Some(map) = map.filter(|map| u16_at(map, 3) == Some(self.number)) {
@@ -76,7 +76,7 @@ impl Service {
         Ok(out)
     }
 
-    fn association(&mut self, packet: &Packet<'_>, out: &mut Vec<u8>) -> Result<(), ServiceError> {
+    fn rewrite_pat(&mut self, packet: &Packet<'_>, out: &mut Vec<u8>) -> Result<(), ServiceError> {
         let Some(table) = self.pat.push(packet.begins, packet.payload, PAT) else { return Ok(()) };
         let found = psi::services(&table).find(|(number, _)| *number == self.number);
         // If the service disappears from the table, keep its PID, since the service may return.

@@ -26,8 +26,8 @@ const TEXT_BYTES: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Ts {
     /// Bytes between two packets.
-    between: usize,
-    in_step: bool,
+    gap_bytes: usize,
+    in_sync: bool,
     pat: Table,
     pmt_pids: Vec<u16>,
     /// The PID of the selected program's map table.
@@ -39,7 +39,7 @@ pub(super) struct Ts {
     /// Whether the tables differ from those of the last header, so that the next ones form a new header.
     is_stale: bool,
     /// The timestamp of the last start point in an audio-only stream.
-    sound_ticks: Option<u64>,
+    last_start_ticks: Option<u64>,
 }
 
 /// The last complete version of a table, and the partial next one.
@@ -88,18 +88,18 @@ pub(super) fn begins(bytes: &[u8]) -> Option<bool> {
 
 impl Format for Ts {
     fn scan(&mut self, bytes: &[u8]) -> Step {
-        let stride = PACKET_BYTES + self.between;
-        if !self.in_step {
+        let stride = PACKET_BYTES + self.gap_bytes;
+        if !self.in_sync {
             // A possible packet is buffered until the next sync byte confirms it.
             let is_packet = |at: usize| bytes[at] == SYNC && bytes.get(at + stride).is_none_or(|next| *next == SYNC);
             match (0..bytes.len()).find(|at| is_packet(*at)) {
                 Some(0) if bytes.len() <= stride => return Step::More,
-                Some(0) => self.in_step = true,
+                Some(0) => self.in_sync = true,
                 plain => return Step::take(plain.unwrap_or(bytes.len()), Kind::Plain),
             }
         }
         if bytes[0] != SYNC {
-            self.in_step = false;
+            self.in_sync = false;
             // A header with a gap is invalid, so the next tables form a new header.
             self.is_stale |= self.header_bytes.take().is_some();
             return self.scan(bytes);
@@ -124,14 +124,14 @@ impl Format for Ts {
 impl Ts {
     /// A scanner for packets of `stride` bytes.
     pub(super) fn with_stride(stride: usize) -> Self {
-        Self { between: stride - PACKET_BYTES, ..Self::default() }
+        Self { gap_bytes: stride - PACKET_BYTES, ..Self::default() }
     }
 
     /// Classifies a packet; [`Kind::Header`] means that it completes a header. `None` if the next packet is needed to
     /// decide.
-    fn kind(&mut self, packet: &Packet<'_>, behind: &[u8]) -> Option<Kind> {
+    fn kind(&mut self, packet: &Packet<'_>, following: &[u8]) -> Option<Kind> {
         if packet.pid == 0 {
-            if self.header_bytes.is_none() && self.begins_header(packet, behind)? {
+            if self.header_bytes.is_none() && self.begins_header(packet, following)? {
                 self.header_bytes = Some(0);
             }
         } else if self.pmt_pids.contains(&packet.pid) {
@@ -149,7 +149,7 @@ impl Ts {
 
     /// Adds a packet of the program association table. Returns whether it begins a header; `None` if the next packet is
     /// needed.
-    fn begins_header(&mut self, packet: &Packet<'_>, behind: &[u8]) -> Option<bool> {
+    fn begins_header(&mut self, packet: &Packet<'_>, following: &[u8]) -> Option<bool> {
         let section = self.pat.next.push(packet.begins, packet.payload, PAT);
         if let Some(section) = section.filter(|section| *section != self.pat.section) {
             self.pmt_pids = psi::programs(&section);
@@ -162,8 +162,8 @@ impl Ts {
             return Some(packet.begins);
         }
         // The program map may have changed on its own. It is usually in the next packet.
-        let behind = Packet::read(behind.get(..PACKET_BYTES)?);
-        let map = behind.filter(|behind| behind.begins && Some(behind.pid) == self.pmt_pid);
+        let following = Packet::read(following.get(..PACKET_BYTES)?);
+        let map = following.filter(|following| following.begins && Some(following.pid) == self.pmt_pid);
         let map = map.and_then(|map| Sections::default().push(true, map.payload, PMT));
         Some(map.is_some_and(|map| map != self.pmt.section))
     }
@@ -190,9 +190,9 @@ impl Ts {
         let Some(video) = video else {
             let Some(ticks) = part.and_then(|part| part.shown) else { return false };
             let apart = |last: u64| ticks.wrapping_sub(last) & TICKS_MASK;
-            let is_start = self.sound_ticks.is_none_or(|last| apart(last) >= SOUND_TICKS_MIN);
+            let is_start = self.last_start_ticks.is_none_or(|last| apart(last) >= SOUND_TICKS_MIN);
             if is_start {
-                self.sound_ticks = Some(ticks);
+                self.last_start_ticks = Some(ticks);
             }
             return is_start;
         };

@@ -8,14 +8,14 @@ use super::{Format, HEADER_BYTES_MAX, Kind, Step, fields::next_of};
 const MAGICS: [[u8; 4]; 2] = [*b"RIFF", *b"RF64"];
 const CHUNK_HEAD_BYTES: usize = 8;
 /// A declared length of at least this many bytes means that the real length is unknown.
-const ENDLESS_BYTES: u32 = 0x7FFF_0000;
+const UNKNOWN_LENGTH_MIN: u32 = 0x7FFF_0000;
 
 /// Cuts samples into whole frames.
 #[derive(Debug)]
 pub(super) struct Wav {
     piece_bytes_max: usize,
     /// The number of header bytes scanned so far.
-    seen: usize,
+    scanned: usize,
     frame_bytes: usize,
     /// The remaining bytes of sample data.
     left_bytes: u64,
@@ -23,19 +23,19 @@ pub(super) struct Wav {
 
 impl Wav {
     pub(super) fn new(piece_bytes_max: usize) -> Self {
-        Self { piece_bytes_max, seen: 0, frame_bytes: 1, left_bytes: 0 }
+        Self { piece_bytes_max, scanned: 0, frame_bytes: 1, left_bytes: 0 }
     }
 
     /// Scans the header up to the samples.
     fn header(&mut self, bytes: &[u8]) -> Step {
-        self.seen = self.seen.max(12);
-        while let Some(chunk) = bytes.get(self.seen..)
+        self.scanned = self.scanned.max(12);
+        while let Some(chunk) = bytes.get(self.scanned..)
             && let Some(head) = chunk.first_chunk::<CHUNK_HEAD_BYTES>()
         {
             let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
             if head.starts_with(b"data") {
-                self.left_bytes = if (1..ENDLESS_BYTES).contains(&length) { u64::from(length) } else { u64::MAX };
-                return Step::take(std::mem::take(&mut self.seen) + CHUNK_HEAD_BYTES, Kind::Header);
+                self.left_bytes = if (1..UNKNOWN_LENGTH_MIN).contains(&length) { u64::from(length) } else { u64::MAX };
+                return Step::take(std::mem::take(&mut self.scanned) + CHUNK_HEAD_BYTES, Kind::Header);
             }
             if length as usize > HEADER_BYTES_MAX {
                 return Step::Flow;
@@ -45,7 +45,7 @@ impl Wav {
                 self.frame_bytes = usize::from(u16::from_le_bytes([frame_bytes[0], frame_bytes[1]])).max(1);
             }
             // Chunks are padded to an even length.
-            self.seen += CHUNK_HEAD_BYTES + (length as usize).next_multiple_of(2);
+            self.scanned += CHUNK_HEAD_BYTES + (length as usize).next_multiple_of(2);
         }
         Step::More
     }

@@ -21,7 +21,7 @@ const PCE: u32 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Adts {
     /// The last configuration with a PCE. Some muxers write the PCE only once.
-    described: Option<Bytes>,
+    pce_config: Option<Bytes>,
 }
 
 /// The fields of a configuration, up to its PCE.
@@ -42,9 +42,9 @@ impl Adts {
         if layout == 0 {
             let (mut bits, mut out) = (Bits::new(data), Writer::behind(config.to_vec()));
             if bits.number(3) == Some(PCE) && copy_pce(&mut bits, &mut out).is_some() {
-                (data, self.described) = (bits.rest(), Some(out.finish().into()));
+                (data, self.pce_config) = (bits.rest(), Some(out.finish().into()));
             }
-            config = self.described.clone().unwrap_or(config);
+            config = self.pce_config.clone().unwrap_or(config);
         }
         let samples = FRAME_SAMPLES * u32::from((frame[6] & 3) + 1);
         Some(Frame { stream: from_config(config)?, samples, data: data.into() })

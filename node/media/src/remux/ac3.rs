@@ -40,17 +40,17 @@ const fn version(head: &[u8; HEAD_BYTES]) -> u8 {
 pub(super) fn frame<'a>(gather: &mut Gather, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let head = bytes.first_chunk()?;
     if version(head) <= 8 {
-        return plain(bytes);
+        return ac3_frame(bytes);
     }
     let (is_dependent, substream) = (head[2] >> 6 == 1, head[2] >> 3 & 7);
     if is_dependent || substream > 0 {
         gather.leave_out("further channels of E-AC-3 sound");
         return None;
     }
-    enhanced(bytes)
+    eac3_frame(bytes)
 }
 
-fn plain(bytes: &[u8]) -> Option<Frame<'_>> {
+fn ac3_frame(bytes: &[u8]) -> Option<Frame<'_>> {
     let mut bits = Bits::new(bytes.get(4..)?);
     let (rate_code, size_code) = (bits.number(2)?, bits.number(6)?);
     let (version, service, mode) = (bits.number(5)?, bits.number(3)?, bits.number(3)?);
@@ -64,7 +64,7 @@ fn plain(bytes: &[u8]) -> Option<Frame<'_>> {
     Some(Frame { stream, samples: 6 * BLOCK_SAMPLES, data: bytes.into() })
 }
 
-fn enhanced(bytes: &[u8]) -> Option<Frame<'_>> {
+fn eac3_frame(bytes: &[u8]) -> Option<Frame<'_>> {
     let mut bits = Bits::new(bytes.get(4..)?);
     let (rate_code, code) = (bits.number(2)?, bits.number(2)? as usize);
     let (rate, blocks) = match RATES.get(rate_code as usize) {

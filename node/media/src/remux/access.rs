@@ -32,15 +32,15 @@ pub(super) struct AccessUnit {
 #[derive(Debug)]
 pub(super) struct Splitter {
     codec: nal::Codec,
-    held: Vec<u8>,
-    /// The number of bytes of `held` that have been searched for start codes.
+    buffer: Vec<u8>,
+    /// The number of bytes of `buffer` that have been searched for start codes.
     scanned: usize,
     has_slice: bool,
     /// The offset of the first NAL unit after the last slice that could begin an access unit. The next slice decides
     /// whether it does.
     boundary: Option<usize>,
     stamp: Option<Stamp>,
-    /// Timestamps not yet assigned to an access unit, with their offsets in `held`.
+    /// Timestamps not yet assigned to an access unit, with their offsets in `buffer`.
     stamps: VecDeque<(usize, Stamp)>,
     newest: Option<Stamp>,
 }
@@ -49,7 +49,7 @@ impl Splitter {
     pub(super) const fn new(codec: nal::Codec) -> Self {
         Self {
             codec,
-            held: Vec::new(),
+            buffer: Vec::new(),
             scanned: 0,
             has_slice: false,
             boundary: None,
@@ -68,14 +68,14 @@ impl Splitter {
         if self.stamps.len() == STAMPS_MAX {
             self.stamps.pop_front();
         }
-        self.stamps.push_back((self.held.len(), stamp));
+        self.stamps.push_back((self.buffer.len(), stamp));
     }
 
     /// Appends `bytes`. Returns `false` if the access unit has become too large and was dropped.
     pub(super) fn push(&mut self, bytes: &[u8]) -> bool {
-        let fits = self.held.len() + bytes.len() <= SAMPLE_BYTES_MAX;
+        let fits = self.buffer.len() + bytes.len() <= SAMPLE_BYTES_MAX;
         if fits {
-            self.held.extend_from_slice(bytes);
+            self.buffer.extend_from_slice(bytes);
         } else {
             self.lose();
         }
@@ -90,13 +90,13 @@ impl Splitter {
     /// The next access unit whose end is known.
     pub(super) fn next(&mut self) -> Option<AccessUnit> {
         loop {
-            let Some(head) = nal::units(&self.held[self.scanned..]).next().map(|at| at + self.scanned) else {
-                self.scanned = self.scanned.max(self.held.len().saturating_sub(2));
+            let Some(head) = nal::units(&self.buffer[self.scanned..]).next().map(|at| at + self.scanned) else {
+                self.scanned = self.scanned.max(self.buffer.len().saturating_sub(2));
                 return None;
             };
             let begin = head - 3;
             self.scanned = begin;
-            let unit = *self.held[head..].first_chunk::<3>()?;
+            let unit = *self.buffer[head..].first_chunk::<3>()?;
             let kind = self.codec.base_unit(&unit);
             let is_slice = matches!(kind, Unit::Slice { .. });
             if self.has_slice && (self.codec.is_delimiter(unit[0]) || is_slice && self.codec.is_first_slice(&unit)) {
@@ -105,7 +105,7 @@ impl Splitter {
             self.scanned = head;
             if is_slice {
                 if !std::mem::replace(&mut self.has_slice, true) && self.stamp.is_none() {
-                    let first = nal::units(&self.held).next().map_or(0, |head| head - 3);
+                    let first = nal::units(&self.buffer).next().map_or(0, |head| head - 3);
                     self.stamp = self.take_stamp(first).or_else(|| self.take_stamp(begin));
                 }
                 self.boundary = None;
@@ -117,17 +117,17 @@ impl Splitter {
 
     /// Returns the buffered access unit. The caller must know that it is complete.
     pub(super) fn end(&mut self) -> Option<AccessUnit> {
-        let end = self.boundary.unwrap_or(self.held.len());
+        let end = self.boundary.unwrap_or(self.buffer.len());
         self.has_slice.then(|| self.split(end, end))
     }
 
     /// Ends the access unit at offset `end`. The next access unit may take a timestamp up to offset `seen`.
     fn split(&mut self, end: usize, seen: usize) -> AccessUnit {
         let next = self.take_stamp(end).or_else(|| self.take_stamp(seen));
-        let rest = self.held.split_off(end);
+        let rest = self.buffer.split_off(end);
         self.stamps.iter_mut().for_each(|(at, _)| *at -= end);
         (self.scanned, self.has_slice, self.boundary) = (0, false, None);
-        let (data, stamp) = (std::mem::replace(&mut self.held, rest), std::mem::replace(&mut self.stamp, next));
+        let (data, stamp) = (std::mem::replace(&mut self.buffer, rest), std::mem::replace(&mut self.stamp, next));
         AccessUnit { data, stamp, next }
     }
 

@@ -22,7 +22,7 @@ pub struct Converter {
 #[derive(Debug)]
 enum Writer {
     Mp4(Fragmenter),
-    Ts { writer: Option<TsWriter>, passage: TsRoute, left_out: Vec<String> },
+    Ts { writer: Option<TsWriter>, route: TsRoute, left_out: Vec<String> },
 }
 
 /// The route of MPEG-TS output. A source with unknown codecs is passed through; any other is remuxed onto one time
@@ -30,9 +30,9 @@ enum Writer {
 #[derive(Debug)]
 enum TsRoute {
     /// The program tables have not arrived yet. Holds the bytes received so far.
-    Open(Vec<u8>),
-    AsItIs(Packets),
-    Anew,
+    Undecided(Vec<u8>),
+    PassThrough(Packets),
+    Remux,
 }
 
 /// Writer of events as short fragments of MP4. A key frame begins a fragment.
@@ -64,7 +64,7 @@ impl Converter {
     /// A converter to MPEG-TS.
     #[must_use]
     pub fn to_ts() -> Self {
-        let writer = Writer::Ts { writer: None, passage: TsRoute::Open(Vec::new()), left_out: Vec::new() };
+        let writer = Writer::Ts { writer: None, route: TsRoute::Undecided(Vec::new()), left_out: Vec::new() };
         Self { follower: Follower::default(), writer }
     }
 
@@ -74,23 +74,23 @@ impl Converter {
     /// [`Unplayable`].
     pub fn push(&mut self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Unplayable> {
         match &mut self.writer {
-            Writer::Ts { passage: TsRoute::AsItIs(packets), .. } => {
+            Writer::Ts { route: TsRoute::PassThrough(packets), .. } => {
                 packets.push(bytes);
                 std::iter::from_fn(|| packets.next()).for_each(|packet| out.extend_from_slice(&packet));
                 return Ok(());
             }
-            Writer::Ts { passage: TsRoute::Open(begun), .. } => begun.extend_from_slice(bytes),
+            Writer::Ts { route: TsRoute::Undecided(begun), .. } => begun.extend_from_slice(bytes),
             _ => {}
         }
         let pushed = self.follower.push(bytes);
         self.write(out)?;
-        if matches!(self.writer, Writer::Ts { passage: TsRoute::AsItIs(_), .. }) { Ok(()) } else { pushed }
+        if matches!(self.writer, Writer::Ts { route: TsRoute::PassThrough(_), .. }) { Ok(()) } else { pushed }
     }
 
     /// Reports a gap before the next bytes.
     pub fn lose(&mut self) {
         self.follower.lose();
-        if let Writer::Ts { passage: TsRoute::AsItIs(packets), .. } = &mut self.writer {
+        if let Writer::Ts { route: TsRoute::PassThrough(packets), .. } = &mut self.writer {
             packets.lose();
         }
     }
@@ -113,8 +113,8 @@ impl Converter {
         // An error of the old source does not apply to the new one.
         let _ = self.flush(out);
         self.follower.restart();
-        if let Writer::Ts { passage, .. } = &mut self.writer {
-            *passage = TsRoute::Open(Vec::new());
+        if let Writer::Ts { route, .. } = &mut self.writer {
+            *route = TsRoute::Undecided(Vec::new());
         }
     }
 
@@ -122,34 +122,34 @@ impl Converter {
     #[must_use]
     pub fn left_out(&self) -> Vec<String> {
         match &self.writer {
-            Writer::Ts { passage: TsRoute::AsItIs(_), .. } => Vec::new(),
+            Writer::Ts { route: TsRoute::PassThrough(_), .. } => Vec::new(),
             Writer::Ts { left_out, .. } => [self.follower.left_out(), left_out].concat(),
             Writer::Mp4(_) => self.follower.left_out().to_vec(),
         }
     }
 
     fn write(&mut self, out: &mut Vec<u8>) -> Result<(), Unplayable> {
-        if let Writer::Ts { passage, .. } = &mut self.writer
-            && let TsRoute::Open(begun) = passage
+        if let Writer::Ts { route, .. } = &mut self.writer
+            && let TsRoute::Undecided(begun) = route
         {
             match (self.follower.reader.leaves_out(), self.follower.reader.stride()) {
                 (Some(true), Some(stride)) => {
                     let begun = std::mem::take(begun);
-                    *passage = TsRoute::AsItIs(Packets::new(stride));
+                    *route = TsRoute::PassThrough(Packets::new(stride));
                     self.push(out, &begun)?;
                 }
                 (None, _) if begun.len() <= HEADER_BYTES_MAX => {}
-                _ => *passage = TsRoute::Anew,
+                _ => *route = TsRoute::Remux,
             }
         }
         while let Some((event, look)) = self.follower.next() {
             match (&mut self.writer, event) {
                 (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, look),
-                (Writer::Ts { writer, passage: TsRoute::AsItIs(_), .. }, Event::Streams(streams)) => {
+                (Writer::Ts { writer, route: TsRoute::PassThrough(_), .. }, Event::Streams(streams)) => {
                     // The follower does not announce the same streams again for a later source, so create the writer now.
                     *writer = Some(TsWriter::new(streams));
                 }
-                (Writer::Ts { passage: TsRoute::AsItIs(_), .. }, Event::Sample(_)) => {}
+                (Writer::Ts { route: TsRoute::PassThrough(_), .. }, Event::Sample(_)) => {}
                 (Writer::Ts { writer, left_out, .. }, Event::Streams(streams)) => {
                     let all = [(&streams.video, "video"), (&streams.sound, "sound")];
                     let all = all.into_iter().filter_map(|(stream, name)| Some((stream.as_ref()?.fits_ts(), name)));

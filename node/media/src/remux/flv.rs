@@ -1,6 +1,6 @@
 //! Demuxing H.264, H.265, AAC, Opus, MP3 and AC-3 from FLV, and from RTMP messages, which are FLV tag bodies.
 //!
-//! Enhanced RTMP identifies codecs by FourCC, and may carry several tracks of a kind. Only track 0 is used.
+//! Enhanced RTMP names codecs by four-character codes, and may carry several tracks of a kind. Only track 0 is used.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -25,14 +25,14 @@ const FRAMES_WITHOUT_DELAY: u8 = 3;
 /// Reads FLV.
 #[derive(Debug, Default)]
 pub struct FlvReader {
-    held: BytesMut,
-    /// Whether `held` may begin in the middle of a tag.
-    is_lost: bool,
+    buffer: BytesMut,
+    /// Whether `buffer` may begin in the middle of a tag.
+    is_out_of_sync: bool,
     pictures: Option<Pictures>,
-    /// The reader of MP3, AC-3 or E-AC-3, with the FourCC of its codec.
+    /// The reader of MP3, AC-3 or E-AC-3, with the four-character code of its codec.
     frames: Option<([u8; 4], Frames)>,
     /// The last picture, held until its duration is known. Until then it has the duration of the previous picture.
-    before: Option<Sample>,
+    last_picture: Option<Sample>,
     pub(super) gather: Gather,
 }
 
@@ -58,30 +58,30 @@ impl FlvReader {
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         loop {
-            if self.held.starts_with(b"FLV\x01") {
-                let Some(length) = u32_at(&self.held, 5) else { return };
+            if self.buffer.starts_with(b"FLV\x01") {
+                let Some(length) = u32_at(&self.buffer, 5) else { return };
                 // The file header is followed by a four-byte previous tag size, although no tag precedes it.
                 let length = length.clamp(9, 256) as usize + 4;
-                if self.held.len() < length {
+                if self.buffer.len() < length {
                     return;
                 }
-                self.held.advance(length);
+                self.buffer.advance(length);
             }
-            let Some(head) = self.held.first_chunk::<HEAD_BYTES>().copied() else { return };
+            let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>().copied() else { return };
             let length = u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
             // After a loss of sync, check more than the tag type: a chance match could swallow up to 16 MiB.
-            let is_plausible = !self.is_lost || head[0] >> 5 == 0 && head[8..] == [0; 3] && length > 0;
-            self.is_lost = !(matches!(head[0] & 0x1F, SOUND_TAG | VIDEO_TAG | 18) && is_plausible);
-            if self.is_lost {
-                self.held.advance(1);
+            let is_plausible = !self.is_out_of_sync || head[0] >> 5 == 0 && head[8..] == [0; 3] && length > 0;
+            self.is_out_of_sync = !(matches!(head[0] & 0x1F, SOUND_TAG | VIDEO_TAG | 18) && is_plausible);
+            if self.is_out_of_sync {
+                self.buffer.advance(1);
                 continue;
             }
-            if self.held.len() < HEAD_BYTES + length + 4 {
+            if self.buffer.len() < HEAD_BYTES + length + 4 {
                 return;
             }
-            let tag = self.held.split_to(HEAD_BYTES + length + 4).freeze();
+            let tag = self.buffer.split_to(HEAD_BYTES + length + 4).freeze();
             let time = u32::from_be_bytes([head[7], head[4], head[5], head[6]]);
             let body = tag.slice(HEAD_BYTES..HEAD_BYTES + length);
             // Errors can be ignored here: each is also recorded in the list of dropped streams.
@@ -95,15 +95,15 @@ impl FlvReader {
 
     pub(super) fn lose(&mut self) {
         self.flush();
-        (self.held, self.is_lost) = (BytesMut::new(), true);
+        (self.buffer, self.is_out_of_sync) = (BytesMut::new(), true);
         self.frames.iter_mut().for_each(|(_, frames)| frames.lose());
         self.pictures.iter_mut().for_each(Pictures::lose);
     }
 
     /// Releases the last picture.
     pub(super) fn flush(&mut self) {
-        if let (Some(pictures), Some(before)) = (&mut self.pictures, self.before.take()) {
-            pictures.sample(&mut self.gather, &before);
+        if let (Some(pictures), Some(last_picture)) = (&mut self.pictures, self.last_picture.take()) {
+            pictures.sample(&mut self.gather, &last_picture);
         }
     }
 
@@ -202,12 +202,12 @@ impl FlvReader {
         };
         let (time, delay, key) = (ticks(time_ms), delay_ms.clamp(-10_000, 10_000) * 90, head >> 4 & 7 == 1);
         let mut duration = pictures::duration(time, None, None);
-        if let Some(before) = &mut self.before {
-            before.duration = pictures::duration(before.time, Some(time), Some(before.duration));
-            duration = Some(before.duration).filter(|ticks| (2..=90_000).contains(ticks)).unwrap_or(duration);
+        if let Some(last_picture) = &mut self.last_picture {
+            last_picture.duration = pictures::duration(last_picture.time, Some(time), Some(last_picture.duration));
+            duration = Some(last_picture.duration).filter(|ticks| (2..=90_000).contains(ticks)).unwrap_or(duration);
         }
         self.flush();
-        self.before = Some(Sample { kind: Kind::Video, time, delay, duration, key, data: body.slice_ref(data) });
+        self.last_picture = Some(Sample { kind: Kind::Video, time, delay, duration, key, data: body.slice_ref(data) });
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl FlvReader {
     }
 }
 
-/// A codec's FourCC, a packet type, and the payload.
+/// A codec's four-character code, a packet type, and the payload.
 type Packet<'a> = ([u8; 4], u8, &'a [u8]);
 
 /// The packet of track 0 in an enhanced message. `Some(None)` if the message has only other tracks, `None` if it is

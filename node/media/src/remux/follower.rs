@@ -39,7 +39,7 @@ impl Follower {
     /// [`Unplayable`]: no events follow until the source restarts.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Unplayable> {
         let pushed = self.reader.push(bytes);
-        self.pump();
+        self.drain_reader();
         pushed?;
         if self.reader.is_index_last() { Err(Unplayable::IndexLast) } else { Ok(()) }
     }
@@ -55,7 +55,7 @@ impl Follower {
     /// [`Unplayable`]: the few bytes received are not a known container.
     pub fn flush(&mut self) -> Result<(), Unplayable> {
         self.reader.flush();
-        self.pump();
+        self.drain_reader();
         let is_unknown = self.placer.streams.is_none() && self.reader.is_undecided();
         if is_unknown { Err(RemuxError::Container(None).into()) } else { Ok(()) }
     }
@@ -78,7 +78,7 @@ impl Follower {
         self.events.pop_front()
     }
 
-    fn pump(&mut self) {
+    fn drain_reader(&mut self) {
         while let Some(event) = self.reader.next() {
             self.events.extend(self.placer.place(event).map(|event| (event, self.reader.look())));
         }

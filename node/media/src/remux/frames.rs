@@ -34,24 +34,24 @@ pub(super) struct Frame<'a> {
 #[derive(Debug)]
 pub(super) struct Frames {
     pub(super) framing: Framing,
-    held: Vec<u8>,
-    /// Timestamps not yet assigned to a frame, with their offsets in `held`.
+    buffer: Vec<u8>,
+    /// Timestamps not yet assigned to a frame, with their offsets in `buffer`.
     stamps: Vec<(usize, i64)>,
     /// The timestamp of the last stamped frame, and the audio samples since then.
     clock: Option<(i64, i64)>,
-    /// Whether `held` begins at a frame boundary or a timestamp. Otherwise a sync word may be a coincidence.
-    in_step: bool,
+    /// Whether `buffer` begins at a frame boundary or a timestamp. Otherwise a sync word may be a coincidence.
+    in_sync: bool,
 }
 
 impl Frames {
     pub(super) const fn new(framing: Framing) -> Self {
-        Self { framing, held: Vec::new(), stamps: Vec::new(), clock: None, in_step: false }
+        Self { framing, buffer: Vec::new(), stamps: Vec::new(), clock: None, in_sync: false }
     }
 
     /// Notes the timestamp of the first frame that begins at or after the current offset.
     pub(super) fn stamp(&mut self, time: i64) {
-        self.in_step |= self.held.is_empty();
-        self.stamps.push((self.held.len(), time));
+        self.in_sync |= self.buffer.is_empty();
+        self.stamps.push((self.buffer.len(), time));
         if self.stamps.len() > STAMPS_MAX {
             // Keep the first timestamp: it belongs to the frame that is still incomplete.
             self.stamps.remove(1);
@@ -60,21 +60,21 @@ impl Frames {
 
     /// Drops all input up to the next timestamp.
     pub(super) fn lose(&mut self) {
-        (self.held, self.stamps, self.clock, self.in_step) = (Vec::new(), Vec::new(), None, false);
+        (self.buffer, self.stamps, self.clock, self.in_sync) = (Vec::new(), Vec::new(), None, false);
     }
 
     pub(super) fn push(&mut self, gather: &mut Gather, bytes: &[u8]) {
-        let mut held = std::mem::take(&mut self.held);
-        held.extend_from_slice(bytes);
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.extend_from_slice(bytes);
         let mut at = 0;
-        while let Some(head) = held[at..].first_chunk() {
+        while let Some(head) = buffer[at..].first_chunk() {
             let Some(length) = self.framing.frame_bytes(head) else {
-                (at, self.in_step) = (at + 1, false);
+                (at, self.in_sync) = (at + 1, false);
                 continue;
             };
-            let Some(frame) = held.get(at..at + length) else { break };
-            if !self.in_step {
-                let Some(next) = held[at + length..].first_chunk() else { break };
+            let Some(frame) = buffer.get(at..at + length) else { break };
+            if !self.in_sync {
+                let Some(next) = buffer[at + length..].first_chunk() else { break };
                 if !self.framing.is_next(head, next) {
                     at += 1;
                     continue;
@@ -83,11 +83,11 @@ impl Frames {
             let due = self.stamps.iter().take_while(|(offset, _)| *offset <= at).count();
             self.clock = self.stamps.drain(..due).next_back().map(|(_, time)| (time, 0)).or(self.clock);
             self.take(gather, frame);
-            (at, self.in_step) = (at + length, true);
+            (at, self.in_sync) = (at + length, true);
         }
-        held.drain(..at);
+        buffer.drain(..at);
         self.stamps.iter_mut().for_each(|(offset, _)| *offset = offset.saturating_sub(at));
-        self.held = held;
+        self.buffer = buffer;
     }
 
     fn take(&mut self, gather: &mut Gather, bytes: &[u8]) {

@@ -20,16 +20,16 @@ const NAMES_MAX: usize = 8;
 pub(super) struct Gather {
     streams: Streams,
     /// The kinds of streams that the container announces. `None` if it has no such list.
-    expects: Option<Vec<Kind>>,
+    expected_kinds: Option<Vec<Kind>>,
     is_video_coming: bool,
     /// Whether the wait for the expected kinds is over.
     has_begun: bool,
     /// Whether the current streams were announced.
-    is_told: bool,
+    is_announced: bool,
     held: VecDeque<Sample>,
     held_bytes: usize,
     /// The time of the first buffered sample of each kind: video, audio.
-    firsts: [Option<i64>; 2],
+    first_times: [Option<i64>; 2],
     events: VecDeque<Event>,
     left_out: Vec<String>,
 }
@@ -38,16 +38,16 @@ impl Gather {
     /// Sets the kinds of streams to wait for.
     pub(super) fn expect(&mut self, mut kinds: Vec<Kind>) {
         kinds.sort();
-        if self.expects.as_ref() == Some(&kinds) {
+        if self.expected_kinds.as_ref() == Some(&kinds) {
             return;
         }
         self.flush();
         for kind in [Kind::Video, Kind::Sound] {
             if !kinds.contains(&kind) && self.streams.of_mut(kind).take().is_some() {
-                self.is_told = false;
+                self.is_announced = false;
             }
         }
-        (self.expects, self.has_begun) = (Some(kinds), false);
+        (self.expected_kinds, self.has_begun) = (Some(kinds), false);
     }
 
     /// Notes that video is arriving, even if no key frame has come.
@@ -58,11 +58,11 @@ impl Gather {
     /// Sets the stream of `kind` from here on.
     pub(super) fn stream(&mut self, kind: Kind, stream: Stream) {
         if self.streams.of(kind) != Some(&stream) {
-            if self.firsts[kind as usize].is_some() {
+            if self.first_times[kind as usize].is_some() {
                 self.flush();
             }
             *self.streams.of_mut(kind) = Some(stream);
-            self.is_told = false;
+            self.is_announced = false;
         }
     }
 
@@ -81,7 +81,7 @@ impl Gather {
     /// Records the expected stream of `kind` as dropped under `name`, and stops waiting for it.
     pub(super) fn give_up(&mut self, kind: Kind, name: &str) {
         self.leave_out(name);
-        self.expects.iter_mut().for_each(|kinds| kinds.retain(|expected| *expected != kind));
+        self.expected_kinds.iter_mut().for_each(|kinds| kinds.retain(|expected| *expected != kind));
     }
 
     /// The names of the streams left out, each once, in order of appearance.
@@ -93,10 +93,10 @@ impl Gather {
         if self.streams.of(sample.kind).is_none() {
             return;
         }
-        let waited = sample.time.abs_diff(*self.firsts[sample.kind as usize].get_or_insert(sample.time));
+        let waited = sample.time.abs_diff(*self.first_times[sample.kind as usize].get_or_insert(sample.time));
         let other = if sample.kind == Kind::Video { Kind::Sound } else { Kind::Video };
-        let patience = match (other, self.expects.as_ref().map(|kinds| kinds.contains(&other))) {
-            _ if self.has_begun || self.firsts[other as usize].is_some() => None,
+        let timeout = match (other, self.expected_kinds.as_ref().map(|kinds| kinds.contains(&other))) {
+            _ if self.has_begun || self.first_times[other as usize].is_some() => None,
             (_, Some(false)) => None,
             (Kind::Video, _) if self.is_video_coming => Some(KEY_WAIT),
             (Kind::Video, Some(true)) => Some(ANNOUNCED_WAIT),
@@ -105,7 +105,7 @@ impl Gather {
         self.held_bytes += sample.data.len();
         self.held.push_back(sample);
         let is_full = self.held_bytes > HELD_BYTES_MAX || self.held.len() >= HELD_MAX;
-        if is_full || patience.is_none_or(|patience| waited > patience as u64) {
+        if is_full || timeout.is_none_or(|timeout| waited > timeout as u64) {
             self.flush();
         }
     }
@@ -115,10 +115,10 @@ impl Gather {
         if self.held.is_empty() {
             return;
         }
-        if !std::mem::replace(&mut self.is_told, true) {
+        if !std::mem::replace(&mut self.is_announced, true) {
             self.events.push_back(Event::Streams(self.streams.clone()));
         }
-        if let [Some(video), Some(sound)] = std::mem::take(&mut self.firsts)
+        if let [Some(video), Some(sound)] = std::mem::take(&mut self.first_times)
             && video.abs_diff(sound) <= KEY_WAIT as u64
         {
             let earlier = if sound < video { Kind::Sound } else { Kind::Video };

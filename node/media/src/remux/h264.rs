@@ -12,7 +12,7 @@ use super::{
 };
 
 /// The profiles whose sequence parameter sets include a chroma format.
-const HIGH: [u8; 13] = [100, 110, 122, 244, 44, 83, 86, 118, 128, 138, 139, 134, 135];
+const HIGH_PROFILES: [u8; 13] = [100, 110, 122, 244, 44, 83, 86, 118, 128, 138, 139, 134, 135];
 
 struct Sequence {
     id: u32,
@@ -78,7 +78,7 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
     put_units(&mut config, sequences);
     config.push(u8::try_from(pictures.len()).ok()?);
     put_units(&mut config, pictures);
-    if HIGH.contains(&first[1]) {
+    if HIGH_PROFILES.contains(&first[1]) {
         config.extend([0xFC | sequence.chroma, 0xF8 | sequence.luma_depth, 0xF8 | sequence.chroma_depth, 0]);
     }
     Some(Stream { codec: Codec::H264, config: config.into(), size: sequence.size, rate: 0, channels: 0 })
@@ -104,7 +104,7 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
     let mut bits = Bits::new(payload.get(4..)?);
     let id = bits.golomb()?;
     let (mut chroma, mut luma_depth, mut chroma_depth, mut plane_bits) = (1, 0, 0, 0);
-    if HIGH.contains(&profile) {
+    if HIGH_PROFILES.contains(&profile) {
         chroma = bits.golomb()?;
         if chroma == 3 && bits.bit()? {
             plane_bits = 2;

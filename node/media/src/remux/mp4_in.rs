@@ -21,8 +21,8 @@ const TRACKS_MAX: usize = 64;
 /// Reads MP4.
 #[derive(Debug, Default)]
 pub(super) struct Mp4Reader {
-    held: BytesMut,
-    /// The offset of `held` in the file.
+    buffer: BytesMut,
+    /// The offset of `buffer` in the file.
     position: u64,
     /// The file offset up to which bytes are skipped.
     skip_to: u64,
@@ -30,9 +30,9 @@ pub(super) struct Mp4Reader {
     data_end: Option<u64>,
     tracks: Vec<Track>,
     /// The samples of the current fragment whose data has not arrived yet, sorted by offset.
-    planned: VecDeque<Place>,
+    pending: VecDeque<Place>,
     /// The lowest data offset in the fragment, if offsets are absolute. The stream may lack the beginning of the file.
-    absolute: Option<u64>,
+    lowest_absolute_offset: Option<u64>,
     /// The samples received of the current fragment, and their total size.
     ready: Vec<Place>,
     ready_bytes: usize,
@@ -43,14 +43,14 @@ pub(super) struct Mp4Reader {
 
 impl Mp4Reader {
     pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         while self.step().is_some() {}
     }
 
     pub(super) fn lose(&mut self) {
         self.release();
-        (self.held, self.skip_to, self.data_end) = (BytesMut::new(), 0, None);
-        self.planned.clear();
+        (self.buffer, self.skip_to, self.data_end) = (BytesMut::new(), 0, None);
+        self.pending.clear();
         self.tracks.iter_mut().for_each(Track::lose);
     }
 
@@ -78,7 +78,7 @@ impl Mp4Reader {
         self.gather.expect(kinds);
         tracks.iter_mut().for_each(|track| track.describe(&mut self.gather));
         self.tracks = tracks;
-        self.planned.clear();
+        self.pending.clear();
     }
 
     /// The indexed sample that is decoded next. For callers that can seek in the file.
@@ -108,11 +108,11 @@ impl Mp4Reader {
         if let Some(end) = self.data_end {
             return self.sample(end);
         }
-        let head = Head::read(&self.held);
+        let head = Head::read(&self.buffer);
         let Some(head) = head.filter(|head| head.box_bytes < u64::MAX || head.kind == *b"mdat") else {
             // Data is missing: skip to the next header or fragment.
-            self.held.get(Head::BYTES_MAX)?;
-            let next = (1..self.held.len()).find(|at| may_begin(&self.held[*at..])).unwrap_or(self.held.len());
+            self.buffer.get(Head::BYTES_MAX)?;
+            let next = (1..self.buffer.len()).find(|at| may_begin(&self.buffer[*at..])).unwrap_or(self.buffer.len());
             self.skip_to = self.position.saturating_add(next as u64);
             return Some(());
         };
@@ -123,11 +123,11 @@ impl Mp4Reader {
         match (&head.kind, usize::try_from(head.box_bytes)) {
             (b"mdat", _) => self.begin_data(begin.saturating_add(head.bytes as u64), end),
             (b"moov" | b"moof", Ok(length @ ..=BOX_BYTES_MAX)) => {
-                let content = Bytes::copy_from_slice(self.held.get(head.bytes..length)?);
+                let content = Bytes::copy_from_slice(self.buffer.get(head.bytes..length)?);
                 if head.kind == *b"moov" {
                     self.header(&content);
                 } else {
-                    self.plan(&content, begin);
+                    self.read_fragment(&content, begin);
                 }
                 self.skip_to = end;
             }
@@ -139,16 +139,16 @@ impl Mp4Reader {
     /// Drops bytes up to `skip_to`. `None` if more bytes are needed.
     fn skip(&mut self) -> Option<()> {
         let wanted = self.skip_to.saturating_sub(self.position);
-        let skipped = usize::try_from(wanted).unwrap_or(usize::MAX).min(self.held.len());
-        self.held.advance(skipped);
+        let skipped = usize::try_from(wanted).unwrap_or(usize::MAX).min(self.buffer.len());
+        self.buffer.advance(skipped);
         self.position = self.position.saturating_add(skipped as u64);
         (skipped as u64 == wanted).then_some(())
     }
 
     fn begin_data(&mut self, begin: u64, end: u64) {
         self.is_index_last |= self.tracks.is_empty();
-        if let Some(lowest) = self.absolute.take() {
-            for place in &mut self.planned {
+        if let Some(lowest) = self.lowest_absolute_offset.take() {
+            for place in &mut self.pending {
                 place.offset = begin.saturating_add(place.offset - lowest);
             }
         }
@@ -158,7 +158,7 @@ impl Mp4Reader {
     /// Reads the next sample of the `mdat` box that ends at `end`. `None` if more bytes are needed.
     fn sample(&mut self, end: u64) -> Option<()> {
         let indexed = self.earliest(|place| place.offset);
-        let next = indexed.and_then(|track| self.tracks[track].indexed()).or(self.planned.front());
+        let next = indexed.and_then(|track| self.tracks[track].indexed()).or(self.pending.front());
         let Some((offset, length)) = next.map(|next| (next.offset, next.length)).filter(|(offset, _)| *offset < end)
         else {
             self.release();
@@ -170,7 +170,7 @@ impl Mp4Reader {
             return Some(());
         }
         let is_there = offset == self.position && length as u64 <= end - offset && length <= SAMPLE_BYTES_MAX;
-        let data = if is_there { Bytes::copy_from_slice(self.held.get(..length)?) } else { Bytes::new() };
+        let data = if is_there { Bytes::copy_from_slice(self.buffer.get(..length)?) } else { Bytes::new() };
         if !is_there && length > 0 {
             self.gather.leave_out("frames that are too large or not where the index says");
         }
@@ -182,7 +182,7 @@ impl Mp4Reader {
                 self.tracks[track].take_indexed(track).into_iter().for_each(|place| self.take(place, data.clone()))
             }
             None => {
-                let place = self.planned.pop_front()?;
+                let place = self.pending.pop_front()?;
                 self.ready_bytes += data.len();
                 self.ready.push(Place { sample: Sample { data, ..place.sample }, ..place });
                 if self.ready_bytes > BOX_BYTES_MAX {
@@ -204,7 +204,7 @@ impl Mp4Reader {
     }
 
     /// Lists the samples of the fragment whose `moof` begins at `offset`.
-    fn plan(&mut self, moof: &[u8], offset: u64) {
+    fn read_fragment(&mut self, moof: &[u8], offset: u64) {
         let (mut places, mut end, mut is_absolute) = (Vec::new(), offset, false);
         for (_, traf) in boxes(moof).filter(|(kind, _)| kind == b"traf") {
             let Some(tfhd) = child(traf, b"tfhd") else { continue };
@@ -216,9 +216,9 @@ impl Mp4Reader {
             self.tracks[track].timing.keep_delays_positive(&mut places[first..]);
         }
         places.sort_by_key(|place| place.offset);
-        self.absolute = places.first().map(|first| first.offset).filter(|_| is_absolute);
+        self.lowest_absolute_offset = places.first().map(|first| first.offset).filter(|_| is_absolute);
         places.retain(|place| self.tracks[place.track].kind().is_some());
-        self.planned = places.into();
+        self.pending = places.into();
         self.tracks.iter_mut().for_each(Track::end_index);
     }
 }

@@ -6,8 +6,8 @@ use super::{Codec, Kind, Sample, Stream, Streams, look::Look, nals, rescale};
 
 /// The time scale of the video track and of the movie.
 const SCALE: u32 = 90_000;
-/// An audio sample within 1/`NEAR_PARTS` s of the previous one's end is joined to it, to absorb rounding.
-const NEAR_PARTS: u32 = 50;
+/// An audio sample within 1/`JOIN_TOLERANCE_DIVISOR` s of the previous one's end is joined to it, to absorb rounding.
+const JOIN_TOLERANCE_DIVISOR: u32 = 50;
 /// The sample flags of a sync sample, and of any other sample.
 const SYNC: u32 = 0x0200_0000;
 const NON_SYNC: u32 = 0x0101_0000;
@@ -135,7 +135,7 @@ impl Mp4Writer {
 
 /// The start and end of each sample of a run, in the track's time scale. Each sample lasts until the next one.
 fn spans(samples: &[&Sample], scale: u32, last_sound: &mut Option<(i64, i64)>) -> Vec<(i64, i64)> {
-    let near = i64::from(scale / NEAR_PARTS);
+    let near = i64::from(scale / JOIN_TOLERANCE_DIVISOR);
     let mut spans: Vec<(i64, i64)> = Vec::with_capacity(samples.len());
     for sample in samples {
         let mut begin = rescale(sample.time, SCALE, scale);

@@ -48,7 +48,7 @@ enum Stage {
 struct Clock {
     order: Order,
     /// Whether the stream has decoding timestamps. If not, they are derived from the order of the pictures.
-    states_decoding: bool,
+    has_dts: bool,
     /// The last stamped decoding time, its composition offset, and the number of access units since.
     last: Option<(i64, i32, u32)>,
     /// The last measured interval between two access units, in ticks.
@@ -264,7 +264,7 @@ impl Clock {
             (None, None) => return None,
         };
         let next = unit.next.and_then(|next| match next.decoded {
-            None if !self.states_decoding && self.order.reorders() => None,
+            None if !self.has_dts && self.order.reorders() => None,
             decoded => Some(decoded.unwrap_or(next.shown)),
         });
         let duration = duration(time, next, self.step);
@@ -272,8 +272,8 @@ impl Clock {
     }
 
     fn stamped(&mut self, Stamp { shown, decoded }: Stamp, is_random_access: bool) -> (i64, i32) {
-        self.states_decoding |= decoded.is_some();
-        let (time, delay) = if self.states_decoding {
+        self.has_dts |= decoded.is_some();
+        let (time, delay) = if self.has_dts {
             let time = decoded.unwrap_or(shown);
             (time, Some(shown.saturating_sub(time)).filter(|delay| (0..DELAY_MAX).contains(delay)).unwrap_or(0) as i32)
         } else {

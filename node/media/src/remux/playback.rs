@@ -61,19 +61,19 @@ pub struct Playback<R> {
 
 #[derive(Debug)]
 enum Source {
-    Mp4(Box<Mp4Reader>, Indexed),
+    Mp4(Box<Mp4Reader>, IndexStage),
     Flv(Box<FlvReader>),
-    AsItIs(Pacer),
+    PassThrough(Pacer),
     Ended,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Indexed {
+enum IndexStage {
     /// Reading the indexed samples of a file without fragments.
-    Alone,
+    WithoutFragments,
     /// Reading the indexed samples of a file whose fragments follow at this offset.
-    Before(u64),
-    Over,
+    BeforeFragments(u64),
+    Done,
 }
 
 impl<R: Read + Seek> Playback<R> {
@@ -105,7 +105,7 @@ impl<R: Read + Seek> Playback<R> {
         match &self.source {
             Source::Mp4(reader, _) => reader.gather.left_out(),
             Source::Flv(reader) => reader.gather.left_out(),
-            Source::AsItIs(_) | Source::Ended => &[],
+            Source::PassThrough(_) | Source::Ended => &[],
         }
     }
 
@@ -134,7 +134,7 @@ impl<R: Read + Seek> Playback<R> {
         let (event, look) = match &mut self.source {
             Source::Mp4(reader, _) => (reader.gather.next(), reader.look()),
             Source::Flv(reader) => (reader.next(), Look::default()),
-            Source::AsItIs(pacer) => {
+            Source::PassThrough(pacer) => {
                 let Some(ticks) = pacer.next(out) else { return false };
                 self.due = self.due.max(self.begun.saturating_add(ticks));
                 self.has_played |= ticks > 0;
@@ -162,11 +162,11 @@ impl Source {
             Guess::Known(Container::Mp4) => Self::mp4(file)?,
             _ if is_quicktime => Self::mp4(file)?,
             Guess::Known(Container::Flv) => Self::Flv(Box::default()),
-            Guess::Known(Container::MpegTs) => Self::AsItIs(Pacer::ts(PACKET_BYTES)),
-            Guess::Known(Container::WebM | Container::Matroska) => Self::AsItIs(Pacer::matroska()),
+            Guess::Known(Container::MpegTs) => Self::PassThrough(Pacer::ts(PACKET_BYTES)),
+            Guess::Known(Container::WebM | Container::Matroska) => Self::PassThrough(Pacer::matroska()),
             Guess::Known(other) => return Err(PlaybackError::Container(Some(other))),
             Guess::More | Guess::Unknown => {
-                Self::AsItIs(Pacer::ts(packets::stride(&begun).ok_or(PlaybackError::Container(None))?))
+                Self::PassThrough(Pacer::ts(packets::stride(&begun).ok_or(PlaybackError::Container(None))?))
             }
         })
     }
@@ -180,7 +180,11 @@ impl Source {
             let end = end.ok_or(PlaybackError::Index)?;
             if head.kind == *b"moov" && head.box_bytes <= INDEX_BYTES_MAX {
                 let moov = read_at(file, offset + head.bytes as u64, head.box_bytes as usize - head.bytes)?;
-                let indexed = if child(&moov, b"mvex").is_some() { Indexed::Before(end) } else { Indexed::Alone };
+                let indexed = if child(&moov, b"mvex").is_some() {
+                    IndexStage::BeforeFragments(end)
+                } else {
+                    IndexStage::WithoutFragments
+                };
                 let mut reader = Mp4Reader::default();
                 reader.header(&moov.into());
                 return Ok(Self::Mp4(Box::new(reader), indexed));
@@ -191,7 +195,7 @@ impl Source {
 
     /// Reads more input. At the end of the file, flushes the held samples and returns `false`.
     fn read(&mut self, file: &mut (impl Read + Seek)) -> io::Result<bool> {
-        if let Self::Mp4(reader, indexed @ (Indexed::Alone | Indexed::Before(_))) = self {
+        if let Self::Mp4(reader, indexed @ (IndexStage::WithoutFragments | IndexStage::BeforeFragments(_))) = self {
             if let Some(place) = reader.next_in_time() {
                 let length = place.length.min(SAMPLE_BYTES_MAX);
                 let is_readable = i64::try_from(place.offset).is_ok();
@@ -206,8 +210,12 @@ impl Source {
                 }
                 return Ok(true);
             }
-            file.seek(if let Indexed::Before(offset) = indexed { SeekFrom::Start(*offset) } else { SeekFrom::End(0) })?;
-            *indexed = Indexed::Over;
+            file.seek(if let IndexStage::BeforeFragments(offset) = indexed {
+                SeekFrom::Start(*offset)
+            } else {
+                SeekFrom::End(0)
+            })?;
+            *indexed = IndexStage::Done;
         }
         let mut bytes = Vec::with_capacity(READ_BYTES);
         let is_end = file.take(READ_BYTES as u64).read_to_end(&mut bytes)? == 0;
@@ -222,7 +230,7 @@ impl Source {
             }
             Self::Mp4(reader, _) => reader.push(&bytes),
             Self::Flv(reader) => reader.push(&bytes),
-            Self::AsItIs(pacer) => pacer.push(&bytes),
+            Self::PassThrough(pacer) => pacer.push(&bytes),
             Self::Ended => {}
         }
         Ok(!is_end)

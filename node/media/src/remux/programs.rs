@@ -23,7 +23,7 @@ struct Program {
     pid: u16,
     sections: Sections,
     map: Option<Vec<u8>>,
-    rounds: u8,
+    map_count: u8,
 }
 
 impl Programs {
@@ -44,8 +44,8 @@ impl Programs {
         }
         let program = self.programs.iter_mut().find(|program| program.pid == packet.pid)?;
         let map = program.sections.push(packet.begins, packet.payload, PMT)?;
-        (program.map, program.rounds) = (Some(map.clone()), program.rounds.saturating_add(1));
-        let is_overdue = program.rounds >= MAP_REPEATS_MAX;
+        (program.map, program.map_count) = (Some(map.clone()), program.map_count.saturating_add(1));
+        let is_overdue = program.map_count >= MAP_REPEATS_MAX;
         match &self.chosen {
             Some((_, chosen)) if *chosen == map => None,
             // Several programs may share a PID. Bytes 3 and 4 of a map are its program number.

@@ -21,11 +21,11 @@ const TEXT_BYTES: usize = 8;
 pub struct Reader {
     /// The first bytes, buffered until the container is detected.
     begun: Vec<u8>,
-    container: Option<Inner>,
+    container: Option<Demuxer>,
 }
 
 #[derive(Debug)]
-enum Inner {
+enum Demuxer {
     /// MPEG-TS, with its packet size.
     Ts(TsReader, usize),
     Mp4(Mp4Reader),
@@ -40,7 +40,7 @@ impl Reader {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RemuxError> {
         if self.container.is_none() {
             self.begun.extend_from_slice(bytes);
-            let found = Inner::of(&self.begun);
+            let found = Demuxer::of(&self.begun);
             self.container = found.inspect_err(|_| self.begun.truncate(PROBE_BYTES))?;
             if self.container.is_some() {
                 let begun = std::mem::take(&mut self.begun);
@@ -49,7 +49,7 @@ impl Reader {
         } else {
             self.read(bytes);
         }
-        if let Some(Inner::Ts(reader, _)) = &self.container
+        if let Some(Demuxer::Ts(reader, _)) = &self.container
             && matches!(reader.counts(), Some((0, 1..)))
         {
             return Err(RemuxError::Codecs);
@@ -61,8 +61,8 @@ impl Reader {
     #[must_use]
     pub fn leaves_out(&self) -> Option<bool> {
         match self.container.as_ref()? {
-            Inner::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0 || reader.has_broadcast_sound()),
-            Inner::Mp4(_) | Inner::Flv(_) => Some(false),
+            Demuxer::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0 || reader.has_broadcast_sound()),
+            Demuxer::Mp4(_) | Demuxer::Flv(_) => Some(false),
         }
     }
 
@@ -75,9 +75,9 @@ impl Reader {
     /// Reports a gap after the bytes given so far. Incomplete samples are dropped.
     pub fn lose(&mut self) {
         match &mut self.container {
-            Some(Inner::Ts(reader, _)) => reader.lose(),
-            Some(Inner::Mp4(reader)) => reader.lose(),
-            Some(Inner::Flv(reader)) => reader.lose(),
+            Some(Demuxer::Ts(reader, _)) => reader.lose(),
+            Some(Demuxer::Mp4(reader)) => reader.lose(),
+            Some(Demuxer::Flv(reader)) => reader.lose(),
             None => {}
         }
     }
@@ -85,9 +85,9 @@ impl Reader {
     /// Releases the samples that are waiting for more input, because the stream has ended or paused.
     pub(super) fn flush(&mut self) {
         match &mut self.container {
-            Some(Inner::Ts(reader, _)) => reader.flush(),
-            Some(Inner::Mp4(reader)) => reader.release(),
-            Some(Inner::Flv(reader)) => reader.flush(),
+            Some(Demuxer::Ts(reader, _)) => reader.flush(),
+            Some(Demuxer::Mp4(reader)) => reader.release(),
+            Some(Demuxer::Flv(reader)) => reader.flush(),
             None => {}
         }
         self.gather().map(Gather::flush);
@@ -100,47 +100,47 @@ impl Reader {
 
     /// Whether this is MP4 whose data comes before its index.
     pub(super) const fn is_index_last(&self) -> bool {
-        matches!(&self.container, Some(Inner::Mp4(reader)) if reader.is_index_last)
+        matches!(&self.container, Some(Demuxer::Mp4(reader)) if reader.is_index_last)
     }
 
     /// The packet size, if the stream is MPEG-TS.
     pub(super) const fn stride(&self) -> Option<usize> {
-        if let Some(Inner::Ts(_, stride)) = self.container { Some(stride) } else { None }
+        if let Some(Demuxer::Ts(_, stride)) = self.container { Some(stride) } else { None }
     }
 
     pub(super) fn look(&self) -> Look {
-        if let Some(Inner::Mp4(reader)) = &self.container { reader.look() } else { Look::default() }
+        if let Some(Demuxer::Mp4(reader)) = &self.container { reader.look() } else { Look::default() }
     }
 
     /// The names of the streams that are left out.
     pub(super) fn left_out(&self) -> &[String] {
         match &self.container {
-            Some(Inner::Ts(reader, _)) => reader.gather.left_out(),
-            Some(Inner::Mp4(reader)) => reader.gather.left_out(),
-            Some(Inner::Flv(reader)) => reader.gather.left_out(),
+            Some(Demuxer::Ts(reader, _)) => reader.gather.left_out(),
+            Some(Demuxer::Mp4(reader)) => reader.gather.left_out(),
+            Some(Demuxer::Flv(reader)) => reader.gather.left_out(),
             None => &[],
         }
     }
 
     fn gather(&mut self) -> Option<&mut Gather> {
         Some(match self.container.as_mut()? {
-            Inner::Ts(reader, _) => &mut reader.gather,
-            Inner::Mp4(reader) => &mut reader.gather,
-            Inner::Flv(reader) => &mut reader.gather,
+            Demuxer::Ts(reader, _) => &mut reader.gather,
+            Demuxer::Mp4(reader) => &mut reader.gather,
+            Demuxer::Flv(reader) => &mut reader.gather,
         })
     }
 
     fn read(&mut self, bytes: &[u8]) {
         match &mut self.container {
-            Some(Inner::Ts(reader, _)) => reader.push(bytes),
-            Some(Inner::Mp4(reader)) => reader.push(bytes),
-            Some(Inner::Flv(reader)) => reader.push(bytes),
+            Some(Demuxer::Ts(reader, _)) => reader.push(bytes),
+            Some(Demuxer::Mp4(reader)) => reader.push(bytes),
+            Some(Demuxer::Flv(reader)) => reader.push(bytes),
             None => {}
         }
     }
 }
 
-impl Inner {
+impl Demuxer {
     /// The demuxer for a stream that starts with `begun`. `None` if more bytes are needed.
     fn of(begun: &[u8]) -> Result<Option<Self>, RemuxError> {
         let ts = |stride| Self::Ts(TsReader::new(stride), stride);

@@ -67,7 +67,7 @@ struct Video {
     last: Option<(i64, bool)>,
     /// Whether the marker bit means the end of a picture. `None` until a picture has ended. Some cameras mark every NAL
     /// unit.
-    marks_ends: Option<bool>,
+    marker_ends_picture: Option<bool>,
     /// Whether the first fragment of the current NAL unit has arrived.
     is_in_unit: bool,
 }
@@ -135,14 +135,14 @@ impl Video {
     fn new(codec: nal::Codec, sets: &[Bytes]) -> Self {
         let mut pictures = Pictures::new(codec);
         pictures.take_sets(sets);
-        Self { pictures, last: None, marks_ends: None, is_in_unit: false }
+        Self { pictures, last: None, marker_ends_picture: None, is_in_unit: false }
     }
 
     fn push(&mut self, gather: &mut Gather, packet: RtpPacket<'_>) {
         match self.last.replace((packet.time, packet.ends)) {
-            Some((time, true)) if time == packet.time => self.marks_ends = Some(false),
+            Some((time, true)) if time == packet.time => self.marker_ends_picture = Some(false),
             Some((_, true)) => {
-                self.marks_ends.get_or_insert(true);
+                self.marker_ends_picture.get_or_insert(true);
                 self.pictures.end(gather);
             }
             _ => {}
@@ -154,7 +154,7 @@ impl Video {
             self.lose();
         }
         // Without a reliable marker bit, a picture ends only when the next one begins, which adds one picture of delay.
-        if packet.ends && self.marks_ends == Some(true) {
+        if packet.ends && self.marker_ends_picture == Some(true) {
             self.pictures.end(gather);
         }
     }

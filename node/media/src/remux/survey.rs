@@ -25,13 +25,13 @@ pub enum Shortfall {
 pub struct Survey {
     begun: Vec<u8>,
     reader: Reader,
-    is_over: bool,
+    is_done: bool,
 }
 
 impl Survey {
     /// Adds the next bytes. Reports at most one shortfall for each stream.
     pub fn push(&mut self, bytes: &[u8]) -> Option<Shortfall> {
-        if self.is_over {
+        if self.is_done {
             return None;
         }
         let bytes = &bytes[..bytes.len().min(BYTES_MAX - self.begun.len())];
@@ -45,7 +45,7 @@ impl Survey {
             names => Some(Shortfall::LeftOut(names.to_vec())),
         };
         if shortfall.is_some() || !is_read || self.begun.len() == BYTES_MAX {
-            *self = Self { is_over: true, ..Self::default() };
+            *self = Self { is_done: true, ..Self::default() };
         }
         shortfall
     }

@@ -5,7 +5,7 @@ use super::{Kind, Sample, TICKS_PER_S};
 /// A forward step longer than this is a clock jump rather than a pause, in ticks.
 const STEP_MAX: i64 = 10 * TICKS_PER_S;
 /// A backward step longer than this is a clock jump, in ticks.
-const BACK_MAX: i64 = TICKS_PER_S / 2;
+const BACK_STEP_MAX: i64 = TICKS_PER_S / 2;
 /// A stream that begins more than this before its source's first sample has a clock of its own, in ticks.
 const EARLY_MAX: i64 = 2 * TICKS_PER_S;
 
@@ -18,9 +18,9 @@ pub struct Timeline {
     /// The offsets added to the current source's times: video, audio. They differ if the two clocks do.
     shifts: [Option<i64>; 2],
     /// The start time of the current source on the time line, in ticks.
-    begun: i64,
+    source_start: i64,
     /// The start and end time of the last sample of each kind: video, audio.
-    lasts: [Option<(i64, i64)>; 2],
+    last_spans: [Option<(i64, i64)>; 2],
 }
 
 impl Timeline {
@@ -39,7 +39,7 @@ impl Timeline {
             }
         }
         let shift = self.shift(&sample);
-        let (due, last) = (sample.time.saturating_add(shift), self.lasts[index]);
+        let (due, last) = (sample.time.saturating_add(shift), self.last_spans[index]);
         // Overlapping audio packets are placed closer together, so that the audio soon catches up.
         let step = if is_video { 1 } else { i64::from(sample.duration / 4).max(1) };
         let earliest = last.map_or(0, |(begin, _)| begin.saturating_add(step));
@@ -51,13 +51,13 @@ impl Timeline {
         sample.delay = sample.delay.saturating_sub(late).max(0);
         // A picture may last through a long pause. But if the audio has paused too, the clock has jumped.
         if is_video
-            && let (Some(_), Some((_, sound_end))) = (self.shifts[1], self.lasts[1])
+            && let (Some(_), Some((_, sound_end))) = (self.shifts[1], self.last_spans[1])
             && i64::from(sample.duration) > STEP_MAX
             && sample.end().saturating_sub(sound_end) > STEP_MAX
         {
             sample.duration = last.map_or(1, |(begin, end)| (end - begin).clamp(1, TICKS_PER_S) as u32);
         }
-        (self.shifts[index], self.lasts[index]) = (Some(shift), Some((sample.time, sample.end())));
+        (self.shifts[index], self.last_spans[index]) = (Some(shift), Some((sample.time, sample.end())));
         Some(sample)
     }
 
@@ -66,10 +66,10 @@ impl Timeline {
     fn shift(&mut self, sample: &Sample) -> i64 {
         let index = sample.kind as usize;
         let (own, other) = (self.shifts[index], self.shifts[1 - index]);
-        let newest = self.lasts.iter().flatten().map(|(_, end)| *end).max().unwrap_or(0);
-        let (floor, expected) = match (own, self.lasts[index]) {
-            (Some(_), Some((begin, end))) => (begin - BACK_MAX, end),
-            _ => ((self.begun - EARLY_MAX).max(newest - 3 * STEP_MAX), newest),
+        let newest = self.last_spans.iter().flatten().map(|(_, end)| *end).max().unwrap_or(0);
+        let (floor, expected) = match (own, self.last_spans[index]) {
+            (Some(_), Some((begin, end))) => (begin - BACK_STEP_MAX, end),
+            _ => ((self.source_start - EARLY_MAX).max(newest - 3 * STEP_MAX), newest),
         };
         let time = |shift: &i64| sample.time.saturating_add(*shift);
         // Audio may have paused, or started late, while the video continued.
@@ -79,7 +79,7 @@ impl Timeline {
         fitting.unwrap_or_else(|| {
             let at = if own.is_none() && other.is_some() { newest } else { self.next_source_at(newest) };
             if own.is_none() && other.is_none() {
-                self.begun = at;
+                self.source_start = at;
             }
             at.saturating_sub(sample.time)
         })
@@ -89,7 +89,7 @@ impl Timeline {
     /// picture. Audio usually has a gap there, and after a gap browsers drop pictures up to the next key frame (Media
     /// Source Extensions, coded frame processing). So the gap must come before the first key frame.
     fn next_source_at(&self, newest: i64) -> i64 {
-        match self.lasts {
+        match self.last_spans {
             [Some((begin, end)), Some(_)] => newest.max(end.saturating_add((2 * (end - begin)).min(TICKS_PER_S))),
             _ => newest,
         }

@@ -23,7 +23,7 @@ use super::{
 /// The width of a timestamp, in bits.
 const STAMP_BITS: u32 = 33;
 /// Maximum number of packets buffered until the tables arrive: 3 MiB. The oldest is evicted first.
-const EARLY_MAX: usize = 16 * 1024;
+const EARLY_PACKETS_MAX: usize = 16 * 1024;
 /// Maximum number of bytes buffered for an incomplete Opus packet.
 const OPUS_BYTES_MAX: usize = 64 * 1024;
 const NULL_PID: u16 = 0x1FFF;
@@ -33,8 +33,8 @@ const NULL_PID: u16 = 0x1FFF;
 pub(super) struct TsReader {
     packets: Packets,
     programs: Programs,
-    early: VecDeque<[u8; PACKET_BYTES]>,
-    streams: Vec<Elementary>,
+    early_packets: VecDeque<[u8; PACKET_BYTES]>,
+    streams: Vec<ElementaryStream>,
     /// The number of video and audio streams left out. `None` before the tables have arrived.
     left_out: Option<usize>,
     /// The last timestamp, unwrapped.
@@ -43,7 +43,7 @@ pub(super) struct TsReader {
 }
 
 #[derive(Debug)]
-struct Elementary {
+struct ElementaryStream {
     pid: u16,
     /// Stream type and descriptors.
     description: (u8, Vec<u8>),
@@ -70,7 +70,7 @@ impl TsReader {
         Self {
             packets: Packets::new(stride),
             programs: Programs::default(),
-            early: VecDeque::new(),
+            early_packets: VecDeque::new(),
             streams: Vec::new(),
             left_out: None,
             clock: None,
@@ -128,10 +128,10 @@ impl TsReader {
         } else if let Some(stream) = self.streams.iter_mut().find(|stream| stream.pid == packet.pid) {
             stream.push(&mut self.gather, &mut self.clock, bytes, &packet);
         } else if self.left_out.is_none() && packet.pid != NULL_PID {
-            if self.early.len() == EARLY_MAX {
-                self.early.pop_front();
+            if self.early_packets.len() == EARLY_PACKETS_MAX {
+                self.early_packets.pop_front();
             }
-            self.early.push_back(*bytes);
+            self.early_packets.push_back(*bytes);
         }
     }
 
@@ -151,7 +151,8 @@ impl TsReader {
             match coding {
                 Some(coding) if !is_further(&coding) => {
                     let stays = before.iter().position(|stream| stream.is(&entry));
-                    self.streams.push(stays.map_or_else(|| Elementary::new(&entry, coding), |at| before.remove(at)));
+                    self.streams
+                        .push(stays.map_or_else(|| ElementaryStream::new(&entry, coding), |at| before.remove(at)));
                 }
                 _ => {
                     left_out += 1;
@@ -161,13 +162,13 @@ impl TsReader {
         }
         self.left_out = Some(left_out);
         self.gather.expect(self.streams.iter().map(|stream| stream.coding.kind()).collect());
-        for packet in std::mem::take(&mut self.early) {
+        for packet in std::mem::take(&mut self.early_packets) {
             self.packet(&packet);
         }
     }
 }
 
-impl Elementary {
+impl ElementaryStream {
     fn new(entry: &Entry<'_>, coding: Coding) -> Self {
         let description = (entry.stream_type, entry.descriptors.to_vec());
         Self { pid: entry.pid, description, last: None, header: None, missing: None, is_at_end: false, coding }

@@ -18,7 +18,7 @@ const SOUND_PID: u16 = 0x101;
 /// The lead of timestamps over the program clock, in ticks: 200 ms of buffer for late data.
 const TIMESTAMP_LEAD: i64 = 18_000;
 /// Maximum interval between repeats of the tables, in ticks: 500 ms.
-const TABLES_EVERY: i64 = 45_000;
+const TABLES_INTERVAL: i64 = 45_000;
 const HEAD_BYTES: usize = 4;
 
 /// Writes MPEG-TS.
@@ -28,7 +28,7 @@ pub struct TsWriter {
     /// The continuity counters: PAT, PMT, video, audio.
     counters: [u8; 4],
     /// The time at which the tables were last written, in ticks.
-    tables: Option<i64>,
+    tables_written_at: Option<i64>,
     /// The version of the program map. Receivers parse a map again only if its version changes.
     version: u8,
     /// The descriptors of the program.
@@ -49,7 +49,14 @@ impl TsWriter {
         for kind in [Kind::Video, Kind::Sound] {
             streams.of_mut(kind).take_if(|stream| !stream.fits_ts());
         }
-        Self { streams, counters: [0; 4], tables: None, version: 0, descriptors: Vec::new(), look: Look::default() }
+        Self {
+            streams,
+            counters: [0; 4],
+            tables_written_at: None,
+            version: 0,
+            descriptors: Vec::new(),
+            look: Look::default(),
+        }
     }
 
     /// Changes the streams. All following samples must belong to the new streams.
@@ -61,14 +68,14 @@ impl TsWriter {
     /// Sets the descriptors of the program, of at most 128 bytes.
     pub(super) fn set_descriptors(&mut self, descriptors: &[u8]) {
         if self.descriptors != descriptors {
-            self.version = (self.version + u8::from(self.tables.is_some())) % 32;
+            self.version = (self.version + u8::from(self.tables_written_at.is_some())) % 32;
             self.descriptors = descriptors.to_vec();
         }
     }
 
     /// Writes the tables before the next sample, so that a player can start there.
     pub fn begin(&mut self) {
-        self.tables = None;
+        self.tables_written_at = None;
     }
 
     /// Writes a sample.
@@ -76,9 +83,11 @@ impl TsWriter {
         let Some(stream) = self.streams.of(sample.kind).cloned() else { return };
         let is_clock = sample.kind == Kind::Video || self.streams.video.is_none();
         let begins = sample.kind == Kind::Video && sample.key;
-        if begins || self.tables.is_none_or(|last| sample.time - last >= TABLES_EVERY || sample.time < last) {
+        if begins
+            || self.tables_written_at.is_none_or(|last| sample.time - last >= TABLES_INTERVAL || sample.time < last)
+        {
             self.write_tables(out);
-            self.tables = Some(sample.time);
+            self.tables_written_at = Some(sample.time);
         }
         let Some((stream_id, data)) = payload(&stream, self.look, sample) else { return };
         let (shown, decoded) =

@@ -19,7 +19,7 @@ const WINDOW_BYTES: u32 = 2_500_000;
 /// Maximum size of a command, in bytes. Its values take up to 32 times as much memory, before any key is checked.
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// The message stream id that is assigned to every encoder.
-const STREAM: u32 = 1;
+const STREAM_ID: u32 = 1;
 
 /// A request or a media message from the encoder.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,21 +61,21 @@ pub enum Refusal {
 #[derive(Debug, Default)]
 pub struct Session {
     stage: Stage,
-    held: BytesMut,
+    buffer: BytesMut,
     chunks: Chunks,
     path: String,
     received: u32,
     acknowledged: u32,
-    asks: VecDeque<Ask>,
+    requests: VecDeque<Ask>,
     out: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Stage {
     #[default]
-    Hello,
+    AwaitingC1,
     /// Waiting for the encoder's response to the server's handshake (C2).
-    Answer,
+    AwaitingC2,
     Messages,
 }
 
@@ -85,29 +85,29 @@ impl Session {
     /// # Errors
     /// [`RtmpError`]: the connection must be closed.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RtmpError> {
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         self.received = self.received.wrapping_add(bytes.len() as u32);
-        if self.stage == Stage::Hello {
-            if self.held.first().is_some_and(|version| *version != VERSION) {
+        if self.stage == Stage::AwaitingC1 {
+            if self.buffer.first().is_some_and(|version| *version != VERSION) {
                 return Err(RtmpError::Handshake);
             }
-            if self.held.len() <= HANDSHAKE_BYTES {
+            if self.buffer.len() <= HANDSHAKE_BYTES {
                 return Ok(());
             }
-            let hello = self.held.split_to(1 + HANDSHAKE_BYTES);
+            let hello = self.buffer.split_to(1 + HANDSHAKE_BYTES);
             self.out.push(VERSION);
             self.out.resize(self.out.len() + HANDSHAKE_BYTES, 0);
             self.out.extend_from_slice(&hello[1..]);
-            self.stage = Stage::Answer;
+            self.stage = Stage::AwaitingC2;
         }
-        if self.stage == Stage::Answer {
-            if self.held.len() < HANDSHAKE_BYTES {
+        if self.stage == Stage::AwaitingC2 {
+            if self.buffer.len() < HANDSHAKE_BYTES {
                 return Ok(());
             }
-            let _ = self.held.split_to(HANDSHAKE_BYTES);
+            let _ = self.buffer.split_to(HANDSHAKE_BYTES);
             self.stage = Stage::Messages;
         }
-        while let Some(message) = self.chunks.take(&mut self.held)? {
+        while let Some(message) = self.chunks.take(&mut self.buffer)? {
             if let Some(message) = message {
                 self.message(message)?;
             }
@@ -122,7 +122,7 @@ impl Session {
     /// The encoder's next request or media message.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
     pub fn next(&mut self) -> Option<Ask> {
-        self.asks.pop_front()
+        self.requests.pop_front()
     }
 
     /// The bytes to send to the encoder.
@@ -152,8 +152,8 @@ impl Session {
         match (kind, number) {
             (1, Some(size)) => self.chunks.resize(size),
             (2, Some(id)) => self.chunks.abort(id),
-            (8, _) => self.asks.push_back(Ask::Sound { time_ms, body }),
-            (9, _) => self.asks.push_back(Ask::Video { time_ms, body }),
+            (8, _) => self.requests.push_back(Ask::Sound { time_ms, body }),
+            (9, _) => self.requests.push_back(Ask::Video { time_ms, body }),
             (22, _) => self.aggregate(time_ms, body),
             (20, _) => self.command(&body)?,
             // An AMF3 command: an AMF0 command after one format byte.
@@ -172,8 +172,8 @@ impl Session {
             let time_ms = begun_ms.wrapping_add(own_ms.wrapping_sub(*first_ms.get_or_insert(own_ms)));
             match head[0] {
                 _ if end > rest.len() => return,
-                8 => self.asks.push_back(Ask::Sound { time_ms, body: rest.slice(11..end) }),
-                9 => self.asks.push_back(Ask::Video { time_ms, body: rest.slice(11..end) }),
+                8 => self.requests.push_back(Ask::Sound { time_ms, body: rest.slice(11..end) }),
+                9 => self.requests.push_back(Ask::Video { time_ms, body: rest.slice(11..end) }),
                 _ => {}
             }
             rest = rest.slice(rest.len().min(end + 4)..);
@@ -202,23 +202,23 @@ impl Session {
                     ("code", "NetConnection.Connect.Success"),
                     ("description", "welcome"),
                 ]);
-                self.answer("_result", call, &[Value::Null, status]);
+                self.respond("_result", call, &[Value::Null, status]);
             }
-            "createStream" => self.answer("_result", call, &[Value::Null, Value::Number(STREAM.into())]),
+            "createStream" => self.respond("_result", call, &[Value::Null, Value::Number(STREAM_ID.into())]),
             "publish" => {
                 let key = values.get(3).and_then(Value::text).ok_or(RtmpError::Command)?;
-                self.asks.push_back(Ask::Publish(format!("{}/{key}", self.path)));
+                self.requests.push_back(Ask::Publish(format!("{}/{key}", self.path)));
             }
-            "deleteStream" | "closeStream" | "FCUnpublish" => self.asks.push_back(Ask::End),
+            "deleteStream" | "closeStream" | "FCUnpublish" => self.requests.push_back(Ask::End),
             // This server does not support playback.
             "play" => self.status("error", "NetStream.Play.StreamNotFound", "this node takes streams alone"),
-            _ if call > 0.0 => self.answer("_result", call, &[Value::Null, Value::Null]),
+            _ if call > 0.0 => self.respond("_result", call, &[Value::Null, Value::Null]),
             _ => {}
         }
         Ok(())
     }
 
-    fn answer(&mut self, name: &str, call: f64, values: &[Value]) {
+    fn respond(&mut self, name: &str, call: f64, values: &[Value]) {
         let body = amf::write(&[&[Value::Text(name.to_owned()), Value::Number(call)], values].concat());
         chunks::put(&mut self.out, 3, 20, 0, &body);
     }
@@ -226,7 +226,7 @@ impl Session {
     fn status(&mut self, level: &str, code: &str, description: &str) {
         let status = Value::texts(&[("level", level), ("code", code), ("description", description)]);
         let body = amf::write(&[Value::Text("onStatus".to_owned()), Value::Number(0.0), Value::Null, status]);
-        chunks::put(&mut self.out, 5, 20, STREAM, &body);
+        chunks::put(&mut self.out, 5, 20, STREAM_ID, &body);
     }
 
     fn control(&mut self, kind: u8, body: &[u8]) {

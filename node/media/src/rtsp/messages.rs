@@ -32,7 +32,7 @@ pub struct Response {
 /// Splitter of a connection's bytes into messages.
 #[derive(Debug, Default)]
 pub struct Messages {
-    held: BytesMut,
+    buffer: BytesMut,
     /// Bytes that were dropped since the last message.
     skipped: usize,
 }
@@ -61,7 +61,7 @@ pub fn parameter<'a>(list: &'a str, name: &str) -> Option<&'a str> {
 impl Messages {
     /// Takes the next bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     /// The next message, or `None` until more bytes arrive. Other bytes are skipped, including requests from the camera.
@@ -70,16 +70,17 @@ impl Messages {
     /// [`Malformed`].
     pub fn next_message(&mut self) -> Result<Option<Message>, Malformed> {
         let begins = |rest: &[u8]| rest[0] == b'$' || b"RTSP/1.0 ".starts_with(&rest[..rest.len().min(9)]);
-        let at = (0..self.held.len()).find(|at| begins(&self.held[*at..])).unwrap_or(self.held.len());
-        self.held.advance(at);
+        let at = (0..self.buffer.len()).find(|at| begins(&self.buffer[*at..])).unwrap_or(self.buffer.len());
+        self.buffer.advance(at);
         self.skipped += at;
         if self.skipped > PART_BYTES_MAX {
             return Err(Malformed);
         }
-        let message = match *self.held {
+        let message = match *self.buffer {
             [b'$', channel, high, low, ..] => {
                 let end = 4 + usize::from(u16::from_be_bytes([high, low]));
-                (self.held.len() >= end).then(|| Message::Packet(channel, self.held.split_to(end).freeze().slice(4..)))
+                (self.buffer.len() >= end)
+                    .then(|| Message::Packet(channel, self.buffer.split_to(end).freeze().slice(4..)))
             }
             [b'R', ..] => self.response()?.map(Message::Response),
             _ => None,
@@ -91,18 +92,18 @@ impl Messages {
     }
 
     fn response(&mut self) -> Result<Option<Response>, Malformed> {
-        let is_end = |end: &usize| self.held[..*end].ends_with(b"\n\r\n") || self.held[..*end].ends_with(b"\n\n");
-        let Some(end) = (0..=self.held.len().min(PART_BYTES_MAX)).find(is_end) else {
-            return if self.held.len() < PART_BYTES_MAX { Ok(None) } else { Err(Malformed) };
+        let is_end = |end: &usize| self.buffer[..*end].ends_with(b"\n\r\n") || self.buffer[..*end].ends_with(b"\n\n");
+        let Some(end) = (0..=self.buffer.len().min(PART_BYTES_MAX)).find(is_end) else {
+            return if self.buffer.len() < PART_BYTES_MAX { Ok(None) } else { Err(Malformed) };
         };
-        let head = String::from_utf8_lossy(&self.held[..end]).into_owned();
+        let head = String::from_utf8_lossy(&self.buffer[..end]).into_owned();
         let status = head.split_whitespace().nth(1).and_then(|status| status.parse().ok()).ok_or(Malformed)?;
         let mut response = Response { status, body: String::new(), head };
         let length = response.header("content-length").map_or(Some(0), |length| length.parse().ok());
         let length: usize = length.filter(|length| *length <= PART_BYTES_MAX).ok_or(Malformed)?;
-        let Some(body) = self.held.get(end..end + length) else { return Ok(None) };
+        let Some(body) = self.buffer.get(end..end + length) else { return Ok(None) };
         response.body = String::from_utf8_lossy(body).into_owned();
-        self.held.advance(end + length);
+        self.buffer.advance(end + length);
         Ok(Some(response))
     }
 }

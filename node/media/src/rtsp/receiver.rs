@@ -96,7 +96,7 @@ impl Receiver {
         if stream.announced.is_none() {
             self.streams.iter_mut().for_each(|stream| stream.announced = None);
         }
-        self.correct();
+        self.correct_skew();
         let Some(reader) = &mut self.reader else {
             self.out.extend_from_slice(packet.payload);
             return true;
@@ -122,7 +122,7 @@ impl Receiver {
 
     /// Delays the stream that the sender reports show to be early. Moving the other stream back would overlap earlier
     /// output.
-    fn correct(&mut self) {
+    fn correct_skew(&mut self) {
         let [first, second] = &mut self.streams[..] else { return };
         let wall_at_zero =
             |stream: &Stream| stream.report.and_then(|(wall, stamp)| wall.checked_sub(stream.time(stamp)?));
@@ -142,7 +142,7 @@ impl Stream {
     fn advance(&mut self, packet: &Packet<'_>, arrived: Duration) -> Option<bool> {
         let Some((sequence, stamp, units)) = self.last else {
             let arrived = i64::try_from(arrived.as_micros() * 9 / 100).unwrap_or(0);
-            let origin = |stamp| self.ticks(since(stamp, packet.stamp));
+            let origin = |stamp| self.ticks(stamp_difference(stamp, packet.stamp));
             let announced = self.announced.filter(|stamp| origin(*stamp).abs_diff(arrived) < SKEW_MAX);
             (self.origin, self.announced) = (announced.map_or(arrived, origin), announced);
             self.last = Some((packet.sequence, packet.stamp, 0));
@@ -151,14 +151,14 @@ impl Stream {
         if sequence.wrapping_sub(packet.sequence) <= LATE_MAX {
             return None;
         }
-        self.last = Some((packet.sequence, packet.stamp, units.saturating_add(since(stamp, packet.stamp))));
+        self.last = Some((packet.sequence, packet.stamp, units.saturating_add(stamp_difference(stamp, packet.stamp))));
         Some(packet.sequence != sequence.wrapping_add(1))
     }
 
     /// Converts an RTP timestamp near the newest one to ticks. `None` before the first packet.
     fn time(&self, stamp: u32) -> Option<i64> {
         let (_, last, units) = self.last?;
-        self.origin.checked_add(self.ticks(units.checked_add(since(last, stamp))?))
+        self.origin.checked_add(self.ticks(units.checked_add(stamp_difference(last, stamp))?))
     }
 
     fn ticks(&self, units: i64) -> i64 {
@@ -167,6 +167,6 @@ impl Stream {
 }
 
 /// The signed difference between two nearby timestamps, allowing for wrap-around.
-fn since(from: u32, to: u32) -> i64 {
+fn stamp_difference(from: u32, to: u32) -> i64 {
     (to.wrapping_sub(from) as i32).into()
 }
