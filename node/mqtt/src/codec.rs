@@ -1,4 +1,4 @@
-//! Packets of all versions, as those of version 5.
+//! Encodes and decodes MQTT packets. Packets of all versions are represented as version 5.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use mqtt_proto::{
     v5::{self, ConnectReasonCode, DisconnectReasonCode as Reason, ErrorV5, Packet, PublishProperties},
 };
 
-/// The first bytes of these packets.
+/// The first byte of a CONNECT packet, and of a SUBACK packet.
 const CONNECT: u8 = 0x10;
 const SUBACK: u8 = 0x90;
 /// The id of the property Subscription Identifier.
@@ -49,7 +49,7 @@ pub(crate) fn next(
     packet.map(Some).ok_or(Reason::MalformedPacket)
 }
 
-/// `None`: no client sends such a packet.
+/// Converts a version 3 packet to version 5. Returns `None` for packets that only servers send.
 fn upgrade(packet: v3::Packet) -> Option<Packet> {
     Some(match packet {
         v3::Packet::Connect(old) => Packet::Connect(v5::Connect {
@@ -95,7 +95,7 @@ fn upgrade(packet: v3::Packet) -> Option<Packet> {
     })
 }
 
-/// `None`: version 3 has no such packet, or it is a SUBACK.
+/// Converts a packet to version 3. Returns `None` if version 3 has no such packet, and for a SUBACK.
 fn downgrade(packet: &Packet) -> Option<v3::Packet> {
     use v3::ConnectReturnCode as Return;
     Some(match packet {
@@ -124,7 +124,7 @@ fn downgrade(packet: &Packet) -> Option<v3::Packet> {
 /// Appends any packet but a PUBLISH.
 pub(crate) fn write(packet: &Packet, version: Protocol, out: &mut Vec<u8>) {
     if let (Packet::Suback(suback), false) = (packet, version == Protocol::V500) {
-        // The codec writes a refusal of version 3 as 3 instead of 0x80.
+        // Encoded by hand, because `mqtt-proto` writes the version 3 failure code as 3 instead of 0x80.
         out.push(SUBACK);
         put_length(2 + suback.topics.len(), out);
         out.extend(suback.pid.value().to_be_bytes());
@@ -138,7 +138,7 @@ pub(crate) fn write(packet: &Packet, version: Protocol, out: &mut Vec<u8>) {
     }
 }
 
-/// The properties that travel with a message; empty if there are none.
+/// Encodes the properties that are forwarded with a message; empty if there are none.
 pub(crate) fn pack(properties: &PublishProperties) -> Bytes {
     let mut bytes = Vec::new();
     if *properties == PublishProperties::default() || properties.encode(&mut bytes).is_err() {
@@ -147,20 +147,20 @@ pub(crate) fn pack(properties: &PublishProperties) -> Bytes {
     bytes.into()
 }
 
-/// The properties of a message from any node; none if a client could not read them.
+/// Decodes the properties of a message from any node. Returns empty properties if a client would reject them.
 pub(crate) fn unpack(bytes: &[u8]) -> PublishProperties {
     let read = PublishProperties::decode(bytes, &mut 0, v5::PacketType::Publish).ok().filter(is_plain);
     PublishProperties { topic_alias: None, subscription_id: None, ..read.unwrap_or_default() }
 }
 
-/// Whether every client accepts the texts in these properties.
+/// Whether the strings in `properties` are free of characters that make clients disconnect.
 pub(crate) fn is_plain(properties: &PublishProperties) -> bool {
     let pairs = properties.user_properties.iter().flat_map(|property| [&property.name, &property.value]);
     let texts = pairs.chain(&properties.content_type).map(Arc::as_ref);
     texts.chain(properties.response_topic.as_deref()).all(banyan_topics::is_plain_text)
 }
 
-/// A PUBLISH to a client. It is written here because the codec knows only one subscription identifier, and copies the payload.
+/// A PUBLISH to a client. Encoded by hand: `mqtt-proto` supports only one subscription identifier, and copies the payload.
 #[derive(Debug)]
 pub(crate) struct Publish<'a> {
     pub(crate) dup: bool,

@@ -1,4 +1,4 @@
-//! CONNECT: who is admitted, and which session a client gets.
+//! Handles CONNECT: authenticates the client, and creates or resumes its session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Delay of the answer to a wrong password.
-const GUESS: Duration = Duration::from_secs(1);
+const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 
 impl Server {
     pub(crate) fn on_connect(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, connect: Connect) {
@@ -26,7 +26,7 @@ impl Server {
         let is_local = connection.is_local;
         let admitted = self.authenticate(&connect, is_local).and_then(|()| check(&connect));
         let client: Arc<str> = match &*connect.client_id {
-            // A client may have chosen any name.
+            // Generate an unused id: another client may have chosen one of this form.
             "" => (id..)
                 .map(|n| format!("banyan-{n}"))
                 .find(|name| !self.sessions.contains_key(&**name))
@@ -43,7 +43,7 @@ impl Server {
                 connection.send(Connack::new(false, code));
                 let is_guess = code == Code::BadUserNameOrPassword;
                 connection.state = if is_guess { State::Refused } else { State::Closing };
-                connection.deadline = is_guess.then(|| now.at + GUESS);
+                connection.deadline = is_guess.then(|| now.at + WRONG_PASSWORD_DELAY);
                 let why = match code {
                     Code::NotAuthorized => "it is on another machine, and no --mqtt-password is set".to_owned(),
                     Code::BadUserNameOrPassword => "its password is wrong or missing".to_owned(),
@@ -88,14 +88,14 @@ impl Server {
         }
     }
 
-    /// Takes a client id from its former connection, and makes room for its session. Returns whether the old session goes on.
+    /// Disconnects any earlier connection of `client`, and makes room for its session. Returns whether the old session resumes.
     fn open_session(&mut self, topics: &mut Topics, now: Now, client: &str, clean: bool) -> Result<bool, Code> {
         self.handle_timeout(topics, now);
         if let Some(old) = self.sessions.get(client).and_then(|session| session.connection) {
             self.disconnect(topics, now, old, Some(Reason::SessionTakenOver));
         }
         match self.sessions.get(client) {
-            // MQTT has no other way to tell a client that it has lost messages.
+            // Do not resume a session that has lost messages: MQTT has no other way to report the loss.
             Some(session) if !clean && !topics.is_broken(session.listener) => return Ok(true),
             Some(_) => self.end_session(topics, now, client, Reason::SessionTakenOver),
             None => {}
@@ -109,7 +109,7 @@ impl Server {
     }
 }
 
-/// Checks what a client asks for, and returns its will with the delay.
+/// Validates a CONNECT packet, and returns its will message with the will's delay in seconds.
 fn check(connect: &Connect) -> Result<Option<(Draft, u32)>, Code> {
     let (asked, name) = (&connect.properties, &connect.client_id);
     let needs_name = connect.protocol != Protocol::V500 && !connect.clean_start;

@@ -14,7 +14,7 @@ use crate::{
 const IN_FLIGHT_BYTES_MAX: usize = 512 * 1024;
 
 impl Server {
-    /// Appends answers and messages to `out`. The error names a client whose session must end because it has lost messages.
+    /// Appends responses and messages to `out`. The error is the id of a client whose session must end due to lost messages.
     pub(crate) fn deliver(
         &mut self,
         topics: &mut Topics,
@@ -30,7 +30,7 @@ impl Server {
         if !topics.is_holding(session.listener) {
             out.extend(std::mem::take(&mut connection.subacks));
         }
-        // Deliveries are sent in order, so the sent ones are the first.
+        // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
         let mut bytes: usize = session.in_flight.iter().take(sent).map(Delivery::bytes).sum();
         while out.len() < enough {

@@ -14,7 +14,7 @@ mod session;
 
 pub use server::{ConnectionId, Limits, Server};
 
-/// Largest packet, in bytes: a message at all its bounds.
+/// Largest packet, in bytes: a message with the maximum payload, properties and topic.
 const PACKET_BYTES_MAX: usize = banyan_topics::PAYLOAD_BYTES_MAX + banyan_topics::PROPERTIES_BYTES_MAX + 2048;
 /// Largest CONNECT packet, in bytes.
 const CONNECT_BYTES_MAX: usize = 128 * 1024;

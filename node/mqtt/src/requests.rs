@@ -14,18 +14,18 @@ use crate::{
     session::{Connection, Session, Subscription},
 };
 
-/// One packet's view of the server.
+/// The server state needed to handle one packet.
 struct Request<'a> {
     topics: &'a mut Topics,
     now: Now,
     connection: &'a mut Connection,
     session: &'a mut Session,
-    /// Why something that the client asked for was refused.
+    /// The reason if the request was refused, for the node's log.
     refusal: Option<String>,
 }
 
 impl Server {
-    /// An error ends the connection.
+    /// Handles a packet from a connected client. An error closes the connection.
     pub(crate) fn on_packet(
         &mut self,
         topics: &mut Topics,
@@ -91,7 +91,7 @@ impl Request<'_> {
         };
         match publish.qos_pid {
             QosPid::Level0 => {}
-            // Version 3 has no negative acknowledgement, and a positive one would be a lie.
+            // Version 3 has no negative acknowledgement, so disconnect rather than acknowledge a refused message.
             _ if self.refusal.is_some() && !self.connection.is_v5() => return Err(Reason::QuotaExceeded),
             QosPid::Level1(pid) => self.connection.send(v5::Puback::new(pid, puback)),
             QosPid::Level2(pid) => {
@@ -187,7 +187,7 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Acknowledgements, and the requests that cannot be refused.
+    /// Handles acknowledgements, and the requests that cannot be refused.
     fn answer(&mut self, packet: Packet) -> Result<(), Reason> {
         let in_flight = &mut self.session.in_flight;
         let mut finish = |id: u16, qos: u8, is_released: bool| {

@@ -14,24 +14,24 @@ use crate::{
     session::{Connection, Session, State},
 };
 
-/// Time to send CONNECT.
+/// Time that a new connection has to send CONNECT.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Unwritten answers beyond which a connection is no longer read, in bytes.
+/// Size of unsent responses at which the server stops reading from a connection, in bytes.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
-/// Most notices that wait.
+/// Maximum number of queued log notices.
 const NOTICES_MAX: usize = 16;
 
-/// Names a connection. Ids are not reused.
+/// Identifies a connection. Ids are not reused.
 pub type ConnectionId = u64;
 
-/// The bounds of a port. Only tests change the defaults.
+/// The limits of one MQTT port. Only tests change the defaults.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Sessions, with or without a connection. Beyond it the one that has been away longest makes room.
+    /// Maximum number of sessions, connected or not. At the limit, the session disconnected for longest is evicted.
     pub sessions: usize,
-    /// Connections without a session. Beyond it the oldest is closed.
+    /// Maximum number of connections without a session. At the limit, the oldest is closed.
     pub strangers: usize,
-    /// Subscriptions of one session.
+    /// Maximum number of subscriptions per session.
     pub subscriptions: usize,
 }
 
@@ -60,7 +60,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Clients on other machines need the `password`; without one they are refused.
+    /// Creates a server. Clients on other machines need the `password`; if it is `None`, they are refused.
     #[must_use]
     pub fn new(password: Option<&str>, limits: Limits) -> Self {
         Self {
@@ -90,7 +90,7 @@ impl Server {
         self.last_id
     }
 
-    /// Takes bytes from a client.
+    /// Handles bytes received from a client.
     pub fn handle_bytes(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, mut bytes: &[u8]) {
         while let Some(connection) = self.connections.get_mut(&id) {
             let (client, bytes_max) = match &connection.state {
@@ -98,7 +98,7 @@ impl Server {
                 State::Connected(client) => (Some(Arc::clone(client)), PACKET_BYTES_MAX),
                 State::Refused | State::Closing => return,
             };
-            // A large packet on a slow link is a sign of life before it is whole.
+            // Any bytes reset the keep-alive timer, because a large packet on a slow link takes long to arrive.
             if client.is_some() {
                 connection.deadline = connection.keep_alive.map(|silence| now.at + silence);
             }
@@ -128,15 +128,15 @@ impl Server {
         }
     }
 
-    /// Whether to read from a connection: not while its client leaves the answers unread.
+    /// Whether to read from a connection; `false` while too many responses to its client are unsent.
     #[must_use]
     pub fn wants_bytes(&self, id: ConnectionId) -> bool {
         let has_room = |connection: &Connection| connection.output.len() + connection.subacks.len() < BACKLOG_BYTES_MAX;
         self.connections.get(&id).is_some_and(has_room)
     }
 
-    /// Appends packets for a client to `out`, until that has `enough` bytes. Returns `false` if the connection is to be closed
-    /// after them.
+    /// Appends packets for a client to `out`, until `out` has `enough` bytes. Returns `false` if the connection must be closed
+    /// after sending them.
     pub fn poll_bytes(
         &mut self,
         topics: &mut Topics,
@@ -174,7 +174,7 @@ impl Server {
         self.connections.get(&id)?.deadline
     }
 
-    /// A connection has ended, whoever ended it.
+    /// Handles a connection that either end has closed.
     pub fn handle_closed(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) {
         self.disconnect(topics, now, id, None);
         self.connections.remove(&id);
@@ -200,7 +200,7 @@ impl Server {
         self.expire(topics, now, &client);
     }
 
-    /// Publishes the will of a session without a connection, and removes the session, if they are due.
+    /// For a disconnected `client`: publishes its will if that is due, and removes its session if that has expired.
     fn expire(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
         let [will, expiry] = session.deadlines();
@@ -262,12 +262,12 @@ impl Server {
         self.connections.len() - self.strangers.len()
     }
 
-    /// A connection that has changed without input of its own.
+    /// The next connection that must be polled although it has received no input.
     pub fn poll_woken(&mut self) -> Option<ConnectionId> {
         self.woken.pop_first()
     }
 
-    /// Something for the node's log: a refusal that the protocol may not be able to tell the client.
+    /// The next line for the node's log, such as a refusal that MQTT may be unable to report to the client.
     pub fn poll_notice(&mut self) -> Option<String> {
         self.notices.pop_front()
     }

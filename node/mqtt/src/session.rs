@@ -17,11 +17,11 @@ pub(crate) struct Connection {
     /// Whether the client runs on this machine, and so needs no password.
     pub(crate) is_local: bool,
     pub(crate) input: BytesMut,
-    /// Answers that wait to be written; messages wait in the session.
+    /// Unsent responses. Unsent messages are queued in the session instead.
     pub(crate) output: Vec<u8>,
     pub(crate) version: Option<Protocol>,
     pub(crate) state: State,
-    /// When the connection ends unless something comes; in [`State::Refused`], when the refusal is sent.
+    /// When the connection times out unless data arrives; in [`State::Refused`], when the refusal is sent.
     pub(crate) deadline: Option<Instant>,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
@@ -31,7 +31,7 @@ pub(crate) struct Connection {
     pub(crate) aliases_max: usize,
     pub(crate) aliases_in: BTreeMap<u16, Topic>,
     pub(crate) aliases_out: BTreeMap<Topic, u16>,
-    /// SUBACK packets that wait until the subscriptions have reached their writers, and their size.
+    /// Encoded SUBACK packets, held back until the subscriptions have reached their writers.
     pub(crate) subacks: Vec<u8>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum State {
     Connected(Arc<str>),
     /// The password was wrong. The answer is delayed, which slows guessing.
     Refused,
-    /// Only `output` is left.
+    /// The connection closes once `output` is sent.
     Closing,
 }
 
@@ -79,16 +79,16 @@ impl Connection {
 pub(crate) struct Session {
     pub(crate) listener: Handle,
     pub(crate) connection: Option<ConnectionId>,
-    /// Seconds for which it outlives its connection; `u32::MAX` is for ever.
+    /// Seconds for which the session outlives its connection; `u32::MAX` means forever.
     pub(crate) expiry_s: u32,
-    /// Since when it has had no connection.
+    /// When the client disconnected; `None` while it is connected.
     pub(crate) away: Option<Instant>,
     /// The will, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
-    /// Subscriptions without wildcards, and with.
+    /// Subscriptions without wildcards, and subscriptions with wildcards.
     exact: BTreeMap<Filter, Subscription>,
     wild: BTreeMap<Filter, Subscription>,
-    /// Ids of QoS 2 messages from the client that are published, and not released yet.
+    /// Packet ids of the client's QoS 2 messages that have been published and still await PUBREL.
     pub(crate) unreleased: BTreeSet<u16>,
     /// Messages to the client that are not acknowledged yet, oldest first; the last ones may be unsent.
     pub(crate) in_flight: VecDeque<Delivery>,
@@ -113,7 +113,7 @@ pub(crate) struct Delivery {
     pub(crate) qos: u8,
     pub(crate) retain: bool,
     pub(crate) subscription_ids: Vec<u32>,
-    /// Whether it was written to the present connection, and to any.
+    /// Whether the packet was sent on the current connection, and whether it was ever sent.
     pub(crate) sent: bool,
     pub(crate) dup: bool,
 }
@@ -134,7 +134,7 @@ impl Session {
         }
     }
 
-    /// The table in which a filter belongs.
+    /// The subscription map for `filter`: the one with wildcards or the one without.
     pub(crate) fn subscriptions(&mut self, filter: &str) -> &mut BTreeMap<Filter, Subscription> {
         if filter.contains(['+', '#']) { &mut self.wild } else { &mut self.exact }
     }

@@ -1,8 +1,8 @@
-//! What a node's row says of its topics and questions.
+//! The advert: the field of a node's gossip row that summarises its topics and questions.
 
 use crate::{Filter, Topic, wire::Field};
 
-/// A set of first levels, each hashed to one of 256 bits. It may contain a level that was never inserted.
+/// A set of first topic levels (`a` in `a/b`), each hashed to one of 256 bits. Lookups may give false positives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Levels([u64; 4]);
 
@@ -37,7 +37,7 @@ impl Levels {
         Self(std::array::from_fn(|word| self.0[word] | other.0[word]))
     }
 
-    pub(crate) fn meets(self, other: Self) -> bool {
+    pub(crate) fn overlaps(self, other: Self) -> bool {
         self.0.iter().zip(other.0).any(|(own, other)| own & other != 0)
     }
 }
@@ -46,10 +46,10 @@ fn first_level(name: &str) -> &str {
     name.split_once('/').map_or(name, |(first, _)| first)
 }
 
-/// A length byte, then the numbers of up to 31 bits; or the length 32 and a bitmap.
+/// Encoding: a length byte, then the indexes of up to 31 set bits; or the length 32 and a bitmap.
 impl Field for Levels {
     fn put(&self, out: &mut Vec<u8>, _: crate::Micros) {
-        let bits: Vec<u8> = (0..=u8::MAX).filter(|bit| self.meets(Self::bit(*bit))).collect();
+        let bits: Vec<u8> = (0..=u8::MAX).filter(|bit| self.overlaps(Self::bit(*bit))).collect();
         let bytes = if bits.len() < 32 { bits } else { self.0.iter().flat_map(|word| word.to_le_bytes()).collect() };
         out.push(bytes.len() as u8);
         out.extend(bytes);
@@ -66,27 +66,27 @@ impl Field for Levels {
     }
 }
 
-/// The field of a row. A node that has never written, kept or answered anything has none.
+/// The topics field of a gossip row. A node that has never written, stored or answered anything has no advert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Advert {
     pub(crate) epoch: u64,
     /// First levels of the messages written in this epoch.
     pub(crate) writes: Levels,
-    /// First levels of the last values on its disk.
+    /// First levels of the last values on the node's disk.
     pub(crate) keeps: Levels,
-    /// First levels of the messages and last values that it holds of lost writers.
+    /// First levels of the messages and last values that the node serves on behalf of lost writers.
     pub(crate) holds: Levels,
-    /// First levels of the questions that it answers.
+    /// First levels of the questions that the node answers.
     pub(crate) answers: Levels,
 }
 
 impl Advert {
-    /// The first levels for which a reader has reason to ask.
+    /// The first levels of all messages and last values that the node can serve.
     pub(crate) fn offers(&self) -> Levels {
         self.writes.with(self.keeps).with(self.holds)
     }
 
-    /// At most 142 bytes.
+    /// Encodes the advert in at most 142 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.epoch.put(&mut out, 0);

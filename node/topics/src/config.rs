@@ -17,38 +17,38 @@ pub const ASK_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 pub(crate) const MIB: usize = 1 << 20;
 
-/// The bounds of a node. Sizes include the bookkeeping of each entry. Only tests change the defaults.
+/// The limits of a node. Sizes include the overhead of each entry. Only tests change the defaults.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Age at which a message leaves the log, and a copy leaves a reader's node.
+    /// Age at which a message is evicted from the writer's log and from the readers' copies.
     pub log_age: Duration,
     /// Size of the log of this node's own messages.
     pub log_bytes: usize,
-    /// Size of the copies of all other writers together.
+    /// Maximum total size of the copies of other writers' messages.
     pub copies_bytes: usize,
-    /// Size of the index of evicted messages, for the own log and again for all copies. It makes the count of a gap exact.
+    /// Maximum size of the index of evicted messages, which makes gap counts exact. The own log and the copies get one each.
     pub index_bytes: usize,
-    /// Last values of topics that were written on this node.
+    /// Maximum number of last values of topics that were written on this node.
     pub values: usize,
-    /// Size of those values.
+    /// Maximum size of the last values of topics that were written on this node.
     pub values_bytes: usize,
-    /// Last values of other topics.
+    /// Maximum number of cached last values, of topics that were written only on other nodes.
     pub cached_values: usize,
-    /// Size of those values.
+    /// Maximum size of the cached last values.
     pub cached_values_bytes: usize,
     /// How long the removal of a last value is remembered.
     pub removal_age: Duration,
-    /// Size of everything that waits for this node's listeners. Beyond it the longest queue loses its oldest entries.
+    /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
     pub queue_bytes: usize,
-    /// Filters of all listeners of a node.
+    /// Maximum number of filters over all listeners of a node.
     pub filters: usize,
-    /// Writers that one node reads, and readers that one node serves.
+    /// Maximum number of writers that a node reads from, and of readers that it serves.
     pub peers: usize,
-    /// Further peers that are asked for copies of lost writers.
+    /// Maximum number of additional peers that are asked for copies of lost writers' messages.
     pub holders: usize,
-    /// Open questions of this node, open questions to it, its responders, and its waits for receipts: each by itself.
+    /// Limit for each of: pending outgoing questions, pending incoming questions, responders, and messages awaiting receipts.
     pub questions: usize,
-    /// Size of open questions in each direction, and of answers that wait for their asker.
+    /// Maximum size of the pending questions in each direction. Unread answers count with the outgoing questions.
     pub questions_bytes: usize,
 }
 

@@ -6,20 +6,20 @@ use crate::{PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
-    /// The text is no topic, or no filter.
+    /// The text is not a valid topic or filter.
     #[error("{name:?} is not a valid {kind}: {rule}")]
     InvalidName {
         /// `topic` or `filter`.
         kind: &'static str,
         /// The beginning of the text.
         name: String,
-        /// The rule that it breaks.
+        /// The rule that the text violates.
         rule: &'static str,
     },
     /// The payload or its properties are too large.
     #[error("a payload has at most {PAYLOAD_BYTES_MAX} bytes, and its properties at most {PROPERTIES_BYTES_MAX}")]
     TooLarge,
-    /// The rules of this node forbid it.
+    /// This node's access rules forbid the request.
     #[error("the rules of this node do not allow it to {action} {name:?}")]
     Forbidden {
         /// `write`, `read`, `ask` or `answer`.
@@ -27,13 +27,13 @@ pub enum TopicError {
         /// The topic, or the name of the question.
         name: String,
     },
-    /// A bound of this node is reached.
+    /// A limit of this node is reached.
     #[error("this node has reached its limit of {0}")]
     Full(&'static str),
     /// The request needs streams to too many nodes.
     #[error("{nodes} nodes are meant, but topics and questions reach at most {limit}; use a track for more")]
     TooManyNodes {
-        /// Nodes that are meant.
+        /// The number of nodes that the request addresses.
         nodes: usize,
         /// The limit.
         limit: usize,
@@ -41,7 +41,7 @@ pub enum TopicError {
     /// The question was answered already, or its asker no longer waits.
     #[error("nobody waits for this answer: the question was answered, or has timed out")]
     UnknownQuestion,
-    /// No known node is among the targets of a question.
+    /// No known node matches the targets of a question.
     #[error("no node matches {0}")]
     NoTarget(String),
     /// The message was published, but its last value is not on disk.

@@ -1,4 +1,4 @@
-//! What waits for the listeners of this node. All queues share one bound, in which a message counts once.
+//! The queues of this node's listeners. All queues share one size limit, in which a shared message counts once.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -9,26 +9,26 @@ use banyan_gossip::PeerId;
 
 use crate::{Handle, Message, Micros, Topic};
 
-/// Memory of one entry of a queue, with the queue's spare room.
+/// Memory per queue entry, including the queue's spare capacity.
 const ENTRY_BYTES: usize = 96;
 
-/// What a listener gets.
+/// An item delivered to a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Item {
-    /// A message. Each comes once, and those of one writer come in order.
+    /// A message. Each is delivered once, and the messages of one writer are delivered in order.
     Message(Arc<Message>),
-    /// The last value of a topic: at the beginning, and whenever the messages alone would leave the listener with another
-    /// value than the mesh has. An empty payload says that the value was removed.
+    /// The last value of a topic. Sent when the subscription starts, and whenever the messages alone would leave the
+    /// listener with a different value than the mesh. An empty payload means that the value was removed.
     Value(Arc<Message>),
-    /// The last values, and the messages that were asked for from the past, are complete. Comes once.
+    /// All initial last values and requested past messages have been delivered. Sent once.
     Synced {
-        /// Nodes that may have more, but could not be reached.
+        /// Nodes that may have more values or messages, but could not be reached.
         unreached: Vec<PeerId>,
     },
-    /// Messages are missing for good.
+    /// Messages are permanently lost.
     Gap(Gap),
-    /// A writer is not read for now, because it has too many readers, or this node too many writers.
+    /// This writer is not read for now: it has too many readers, or this node reads too many writers.
     Refused(PeerId),
 }
 
@@ -36,11 +36,11 @@ pub enum Item {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
-    /// The node on which they were written.
+    /// The node on which the messages were written.
     pub writer: PeerId,
-    /// How many of them match the listener's filters. `None`: that is unknown, and may be 0.
+    /// The number of lost messages that match the listener's filters. `None` if unknown; the number may then be 0.
     pub count: Option<u64>,
-    /// Why.
+    /// Why the messages are lost.
     pub reason: GapReason,
 }
 
@@ -48,9 +48,9 @@ pub struct Gap {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum GapReason {
-    /// They had left the log before this node could read them.
+    /// The messages were evicted from the log before this node could read them.
     Expired,
-    /// The listener did not take them in time.
+    /// The listener did not read its queue in time.
     Slow,
     /// The writer has crashed or stays away, and no other node has all of its messages.
     WriterLost,
@@ -73,36 +73,36 @@ impl GapReason {
 
 #[derive(Debug)]
 pub(crate) enum Entry {
-    /// The outer `Arc` is shared by the queues alone: its last owner releases the message's bytes. The flag: see
-    /// [`Queue::broken`].
+    /// A message, and whether its loss sets [`Queue::broken`]. Only queues share the outer `Arc`, so its last owner
+    /// subtracts the message's size from the total.
     #[expect(clippy::redundant_allocation, reason = "the two counts mean different things")]
     Message(Arc<Arc<Message>>, bool),
-    /// The last value of a topic, if it still has this stamp and number when the entry's turn comes.
+    /// The last value of a topic. Skipped if the value no longer has this (stamp, number) when the entry is dequeued.
     Value(Topic, (u64, u64)),
     Gap(Box<Gap>),
     Note(Box<Item>),
 }
 
-/// One listener.
+/// The queue and state of one listener.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) entries: VecDeque<Entry>,
     bytes: usize,
-    /// What was dropped from the front, and is told before the entries.
+    /// Gaps for the entries that were dropped from the front. They are delivered before `entries`.
     gaps: BTreeMap<(PeerId, GapReason), Option<u64>>,
     notes: VecDeque<Item>,
     pub(crate) subscriptions: BTreeSet<u64>,
-    /// Subscriptions that wait for their last values. Until they have them, the listener gets nothing.
+    /// The number of subscriptions that still wait for their last values. The listener gets nothing until it is 0.
     pub(crate) holding: usize,
-    /// Topics whose last value the listener may lack, and from when it is sent.
+    /// Topics whose last value the listener may lack, each with the earliest time to send the value.
     pub(crate) owed: BTreeMap<Topic, Micros>,
-    /// A last value was dropped: all are sent again when the queue is empty.
+    /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
     pub(crate) stale: bool,
-    /// Subscriptions whose last values are queued when the listener next reads, each with whether removals are too.
+    /// Subscriptions whose last values are queued at the listener's next read, each with whether to include removals.
     pub(crate) unlisted: BTreeMap<u64, bool>,
-    /// Its client is disconnected: only messages for reliable subscriptions are queued.
+    /// Whether the listener's client is disconnected. If so, only messages for reliable subscriptions are queued.
     pub(crate) away: bool,
-    /// A message for a reliable subscription was lost.
+    /// Whether a message for a reliable subscription was lost.
     pub(crate) broken: bool,
 }
 
@@ -111,13 +111,13 @@ pub(crate) struct Queue {
 pub(crate) struct Inbox {
     pub(crate) queues: BTreeMap<Handle, Queue>,
     pub(crate) bytes: usize,
-    /// Gaps that listeners were told, and the messages in those with a count.
+    /// The number of gaps reported to listeners, and the sum of their known message counts.
     pub(crate) gaps: u64,
     pub(crate) missed: u64,
 }
 
 impl Inbox {
-    /// Queues a message for listeners, each with whether it must not lose it.
+    /// Queues `message` for `listeners`. Each listener comes with a flag for whether its delivery must be reliable.
     pub(crate) fn push_message(&mut self, message: &Arc<Message>, listeners: &[(Handle, bool)]) {
         let shared = Arc::new(Arc::clone(message));
         for (listener, reliable) in listeners {

@@ -1,7 +1,7 @@
 //! The format of the file of last values: a header with the version, then records that are only ever appended.
 //!
 //! A record is a length (4 bytes, big-endian), a message as on the wire, and the first 8 bytes of the BLAKE3 hash of both. A crash
-//! can only cut the last record short. Of several records of a topic the last one counts.
+//! can only truncate the last record. If a topic has several records, the last one wins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,17 +11,17 @@ use crate::{Message, wire::Field};
 pub const HEADER: &[u8] = b"banyan-values 1\n";
 const CHECKSUM_BYTES: usize = 8;
 
-/// The file has another header: a newer version has written it, or it is no file of last values.
+/// The error for an unknown header: a newer version wrote the file, or it is not a file of last values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not a file of last values in version 1; a newer version of Banyan may have written it")]
 pub struct UnknownFormat;
 
-/// What a file holds.
+/// The contents of a file of last values.
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// The last value of each topic.
     pub values: Vec<Arc<Message>>,
-    /// Whether some bytes were no record, and no cut-off last record either. The records around them are in `values`.
+    /// Whether the file has corrupt bytes, other than a truncated last record. The intact records are still in `values`.
     pub damaged: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct Loaded {
 pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
     let at = out.len();
     out.extend([0; 4]);
-    // The age is not stored: it follows from the time of day when the file is read.
+    // Store an age of 0: the real age is computed from the wall clock when the file is read.
     message.put(out, message.born);
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
@@ -69,7 +69,7 @@ fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
     blake3::hash(hashed).as_bytes().starts_with(checksum).then_some((message, rest))
 }
 
-/// Whether the file ends within a record. A damaged length is told from that by a message that ends elsewhere.
+/// Whether `bytes` is a truncated last record. If a whole message ends elsewhere, the length field is corrupt instead.
 fn is_cut_off(bytes: &[u8]) -> bool {
     let Some((length, body)) = bytes.split_first_chunk() else { return true };
     let (length, mut rest) = (u32::from_be_bytes(*length) as usize, body);

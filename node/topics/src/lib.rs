@@ -1,8 +1,8 @@
 //! Topics and questions without IO: small messages from any node to any node.
 //!
-//! Each node logs what is written there. A node with listeners opens one stream to each peer whose row advertises a matching
-//! first level, and sends its filters and positions. [`Topics`] is the state machine of one node; `docs/TOPICS.md` describes
-//! the behaviour, and `docs/PROTOCOL.md` the frames.
+//! Each node logs the messages written on it. A node with listeners opens one stream to each peer whose gossip row
+//! advertises a matching first topic level, and sends its filters and log positions. [`Topics`] is the state machine of
+//! one node; `docs/TOPICS.md` describes the behaviour, and `docs/PROTOCOL.md` the frames.
 //!
 //! This crate is an inner part of `banyan-node`, which re-exports what programs need. Its other items may change.
 
@@ -35,7 +35,7 @@ fn micros(duration: std::time::Duration) -> Micros {
     Micros::try_from(duration.as_micros()).unwrap_or(Micros::MAX).min(TIME_MAX)
 }
 
-/// Bound of all times and ages, about 1,100 years: sums of a few cannot overflow.
+/// Upper limit of all times and ages, about 1,100 years, so that adding a few of them cannot overflow.
 const TIME_MAX: Micros = 1 << 55;
 const MILLISECOND: Micros = 1_000;
 const SECOND: Micros = 1_000_000;

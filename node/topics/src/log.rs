@@ -1,21 +1,21 @@
-//! The recent messages of one run of one writer: all of them at the writer, and at a reader those that it has received.
+//! The recent messages of one epoch (process run) of one writer. The writer has all of them; a reader has those it received.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{Message, Micros, TIME_MAX, Topic, advert::Levels, wire::Start};
 
-/// Memory of a [`Run`] beside its topic.
+/// Memory of a [`Run`], excluding its topic.
 const RUN_BYTES: usize = 128;
 
 /// Messages by number, and an index with the topics of evicted ones.
 #[derive(Debug)]
 pub(crate) struct Log {
     held: BTreeMap<u64, Arc<Message>>,
-    /// By first number; the runs do not overlap.
+    /// Runs of evicted messages, keyed by their first message number. Runs do not overlap.
     index: BTreeMap<u64, Run>,
-    /// Messages before this number have left the index too.
+    /// Messages before this number have been dropped from the index too.
     forgotten: u64,
-    /// When the newest of those was written.
+    /// When the newest message that was dropped from the index was written.
     forgotten_born: Micros,
     pub(crate) bytes: usize,
     pub(crate) index_bytes: usize,
@@ -33,7 +33,7 @@ struct Run {
     last_born: Micros,
 }
 
-/// What a log has at or after a number.
+/// The next item of a log at or after a given message number.
 #[derive(Debug)]
 pub(crate) enum Step<'a> {
     Message(&'a Arc<Message>),
@@ -61,7 +61,7 @@ impl Log {
         self.held.len()
     }
 
-    /// The first number of which something is known, and the time from which all messages are known.
+    /// Returns the first message number that the log or its index covers, and the time from which they cover all messages.
     pub(crate) const fn horizon(&self) -> (u64, Micros) {
         (self.forgotten, self.forgotten_born + 1)
     }
@@ -74,7 +74,7 @@ impl Log {
         }
     }
 
-    /// Records messages that were lost before they came here.
+    /// Records that the messages `first..end` were lost before they reached this node.
     pub(crate) fn insert_lost(&mut self, first: u64, end: u64, topic: &Topic, now: Micros) {
         self.note(topic, now);
         self.index_run(first, Run { end, topic: topic.clone(), first_born: -TIME_MAX, last_born: now });
@@ -90,7 +90,7 @@ impl Log {
         if first >= run.end {
             return;
         }
-        // A run of the same topic that touches this one joins it; so does any that overlaps.
+        // Merge with every overlapping run, and with a directly preceding run of the same topic.
         let joins = |at: u64, other: &Run, first: u64, run: &Run| {
             (other.end > first && at < run.end) || (other.end == first && other.topic == run.topic)
         };
@@ -143,7 +143,7 @@ impl Log {
         }
     }
 
-    /// The number at which to begin, at most `end`; and whether earlier messages that `start` asks for may be missing.
+    /// Converts `start` to a message number, at most `end`. Also returns whether earlier requested messages may be missing.
     pub(crate) fn resolve(&self, start: Start, end: u64) -> (u64, bool) {
         let time = match start {
             Start::Number(number) => return (number.min(end), false),

@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::{Handle, Micros, SECOND, Topic};
 
-/// Memory of a message beside its topic, payload and properties, with its entry in a log or among the last values.
+/// Memory of a message excluding its topic, payload and properties, but including its entry in a log or the value store.
 const OVERHEAD_BYTES: usize = 320;
 
-/// One run of one writer. Its messages are numbered from 0.
+/// One epoch (process run) of one writer. Its messages are numbered from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Source {
     pub(crate) writer: PeerId,
@@ -25,7 +25,7 @@ pub struct MessageId {
     pub writer: PeerId,
     /// The incarnation with which that node was started.
     pub epoch: u64,
-    /// Counts the messages of that start, over all topics, from 0.
+    /// The sequence number within the epoch, from 0, shared by all topics.
     pub number: u64,
 }
 
@@ -41,10 +41,10 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// What a writer hands in.
+/// A message to be written, before it has an id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Draft {
-    /// Where it goes.
+    /// The topic to write to.
     pub topic: Topic,
     /// The content.
     pub payload: Bytes,
@@ -56,9 +56,9 @@ pub struct Draft {
     pub qos: u8,
     /// Seconds after which it is no longer delivered.
     pub expiry_s: Option<u32>,
-    /// MQTT 5 properties in their encoding; only the MQTT server reads them.
+    /// Encoded MQTT 5 properties; only the MQTT server reads them.
     pub properties: Bytes,
-    /// The listener of the client that wrote it, for MQTT's option No Local. It stays on the writer's node.
+    /// The listener of the writing client, for MQTT's No Local option. Not sent to other nodes.
     pub client: Option<Handle>,
 }
 
@@ -76,9 +76,9 @@ impl Draft {
 pub struct Message {
     pub(crate) id: MessageId,
     pub(crate) draft: Draft,
-    /// The writer's time of day in microseconds; for a last value raised above that of the value that it replaces.
+    /// The writer's wall clock in microseconds. For a last value, raised if needed to exceed the stamp of the replaced value.
     pub(crate) stamp: u64,
-    /// When it was written, on this node's clock. For a message of a peer that is later than the truth by the time in transit.
+    /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
     pub(crate) born: Micros,
 }
 
@@ -113,7 +113,7 @@ impl Message {
         self.stamp
     }
 
-    /// Everything that the writer handed in.
+    /// The draft from which the message was written.
     #[doc(hidden)]
     #[must_use]
     pub const fn draft(&self) -> &Draft {
@@ -128,12 +128,12 @@ impl Message {
         self.draft.expiry_s.is_some_and(|seconds| now - self.born > Micros::from(seconds) * SECOND)
     }
 
-    /// Whether a topic with this last value has no value.
+    /// Whether this last value is a removal or has expired, so that its topic has no value.
     pub(crate) fn is_void(&self, now: Micros) -> bool {
         self.draft.payload.is_empty() || self.is_expired(now)
     }
 
-    /// Of two last values the one with the greater rank wins.
+    /// The sort key for conflicts between last values: the greater rank wins.
     pub(crate) const fn rank(&self) -> (u64, MessageId) {
         (self.stamp, self.id)
     }

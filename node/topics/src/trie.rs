@@ -35,7 +35,7 @@ impl Trie {
         }
     }
 
-    /// The ids, ascending and each once, with a filter that matches every topic that `name` matches. `name` is a topic or a filter.
+    /// The sorted, distinct ids of the subscriptions with a filter that covers `name`, which is a topic or another filter.
     pub(crate) fn covering(&self, name: &str) -> Vec<u64> {
         let mut ids: Vec<u64> = self.exact.get(name).into_iter().flatten().copied().collect();
         self.root.collect(name.split('/'), !name.starts_with('$'), &mut ids);

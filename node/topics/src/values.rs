@@ -17,9 +17,9 @@ pub(crate) struct Values {
     pub(crate) changes: u64,
     pub(crate) durable: Usage,
     pub(crate) cached: Usage,
-    /// Durable topics that have changed since they were last handed to the disk.
+    /// Durable topics that have changed since the last save.
     pub(crate) unsaved: BTreeSet<Topic>,
-    /// Whether the file has an entry that it must lose.
+    /// Whether the file must be rewritten, because it contains an entry that was dropped.
     pub(crate) needs_rewrite: bool,
     next_sweep: Micros,
 }
@@ -27,13 +27,13 @@ pub(crate) struct Values {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) message: Arc<Message>,
-    /// The number of the change by which peers get it.
+    /// The sequence number of the entry's latest change; changes are sent to peers in this order.
     pub(crate) change: u64,
-    /// Whether the topic was written on this node. Its value is then stored, whoever wrote it last.
+    /// Whether the topic was ever written on this node. If so, its value is saved to disk, even if another node wrote it last.
     pub(crate) durable: bool,
     /// The epoch in which the writer itself last sent this value; 0 if it never did.
     pub(crate) vouched: u64,
-    /// Whether the writer may be unable to serve this value, so that this node does.
+    /// Whether the writer may be unable to serve this value, in which case this node serves it.
     pub(crate) orphan: bool,
 }
 
@@ -46,11 +46,11 @@ pub(crate) struct Usage {
 /// The result of a merge.
 #[derive(Debug)]
 pub(crate) enum Merged {
-    /// The message is the last value now, in place of this one.
+    /// The message is now the last value; holds the value that it replaced.
     Won(Option<Arc<Message>>),
-    /// It is the known value, or an older one.
+    /// The message is the current value, or an older one.
     Known,
-    /// There is no room for it; an older value of its topic is gone.
+    /// There is no room for the message; any older value of its topic has been removed.
     Dropped,
 }
 
@@ -79,7 +79,7 @@ impl Values {
         self.by_change.range(change..).next().and_then(|(_, topic)| self.entries.get(topic))
     }
 
-    /// Whether the bounds of its class have room for a message in place of the topic's present value.
+    /// Whether `message` fits the limits for durable or cached values when it replaces the topic's current value.
     pub(crate) fn has_room(&self, message: &Message, durable: bool, config: &Config) -> bool {
         let (usage, count_max, bytes_max) = if durable {
             (self.durable, config.values, config.values_bytes)
@@ -93,7 +93,7 @@ impl Values {
                 && usage.bytes + message.weight() - old.unwrap_or(0) <= bytes_max)
     }
 
-    /// `own`: the message was written on this node.
+    /// Stores `message` if it outranks the topic's current value. `own` says whether it was written on this node.
     pub(crate) fn merge(&mut self, message: &Arc<Message>, own: bool, config: &Config) -> Merged {
         let old = self.get(message.topic());
         if old.is_some_and(|old| old.message.rank() >= message.rank()) {
@@ -117,7 +117,7 @@ impl Values {
         Merged::Won(old)
     }
 
-    /// Inserts the value of a topic that has none, whatever the bounds.
+    /// Inserts the value of a topic that has none, ignoring the limits.
     pub(crate) fn insert(&mut self, message: Arc<Message>, durable: bool) {
         let usage = if durable { &mut self.durable } else { &mut self.cached };
         (usage.count, usage.bytes) = (usage.count + 1, usage.bytes + message.weight());
@@ -127,7 +127,7 @@ impl Values {
         self.entries.insert(topic, Entry { message, change, durable, vouched: 0, orphan: false });
     }
 
-    /// Has peers get a value again.
+    /// Marks the value of `topic` as changed, so that it is sent to peers again.
     pub(crate) fn touch(&mut self, topic: &Topic) {
         let Some(entry) = self.entries.get_mut(topic) else { return };
         self.by_change.remove(&entry.change);
@@ -145,7 +145,7 @@ impl Values {
         Some(entry.message)
     }
 
-    /// Removes all durable removals and expired values. Without a new removal, a full store is searched at most once a second.
+    /// Drops all durable removals and expired values. Runs at most once a second, unless a new removal was stored.
     pub(crate) fn sweep_void(&mut self, now: Micros) {
         if self.next_sweep <= now {
             self.next_sweep = now + SECOND;
@@ -153,9 +153,9 @@ impl Values {
         }
     }
 
-    /// Removes the entries for which `goes` holds.
-    pub(crate) fn sweep(&mut self, goes: impl Fn(&Entry) -> bool) {
-        let gone = self.entries.values().filter(|entry| goes(entry));
+    /// Removes the entries for which `should_remove` returns `true`.
+    pub(crate) fn sweep(&mut self, should_remove: impl Fn(&Entry) -> bool) {
+        let gone = self.entries.values().filter(|entry| should_remove(entry));
         for (topic, durable) in gone.map(|entry| (entry.message.topic().clone(), entry.durable)).collect::<Vec<_>>() {
             self.remove(&topic);
             self.needs_rewrite |= durable;

@@ -13,10 +13,10 @@ use crate::{
 
 /// Largest frame, in bytes.
 pub(crate) const FRAME_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + PROPERTIES_BYTES_MAX + 4096;
-/// Most bytes of frames that wait for one stream; messages and values are not queued. Beyond it the stream is closed.
+/// Maximum size of the frames queued for one stream; above it the stream is closed. Messages and values are never queued.
 const OUTBOX_BYTES_MAX: usize = 160 * MIB;
 
-/// A part of a frame. `now` is this node's clock, by which the time of a message travels as its age.
+/// A field of a frame. `now` is the local clock, needed because a message's write time is sent as an age.
 pub(crate) trait Field: Sized {
     fn put(&self, out: &mut Vec<u8>, now: Micros);
     fn take(input: &mut &[u8], now: Micros) -> Option<Self>;
@@ -58,7 +58,7 @@ macro_rules! frames {
 frames! {
     /// Asks for [`Frame::Clock`].
     1 Ping {}
-    /// Registers a subscription. With `values` the last values are listed.
+    /// Registers a subscription. With `values`, the peer also sends the matching last values.
     2 Want { id: u64, filters: Vec<Filter>, values: bool }
     3 Unwant { id: u64 }
     /// Asks for the log; takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
@@ -68,7 +68,7 @@ frames! {
     6 Keep { levels: Levels }
     /// Asks for copies that were offered.
     7 Recall { id: u64, source: Source, start: Start }
-    /// The receipt of a message.
+    /// Acknowledges a message.
     8 Ack { number: u64 }
     /// Confirms [`Frame::End`].
     9 EndSeen {}
@@ -76,36 +76,36 @@ frames! {
 
     /// The first frame of the serving side, and its answer to [`Frame::Ping`].
     32 Clock { epoch: u64, clock: Micros }
-    /// Instead of the first clock: the node serves as many readers as it may.
+    /// Sent instead of the first `Clock` if the node has reached its limit of readers.
     33 Refused {}
-    /// The log had been read up to `was`, and is now read from `to`.
+    /// The stream's log cursor moves from `was` to `to`.
     34 Seek { was: u64, to: u64 }
     /// A subscription follows the log from `from`. With `unsure`, earlier messages that it asked for may be missing.
     35 Started { id: u64, from: u64, unsure: bool }
     36 Message { message: Arc<Message> }
-    /// The messages `first..end` had this topic, and have left the log.
+    /// The messages `first..end` had this topic, and have been evicted from the log.
     37 Lost { first: u64, end: u64, topic: Topic }
-    /// Nothing is known any more of the messages before `end`.
+    /// The messages before `end` have been evicted, and their topics are no longer known.
     38 Forgotten { end: u64 }
     /// The log has nothing more for this reader before `end`.
     39 Progress { end: u64 }
-    /// The subscription has what the log held when it started.
+    /// The subscription has received all messages that were in the log when it started.
     40 CaughtUp { id: u64 }
-    /// The writer leaves, and has written `end` messages.
+    /// The writer is leaving, and has written `end` messages.
     41 End { end: u64 }
     42 Value { message: Arc<Message> }
     /// The last values and offers for a subscription are complete.
     43 Listed { id: u64 }
-    /// The rules have kept a message from this reader, so that its copies are incomplete.
+    /// Access rules have withheld a message from this reader, so its copies are incomplete.
     44 Withheld { source: Source }
-    /// The node has every message in `start..end` that the subscription matches. They include all that were written from `since` on,
-    /// and the newest was written at `newest`.
+    /// Offers copies: the sender has every matching message in `start..end`. That includes all written from `since` on; the
+    /// newest was written at `newest`.
     45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros }
     /// Copies follow, as after [`Frame::Started`].
     46 Resumed { id: u64, source: Source, from: u64, unsure: bool }
     47 Copy { id: u64, message: Arc<Message> }
     48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic }
-    /// All copies before `end` were sent. With `last`, the writer wrote no more.
+    /// All copies before `end` have been sent. `last` means that the writer's epoch ends there.
     49 Recalled { id: u64, source: Source, end: u64, last: bool }
     /// `outcome` is 0 for an answer, 1 if there is no responder, 2 for a failure with its reason as the payload.
     50 Answer { id: u64, outcome: u64, payload: Bytes }
@@ -119,7 +119,7 @@ pub(crate) enum Start {
     Time(Micros),
 }
 
-/// The peer broke the protocol, or a bound.
+/// The error for a peer that violated the protocol or exceeded a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -151,7 +151,7 @@ impl Decoder {
     }
 }
 
-/// Frames that wait for their stream.
+/// The send queue of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     frames: VecDeque<Frame>,
@@ -251,7 +251,7 @@ impl Field for Bytes {
         put_slice(self, out);
     }
 
-    /// A copy, so that a small payload does not keep a large buffer alive.
+    /// Copies the bytes, so that a small payload does not keep a large buffer alive.
     fn take(input: &mut &[u8], _: Micros) -> Option<Self> {
         take_slice(input, PAYLOAD_BYTES_MAX).map(Self::copy_from_slice)
     }

@@ -1,7 +1,7 @@
 //! The address book: peers that a node dials at its start and whenever it is alone. It is kept on disk, so that a mesh
 //! forms again after all its bootstrap nodes have gone.
 //!
-//! Live peers are preferred. Gone peers stay while there is room, because after a power cut all peers are gone.
+//! Live peers are preferred. Dead or departed peers stay while there is room, because after a power cut all peers are dead.
 
 use std::collections::BTreeMap;
 

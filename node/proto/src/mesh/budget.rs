@@ -1,13 +1,13 @@
 //! The gossip budget: which of this node's track memberships are listed in its row.
 //!
-//! Each change of a row reaches every node, so a mesh in which all members list their places pays the square of its size for
-//! each track. Beyond [`ENTRIES_MAX`] a row is *sparse*: it lists what the node publishes, and a member's entry only if
+//! Each change of a row reaches every node, so listing every member's tree position costs O(n²) messages per track. Above
+//! [`ENTRIES_MAX`] a row becomes *sparse*: it lists the tracks that the node publishes, but a track that it follows only if
 //!
-//! - the table lacks free slots at this depth or above: the node *advertises* its own;
-//! - the node is the entry of its site, which the site's other members must find;
-//! - the node is an orphan of a reliable track, for which the origin is to wait;
-//! - the origin *calls the roll*, because the track fills uplinks and its tree is laid out by the rows;
-//! - a node of version 0.1.0 has a part in the track.
+//! - the table lists too few free slots at this depth or above, so the node *advertises* its own;
+//! - the node is its site's entry point (its parent is in another site), which the site's other members must find;
+//! - the node is an orphan (it has lost its parent) on a reliable track, so the origin must wait for it;
+//! - the origin makes a *roll call* (asks all members to list the track), to plan the tree of a track that fills uplinks;
+//! - a node of version 0.1.0 takes part in the track.
 //!
 //! A few advertisers and orphans are enough. Each candidate waits for a random time, and is not listed if enough others are.
 
@@ -28,24 +28,24 @@ pub(super) const ENTRIES_MAX: usize = 24;
 /// Target number of advertised free slots for a track whose origin is full, and the maximum number of rows that advertise them.
 const ADVERTISED_SLOTS: usize = 16;
 const ADVERTISERS_MAX: usize = 8;
-/// An orphan is listed after one to two times this delay: most repairs are done by then, and its claim lasts 1.5 s.
+/// A node that lost its parent is listed after 1 to 2 times this delay. Most repairs finish sooner; its data is kept for 1.5 s.
 const ORPHAN_AFTER: Duration = Duration::from_millis(400);
-/// Number of listed orphans of a track at which further orphans stay unlisted.
+/// Maximum number of orphans (nodes that have lost their parent) that list themselves for one track.
 const ORPHANS_MAX: usize = 4;
-/// Time for a roll call to reach the members, and for their rows to come back.
+/// Time for a roll call (the origin's request that all members list the track) to spread, and for their rows to come back.
 const ROLL_CALL_WAIT: Duration = Duration::from_millis(400);
 
-/// Why a sparse row lists the entry of a member.
+/// Why a row lists a followed track although the row is sparse (omits most followed tracks).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reason {
     Advertised,
     Entry,
     Orphan,
-    /// Required by a roll call, or by a node of version 0.1.0.
+    /// Required by the origin's roll call (all members must list the track), or by a node of version 0.1.0.
     Demanded,
 }
 
-/// The members' entries that a sparse row lists.
+/// Whether this node's row is sparse (omits most followed tracks), and which followed tracks it lists anyway.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     sparse: bool,
@@ -84,8 +84,8 @@ impl Budget {
         }
     }
 
-    /// Returns the free slots to advertise. A sparse row without entries keeps its old number, unless that is so low that peers
-    /// would not ask this node to relay.
+    /// Returns the number of free slots to advertise. In a large mesh, a row that lists no tracks keeps its old number to save
+    /// gossip, unless that number is so low that peers would not ask this node to relay.
     pub(super) fn free(&mut self, free: u16, has_entries: bool) -> u16 {
         if !self.sparse || has_entries || self.free < free.min(VOLUNTEER_SLOTS_MIN) {
             self.free = free;
@@ -99,7 +99,7 @@ const fn has_room(entry: &TrackEntry) -> bool {
 }
 
 impl Mesh {
-    /// Makes the row sparse or complete, by the size of the mesh and the number of tracks.
+    /// Decides from the mesh size and the number of tracks whether the row is sparse (omits most followed tracks).
     pub(super) fn review_size(&mut self) {
         let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);
         let peers = self.table().live_len();
@@ -180,8 +180,8 @@ impl Mesh {
         free.len() < ADVERTISERS_MAX && free.iter().sum::<usize>() < wanted
     }
 
-    /// The random delay before an entry is listed. One advertiser of each depth is due after the first [`DOUBLING`],
-    /// and twice as many after each further one.
+    /// The random delay before an entry is listed. On average, one node per depth advertises its slots after the first
+    /// [`DOUBLING`] interval, and the number doubles with each further interval.
     fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
         let Some(depth) = tree.depth().filter(|_| reason == Reason::Advertised) else {
             return ORPHAN_AFTER.mul_f64(1.0 + rng.f64());
@@ -203,7 +203,7 @@ impl Mesh {
         legacy
     }
 
-    /// Asks all members of `track`, which this node publishes, to list their entries. Returns whether they have had time to.
+    /// Asks all members of `track`, which this node publishes, to list it in their rows. Returns whether the wait is over.
     pub(super) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
         let Some(source) = self.trees.get(track).and_then(Tree::source).filter(|_| self.table().sparse_len() > 0)
         else {
@@ -214,15 +214,15 @@ impl Mesh {
         now >= since + ROLL_CALL_WAIT
     }
 
-    /// Whether `track` is known to be light and the row is sparse. In so large a mesh, a connection for each tree edge or a
-    /// report each second would cost more than the track itself.
+    /// Whether the mesh is large (the row omits most followed tracks) and `track` is known to need under 16 kB/s per child.
+    /// A connection for each tree edge or a report each second would then cost more than the track itself.
     #[doc(hidden)]
     #[must_use]
     pub fn is_light_in_crowd(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| tree.load().is_light())
     }
 
-    /// Whether the row is sparse and `track` is slow: nothing on it needs attention within 200 ms.
+    /// Whether the mesh is large (the row omits most followed tracks) and nothing on `track` needs attention within 200 ms.
     #[doc(hidden)]
     #[must_use]
     pub fn is_slow_in_crowd(&self, track: &TrackName) -> bool {
@@ -239,11 +239,11 @@ impl Mesh {
     }
 }
 
-/// The tracks of the nodes of version 0.1.0, which find parents by rows and digests alone.
+/// The tracks of version 0.1.0 nodes, which find parents only through rows and their digests of unlisted tracks.
 #[derive(Debug, Default)]
 struct Legacy<'a> {
     listed: BTreeSet<&'a TrackName>,
-    /// Whether such a node has more tracks than its row lists. It may then be waiting for any track: digests omit those.
+    /// Whether such a node has more tracks than its row lists. It may then await any track, since digests omit awaited tracks.
     has_digest: bool,
 }
 

@@ -22,19 +22,19 @@ use super::{
     search::has_digest,
 };
 
-/// How long a node batches returns. Later ones are forwarded as they arrive, so that a frozen peer does not delay the others.
+/// How long a node batches responses. Later ones are forwarded as they arrive, so that a frozen peer does not delay the others.
 const BATCH_TIME: Duration = Duration::from_millis(300);
-/// How long the initiator waits for the last returns, and how long every node remembers a census.
+/// How long the initiator waits for the last responses, and how long every node remembers a census.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const CENSUS_LIFETIME: Duration = Duration::from_secs(3);
 /// Most censuses that a node takes part in at a time, and most results that it keeps.
 pub(super) const CENSUSES_MAX: usize = 64;
-/// Maximum number of concurrent inquiries; they do not count as censuses.
+/// Maximum number of concurrent inquiries (censuses answered by the drivers); they have a limit of their own.
 pub(super) const INQUIRIES_MAX: usize = 256;
-/// Most statements in the returns of one inquiry, and in one message. A statement has 2 KiB at most.
+/// Maximum number of node answers in one inquiry, and in one message. An answer has at most 2 KiB.
 const STATEMENTS_MAX: usize = 4_096;
 const MESSAGE_STATEMENTS: usize = 128;
-/// Most items in the returns of one census: about 12 MiB. Further ones are left out.
+/// Maximum number of items in the merged responses to one census: about 12 MiB. Further items are dropped.
 pub(super) const RETURNS_MAX: usize = 65_536;
 /// A result is cached for this time per live peer, multiplied by one plus the number of other nodes' recent censuses, and
 /// clamped to [`CACHE_TIME_RANGE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
@@ -49,10 +49,10 @@ pub enum Question {
     /// The origins of all tracks, and the number of members of each.
     #[serde(rename = "a")]
     Tracks,
-    /// Every node's place in one track.
+    /// Every node's position in the tree of one track.
     #[serde(rename = "t")]
     Track(TrackName),
-    /// The places and the free slots of one peer.
+    /// The tree positions and the free slots of one peer.
     #[serde(rename = "p")]
     Peer(PeerId),
     /// Every node's free slots.
@@ -107,7 +107,7 @@ impl Returns {
     }
 }
 
-/// This node's part in one census.
+/// This node's state for one running census.
 #[derive(Debug)]
 struct Wave {
     question: Question,
@@ -117,7 +117,7 @@ struct Wave {
     /// Peers whose final response is pending.
     awaited: BTreeSet<PeerId>,
     returns: Returns,
-    /// Whether [`BATCH_TIME`] is over, and whether the last returns were passed on.
+    /// Whether [`BATCH_TIME`] is over, and whether the last responses have been forwarded.
     streaming: bool,
     done: bool,
 }
@@ -179,7 +179,7 @@ pub(super) fn is_partial(table: &PeerTable, row: &Row) -> bool {
 }
 
 impl Mesh {
-    /// Starts a census, unless the table or a recent result answers the question.
+    /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `question`.
     #[doc(hidden)]
     pub fn take_census(&mut self, now: Instant, question: &Question) {
         let table = self.table();
@@ -279,7 +279,7 @@ impl Mesh {
         self.census.waves.retain(|_, wave| now < wave.began + CENSUS_LIFETIME);
     }
 
-    /// Once the returns are complete or due, forwards them upstream or, at the initiator, stores them as the result.
+    /// Once the responses are complete or due, forwards them upstream or, at the initiator, stores them as the result.
     fn advance_wave(&mut self, now: Instant, id: u64) {
         let Some(wave) = self.census.waves.get_mut(&id).filter(|wave| !wave.done) else { return };
         let complete = wave.awaited.is_empty();
@@ -344,7 +344,7 @@ impl Mesh {
 
     // --- Results -----------------------------------------------------------------------------
 
-    /// The peer table, extended with the places that the last census of `question` found.
+    /// The peer table, extended with the tree positions that the last census of `question` found.
     pub(super) fn counted_table(&self, question: &Question) -> Cow<'_, PeerTable> {
         let Some(count) = self.census.counts.get(question) else { return Cow::Borrowed(self.table()) };
         let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
@@ -363,7 +363,7 @@ impl Mesh {
         self.census.counts.get(&Question::Tracks).map(|count| &count.returns.members)
     }
 
-    /// The free slots of the owner of `row`, by the last census of `question` or else by the row.
+    /// The free slots of the peer of `row`: from the last census of `question` if it has them, otherwise from the row.
     pub(super) fn counted_slots(&self, question: &Question, row: &Row) -> u16 {
         let counted = self.census.counts.get(question).and_then(|count| count.returns.slots.get(&row.peer));
         if row.peer == self.me { self.slots.free() } else { counted.copied().unwrap_or(row.free) }

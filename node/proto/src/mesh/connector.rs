@@ -1,5 +1,5 @@
-//! The choice of peers to dial: bootstrap addresses, discovered peers, a few random members, gone members that may be
-//! back, the address book, and peers that a tree needs.
+//! The choice of peers to dial: bootstrap addresses, discovered peers, a few random members, *gone* (dead or departed)
+//! members that may be back, the address book, and peers that a tree needs.
 //!
 //! A node that has just started dials its whole address book once. A node without any link keeps dialling all peers
 //! that it ever knew. Otherwise one gone member is dialled at intervals, which joins the halves of a split mesh.
@@ -22,8 +22,8 @@ pub struct ConnectorConfig {
     pub backoff: (Duration, Duration),
     /// Maximum number of concurrent dials; dials for trees are exempt.
     pub dials_max: usize,
-    /// Interval between liveness probes of a random unlinked member: the usual one, and the one for `alarm` after many
-    /// deaths. Only a probe detects a node that has died together with all its neighbours.
+    /// Interval between liveness probes of a random unlinked member: (normal, during `alarm` after many deaths). Only a probe
+    /// detects a node that has died together with all its neighbours.
     pub probe: (Duration, Duration),
     /// How long the faster probe interval applies after many deaths.
     pub alarm: Duration,
@@ -49,7 +49,7 @@ impl Default for ConnectorConfig {
 const REMEMBERED_MAX: usize = 1024;
 /// Random samples from the table for each missing link; a sample may be a peer that is already linked.
 const SAMPLES_PER_LINK: usize = 4;
-/// Time for which a node with other links keeps dialling a gone member.
+/// Time for which a node that has other links keeps redialling a dead member.
 const REDIAL_GONE_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Maximum concurrent dials of gone members by a node that has just started or has no link. Dialling a machine that is switched
 /// off takes seconds.
@@ -60,8 +60,8 @@ const START_PHASE: Duration = Duration::from_secs(10);
 const REDIALLERS_MAX: usize = 16;
 /// After this time without any link, a node dials gone members at a quarter of the rate.
 const ALONE_LONG: Duration = Duration::from_secs(60);
-/// Range of the interval between a node's visits to its bootstrap address, in units of [`ConnectorConfig::revisit`].
-/// Within it the interval grows with the mesh, so that the bootstrap node's load does not.
+/// Range of the interval between redials of a bootstrap address, in units of [`ConnectorConfig::revisit`].
+/// The interval grows with the mesh, so that the bootstrap node's load stays constant.
 const VISIT_AFTER: (u32, u32) = (30, 300);
 /// A link that breaks sooner than this counts as a dial that failed. Two nodes with one identity, for example, take each
 /// other's links away.
@@ -71,8 +71,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Probing speeds up when the expected number of members that died with all their neighbours reaches this.
 const UNNOTICED_DEATHS_ALARM: f64 = 0.01;
 /// Mean interval between dials of discovered peers that are not in the table: while the dialler lacks links, and once it has
-/// enough. It applies to all nodes that dial one such peer, and to one node that dials many. After the first link, gossip
-/// supplies the rest.
+/// enough. The rate applies both to all nodes dialling one such peer and to one node dialling many. After the first link,
+/// gossip supplies the other peers.
 const STRANGER_SPACING: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 #[derive(Debug, Clone, Copy)]
@@ -111,7 +111,7 @@ struct Bootstrap {
     dialling: bool,
     backoff: Option<Backoff>,
     next: Instant,
-    /// Set once the node has joined through this address: the peer found there. Redials check for a split-off part of the mesh.
+    /// The peer found at this address, once the node has joined through it. Redials detect a partition of the mesh.
     visit: Option<PeerId>,
 }
 
@@ -149,7 +149,7 @@ pub(crate) struct Connector {
     /// Time since which the node has no link.
     alone: Option<Instant>,
     /// Pending dials of gone members; they do not count against the limit for other dials.
-    calls: BTreeSet<PeerId>,
+    redials: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
     /// The number of deaths that came within [`ConnectorConfig::alarm`] of each other, and the time of the last one.
@@ -184,7 +184,7 @@ impl Connector {
             revisit_at: now,
             started_until: now + START_PHASE,
             alone: Some(now),
-            calls: BTreeSet::new(),
+            redials: BTreeSet::new(),
             probe_at: now,
             alarmed_until: now,
             deaths: (0, now),
@@ -198,7 +198,7 @@ impl Connector {
         self.next_pass
     }
 
-    /// Schedules a pass at `now`, unless one is due sooner.
+    /// Schedules the next `reconcile` for `now`, unless it is due sooner.
     pub(crate) fn wake(&mut self, now: Instant) {
         self.next_pass = Some(self.next_pass.map_or(now, |at| at.min(now)));
     }
@@ -290,7 +290,7 @@ impl Connector {
         if lasted || link.graceful {
             self.backoffs.remove(&peer);
         } else {
-            // A short-lived link does not end the time alone, and does not trigger an immediate redial of gone members.
+            // After a short-lived link, keep counting the node as isolated, and do not redial gone members at once.
             self.alone.get_or_insert(now);
             self.revisit_at = self.revisit_at.max(now + self.config.revisit / 2);
         }
@@ -372,7 +372,7 @@ impl Connector {
     pub(crate) fn reconcile(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize) -> Vec<Dial> {
         self.dialling.retain(|_, since| now.saturating_duration_since(*since) < DIAL_TIMEOUT);
         self.probes.retain(|peer| self.dialling.contains_key(peer));
-        self.calls.retain(|peer| self.dialling.contains_key(peer));
+        self.redials.retain(|peer| self.dialling.contains_key(peer));
         let mut dials = Vec::new();
         self.dial_bootstraps(now, peers, links, &mut dials);
         self.dial_discovered(now, peers, links, &mut dials);
@@ -416,7 +416,7 @@ impl Connector {
     /// The period over which dials of discovered peers are spread, because all members discover the same peers.
     fn stranger_span(&self, peers: &PeerTable, links: &Links) -> Duration {
         let (lacking, enough) = STRANGER_SPACING;
-        let has_enough = links.len() + self.dialling.len() - self.calls.len() >= self.config.max_links.max(1);
+        let has_enough = links.len() + self.dialling.len() - self.redials.len() >= self.config.max_links.max(1);
         let others = (peers.live_len() + self.discovered.len()).saturating_sub(2);
         (if has_enough { enough } else { lacking }).mul_f64(others as f64)
     }
@@ -433,7 +433,7 @@ impl Connector {
     }
 
     fn dial_members(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize, dials: &mut Vec<Dial>) {
-        let wanted = self.config.max_links.saturating_sub(random + self.dialling.len() - self.calls.len());
+        let wanted = self.config.max_links.saturating_sub(random + self.dialling.len() - self.redials.len());
         let before = dials.len();
         for _ in 0..SAMPLES_PER_LINK * wanted {
             if dials.len() - before >= wanted {
@@ -480,11 +480,11 @@ impl Connector {
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut candidates);
         let many = alone || now < self.started_until;
-        let calls = if many { GONE_DIALS_MAX.saturating_sub(self.calls.len()) } else { 1 };
+        let calls = if many { GONE_DIALS_MAX.saturating_sub(self.redials.len()) } else { 1 };
         for peer in candidates.into_iter().take(calls) {
             if let Some(addresses) = self.addresses(peers, &peer) {
                 self.dialling.insert(peer, now);
-                self.calls.insert(peer);
+                self.redials.insert(peer);
                 dials.push(Dial::Peer(peer, addresses));
             }
         }
@@ -508,7 +508,7 @@ impl Connector {
 
     fn dial_if_due(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, dials: &mut Vec<Dial>) {
         let waits = self.backoffs.get(&peer).is_some_and(|backoff| backoff.until > now);
-        let under_way = self.dialling.len() - self.calls.len();
+        let under_way = self.dialling.len() - self.redials.len();
         if waits || under_way >= self.config.dials_max || self.dialling.contains_key(&peer) {
             return;
         }

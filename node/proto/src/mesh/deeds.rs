@@ -12,7 +12,7 @@ use banyan_tree::{Message, Source, Tree};
 use super::{Control, Mesh, Output};
 use crate::relay::Terms;
 
-/// The deeds of a track: for the publication that its tree follows, and for the one that it may follow next.
+/// The deeds (signed proofs of publication) of a track: for the publication that its tree follows, and for the next candidate.
 pub(super) type Deeds = BTreeMap<Source, Known>;
 
 /// The deed and the age of a publication.
@@ -57,7 +57,7 @@ impl Mesh {
         self.known(track, source)?.age(now)
     }
 
-    /// The terms in the publication's deed, or the defaults if there is no deed.
+    /// The publication's mode and integrity setting as signed by its origin, or the defaults if there is no deed.
     pub(super) fn terms_of(&self, track: &TrackName, source: Source) -> Terms {
         self.known(track, source).and_then(|known| Terms::from_bits(known.deed.terms)).unwrap_or_default()
     }

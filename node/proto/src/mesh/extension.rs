@@ -1,4 +1,4 @@
-//! Control messages that [`Control`](super::Control) does not have. They share its stream, as a map with the key `x`, and go only to
+//! Control messages in addition to [`Control`](super::Control). They share its stream, as a map with the key `x`, and go only to
 //! peers whose rows have an extension: a node of version 0.1.0 would close the link.
 
 use std::time::Instant;
@@ -22,10 +22,10 @@ const QUEUED_MAX: usize = 16_384;
 /// An extension message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Extension {
-    /// A census request: forward it, and respond for all peers that receive it from you first.
+    /// A census (mesh-wide query) request: forward it, and respond for all peers that receive it from you first.
     #[serde(rename = "c")]
     Census(u64, Question),
-    /// A census response: the census id, the returns, and whether this is the sender's last response.
+    /// A census response: the census id, the merged results, and whether this is the sender's last response.
     #[serde(rename = "r")]
     Returns(u64, Returns, bool),
     /// The sender finds every slot of this track taken: ask a child to vacate its slot.
@@ -37,7 +37,7 @@ pub enum Extension {
     /// User events that the sender knows of. The driver compares them with its [`History`](super::history::History).
     #[serde(rename = "h")]
     History(Ages),
-    /// An echo request of a site survey: the round, and a hop count. Respond at once; if the count is above 0, survey too.
+    /// A request to measure the round-trip time for site detection: (round, hops). Respond at once; if hops > 0, measure too.
     #[serde(rename = "e")]
     Echo(u32, u8),
     /// The answer to an echo: its round, and the sender's least round-trip time to any peer, in microseconds.

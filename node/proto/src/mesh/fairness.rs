@@ -1,8 +1,8 @@
 //! Fair slots. A slot serves one peer on any number of tracks, so a peer with several parents can often do without one of them.
 //!
 //! A node that finds every slot of a track taken tells one linked member. That member asks one of its children to vacate its slot,
-//! and the child moves each track to another of its parents, if one accepts. Nobody is dropped, so each round can only
-//! add to the subscriptions that are fed.
+//! and the child moves each track to another of its parents, if one accepts. No child is dropped, so a round never
+//! reduces the number of subscriptions that are served.
 
 use std::time::{Duration, Instant};
 
@@ -33,8 +33,8 @@ fn pass_rate_limit(last: &mut Option<Instant>, now: Instant) -> bool {
 }
 
 impl Mesh {
-    /// If due, asks a full member to free a slot for one track that has no parent. Returns when to call again.
-    pub(super) fn plead(&mut self, now: Instant) -> Option<Instant> {
+    /// If due, asks a member without free slots to free one, for a track that has no parent here. Returns when to call again.
+    pub(super) fn request_slot(&mut self, now: Instant) -> Option<Instant> {
         let starves = |tree: &Tree| {
             matches!(
                 tree.state(),

@@ -71,14 +71,14 @@ impl History {
         self.events.is_empty()
     }
 
-    /// Notes an event that has arrived. Returns whether to show it.
+    /// Records an event that has arrived. Returns whether to show it, that is, whether it has not been shown before.
     pub fn show(&mut self, now_ms: u64, id: OpId) -> bool {
         let before = self.events.get(&id).copied();
         self.insert(id, before.map_or(now_ms, |(at_ms, _)| at_ms), State::Shown);
         before.is_none_or(|(_, state)| state != State::Shown)
     }
 
-    /// The events that this node has shown or missed, for a peer that comes back.
+    /// The ids and ages of the events that this node has shown or missed, to send to a returning peer.
     #[must_use]
     pub fn ages(&self, now_ms: u64) -> Ages {
         let settled = self.events.iter().filter(|(_, (_, state))| !matches!(state, State::Awaited(_)));

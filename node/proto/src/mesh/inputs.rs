@@ -65,7 +65,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// As [`Input::Discovered`], for a peer that has announced itself by multicast. All members hear that, and few need to dial.
+    /// Like [`Input::Discovered`], for a multicast announcement. All members receive it, so the dial is delayed at random.
     #[doc(hidden)]
     pub fn handle_announcement(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>) {
         self.connector.discovered(now, peer, addresses, true);

@@ -1,4 +1,4 @@
-//! Inquiries: censuses about what only the nodes' drivers know, such as how much their subscribers have got.
+//! Inquiries: mesh-wide queries for data that only the nodes' drivers have, such as their subscribers' progress.
 //!
 //! An inquiry floods as [any census](super::census) does, and every node answers with one [`Statement`], even an empty one. So
 //! the initiator can distinguish a node without a subscriber from a node that was not reached.
@@ -16,18 +16,18 @@ pub const SUBJECTS_MAX: usize = 32;
 /// The question of an inquiry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Inquiry {
-    /// How much have your subscribers got of these publications?
+    /// Asks how much of these publications each node's subscribers have received.
     #[serde(rename = "r")]
     Receipts(Vec<Subject>),
-    /// How old is the newest object of each of these tracks that you have published and still hold?
+    /// Asks each node for the age of the newest object that it has published and still holds, for each of these tracks.
     #[serde(rename = "n")]
     Newest(Vec<TrackName>),
-    /// Each listed peer is to serve its last publication of the paired track again.
+    /// Asks each listed peer to serve its last publication of the paired track again.
     #[serde(rename = "s")]
     Serve(Vec<(TrackName, PeerId)>),
 }
 
-/// A publication whose origin asks for receipts.
+/// A publication whose origin asks for receipts (the receivers' progress reports).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Subject {
     /// The track.
@@ -53,7 +53,7 @@ pub struct Receipt {
     /// Whether a subscriber still reads the publication, or waits for it.
     #[serde(rename = "o")]
     pub open: bool,
-    /// Objects consumed from the start up to the first gap; `None` if the subscriber has failed or was passed over.
+    /// Objects consumed from the start up to the first gap; `None` if the subscriber has failed or was skipped.
     #[serde(rename = "c")]
     pub consumed: Option<u64>,
     /// Whether the node needs nothing more from its parent.
@@ -70,7 +70,7 @@ pub struct Statement {
     /// A receipt for each subject for which this node has or had a subscriber.
     #[serde(rename = "r", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub receipts: BTreeMap<u8, Receipt>,
-    /// Subjects whose tracks this node publishes too, with an epoch that is no smaller.
+    /// Subjects whose tracks this node also publishes, with an equal or greater epoch.
     #[serde(rename = "v", default, skip_serializing_if = "Vec::is_empty")]
     pub rival_of: Vec<u8>,
     /// The answers to [`Inquiry::Newest`]; 0 while the node serves the track.
@@ -99,7 +99,8 @@ impl Statement {
 }
 
 impl Mesh {
-    /// Starts an inquiry, and returns its id. [`Mesh::poll_statements`] has the result within 1.5 s.
+    /// Starts an inquiry and returns its id; `own` is this node's answer. [`Mesh::poll_statements`] has the result
+    /// within 1.5 s.
     #[doc(hidden)]
     pub fn inquire(&mut self, now: Instant, inquiry: Inquiry, own: Statement) -> u64 {
         let id = self.rng.u64(..);
@@ -113,7 +114,7 @@ impl Mesh {
         self.census.answered.pop_front()
     }
 
-    /// The inquiry in `message`, if it is unanswered. Then call [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
+    /// The inquiry in `message`, if it is new. If so, call [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
     #[doc(hidden)]
     #[must_use]
     pub fn new_inquiry<'a>(&self, message: &'a Extension) -> Option<&'a Inquiry> {

@@ -42,7 +42,7 @@ pub fn status(mesh: &Mesh) -> Status {
     }
 }
 
-/// The tree's limit on children, apart from slots; `None` if there is none.
+/// The tree's limit on children, in addition to the slot limit; `None` if there is none.
 pub(super) fn children_max(tree: &Tree) -> Option<u16> {
     Some(tree.children_max()).filter(|most| *most < u16::MAX)
 }
@@ -85,7 +85,7 @@ pub(super) const fn state(status: PeerStatus) -> &'static str {
     }
 }
 
-/// Every track that a live peer publishes or follows; `here` describes this node's own part.
+/// Every track that a live peer publishes or follows; `here` describes this node's own role in it.
 #[must_use]
 pub fn tracks(mesh: &Mesh) -> Tracks {
     let own: Vec<(&TrackName, TrackEntry)> =
@@ -257,7 +257,7 @@ pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
     }
 }
 
-/// The forwarding shares of a track's relays: by the shape of the tree, and as reported to this node.
+/// The share of a track's traffic that relays forward: as expected from the tree's shape, and as reported to this node.
 #[must_use]
 pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
     let tree = tree(mesh, track)?;

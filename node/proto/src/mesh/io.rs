@@ -14,7 +14,7 @@ use crate::relay::Terms;
 /// The default number of slots, and the upper limit applied to the number that any peer advertises.
 pub const CAPACITY_CEILING: u16 = 32;
 
-/// Maximum number of tracks that a node takes part in; each costs about 10 KiB plus its ring.
+/// Maximum number of tracks that a node takes part in; each costs about 10 KiB plus its buffer of recent objects.
 pub const TRACKS_MAX: usize = 2048;
 
 /// The settings of a mesh node.
@@ -26,7 +26,7 @@ pub struct Config {
     pub label: Option<Label>,
     /// The tags in the node's row.
     pub tags: BTreeMap<String, String>,
-    /// Slots offered over all tracks; `None` stands for [`CAPACITY_CEILING`].
+    /// Number of slots (peers that this node may feed) over all tracks; `None` stands for [`CAPACITY_CEILING`].
     pub capacity: Option<u16>,
     /// Whether this node relays tracks that it does not follow.
     pub relay: RelayPolicy,
@@ -44,7 +44,7 @@ pub struct Config {
     pub connector: ConnectorConfig,
     /// Most links, dialled and accepted together.
     pub links_total_max: usize,
-    /// Time after which an unused link is offered for closing.
+    /// Idle time after which this node proposes to the peer to close an unused link.
     pub link_idle: Duration,
     /// Timeout for leaving the mesh.
     pub leave_timeout: Duration,
@@ -134,7 +134,7 @@ pub enum Input {
     },
     /// The addresses at which others reach this node.
     Addresses(Vec<String>),
-    /// The objects `oldest..next` that a track's ring holds.
+    /// A track's ring (its buffer of recent objects) now holds the objects `oldest..next`.
     Ring {
         /// The track.
         track: TrackName,
@@ -143,7 +143,7 @@ pub enum Input {
         /// The object that comes next.
         next: u64,
     },
-    /// The data stream from a parent has delivered objects up to `next`. Used while a parent is on trial.
+    /// The data stream from a parent has delivered objects up to `next`. Used while a new parent is compared with the old one.
     Brought {
         /// The track.
         track: TrackName,
@@ -236,7 +236,7 @@ pub enum Output {
         /// A human-readable reason.
         reason: &'static str,
     },
-    /// A peer asks this node to open the stream that carries typed streams.
+    /// A peer asks this node to open the multiplexed stream that carries the typed streams between the two.
     StreamsWanted {
         /// The peer.
         peer: PeerId,
@@ -319,7 +319,7 @@ pub enum Event {
     Tree(TrackName, banyan_tree::Event),
     /// A peer forwarded or offered something that the track's origin has not signed.
     Liar(TrackName, PeerId),
-    /// The uplink is full: its rate in bytes a second, and the number of children that were shed.
+    /// The uplink is saturated: its rate in bytes a second, and the number of children asked to find another parent.
     UplinkFull(u64, usize),
     /// The link of a child is too slow for the track.
     SlowChild(TrackName, PeerId),
@@ -343,7 +343,7 @@ pub enum RequestError {
     /// Another live peer publishes it.
     #[error("the track is published by {0}")]
     PublishedBy(PeerId),
-    /// The node has a part in as many tracks as it may ([`TRACKS_MAX`]).
+    /// The node already takes part in the maximum number of tracks ([`TRACKS_MAX`]).
     #[error("too many tracks on this node")]
     TooManyTracks,
     /// The node is leaving.

@@ -21,10 +21,10 @@ use banyan_gossip::PeerId;
 /// Settings for the liveness checks of links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkConfig {
-    /// Silence after which the parent of a fast track is pinged: slightly more than the pulse interval of a heavy track. For a
-    /// slow track, twice the interval between its objects is used.
+    /// Silence after which the parent of a fast track is pinged: slightly more than the heartbeat interval of a high-rate track.
+    /// For a slow track, twice the interval between its objects is used.
     pub parent_ping: Duration,
-    /// Least silence before a parent is pinged. Above it, the ping comes after four intervals between objects.
+    /// Minimum silence before a parent is pinged. Above this minimum, the ping is sent after four object intervals.
     pub parent_ping_soonest: Duration,
     /// Interval between pings to a parent that stays silent.
     pub parent_ping_again: Duration,
@@ -33,8 +33,8 @@ pub struct LinkConfig {
     pub ping: Duration,
     /// Interval of the pings that measure the round-trip time, even on a busy link.
     pub measure: Duration,
-    /// Ping timeout for a parent, in addition to the round-trip time; then a backup parent is tried. A false alarm doubles it
-    /// for half a minute, up to three times this value.
+    /// Ping timeout for a parent, in addition to the round-trip time; then a backup parent is tried. A late response doubles
+    /// the timeout for half a minute, up to three times this value.
     pub parent_answer: Duration,
     /// Silence after which the trees drop the parent of a fast track. The link stays open.
     pub parent_lost: Duration,
@@ -66,7 +66,7 @@ const MISSED_OBJECTS_MAX: u32 = 4;
 const PACE_MAX: Duration = Duration::from_millis(625);
 /// Time that a peer other than a parent has to answer, in addition to the round trip.
 const PING_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time after a false alarm for which a parent gets longer to answer.
+/// How long a parent's ping timeout stays raised after a false alarm (a response that was only late).
 const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(30);
 
 /// A node pings at most this many idle links per [`LinkConfig::ping`], but stretches that interval by at most [`STRETCH_MAX`].
@@ -131,7 +131,7 @@ impl Link {
         self.rtt
     }
 
-    /// The least round-trip time so far: that of the path without queues.
+    /// The minimum round-trip time so far, which estimates the path's delay without queueing.
     pub(super) const fn least_rtt(&self) -> Option<Duration> {
         self.least_rtt
     }
@@ -351,7 +351,7 @@ impl Links {
         self.note(peer, |link, config| link.hear_data(config, at, times))
     }
 
-    /// Records a pulse of a track that pulses at each heartbeat: `peer` is then monitored as the parent of a fast track.
+    /// Records a tree's `Pulse` that is sent at the full heartbeat rate: `peer` is then monitored as the parent of a fast track.
     pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
         self.note(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
     }
@@ -360,8 +360,8 @@ impl Links {
         let Some(link) = self.links.get_mut(peer) else {
             return false;
         };
-        // A sign of life usually only postpones the deadline, so keep it and let [`Links::watch`] run early once. Not on a slow
-        // link, where that would cost a wake-up for each object.
+        // A sign of life usually only postpones the deadline, so keep the old one and let [`Links::watch`] run early once. On a
+        // slow link that would cost a wake-up for each object, so recompute it there.
         let before = link.quiet(&self.config, true);
         self.stale |=
             !link.slack.is_zero() && self.next == Some(link.deadline(&self.config, self.parents.contains(peer)));

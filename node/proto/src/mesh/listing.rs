@@ -1,6 +1,6 @@
-//! The choice of the tracks that the own row lists when not all fit.
+//! Chooses the tracks that this node's row lists when not all of them fit.
 //!
-//! The others are *unlisted*: the row has only their digest, and peers ask this node itself ([`super::parts`]).
+//! The others are *unlisted*: the row has only a digest of their names, and peers query this node directly ([`super::parts`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,7 +9,7 @@ use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRA
 /// Number of most recently begun or ended publications that get priority in the row: half of what a row holds.
 const RECENT_MAX: usize = 6;
 
-/// The state of the own row's list of tracks.
+/// Which tracks this node's row currently lists.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     listed: BTreeSet<TrackName>,
@@ -23,7 +23,7 @@ pub(super) struct Listing {
     recent: VecDeque<TrackName>,
 }
 
-/// A node's part in a track.
+/// A track with its digest key and this node's entry (role and tree position) in it.
 pub(super) type Part = (TrackName, TrackKey, TrackEntry);
 
 impl Listing {

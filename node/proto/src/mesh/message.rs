@@ -41,8 +41,8 @@ pub enum Control {
         report: Report,
     },
     /// Subscribes to the receiver's entries for tracks that its row does not list. The receiver responds with
-    /// [`Control::Parts`] at once and after each change, until the link ends. Only for peers whose rows have a digest or are
-    /// sparse.
+    /// [`Control::Parts`] at once and after each change, until the link ends. Sent only to peers whose rows omit tracks (the row
+    /// has a digest, or is sparse).
     #[serde(rename = "a")]
     Ask {
         /// Tracks to add to the query.
@@ -70,7 +70,7 @@ pub enum Control {
     /// The sender no longer needs this link. The receiver closes it unless it needs the link itself.
     #[serde(rename = "r")]
     Release,
-    /// The sender, whose id is the greater, asks the other end to open the stream that carries typed streams.
+    /// The sender, whose id is the greater, asks the other end to open the multiplexed stream that carries the typed streams.
     #[serde(rename = "s")]
     Streams,
     /// The sender closes this link on purpose.
@@ -98,7 +98,7 @@ pub struct Probed {
     /// The nonce of the probe.
     #[serde(rename = "n")]
     pub nonce: u64,
-    /// The peer's clock when the probe came, in milliseconds since 1970. Nothing is ordered by it.
+    /// The peer's wall clock when the probe arrived, in milliseconds since 1970. Never used for ordering.
     #[serde(rename = "t")]
     pub unix_ms: u64,
     /// The peer's program version.

@@ -98,14 +98,14 @@ pub struct Mesh {
     keys: Arc<dyn Keys>,
     gossip: Gossip,
     trees: Trees,
-    /// Decides which entries of the trees a sparse row lists.
+    /// Decides which followed tracks the row lists in a large mesh.
     budget: Budget,
     listing: Listing,
     parts: Parts,
     searches: Searches,
     census: Census,
     fairness: Fairness,
-    /// The origins' signed deeds, for each track that has a tree.
+    /// The origins' signed proofs of publication, for each track that has a tree.
     deeds: BTreeMap<TrackName, Deeds>,
     /// The relays' forwarding totals, for each track that has a tree.
     offload: BTreeMap<TrackName, Offload>,
@@ -121,9 +121,9 @@ pub struct Mesh {
     addresses: Vec<String>,
     /// Links that trees asked for and that are being dialled.
     wanted: BTreeSet<PeerId>,
-    /// Peers whose links the node's own user needs.
+    /// Peers whose links the local user keeps open.
     held: BTreeSet<PeerId>,
-    /// The advert of topics in the own row.
+    /// The encoded summary of this node's topics, for its row.
     topics: Vec<u8>,
     why_closed: BTreeMap<PeerId, &'static str>,
     table_seen: u64,
@@ -133,7 +133,7 @@ pub struct Mesh {
     /// The digest of the library that this node offers.
     library: Option<LibraryDigest>,
     /// The number of free slots when the own row was last rebuilt.
-    free_told: u16,
+    free_at_rebuild: u16,
     askers: Askers,
     leaving: Option<Instant>,
     left: bool,
@@ -187,7 +187,7 @@ impl Mesh {
             row_changed: true,
             row_made: now,
             library: None,
-            free_told: capacity,
+            free_at_rebuild: capacity,
             askers: Askers::new(now),
             leaving: None,
             left: false,
@@ -232,13 +232,13 @@ impl Mesh {
         &self.links
     }
 
-    /// The tree of a track in which this node has a part.
+    /// The tree of `track`, if this node publishes, follows or relays the track.
     #[must_use]
     pub fn tree(&self, track: &TrackName) -> Option<&Tree> {
         self.trees.get(track)
     }
 
-    /// The trees in which this node has a part.
+    /// The trees of all tracks that this node publishes, follows or relays.
     pub fn trees(&self) -> impl Iterator<Item = (&TrackName, &Tree)> {
         self.trees.iter()
     }

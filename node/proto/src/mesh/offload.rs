@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ByeReason, Control, Mesh};
 
-/// Maximum shares (totals of a relay or of one child) in a report, and so of a relay's listed children. About 48 bytes each.
+/// Maximum number of totals (one per relay and one per child) in a report, about 48 bytes each. Also limits a relay's children.
 pub const REPORT_SHARES_MAX: usize = 512;
-/// Maximum shares stored for a track, about 600 KiB. Totals of further relays are dropped.
+/// Maximum number of totals stored for a track, about 600 KiB. Totals of further relays are dropped.
 const SHARES_MAX: usize = 8192;
 
 /// An amount of forwarded data.
@@ -41,7 +41,7 @@ impl Volume {
 /// One relay's totals since its start.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Forwarded {
-    /// Grows with each start of the relay.
+    /// Identifies the relay's process run; grows with each start.
     #[serde(rename = "l")]
     pub life: u64,
     /// The total over all present and former children.
@@ -81,7 +81,7 @@ struct RelayTotals {
     /// The sum over the relay's earlier runs.
     before: Volume,
     /// Whether the current totals have been reported to the parent.
-    told: bool,
+    reported: bool,
 }
 
 /// The known forwarding totals of a track's relays.
@@ -130,18 +130,18 @@ impl Offload {
         if new.life > known.now.life {
             known.before = known.before.plus(known.now.total);
         }
-        (known.now, known.told) = (new, false);
+        (known.now, known.reported) = (new, false);
     }
 
     /// The next report for `parent`, if anything changed. Totals that do not fit go into a later report.
     pub(crate) fn report(&mut self, me: PeerId, parent: PeerId) -> Option<Report> {
         if self.parent.replace(parent) != Some(parent) {
-            self.relays.values_mut().for_each(|known| known.told = false);
+            self.relays.values_mut().for_each(|known| known.reported = false);
         }
         let (mut report, mut room) = (Report::default(), REPORT_SHARES_MAX);
-        for (relay, known) in self.relays.iter_mut().filter(|(relay, known)| !known.told && **relay != parent) {
+        for (relay, known) in self.relays.iter_mut().filter(|(relay, known)| !known.reported && **relay != parent) {
             let Some(left) = room.checked_sub(known.now.shares()) else { continue };
-            (room, known.told) = (left, true);
+            (room, known.reported) = (left, true);
             if *relay == me {
                 report.own = Some(known.now.clone());
             } else {

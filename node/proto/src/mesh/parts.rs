@@ -1,9 +1,9 @@
 //! Queries between linked nodes for the track entries (*parts*) that their rows do not list.
 //!
-//! A row leaves tracks out if they do not fit, and says so in a digest; or because it is sparse ([`super::budget`]). A node asks
-//! a linked peer about each of its tracks that the peer's digest names, and sparse peers about the tracks for which it needs
-//! [`Offers`]. The peer answers at once and after each change, until the question is withdrawn or the link ends. The table shows
-//! the answers as if they stood in the row, so trees notice no difference.
+//! A row omits tracks that do not fit (it then has a digest of them), and in a large mesh most followed tracks (it is then
+//! *sparse*, see [`super::budget`]). A node asks a linked peer about each of its own tracks that match the peer's digest, and a
+//! sparse peer about the tracks for which it needs [`Offers`] of a parent. The peer responds at once and after each change, until
+//! the query is withdrawn or the link ends. The table merges the responses into the row, so trees see no difference.
 //!
 //! As with rows, a peer can only report its own entries.
 
@@ -29,17 +29,17 @@ pub(super) const MESSAGE_TRACKS: usize = 512;
 /// so the fraction of a node's peers that ask about a track measures the demand for it.
 const FEW_LINKS: usize = 16;
 
-/// A node's part in a track; `None`: it has none, or nothing to offer.
+/// A node's entry (role and tree position) for a track; `None` if it is not in the track or has nothing to offer.
 type Part = (TrackName, Option<TrackEntry>);
 
-/// The questions and answers on all links.
+/// The state of the track queries on all links.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
     links: BTreeMap<PeerId, Exchange>,
-    /// Own parts that have changed since the last round.
+    /// Tracks whose local entries have changed since the last round.
     changed: BTreeSet<TrackName>,
     /// This node's entries as last sent to peers.
-    told: BTreeMap<TrackName, TrackEntry>,
+    last_sent: BTreeMap<TrackName, TrackEntry>,
     /// Incarnation and version of the own row at the last round.
     own_row: Option<(u64, u64)>,
     /// Revisions of table and trees at the last round.
@@ -48,7 +48,7 @@ pub(super) struct Parts {
     last: Option<Instant>,
 }
 
-/// The questions on one link.
+/// The track queries on one link, in both directions.
 #[derive(Debug, Default)]
 struct Exchange {
     /// Whether the peer's greeting says that it does not support track queries.
@@ -122,7 +122,7 @@ impl Mesh {
 
     /// Whether this node has tracks, and some row leaves tracks out.
     fn has_unlisted(&self) -> bool {
-        let is_interested = !self.trees.is_empty() || !self.searches.curious.is_empty();
+        let is_interested = !self.trees.is_empty() || !self.searches.lookups.is_empty();
         is_interested && self.table().digests() + self.table().sparse_len() > 0
     }
 
@@ -138,19 +138,19 @@ impl Mesh {
     pub(super) fn exchange_parts(&mut self, now: Instant) {
         (self.parts.at, self.parts.last) = (None, Some(now));
         self.send_changed_parts(now);
-        self.searches.curious.retain(|_, (_, until)| *until > now);
+        self.searches.lookups.retain(|_, (_, until)| *until > now);
         self.ask_links(now);
         self.parts.compared = (self.table().revision(), self.trees.revision());
         // A peer of an older version may now need a track that the row does not list.
         self.row_changed |= !self.listing.is_complete() && self.table().iter_live().any(|row| row.more.is_none());
-        for at in [self.review_budget(now), self.search(now), self.plead(now)].into_iter().flatten() {
+        for at in [self.review_budget(now), self.search(now), self.request_slot(now)].into_iter().flatten() {
             self.parts.wake(at);
         }
     }
 
     // --- Answering ---------------------------------------------------------------------------
 
-    /// This node's entry for `track`, as sent to peers. With a sparse row it is `None` until the node is in the tree.
+    /// This node's entry for `track`, as sent to peers. In a large mesh (sparse row) it is `None` until the node is in the tree.
     fn own_offer(&self, track: &TrackName) -> Part {
         let entry = self.trees.get(track).and_then(Tree::entry);
         (track.clone(), entry.filter(|entry| entry.depth.is_some() || !self.budget.is_sparse()))
@@ -167,8 +167,8 @@ impl Mesh {
         let mut news: Vec<Part> = changed.iter().map(|track| self.own_offer(track)).collect();
         news.retain(|(track, entry)| {
             let before = match entry {
-                Some(entry) => self.parts.told.insert(track.clone(), entry.clone()),
-                None => self.parts.told.remove(track),
+                Some(entry) => self.parts.last_sent.insert(track.clone(), entry.clone()),
+                None => self.parts.last_sent.remove(track),
             };
             !self.budget.is_sparse() || !is_same_offer(before.as_ref(), entry.as_ref())
         });
@@ -195,7 +195,7 @@ impl Mesh {
         link.asks.extend(more.iter().cloned());
         // Pending changes wait for the next round, so that all peers hold the same value and one comparison serves all.
         let answer = |track: &TrackName| match self.parts.changed.contains(track) {
-            true => (track.clone(), self.parts.told.get(track).cloned()),
+            true => (track.clone(), self.parts.last_sent.get(track).cloned()),
             false => self.own_offer(track),
         };
         let parts: Vec<Part> = more.iter().map(answer).collect();
@@ -246,7 +246,7 @@ impl Mesh {
         }
     }
 
-    /// Drops a sparse peer's answers about `tracks` from the table, since nothing would correct them. Origins stay known.
+    /// Drops a peer's responses about `tracks` if its row omits followed tracks, as nothing would update them. Keeps origins.
     fn forget_offers<'a>(&mut self, now: Instant, peer: PeerId, tracks: impl Iterator<Item = &'a TrackName>) {
         let Some(row) = self.table().live(&peer).filter(|_| self.table().is_sparse(&peer)) else { return };
         let is_member = |track: &&TrackName| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member);
@@ -278,8 +278,8 @@ impl Mesh {
         let is_new_row = link.chosen.replace(stamp).is_some_and(|before| before.0 != stamp.0);
         let is_below = |tree: &Tree| tree.root_path().first() == Some(&peer);
         let offers = |tree: &Tree| if is_below(tree) { Offers::None } else { tree.offers() };
-        let curious = self.searches.curious.iter().map(|(track, (key, _))| (track, *key, Offers::None));
-        let wanted = curious.chain(self.trees.keyed().map(|(track, key, tree)| (track, key, offers(tree))));
+        let lookups = self.searches.lookups.iter().map(|(track, (key, _))| (track, *key, Offers::None));
+        let wanted = lookups.chain(self.trees.keyed().map(|(track, key, tree)| (track, key, offers(tree))));
         let named = wanted.filter(|(_, key, offers)| {
             is_sparse && (*offers == Offers::All || *offers == Offers::Few && is_of_few)
                 || row.may_say(*key, Said::Here)

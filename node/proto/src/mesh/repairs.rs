@@ -114,7 +114,7 @@ impl RepairLog {
             self.begin(began, track, found.reason.to_string(), by, found.from, silence);
         }
         if let Some(entry) = self.current(track) {
-            // The search began with the first moment of silence, before the parent was given up.
+            // Backdate the repair to the start of the search, which may precede the moment when the parent was dropped.
             let earlier = entry.at.saturating_duration_since(began);
             entry.at -= earlier;
             entry.silence = entry.silence.map(|silence| silence.saturating_sub(earlier));

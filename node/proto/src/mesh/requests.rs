@@ -69,8 +69,8 @@ impl Mesh {
         true
     }
 
-    /// Whether another live peer has a publication of `track` that subscribers prefer. An ended one counts only if this node's
-    /// own has ended too: the other may have been short.
+    /// Whether another live peer has a publication of `track` that subscribers prefer. An ended publication counts only if this
+    /// node's has ended too, because the other one may have been brief.
     #[must_use]
     pub fn is_overtaken(&self, track: &TrackName) -> bool {
         let Some(entry) = self.own_entry(track).filter(|entry| entry.role != Role::Member) else {
@@ -86,8 +86,8 @@ impl Mesh {
         })
     }
 
-    /// Whether some subscriber of `track` has not yet joined the tree of `epoch`. Volunteers, and peers that this node's rules
-    /// forbid to subscribe, do not count.
+    /// Whether some subscriber of `track` has not yet joined the tree of `epoch`. Nodes that only relay, and peers that this
+    /// node's rules forbid to subscribe, do not count.
     #[must_use]
     pub fn is_awaited(&self, track: &TrackName, epoch: u64) -> bool {
         let waits = |entry: &TrackEntry| {
@@ -151,7 +151,7 @@ impl Mesh {
         self.held.remove(peer);
     }
 
-    /// Asks a linked peer to open the stream that carries typed streams.
+    /// Asks a linked peer to open the multiplexed stream that carries the typed streams.
     pub fn ask_for_streams(&mut self, peer: PeerId) {
         self.send(peer, Control::Streams);
     }
@@ -160,7 +160,7 @@ impl Mesh {
     pub fn set_capacity(&mut self, now: Instant, capacity: u16) {
         self.slots.set_capacity(capacity.min(CAPACITY_CEILING));
         self.row_changed = true;
-        // Twice: the second pass lets each tree drop peers that another tree shed in the first.
+        // Twice: the second pass lets each tree drop the children that another tree gave up in the first.
         self.all_trees(now, || banyan_tree::Input::CapacityChanged);
         self.all_trees(now, || banyan_tree::Input::CapacityChanged);
         self.settle(now);
@@ -204,7 +204,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Puts the advert of this node's topics and questions into its row.
+    /// Puts the encoded summary of this node's topics and questions into its row.
     #[doc(hidden)]
     pub fn set_topics(&mut self, now: Instant, advert: Vec<u8>) {
         self.row_changed |= self.topics != advert;

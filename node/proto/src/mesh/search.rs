@@ -1,5 +1,5 @@
-//! The search for peers whose digests match a track: first its publisher, then members of its tree. These peers are dialled and
-//! asked for their entries ([`super::parts`]).
+//! The search for peers whose digests (the rows' summaries of unlisted tracks) match a track: first its publisher, then members
+//! of its tree. These peers are dialled and asked for their entries ([`super::parts`]).
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ pub(super) struct Searches {
     tracks: BTreeMap<TrackName, Search>,
     /// Tracks that a user has asked about and for which this node has no tree, each with its key and its expiry time.
     /// At most [`TRACKS_MAX`].
-    pub(super) curious: BTreeMap<TrackName, (TrackKey, Instant)>,
+    pub(super) lookups: BTreeMap<TrackName, (TrackKey, Instant)>,
     rivals_sought: Instant,
 }
 
@@ -39,33 +39,33 @@ pub(super) struct Searches {
 struct Search {
     attempts: u32,
     next: Option<Instant>,
-    /// False positives: peers that take no part in the track, each with the mark of its digest at that time.
-    vain: BTreeMap<PeerId, u64>,
+    /// Peers whose digests match although they are not in the track, each with the digest's `mark` at that time.
+    absent: BTreeMap<PeerId, u64>,
 }
 
 impl Searches {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { tracks: BTreeMap::new(), curious: BTreeMap::new(), rivals_sought: now }
+        Self { tracks: BTreeMap::new(), lookups: BTreeMap::new(), rivals_sought: now }
     }
 
-    /// The owner of `row` has said that it has no part in `track`.
+    /// Records that the peer of `row` has reported that it is not in `track`, although its digest may match.
     pub(super) fn note_absent(&mut self, track: &TrackName, row: &Row) {
         if let (Some(search), Some(more)) = (self.tracks.get_mut(track), &row.more)
-            && (search.vain.len() < FALSE_POSITIVES_MAX || search.vain.contains_key(&row.peer))
+            && (search.absent.len() < FALSE_POSITIVES_MAX || search.absent.contains_key(&row.peer))
         {
-            search.vain.insert(row.peer, more.mark());
+            search.absent.insert(row.peer, more.mark());
         }
     }
 }
 
 impl Mesh {
-    /// Asks the peers that may have a part in `track` about it, for some seconds, because a user has looked it up.
+    /// Queries the peers that may be in `track` for some seconds, because a user has looked the track up.
     pub fn look_for(&mut self, now: Instant, track: TrackName) {
-        let known = self.searches.curious.contains_key(&track);
+        let known = self.searches.lookups.contains_key(&track);
         let unlisted = self.table().digests() > 0 && !self.trees.contains_key(&track);
-        if unlisted && (known || self.searches.curious.len() < TRACKS_MAX) {
+        if unlisted && (known || self.searches.lookups.len() < TRACKS_MAX) {
             let key = TrackKey::of(&track);
-            self.searches.curious.insert(track, (key, now + LOOKUP_LIFETIME));
+            self.searches.lookups.insert(track, (key, now + LOOKUP_LIFETIME));
             if !known {
                 self.parts.choose_anew(now);
             }
@@ -91,7 +91,7 @@ impl Mesh {
     }
 
     /// Learns an unknown origin from the entry of a linked `member`, if the origin's digest matches the track. That saves
-    /// dialling the origin. The deed in an `Accept` verifies it later.
+    /// dialling the origin. The origin's signature in an `Accept` verifies it later.
     pub(super) fn learn_origin(&mut self, now: Instant, track: TrackName, member: Option<TrackEntry>) {
         let Some(TrackEntry { role: Role::Member, origin: Some(origin), epoch, depth: Some(_), .. }) = member else {
             return;
@@ -122,8 +122,8 @@ impl Mesh {
         let is_hungry = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
         let rivals = now.saturating_duration_since(self.searches.rivals_sought) >= RIVAL_SEARCH_INTERVAL;
         let seeks = |tree: &Tree| is_hungry(tree) || tree.state() == State::Origin;
-        let curious = &self.searches.curious;
-        let is_sought = |track: &TrackName| curious.contains_key(track) || trees.get(track).is_some_and(seeks);
+        let lookups = &self.searches.lookups;
+        let is_sought = |track: &TrackName| lookups.contains_key(track) || trees.get(track).is_some_and(seeks);
         self.searches.tracks.retain(|track, _| is_sought(track));
         let table = self.gossip.table();
         if table.digests() == 0 {
@@ -136,7 +136,7 @@ impl Mesh {
         let mut dialled: BTreeMap<PeerId, TrackName> = BTreeMap::new();
         let mut next: Option<Instant> = None;
         let trees = trees.keyed().map(|(track, key, tree)| (track, key, Some(tree)));
-        for (track, key, tree) in trees.chain(curious.iter().map(|(track, (key, _))| (track, *key, None))) {
+        for (track, key, tree) in trees.chain(lookups.iter().map(|(track, (key, _))| (track, *key, None))) {
             let origin = tree.is_some_and(|tree| tree.state() == State::Origin);
             if !(tree.is_none_or(is_hungry) || (origin && rivals && dialled.is_empty())) {
                 continue;
@@ -157,8 +157,8 @@ impl Mesh {
             }
             let said = if known { Said::Here } else { Said::Published };
             let mut found = matching_peers(&rows, key, said, |row| {
-                let vain = || row.more.as_ref().map(|more| more.mark()) == search.vain.get(&row.peer).copied();
-                self.links.link(&row.peer).is_none() && !vain()
+                let is_absent = || row.more.as_ref().map(|more| more.mark()) == search.absent.get(&row.peer).copied();
+                self.links.link(&row.peer).is_none() && !is_absent()
             });
             if found.is_empty() && !known && !origin {
                 found = matching_peers(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());

@@ -41,8 +41,8 @@ impl Mesh {
         }
     }
 
-    /// Offers to close surplus links that have been idle; otherwise a bootstrap node would keep a link to every peer. With many
-    /// links the timeout is shorter: each costs both ends a ping a second, and this node a copy of what it broadcasts.
+    /// Proposes to close surplus idle links; otherwise a bootstrap node would keep a link to every peer. With many links the
+    /// timeout is shorter: each link costs both ends a ping a second, and this node one more copy of each broadcast.
     pub(super) fn release_idle_links(&mut self, now: Instant) {
         self.next_idle_check = now + self.config.link_idle / IDLE_CHECKS;
         let in_use = self.in_use();

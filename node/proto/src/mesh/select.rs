@@ -30,13 +30,13 @@ pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
     let called = |peer: &PeerId| inspect::name(mesh, peer).label.is_some_and(|label| label == text);
     let part = |id: &str| text.len() >= ID_PART_CHARS_MIN && (id.starts_with(text) || id.ends_with(text));
     let first = unique_match(mesh, ids().filter(|peer| peer.to_string() == text).collect());
-    first.or_else(|| unique_match(mesh, liveliest(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
+    first.or_else(|| unique_match(mesh, prefer_live(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
         unique_match(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
     })
 }
 
 /// Keeps the live ones of `peers`; if there are none, the suspected ones; otherwise all.
-fn liveliest(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
+fn prefer_live(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
     let rank = |peer: &PeerId| match mesh.table().status(peer) {
         None | Some(Status::Alive) => 0,
         Some(Status::Suspect) => 1,

@@ -32,7 +32,7 @@ impl Mesh {
             if self.row_due().is_none_or(|at| at > now) {
                 break;
             }
-            (self.row_changed, self.row_made, self.free_told) = (false, now, free);
+            (self.row_changed, self.row_made, self.free_at_rebuild) = (false, now, free);
             self.review_size();
             let body = self.row_body();
             let extension = self.budget.extension().with_site(self.sites.own()).with_topics(&self.topics);
@@ -49,7 +49,7 @@ impl Mesh {
     /// The time at which the own row must be rebuilt; `None` if it is current.
     pub(super) fn row_due(&self) -> Option<Instant> {
         let pause = if self.trees.len() > FEW_TRACKS { ROW_PAUSE } else { Duration::ZERO };
-        (self.row_changed || self.slots.free() != self.free_told).then(|| self.row_made + pause)
+        (self.row_changed || self.slots.free() != self.free_at_rebuild).then(|| self.row_made + pause)
     }
 
     pub(super) fn collect_gossip(&mut self, now: Instant) {
@@ -118,7 +118,7 @@ impl Mesh {
         }
     }
 
-    /// Notes a change of this node's place in a track, for the row and for peers that have asked about it.
+    /// Records a change of this node's entry for `track`, for the row and for peers that have asked about the track.
     fn on_part_changed(&mut self, now: Instant, track: &TrackName) {
         self.row_changed = true;
         self.parts.note_change(now, track);

@@ -18,13 +18,13 @@ use crate::views::delivery::{Delivery, Receiver, ReceiverState};
 
 /// Most receivers in a list: as many as a table has rows. About 150 bytes each.
 pub const RECEIVERS_MAX: usize = 4_096;
-/// Time for the end of a track to follow its last object down the tree, to receivers that give no receipts.
-const END_FOLLOWS: Duration = Duration::from_millis(300);
+/// Time allowed for a track's end marker to follow its last object down the tree, to receivers that send no receipts.
+const END_MARKER_DELAY: Duration = Duration::from_millis(300);
 
 /// The stage that the origin wants every receiver to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
-    /// The receiver follows this publication, and not a rival's.
+    /// The receiver follows this publication, not that of another publisher.
     Begun,
     /// The receiver's node holds all objects, so the origin may leave.
     Held,
@@ -46,7 +46,7 @@ enum Presence {
 struct Entry {
     label: Option<String>,
     presence: Presence,
-    /// `None`: only the table names this receiver.
+    /// The receiver's last progress report; `None` if the receiver is known only from the peer table.
     receipt: Option<Receipt>,
 }
 
@@ -59,7 +59,7 @@ pub struct Tally {
     overtaken: bool,
     /// When a receiver last made progress.
     moved: Instant,
-    /// The stable mark, and since when the origin's children have had all objects.
+    /// The first object that not all subscribers have consumed, and since when the origin's children have had all objects.
     stable: u64,
     relayed: Option<Instant>,
 }
@@ -148,7 +148,7 @@ impl Tally {
         });
     }
 
-    /// Records the state of the origin's ring: the stable mark, and whether the children have received all objects.
+    /// Records the first object that not all subscribers have consumed (`stable`), and whether the children have all objects.
     pub fn note_ring(&mut self, now: Instant, stable: u64, is_relayed: bool) {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.moved = now;
@@ -182,7 +182,9 @@ impl Tally {
     fn is_done(&self, now: Instant, entry: &Entry, goal: Goal) -> bool {
         match entry.presence {
             Presence::Left | Presence::Legacy(false) => true,
-            Presence::Legacy(true) => goal == Goal::Begun || self.relayed.is_some_and(|at| now >= at + END_FOLLOWS),
+            Presence::Legacy(true) => {
+                goal == Goal::Begun || self.relayed.is_some_and(|at| now >= at + END_MARKER_DELAY)
+            }
             _ => entry.has_reached(goal),
         }
     }

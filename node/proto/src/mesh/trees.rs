@@ -24,7 +24,7 @@ pub(super) struct Trees {
     revision: u64,
 }
 
-/// A tree with its cached timeout, parent and offers.
+/// A tree with its cached timeout, parent, and need for offers from possible parents.
 #[derive(Debug)]
 struct CachedTree {
     tree: Tree,

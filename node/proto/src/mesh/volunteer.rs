@@ -10,16 +10,16 @@ use banyan_tree::{Right, Source, Tree, Unwilling, VOLUNTEER_SLOTS_MIN};
 
 use super::{Mesh, TRACKS_MAX};
 
-/// Maximum number of tracks relayed for others; their rings count against the node's shared memory limit.
+/// Maximum number of tracks relayed for others; their object buffers count against the node's shared memory limit.
 const VOLUNTEERED_MAX: usize = 256;
-/// Maximum number of summon requests from one peer, over all tracks, in each [`RATE_WINDOW`].
+/// Maximum number of relay requests (`Summon`) from one peer, over all tracks, in each [`RATE_WINDOW`].
 const SUMMONS_MAX: u16 = 512;
 /// The period of the rate limit [`SUMMONS_MAX`].
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Most peers that may ask in a window; about 40 bytes each.
 const ASKERS_MAX: usize = 1024;
 
-/// The rate limiter for summon requests, by peer.
+/// The per-peer rate limiter for relay requests (`Summon`).
 #[derive(Debug)]
 pub(super) struct Askers {
     since: Instant,
@@ -52,7 +52,7 @@ impl Mesh {
         self.trees.get(track).is_some_and(Tree::is_volunteer)
     }
 
-    /// Handles a summon request: starts relaying `track` for `from`, or returns the reason for refusing.
+    /// Handles a relay request (`Summon`): starts relaying `track` for `from`, or returns the reason for refusing.
     pub(super) fn volunteer(
         &mut self,
         now: Instant,

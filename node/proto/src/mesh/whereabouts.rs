@@ -1,8 +1,8 @@
-//! The orphan tracker: uses the peer table to decide which followers a reliable track waits for.
+//! Tracks orphans (nodes that have lost their parent) in the peer table, to decide which followers a reliable track waits for.
 //!
-//! A parent keeps a lost child's claim for a fixed time, since the parent cannot tell whether the child is still alive. But
-//! the row of a live child shows whether that child has a parent. The origin waits for a child that has no parent, and the
-//! claim of a child that has found a new parent ends early.
+//! A parent keeps a lost child's *claim* (its unacknowledged objects) for a fixed time, since it cannot tell whether the child
+//! is still alive. But the row of a live child shows whether that child has a parent. The origin waits for a child that has
+//! no parent, and the claim of a child that has found a new parent ends early.
 
 use std::{
     collections::BTreeMap,
@@ -15,10 +15,10 @@ use banyan_tree::{Right, State, Tree};
 use super::Mesh;
 use crate::relay::{Mode, Track, epochs::YOUNG};
 
-/// Longest wait of the origin for one orphan.
+/// Maximum time that the origin waits for one node that has lost its parent.
 const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Budget for all waits together, so that followers that come and go cannot stall a track. The budget of a wait is refilled
-/// over `REFILL_DIVISOR` times its length.
+/// Time budget for all waits together, so that followers that come and go cannot stall a track. Time spent waiting is
+/// regained `REFILL_DIVISOR` times more slowly.
 const WAITED_MAX: Duration = Duration::from_secs(20);
 const REFILL_DIVISOR: u32 = 3;
 /// Longest time for which a new tree counts as being built.
@@ -58,14 +58,14 @@ impl Whereabouts {
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
         news |= tree.state() == State::Attached && track.release_ancestors(now, tree.root_path());
-        // Release a dead child's claim once its children have moved here with their own. A chain would stall until it expired.
+        // Release the objects kept for a dead child once its children have attached here; else a chain stalls until a timeout.
         news |= track.release_claims_if(|lost, _| {
             let is_below = |row: &&Row| row.tracks.get(name).is_some_and(|entry| entry.parent == Some(*lost));
             let has_come = |row: &Row| tree.children().any(|(child, _)| child == row.peer);
             let is_dead = mesh.links().link(lost).is_none() && tree.feeds_orphan_of(lost);
             is_dead && mesh.table().iter_live().filter(is_below).all(has_come)
         });
-        // Trust rows, which may be stale, only in a young publication: all nodes move at once, and the rings are still filling.
+        // Rows may be stale, so trust them only early in a publication, when all nodes move at once and buffers are still filling.
         if age < YOUNG {
             news |= track.release_claims(now, |peer| {
                 let entry = mesh.table().live(peer).and_then(|row| row.tracks.get(name));
@@ -105,7 +105,7 @@ impl Whereabouts {
             if entry.depth.is_some() {
                 self.placed.insert(row.peer, None);
             } else if before.contains_key(&row.peer) || entry.parent.is_some() && mesh.table().is_sparse(&row.peer) {
-                // A sparse row never listed the node as attached; its entry names the lost parent instead.
+                // In a large mesh the row never listed the node as attached; its entry names the lost parent instead.
                 let since = before.get(&row.peer).copied().flatten().unwrap_or(now);
                 self.placed.insert(row.peer, Some(since));
                 if mesh.allows(Right::Subscribe, track, &row.peer) {

@@ -1,4 +1,4 @@
-//! Diagnostics: explains this node's place in a track, and its view of another peer. Read-only, like
+//! Diagnostics: explains this node's position in a track's tree, and its view of another peer. Read-only, like
 //! [`inspect`](mod@super::inspect).
 
 use std::time::Instant;
@@ -38,7 +38,7 @@ pub fn why(mesh: &Mesh, now: Instant, what: &str) -> Result<Why, NotOne> {
     }
 }
 
-/// Explains this node's place and choice of parent in a track; `None` if the track is unknown.
+/// Explains this node's tree position and choice of parent in a track; `None` if the track is unknown.
 #[must_use]
 pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
     let called = |peer: &PeerId| inspect::name(mesh, peer);

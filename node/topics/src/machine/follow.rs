@@ -1,7 +1,7 @@
 //! Decides where a subscription gets the messages of each writer: from the writer, from a node with copies, or not at all.
 //!
 //! A subscription has a [`Place`] in each epoch of each writer. The epochs of a writer are read one after the other, and a place
-//! has one provider at a time, so that messages come in order and once.
+//! has one provider at a time, so that each message is delivered once and in order.
 
 use banyan_gossip::PeerId;
 
@@ -17,11 +17,11 @@ use crate::{
 };
 
 /// Longest time that a new subscription keeps its listener waiting for last values.
-const HOLD: Micros = SECOND;
+const VALUES_WAIT_MAX: Micros = SECOND;
 /// Time for other nodes to notice that an epoch has ended, and to offer their copies.
-const GRACE: Micros = 3 * SECOND;
-/// Copies with a hole before them are taken after this time, though the writer might come back with everything.
-const HOLE_PATIENCE: Micros = 30 * SECOND;
+const OFFER_GRACE: Micros = 3 * SECOND;
+/// Wait before copies that would leave a gap are accepted; until then the writer may return with all messages.
+const GAP_WAIT_MAX: Micros = 30 * SECOND;
 /// A measured clock offset is used for this long.
 const OFFSET_LIFE: Micros = SECOND;
 /// Most epochs of one writer that a subscription remembers.
@@ -31,13 +31,13 @@ const EPOCHS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Place {
     pub(super) state: State,
-    /// `None` until a provider has turned the subscription's time into a number.
+    /// The range received so far. `None` until a provider has converted the subscription's start time to a message number.
     pub(super) span: Option<Span>,
-    /// Since when the writer has been away, and since when the epoch is known to be over.
+    /// When the writer became unavailable, and when this node learned that the epoch has ended.
     lost: Option<Micros>,
     over: Option<Micros>,
     /// Whether the listener has been notified that the messages after this position may be lost.
-    pub(super) told: bool,
+    pub(super) gap_reported: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -48,9 +48,9 @@ pub(super) enum State {
     Asked,
     /// The writer sends its log. The position is the greater of the span's end and the stream's cursor.
     Attached { caught_up: bool },
-    /// A holder sends copies. They are ignored after one that the rules forbid.
-    Recalling { holder: PeerId, spoiled: bool },
-    /// Nothing more comes of this epoch.
+    /// `holder` is sending its copies. After a copy that the access rules forbid, the remaining ones are ignored.
+    Recalling { holder: PeerId, untrusted: bool },
+    /// No more messages of this epoch will be delivered.
     Closed,
 }
 
@@ -63,20 +63,20 @@ pub(super) struct Span {
     pub(super) since: Micros,
 }
 
-/// Copies that a holder has offered; see [`Frame::Offer`]. Times are on the own clock.
+/// Copies that a holder has offered; see [`Frame::Offer`]. Times are on the local clock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Offer {
     pub(super) start: u64,
     pub(super) end: u64,
     pub(super) since: Micros,
     pub(super) newest: Micros,
-    /// The holder's clock minus the own.
+    /// The holder's clock minus the local clock.
     pub(super) offset: Micros,
-    pub(super) came: Micros,
+    pub(super) received: Micros,
 }
 
 impl Place {
-    /// `cursor` is that of the stream to the writer.
+    /// The number of the next message to deliver, if known. `cursor` is the log cursor of the stream to the writer.
     pub(super) fn position(&self, cursor: u64) -> Option<u64> {
         let is_attached = matches!(self.state, State::Attached { .. });
         self.span.map(|span| if is_attached { span.next.max(cursor) } else { span.next })
@@ -89,7 +89,7 @@ pub(super) const fn epochs(writer: PeerId) -> std::ops::RangeInclusive<Source> {
 }
 
 impl Interest {
-    /// The stream to `peer` serves this subscription no longer.
+    /// Stops using `peer` as a provider of this subscription, and saves the positions reached at `cursor`.
     pub(super) fn detach(&mut self, peer: PeerId, cursor: u64) {
         self.offers.retain(|(_, holder), _| *holder != peer);
         for (source, place) in &mut self.places {
@@ -105,23 +105,23 @@ impl Interest {
         }
     }
 
-    /// Whether an epoch of this writer after `source` has been begun, so that messages of `source` would come out of order.
+    /// Whether a later epoch of the same writer has been started, so that messages of `source` would arrive out of order.
     fn has_passed(&self, source: Source) -> bool {
         let mut later = self.places.range(epochs(source.writer)).filter(|(other, _)| **other > source);
         later.any(|(_, place)| place.span.is_some() || place.state != State::Idle)
     }
 }
 
-/// What one look at a subscription has found.
+/// The findings of one pass over a subscription.
 #[derive(Debug, Default)]
 struct Review {
-    /// Something that [`Item::Synced`] waits for is under way.
+    /// Whether [`Item::Synced`] must still wait for a pending transfer.
     syncing: bool,
-    /// Last values are under way.
+    /// Whether a peer is still sending last values.
     listing: bool,
-    /// A node with copies has not answered yet.
+    /// Whether a node with copies has yet to respond.
     offering: bool,
-    /// A timer must bring the next look.
+    /// Whether the subscription needs another pass at the next tick.
     timed: bool,
     unreached: Vec<PeerId>,
     refused: Vec<PeerId>,
@@ -129,7 +129,7 @@ struct Review {
 
 impl Topics {
     /// Takes the next steps for a subscription.
-    pub(super) fn tend(&mut self, id: u64) {
+    pub(super) fn advance_subscription(&mut self, id: u64) {
         if self.interests.get(&id).is_none_or(|interest| interest.phase == Phase::Retired) {
             return;
         }
@@ -139,21 +139,21 @@ impl Topics {
         self.place_offers(&mut interest);
         let mut busy = None;
         for source in interest.places.keys().copied().collect::<Vec<_>>() {
-            if busy != Some(source.writer) && !self.tend_place(id, &mut interest, source, &mut review) {
+            if busy != Some(source.writer) && !self.advance_place(id, &mut interest, source, &mut review) {
                 busy = Some(source.writer);
             }
         }
         let (listener, phase) = (interest.listener, interest.phase);
-        let is_released = !(review.listing || review.syncing) || self.now - interest.created >= HOLD;
+        let is_released = !(review.listing || review.syncing) || self.now - interest.created >= VALUES_WAIT_MAX;
         interest.phase = match (is_released, review.listing || review.syncing) {
             (false, _) => phase,
             (true, true) => phase.max(Phase::Released),
             (true, false) => Phase::Synced,
         };
-        let told = std::mem::replace(&mut interest.refused, review.refused.clone());
+        let reported = std::mem::replace(&mut interest.refused, review.refused.clone());
         let (reached, tells_synced) = (interest.phase, interest.asked.synced);
         self.interests.insert(id, interest);
-        for writer in review.refused.into_iter().filter(|writer| !told.contains(writer)) {
+        for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
             self.note(listener, Item::Refused(writer));
         }
         if phase == Phase::Holding && reached != phase {
@@ -162,28 +162,28 @@ impl Topics {
             self.woken.insert(listener);
         }
         if reached == Phase::Synced && phase != reached && tells_synced {
-            self.pay_owed(listener, TIME_MAX);
+            self.send_owed_values(listener, TIME_MAX);
             review.unreached.sort_unstable();
             review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });
         }
         if review.timed || reached != Phase::Synced {
             self.due.timed.insert(id);
-            self.arm();
+            self.schedule_tick();
         }
     }
 
-    /// Sends the subscription to every peer that may have something for it, and gives it a place in each writer's log.
+    /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.
     fn register(&mut self, id: u64, interest: &mut Interest, review: &mut Review) {
         let mut fresh = Vec::new();
-        for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.advert.offers().meets(interest.levels)) {
-            let is_writer = peer.advert.writes.with(peer.advert.keeps).meets(interest.levels);
+        for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.advert.offers().overlaps(interest.levels)) {
+            let is_writer = peer.advert.writes.with(peer.advert.keeps).overlaps(interest.levels);
             if !peer.is_live() {
                 review.unreached.extend((is_writer && peer.presence == Some(Presence::Dead)).then_some(*peer_id));
                 continue;
             }
             let source = Source { writer: *peer_id, epoch: peer.advert.epoch };
-            if peer.advert.writes.meets(interest.levels) && self.is_current(source) {
+            if peer.advert.writes.overlaps(interest.levels) && self.is_current(source) {
                 interest.places.entry(source).or_default();
             }
             if is_writer && (peer.refused || !peer.selected) {
@@ -207,7 +207,7 @@ impl Topics {
                 review.unreached.extend(is_writer.then_some(*peer_id));
             } else {
                 review.listing = true;
-                review.offering |= peer.advert.holds.meets(interest.levels);
+                review.offering |= peer.advert.holds.overlaps(interest.levels);
             }
         }
         for peer in fresh {
@@ -219,10 +219,10 @@ impl Topics {
         }
     }
 
-    /// Gives the subscription a place in each lost epoch of which it has missed messages.
+    /// Creates a position in each offered epoch of a lost writer from which the subscription has missed messages.
     fn place_offers(&mut self, interest: &mut Interest) {
         let is_news = |source: &Source, offer: &Offer| {
-            // While a writer is there, only its own word counts for a later epoch.
+            // While a writer is live, do not believe other nodes that claim a later epoch for it.
             let is_doubtful = self.peers.get(&source.writer).is_some_and(|peer| {
                 source.epoch > peer.epoch && self.is_current(Source { epoch: peer.epoch, ..*source })
             });
@@ -237,13 +237,13 @@ impl Topics {
             let state = if has_passed { State::Closed } else { State::Idle };
             interest.places.insert(source, Place { state, ..Place::default() });
             if has_passed {
-                self.tell_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
+                self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
             }
         }
     }
 
-    /// Returns whether the place is closed, so that the writer's next epoch may begin.
-    fn tend_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
+    /// Advances the subscription in the epoch `source`. Returns whether that epoch is closed, so that the next may begin.
+    fn advance_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
         let is_over = self.peers.get(&source.writer).is_some_and(|peer| source.epoch <= peer.over)
             || interest.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source);
         let (now, created) = (self.now, interest.created);
@@ -265,9 +265,9 @@ impl Topics {
         false
     }
 
-    /// Returns whether the place was closed.
+    /// Requests the epoch `source` from its writer or a holder, or gives up on it. Returns whether the epoch was closed.
     fn find_provider(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
-        let Place { span, lost, over, told, .. } = interest.places[&source];
+        let Place { span, lost, over, gap_reported, .. } = interest.places[&source];
         let direct = self.clients.get(&source.writer);
         if direct.is_some_and(|client| client.epoch == Some(source.epoch) && client.wants.contains_key(&id)) {
             self.follow(id, interest, source, review);
@@ -278,7 +278,7 @@ impl Topics {
             interest.close(source);
             return true;
         }
-        let is_settled = over.is_some_and(|since| self.now - since >= GRACE) && !review.offering;
+        let is_settled = over.is_some_and(|since| self.now - since >= OFFER_GRACE) && !review.offering;
         let has_history = span.is_none() && interest.since < interest.created && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)
@@ -287,9 +287,9 @@ impl Topics {
         let best =
             offers.max_by_key(|(_, offer)| (is_whole(offer), is_whole(offer).then_some(offer.end), !offer.start));
         if let Some((&(_, holder), &offer)) = best {
-            if is_whole(&offer) || is_settled || has_history || self.now - offer.came >= HOLE_PATIENCE {
+            if is_whole(&offer) || is_settled || has_history || self.now - offer.received >= GAP_WAIT_MAX {
                 interest.offers.remove(&(source, holder));
-                interest.places.entry(source).or_default().state = State::Recalling { holder, spoiled: false };
+                interest.places.entry(source).or_default().state = State::Recalling { holder, untrusted: false };
                 let start = span.map_or(Start::Time(interest.since + offer.offset), |span| Start::Number(span.next));
                 self.request(holder, Frame::Recall { id, source, start });
                 review.syncing = true;
@@ -298,9 +298,9 @@ impl Topics {
             review.timed = true;
         }
         let is_late = lost.is_some_and(|since| self.now - since >= micros(self.config.log_age));
-        if (is_settled || is_late) && !told {
-            interest.places.entry(source).or_default().told = true;
-            self.tell_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
+        if (is_settled || is_late) && !gap_reported {
+            interest.places.entry(source).or_default().gap_reported = true;
+            self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
         }
         if is_settled {
             interest.close(source);
@@ -324,7 +324,7 @@ impl Topics {
         let (offset, measured) = client.offset;
         let start = match place.span {
             Some(span) => Start::Number(span.next),
-            // The subscription is older than this epoch, and copies of the one before may be on their way.
+            // The subscription is older than this epoch, and copies of the previous epoch may still be offered.
             None if interest.since + offset < 0 && review.offering => {
                 review.timed = true;
                 return;
@@ -338,11 +338,11 @@ impl Topics {
             }
             None => Start::Time(interest.since + offset),
         };
-        (place.state, client.go) = (State::Asked, true);
+        (place.state, client.needs_go) = (State::Asked, true);
         self.request(source.writer, Frame::Follow { id, start });
     }
 
-    pub(super) fn tell_gap(&mut self, interest: &Interest, gap: Gap) {
+    pub(super) fn report_gap(&mut self, interest: &Interest, gap: Gap) {
         self.queue_gap(interest.listener, interest.asked.reliable, gap);
     }
 

@@ -4,18 +4,18 @@ use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
 
-/// Names a listener, subscription, question, responder or stream of one node. Handles are not reused.
+/// Identifies a listener, subscription, question, responder or stream of one node. Handles are not reused.
 pub type Handle = u64;
 
 /// The tags of a node.
 pub type Tags = BTreeMap<String, String>;
 
-/// The present.
+/// The current time.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
     /// On the monotonic clock.
     pub at: Instant,
-    /// The time of day, in microseconds since 1970. It only decides between last values, and when removals are forgotten.
+    /// The wall clock, in microseconds since 1970. Used only to order last values and to expire removals.
     pub unix_us: u64,
 }
 
@@ -30,63 +30,63 @@ pub struct StreamId {
     pub handle: Handle,
 }
 
-/// What the shell is to do.
+/// An action for the driver (the code that does the IO).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Hold the link to the peer, and open a stream. A failure is told by [`Topics::handle_closed`](super::Topics::handle_closed).
+    /// Hold the link to the peer and open a stream. Report a failure with [`Topics::handle_closed`](super::Topics::handle_closed).
     Open(StreamId),
-    /// The stream has ended, whoever ended it.
+    /// The stream has been closed, by either end.
     Close(StreamId),
     /// The owner of this handle may have something to poll.
     Wake(Handle),
-    /// Put these bytes into the own row.
+    /// Publish these bytes in this node's gossip row.
     Advert(Vec<u8>),
 }
 
-/// What the peer table says of a node.
+/// A node's liveness according to the peer table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     /// It is alive, or only suspected.
     Live,
     /// It was declared dead, and may come back with its log.
     Dead,
-    /// It has left in order.
+    /// It has left gracefully.
     Left,
 }
 
 /// One row of the peer table.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerRow<'a> {
-    /// The owner.
+    /// The node that the row describes.
     pub peer: PeerId,
-    /// Whether it is there.
+    /// The node's liveness.
     pub presence: Presence,
-    /// For the rules.
+    /// The node's tags, for the access rules.
     pub tags: &'a Tags,
-    /// Its [`Output::Advert`], if it is live and has one.
+    /// The node's [`Output::Advert`], if the node is live and has one.
     pub advert: Option<&'a [u8]>,
 }
 
-/// Counters since the start, and what the node holds now.
+/// Counters since the node's start, and current usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Messages written here.
     pub written: u64,
-    /// Their payloads, in bytes.
+    /// Payload bytes of the messages written here.
     pub written_bytes: u64,
     /// Messages received from other nodes.
     pub received: u64,
-    /// Their payloads, in bytes.
+    /// Payload bytes of the received messages.
     pub received_bytes: u64,
-    /// Those of them that came from another node than their writer.
+    /// Received messages that came from a node other than their writer.
     pub recovered: u64,
     /// Bytes of all frames sent to other nodes.
     pub sent_bytes: u64,
-    /// Gaps that listeners were told.
+    /// Gaps reported to listeners.
     pub gaps: u64,
     /// Messages in the gaps with a known count.
     pub missed: u64,
-    /// Streams closed because the peer broke the protocol or a bound.
+    /// Streams closed because the peer violated the protocol or exceeded a limit.
     pub broken_streams: u64,
     /// Streams refused because this node had too many readers.
     pub refused_streams: u64,
@@ -96,19 +96,19 @@ pub struct Stats {
     pub answered: u64,
     /// Listeners, including sessions of MQTT.
     pub listeners: usize,
-    /// Their filters.
+    /// Filters of all listeners.
     pub filters: usize,
-    /// Memory of what waits for them.
+    /// Memory of the listeners' queues.
     pub queued_bytes: usize,
     /// Programs that answer questions.
     pub responders: usize,
     /// Other nodes that subscribe here.
     pub readers: usize,
-    /// Other nodes at which this one subscribes.
+    /// Other nodes that this node subscribes to.
     pub writers: usize,
-    /// Messages in the own log.
+    /// Messages in this node's own log.
     pub log_messages: usize,
-    /// Their memory.
+    /// Memory of the messages in this node's own log.
     pub log_bytes: usize,
     /// Memory of the copies of other writers' messages.
     pub copies_bytes: usize,

@@ -1,8 +1,8 @@
 //! Last values: storing them, and keeping each listener's view of them equal to the node's.
 //!
-//! A value reaches a node twice over: in its writer's log, and by itself. A listener should get it once. So a change makes the value
-//! *owed* to each listener; the debt ends when the log delivers that very message, and is paid with an [`Item::Value`](crate::Item)
-//! if the log will not. A message that has lost to another value makes the winner owed again.
+//! A value can reach a node twice: as a message in its writer's log, and in a separate frame. A listener should get it once.
+//! So a changed value is marked as *owed* (pending) for each listener. The mark is cleared when the log delivers that message;
+//! if the log will not, an [`Item::Value`](crate::Item) is sent instead. Delivering a superseded message marks the value again.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,7 +23,7 @@ use crate::{
 
 /// Delay before changed values go to nodes that do not get them from the log. Changes of one topic within it are merged.
 const PUSH_DELAY: Micros = 250 * MILLISECOND;
-/// Delay before a message that has lost is corrected: more of them often follow.
+/// Delay before the current value is resent after a superseded message, because more such messages often follow.
 const CORRECTION_DELAY: Micros = 250 * MILLISECOND;
 
 impl Topics {
@@ -51,7 +51,7 @@ impl Topics {
         self.values.needs_rewrite || !self.values.unsaved.is_empty()
     }
 
-    /// The values to append to the file. If the flag in the result is set, they are all values and replace the file; `all` asks for that.
+    /// Returns the values to save, and whether they are the full set and must replace the file. `all` forces the full set.
     pub fn take_unsaved(&mut self, all: bool) -> (Vec<Arc<Message>>, bool) {
         let all = std::mem::take(&mut self.values.needs_rewrite) || all;
         let unsaved = std::mem::take(&mut self.values.unsaved);
@@ -75,10 +75,10 @@ impl Topics {
         Ok(())
     }
 
-    /// A peer, which runs as `sender`, has sent a last value by itself.
+    /// Handles a last value that `sender` has sent in a separate frame, outside the log.
     pub(super) fn on_value(&mut self, sender: Source, message: &Arc<Message>) {
         let (topic, writer) = (message.topic(), message.id.writer);
-        let is_wanted = self.advert.keeps.meets(Levels::of(topic)) || !self.trie.covering(topic.as_str()).is_empty();
+        let is_wanted = self.advert.keeps.overlaps(Levels::of(topic)) || !self.trie.covering(topic.as_str()).is_empty();
         // Values are not signed: the sender itself must have the right to write the topic.
         let is_trusted =
             self.allows(Right::Publish, topic, &sender.writer) && self.allows(Right::Publish, topic, &writer);
@@ -93,7 +93,7 @@ impl Topics {
         }
     }
 
-    /// `vouched` is the epoch of the writer if it has sent the value itself, else 0. Returns `false` if there was no room.
+    /// Merges a last value; returns `false` if there was no room. `vouched` is the writer's epoch if the writer sent it, else 0.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
         let (topic, writer) = (message.topic(), message.id.writer);
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
@@ -104,11 +104,11 @@ impl Topics {
             return !matches!(merged, Merged::Dropped);
         };
         let (durable, is_won) = (entry.durable, matches!(merged, Merged::Won(_)));
-        // A known value becomes an orphan only in `review_orphans`, which also has it sent on.
+        // Only `review_orphans` marks a known value as orphaned (without a live writer), because it also forwards the value.
         (entry.vouched, entry.orphan) = (vouched, orphan && (is_won || was_orphan));
         if entry.orphan != was_orphan || (is_won && orphan) {
             self.due.orphans = true;
-            self.arm();
+            self.schedule_tick();
         }
         let Merged::Won(old) = merged else { return true };
         if durable {
@@ -118,7 +118,7 @@ impl Topics {
             self.due.push_values.get_or_insert(self.now + PUSH_DELAY);
         }
         if !message.is_void(self.now) || old.is_some_and(|old| !old.is_void(self.now)) {
-            self.value_listeners(topic, Phase::Released).into_iter().for_each(|to| self.owe(to, topic, self.now));
+            self.value_listeners(topic, Phase::Released).into_iter().for_each(|to| self.mark_owed(to, topic, self.now));
         }
         true
     }
@@ -132,18 +132,18 @@ impl Topics {
             .collect()
     }
 
-    fn owe(&mut self, listener: Handle, topic: &Topic, due: Micros) {
+    fn mark_owed(&mut self, listener: Handle, topic: &Topic, due: Micros) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.owed.insert(topic.clone(), due);
             self.due.owed.insert(listener);
-            self.arm();
+            self.schedule_tick();
         }
     }
 
-    /// The log has brought a listener a retained message.
+    /// Updates the pending last values of `listener` after the log has delivered a retained message to it.
     pub(super) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
         if self.values.get(message.topic()).is_some_and(|entry| entry.message.id != message.id) {
-            self.owe(listener, message.topic(), self.now + CORRECTION_DELAY);
+            self.mark_owed(listener, message.topic(), self.now + CORRECTION_DELAY);
         } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.owed.remove(message.topic());
         }
@@ -162,8 +162,8 @@ impl Topics {
             && place.position(self.cursor(source)).map_or(message.born >= interest.since, |at| message.id.number >= at)
     }
 
-    /// Queues the values that are owed to a listener by the time `due` and that no log will bring.
-    pub(super) fn pay_owed(&mut self, listener: Handle, due: Micros) {
+    /// Queues the pending last values of `listener` that are due by `due` and that no log will deliver.
+    pub(super) fn send_owed_values(&mut self, listener: Handle, due: Micros) {
         let Some(queue) = self.inbox.queues.get_mut(&listener) else { return };
         let mut owed = std::mem::take(&mut queue.owed);
         owed.retain(|topic, at| {
@@ -179,13 +179,13 @@ impl Topics {
         });
         if !owed.is_empty() {
             self.due.owed.insert(listener);
-            self.arm();
+            self.schedule_tick();
         }
         self.inbox.queues.entry(listener).and_modify(|queue| queue.owed = owed);
     }
 
-    /// Gives a subscription its last values. Unless [`Item::Synced`](crate::Item) must follow them, that work waits until the listener
-    /// reads, so that a client cannot cause more of it than it takes.
+    /// Queues the last values for subscription `id`. Unless [`Item::Synced`](crate::Item) must follow them, this is deferred
+    /// until the listener reads, so that a client cannot trigger more scans than it consumes.
     pub(super) fn list_values(&mut self, id: u64) {
         let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
         if interest.asked.synced {
@@ -196,7 +196,7 @@ impl Topics {
         }
     }
 
-    /// Puts the last values that a subscription matches before everything that waits for its listener.
+    /// Inserts the last values that match subscription `id` at the front of its listener's queue.
     pub(super) fn queue_values(&mut self, id: u64, with_removals: bool) {
         let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
         let Some(queue) = self.inbox.queues.get(&interest.listener) else { return };
@@ -223,11 +223,11 @@ impl Topics {
             self.inbox.queues.entry(listener).and_modify(|queue| _ = queue.owed.remove(topic));
             self.inbox.push(listener, entry, true);
         }
-        later.iter().for_each(|topic| self.owe(listener, topic, self.now));
+        later.iter().for_each(|topic| self.mark_owed(listener, topic, self.now));
         self.woken.insert(listener);
     }
 
-    /// Finds the values whose writers no longer serve them, and advertises everything that is held for lost writers.
+    /// Marks the values whose writers no longer serve them as orphans, and advertises all that is held for lost writers.
     pub(super) fn review_orphans(&mut self) {
         let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
         for entry in self.values.below("", None).filter(|entry| entry.message.id.writer != self.me.writer) {
@@ -247,7 +247,7 @@ impl Topics {
         self.advertise(Advert { holds, ..self.advert });
     }
 
-    /// Forgets old removals, and values that nothing keeps up to date.
+    /// Drops old removals, and cached values for which this node no longer receives updates.
     pub(super) fn sweep_values(&mut self) {
         let removal_us = u64::try_from(self.config.removal_age.as_micros()).unwrap_or(u64::MAX);
         let before = self.values.cached.count + self.values.durable.count;
@@ -257,7 +257,7 @@ impl Topics {
                 entry.message.is_void(self.now) && self.unix_us.saturating_sub(entry.message.stamp) > removal_us;
             let is_read =
                 || [&self.trie, &self.retired_trie].iter().any(|trie| !trie.covering(topic.as_str()).is_empty());
-            is_old || !(entry.durable || self.advert.keeps.meets(Levels::of(topic)) || is_read())
+            is_old || !(entry.durable || self.advert.keeps.overlaps(Levels::of(topic)) || is_read())
         });
         self.due.orphans |= self.values.cached.count + self.values.durable.count < before;
     }

@@ -24,20 +24,20 @@ const RETIRED_FILTERS_MAX: usize = 4096;
 /// What a listener subscribes to.
 #[derive(Debug, Clone)]
 pub struct Subscription {
-    /// A message that matches any of them comes once.
+    /// The filters. A message that matches several of them is delivered once.
     pub filters: Vec<Filter>,
-    /// How far into the past the messages begin.
+    /// Maximum age of the past messages that are delivered first.
     pub since: Duration,
-    /// Whether [`Item::Value`] comes.
+    /// Whether to deliver [`Item::Value`].
     pub values: bool,
-    /// Whether [`Item::Synced`] comes.
+    /// Whether to deliver [`Item::Synced`].
     pub synced: bool,
-    /// Whether messages with a quality of service above 0 are queued while the listener is away.
+    /// Whether messages with a QoS above 0 are queued while the listener's client is disconnected.
     pub reliable: bool,
 }
 
 impl Subscription {
-    /// Last values, then messages from now on.
+    /// Creates a subscription that delivers the last values, then all new messages.
     #[must_use]
     pub const fn new(filters: Vec<Filter>) -> Self {
         Self { filters, since: Duration::ZERO, values: true, synced: true, reliable: false }
@@ -51,13 +51,13 @@ pub(super) struct Interest {
     pub(super) asked: Subscription,
     pub(super) levels: Levels,
     pub(super) created: Micros,
-    /// It gets the messages written from this time on.
+    /// The subscription gets the messages written from this time on.
     pub(super) since: Micros,
     pub(super) phase: Phase,
     pub(super) places: BTreeMap<Source, Place>,
     /// Copies that other nodes offer, by holder.
     pub(super) offers: BTreeMap<(Source, PeerId), Offer>,
-    /// Writers of which the listener was told that they are refused.
+    /// Writers that have been reported to the listener as refused.
     pub(super) refused: Vec<PeerId>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Interest {
 pub(super) enum Phase {
     /// Last values are being collected, and the listener gets nothing yet.
     Holding,
-    /// The listener has the values that came in time.
+    /// The listener has received the last values that arrived in time; others may follow.
     Released,
     Synced,
     Retired,
@@ -91,7 +91,7 @@ impl Topics {
     /// Adds a subscription to a listener.
     ///
     /// # Errors
-    /// [`TopicError`]: the rules forbid a filter without wildcards, or a bound is reached.
+    /// [`TopicError`]: the access rules forbid a filter without wildcards, or a limit is reached.
     pub fn subscribe(&mut self, now: Now, listener: Handle, asked: Subscription) -> Result<Handle, TopicError> {
         self.advance(now);
         if asked.filters.is_empty() {
@@ -104,7 +104,7 @@ impl Topics {
             return Err(TopicError::Full("filters"));
         }
         let levels = asked.filters.iter().map(Levels::matching).fold(Levels::NONE, Levels::with);
-        let is_read = |id: &PeerId| self.peers[id].advert.writes.with(self.peers[id].advert.keeps).meets(levels);
+        let is_read = |id: &PeerId| self.peers[id].advert.writes.with(self.peers[id].advert.keeps).overlaps(levels);
         let nodes = self.writers_of(levels).filter(is_read).count();
         if nodes > self.config.peers {
             return Err(TopicError::TooManyNodes { nodes, limit: self.config.peers });
@@ -117,7 +117,7 @@ impl Topics {
         self.filters += asked.filters.len();
         self.due.streams |= self.wanted.with(levels) != self.wanted;
         self.wanted = self.wanted.with(levels);
-        // A message that was written here a moment ago is older than the subscription, however coarse the clock is.
+        // Advance the clock, so that a message just written here is older than the subscription even on a coarse clock.
         self.now += 1;
         let interest = Interest {
             listener,
@@ -136,13 +136,13 @@ impl Topics {
         Ok(id)
     }
 
-    /// Changes [`Subscription::reliable`] without interrupting the subscription. With `values` the last values come again.
+    /// Changes [`Subscription::reliable`] without interrupting the subscription. With `values`, the last values are resent.
     pub fn resubscribe(&mut self, now: Now, subscription: Handle, reliable: bool, values: bool) {
         self.advance(now);
         let Some(interest) = self.interests.get_mut(&subscription) else { return };
         interest.asked.reliable = reliable;
         if values && !interest.asked.values {
-            // The peers have not listed their values for it. Those that differ from the known ones follow as they come.
+            // The peers have not sent their values for this subscription yet. Any that differ are delivered on arrival.
             interest.asked.values = true;
             let filters = interest.asked.filters.clone();
             let peers: Vec<PeerId> = self
@@ -161,7 +161,7 @@ impl Topics {
         self.settle();
     }
 
-    /// Ends a subscription. What is queued for its listener stays.
+    /// Ends a subscription. Items already queued for its listener are kept.
     pub fn unsubscribe(&mut self, now: Now, subscription: Handle) {
         self.advance(now);
         self.retire(subscription);
@@ -219,7 +219,7 @@ impl Topics {
         self.inbox.queues.get(&listener).is_some_and(|queue| queue.broken)
     }
 
-    /// Says whether the client of a listener is disconnected; see [`Subscription::reliable`].
+    /// Sets whether the client of a listener is disconnected; see [`Subscription::reliable`].
     pub fn set_away(&mut self, listener: Handle, away: bool) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.away = away;
@@ -233,7 +233,7 @@ impl Topics {
         while !self.is_holding(listener) {
             let queue = self.inbox.queues.get_mut(&listener)?;
             if !queue.unlisted.is_empty() && !matches!(queue.entries.front(), Some(Entry::Value(..))) {
-                // A pass over all values takes milliseconds: others get their turn between two.
+                // A scan of all values takes milliseconds, so yield to other tasks between two scans.
                 if std::mem::replace(&mut has_listed, true) {
                     self.woken.insert(listener);
                     return None;

@@ -2,7 +2,7 @@
 //!
 //! A node has two roles on separate streams. As a *client* it opens a stream to a peer, subscribes and asks (`peers.rs`,
 //! `follow.rs`, `receive.rs`); as a *server* it sends its log, last values, copies and answers (`serve.rs`, `offers.rs`). It is
-//! also its own client, over a stream without bytes, so that local and remote messages take the same path.
+//! also its own client, over a loopback stream without encoding, so that local and remote messages take the same path.
 
 mod follow;
 mod io;
@@ -49,16 +49,16 @@ use crate::{
     wire::{Frame, Malformed},
 };
 
-/// Interval of the timer while something waits.
+/// Interval of the timer while work is pending.
 const TICK: Micros = 100 * MILLISECOND;
-/// Time for a new first level to reach the readers, and for them to subscribe. A leaving writer waits for it.
-const ADVERT_TRAVEL: Micros = SECOND;
+/// Time for a newly advertised first level to reach the readers, and for them to subscribe. A leaving writer waits this long.
+const ADVERT_PROPAGATION: Micros = SECOND;
 
 /// Topics and questions of one node.
 ///
 /// To drive it: call a method that takes `&mut self`, then take outputs from [`Topics::poll_output`] until there are none, and
 /// call [`Topics::handle_timeout`] at [`Topics::poll_timeout`]. Streams are pulled: after [`Output::Wake`] with a stream's handle,
-/// call [`Topics::poll_bytes`] whenever the stream has room, until it gives nothing. A slow peer therefore costs only a position.
+/// call [`Topics::poll_bytes`] whenever the stream has room, until it yields nothing. So a slow peer costs a cursor, not a queue.
 #[derive(Debug)]
 pub struct Topics {
     config: Config,
@@ -74,14 +74,14 @@ pub struct Topics {
     stats: Stats,
 
     log: Log,
-    /// The number of the next own message.
+    /// The number of the next message written on this node.
     head: u64,
-    /// By the number of a message: who waits for its receipts, and the nodes that have it.
+    /// By message number: the handle that waits for receipts, and the nodes that have acknowledged the message.
     receipts: BTreeMap<u64, (Handle, Vec<PeerId>)>,
     values: Values,
     copies: Copies,
     advert: Advert,
-    /// When the advert last got a new first level of own messages.
+    /// When a first level was last added to `advert.writes`.
     advert_grew: Micros,
     leaving: bool,
 
@@ -93,10 +93,10 @@ pub struct Topics {
     inbox: Inbox,
     interests: BTreeMap<u64, Interest>,
     trie: Trie,
-    /// First levels that the listeners may match, and the number of their filters.
+    /// First levels that the listeners' filters may match, and the number of those filters.
     wanted: Levels,
     filters: usize,
-    /// Subscriptions that have ended, oldest first. They still say which copies and values this node has.
+    /// Ended subscriptions, oldest first. Kept because they record which copies and values this node has.
     retired: VecDeque<(Micros, u64)>,
     retired_trie: Trie,
     retired_filters: usize,
@@ -107,15 +107,15 @@ pub struct Topics {
 /// Work that is pending.
 #[derive(Debug, Default)]
 struct Due {
-    /// Subscriptions to look at now, and at the next tick.
+    /// Subscriptions to process now, and subscriptions to process at the next tick.
     interests: BTreeSet<u64>,
     timed: BTreeSet<u64>,
-    /// Listeners that are owed last values.
+    /// Listeners with pending last values.
     owed: BTreeSet<Handle>,
     streams: bool,
-    /// Whether a writer may have been lost or found.
+    /// Whether a writer may have been lost or may have returned.
     losses: bool,
-    /// Whether the set of orphaned values may have changed.
+    /// Whether the set of orphaned values (those whose writers no longer serve them) may have changed.
     orphans: bool,
     tick: Option<Micros>,
     push_values: Option<Micros>,
@@ -124,7 +124,7 @@ struct Due {
 }
 
 impl Topics {
-    /// A node whose `epoch` is greater than at any earlier start, with the last values from its disk.
+    /// Creates the state machine. `epoch` must exceed that of every earlier start; `stored` holds the last values from disk.
     #[must_use]
     pub fn new(me: PeerId, epoch: u64, config: Config, stored: Vec<Arc<Message>>, now: Now) -> Self {
         let mut topics = Self {
@@ -134,7 +134,7 @@ impl Topics {
             started: now.at,
             now: 0,
             unix_us: now.unix_us,
-            // Ids of questions reach programs, which may outlive the node. JSON has exact numbers up to 2^53.
+            // Seed from the epoch: programs hold question ids and may outlive the node. JSON numbers are exact up to 2^53.
             next_handle: epoch.wrapping_mul(1024) % (1 << 52),
             outputs: VecDeque::new(),
             woken: BTreeSet::new(),
@@ -207,7 +207,7 @@ impl Topics {
         Ok(id)
     }
 
-    /// The handle that is woken by receipts of an own message, and the other nodes that have it.
+    /// For this node's message `number`: the handle that receipts wake, and the other nodes that have acknowledged it.
     #[must_use]
     pub fn receipts(&self, number: u64) -> Option<(Handle, &[PeerId])> {
         self.receipts.get(&number).map(|(handle, nodes)| (*handle, &nodes[..]))
@@ -218,7 +218,7 @@ impl Topics {
         self.receipts.remove(&number);
     }
 
-    /// Takes bytes that have arrived on a stream. A peer that breaks the protocol loses the stream.
+    /// Handles bytes received on a stream. A protocol violation closes the stream.
     pub fn handle_bytes(&mut self, now: Now, stream: StreamId, bytes: &[u8]) {
         self.advance(now);
         if self.read_frames(stream, bytes).is_err() {
@@ -243,7 +243,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Appends whole frames for a stream to `out`, until that has `enough` bytes or nothing is left to send.
+    /// Appends whole frames for a stream to `out`, until `out` has `enough` bytes or nothing is left to send.
     pub fn poll_bytes(&mut self, now: Now, stream: StreamId, out: &mut Vec<u8>, enough: usize) {
         self.advance(now);
         let before = out.len();
@@ -258,7 +258,7 @@ impl Topics {
         if serving { self.next_reply(peer) } else { self.clients.get_mut(&peer)?.out.pop() }
     }
 
-    /// A stream has ended, or could not be opened.
+    /// Handles a stream that has ended or could not be opened.
     pub fn handle_closed(&mut self, now: Now, stream: StreamId) {
         self.advance(now);
         self.close(stream);
@@ -287,11 +287,11 @@ impl Topics {
         }
     }
 
-    /// Takes no more messages, and tells the readers where the log ends.
+    /// Stops accepting messages, and tells the readers where the log ends.
     pub fn leave(&mut self, now: Now) {
         self.advance(now);
         self.leaving = true;
-        self.arm();
+        self.schedule_tick();
         self.push_values();
         self.woken.extend(self.served.values().map(|served| served.stream.handle));
     }
@@ -304,10 +304,10 @@ impl Topics {
     }
 
     const fn may_end(&self) -> bool {
-        self.leaving && self.now >= self.advert_grew + ADVERT_TRAVEL
+        self.leaving && self.now >= self.advert_grew + ADVERT_PROPAGATION
     }
 
-    /// The next thing to do.
+    /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front().or_else(|| self.woken.pop_first().map(Output::Wake))
     }
@@ -320,7 +320,7 @@ impl Topics {
         Some(self.started + Duration::from_micros(at.unsigned_abs()))
     }
 
-    /// Counters, and what the node holds now.
+    /// The counters and current usage.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let followed = self.served.values().filter(|served| served.has_subscriptions());
@@ -354,7 +354,7 @@ impl Topics {
         self.next_handle
     }
 
-    fn arm(&mut self) {
+    fn schedule_tick(&mut self) {
         self.due.tick.get_or_insert(self.now + TICK);
     }
 
@@ -362,7 +362,7 @@ impl Topics {
         self.rules.allow_name(right, topic.as_str(), peer, self.peers.get(peer).map(|peer| &peer.tags))
     }
 
-    /// Whether a program on this node may begin something.
+    /// Checks that this node is not leaving, and that the access rules give it `right` to `topic`.
     fn check(&self, right: Right, action: &'static str, topic: &Topic) -> Result<(), TopicError> {
         if self.leaving {
             return Err(TopicError::Shutdown);
@@ -390,7 +390,7 @@ impl Topics {
         self.due.interests.extend(self.interests.keys());
     }
 
-    /// Does the pending work, and runs the stream of this node to itself, until all is quiet.
+    /// Does the pending work and pumps the loopback stream, until no work is left.
     fn settle(&mut self) {
         let me = self.me.writer;
         loop {
@@ -401,7 +401,7 @@ impl Topics {
                 self.review_streams();
             }
             while let Some(id) = self.due.interests.pop_first() {
-                self.tend(id);
+                self.advance_subscription(id);
             }
             self.send_go();
             // Neither side can break the protocol here.
@@ -418,7 +418,7 @@ impl Topics {
         }
         self.inbox.trim(self.config.queue_bytes);
         if self.head > 0 || self.values.changes > 0 || self.clients.len() > 1 || !self.interests.is_empty() {
-            self.due.sweep.get_or_insert(self.now + micros(self.config.log_age) / upkeep::SWEEPS);
+            self.due.sweep.get_or_insert(self.now + micros(self.config.log_age) / upkeep::SWEEPS_PER_LOG_AGE);
         }
     }
 }

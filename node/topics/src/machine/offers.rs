@@ -22,9 +22,9 @@ use crate::{
     wire::{Frame, Malformed, Start},
 };
 
-/// Most offers that are remembered for one stream, and most recalls that wait on it.
-const LOANS_MAX: usize = 65_536;
-/// Most epochs of writers of which copies are kept.
+/// Per stream: the maximum number of remembered offers, and of queued recalls (requests for copies).
+const RECALLS_MAX: usize = 65_536;
+/// Maximum number of (writer, epoch) pairs for which copies are kept.
 const SOURCES_MAX: usize = 4096;
 
 /// The messages that this node has received, by writer and epoch.
@@ -38,15 +38,15 @@ pub(super) struct Copies {
 #[derive(Debug, Default)]
 struct Copied {
     log: Log,
-    /// Since when the writer has not served this epoch.
+    /// When the writer stopped serving this epoch.
     lost: Option<Micros>,
     /// Whether access rules have kept some of the writer's messages from this node. Such an incomplete copy is not served
     /// to other nodes.
-    censored: bool,
+    incomplete: bool,
 }
 
 impl Copies {
-    /// Changes the log of a source, and keeps the bounds of all at the cost of the largest.
+    /// Applies `change` to the log of `source`, then shrinks the largest logs until the total size limits hold.
     pub(super) fn change(&mut self, source: Source, config: &Config, change: impl FnOnce(&mut Log)) {
         self.account(source, change);
         while self.bytes > config.copies_bytes {
@@ -74,8 +74,8 @@ impl Copies {
         });
     }
 
-    pub(super) fn censor(&mut self, source: Source) {
-        self.all.entry(source).and_modify(|copied| copied.censored = true);
+    pub(super) fn mark_incomplete(&mut self, source: Source) {
+        self.all.entry(source).and_modify(|copied| copied.incomplete = true);
     }
 
     pub(super) fn has_any(&self, writer: PeerId) -> bool {
@@ -87,12 +87,12 @@ impl Copies {
     }
 
     fn lost(&self) -> impl Iterator<Item = (Source, &Log)> {
-        let lost = self.all.iter().filter(|(_, copied)| copied.lost.is_some() && !copied.censored);
+        let lost = self.all.iter().filter(|(_, copied)| copied.lost.is_some() && !copied.incomplete);
         lost.map(|(source, copied)| (*source, &copied.log))
     }
 }
 
-/// The offers and recalls of one stream.
+/// The state of one stream's offers of copies, and of the peer's requests for them (recalls).
 #[derive(Debug, Default)]
 pub(super) struct Lending {
     /// Subscriptions whose offers may be out of date.
@@ -123,7 +123,7 @@ impl Lending {
 }
 
 impl Topics {
-    /// Notes which writers are lost, and has their copies and values offered.
+    /// Updates which writers are lost, and schedules offers of their copied messages and last values.
     pub(super) fn review_losses(&mut self) {
         let sources: Vec<(Source, bool)> =
             self.copies.all.keys().map(|source| (*source, self.is_current(*source))).collect();
@@ -138,7 +138,7 @@ impl Topics {
         }
         if !self.copies.all.is_empty() || self.values.changes > 0 {
             self.due.orphans = true;
-            self.arm();
+            self.schedule_tick();
         }
     }
 
@@ -151,7 +151,7 @@ impl Topics {
 
     /// The latest range in which this node has every message that the filters match.
     fn coverage(&self, source: Source, filters: &[Filter]) -> Option<Span> {
-        let copied = self.copies.all.get(&source).filter(|copied| !copied.censored)?;
+        let copied = self.copies.all.get(&source).filter(|copied| !copied.incomplete)?;
         let (start, since) = copied.log.horizon();
         let mut covered = Span { start, next: u64::MAX, since };
         for filter in filters {
@@ -180,7 +180,7 @@ impl Topics {
             for (source, log) in self.copies.lost() {
                 let Some(Span { start, next: end, since }) = self.coverage(source, &want.filters) else { continue };
                 let offered = &mut served.lending.offered;
-                if offered.len() < LOANS_MAX && offered.insert((id, source), end) != Some(end) {
+                if offered.len() < RECALLS_MAX && offered.insert((id, source), end) != Some(end) {
                     served.out.push(Frame::Offer {
                         id,
                         source,
@@ -207,7 +207,7 @@ impl Topics {
             served.out.push(Frame::Recalled { id, source, end: 0, last: false });
             return Ok(());
         };
-        if served.lending.recalls.len() >= LOANS_MAX {
+        if served.lending.recalls.len() >= RECALLS_MAX {
             return Err(Malformed);
         }
         let (from, unsure) = copied.log.resolve(start, covered.next);
@@ -250,7 +250,7 @@ impl Topics {
         Some(Frame::Recalled { id, source, end, last })
     }
 
-    /// Evicts old copies, and drops all of writers that have been lost for long.
+    /// Evicts old copies, and drops all copies of writers that have been lost for a long time.
     pub(super) fn sweep_copies(&mut self) {
         let (now, age) = (self.now, micros(self.config.log_age));
         let mut surplus = self.copies.all.len().saturating_sub(SOURCES_MAX);

@@ -1,4 +1,4 @@
-//! What is known of other nodes, and to which of them this node opens streams.
+//! The known peers, and the choice of peers to which this node opens streams.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,33 +14,33 @@ use crate::{
 
 /// Most nodes that are remembered, including lost writers.
 pub(super) const PEERS_MAX: usize = 8192;
-/// First and longest pause before a stream is opened again.
-const RETRY: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
-/// A stream that nothing needs is kept this long, for the next short-lived listener or question.
+/// Initial and maximum backoff before a stream is reopened.
+const BACKOFF: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
+/// An unused stream stays open this long, for the next short-lived listener or question.
 const LINGER: Micros = 30 * SECOND;
-/// A peer that has not answered for this long counts as unreached.
-const PATIENCE: Micros = 3 * SECOND;
+/// A peer that has not responded for this long counts as unreachable.
+const RESPONSE_TIMEOUT: Micros = 3 * SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     /// `None`: the peer table has no row.
     pub(super) presence: Option<Presence>,
     pub(super) tags: Tags,
-    /// The last one seen; it outlives the row.
+    /// The peer's last advert; kept after its row is gone.
     pub(super) advert: Advert,
-    /// The latest epoch, by the peer's own word.
+    /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
-    /// Epochs up to this one have ended for sure.
+    /// Epochs up to and including this one are known to have ended.
     pub(super) over: u64,
-    /// An epoch that has ended in order, and the number of its messages.
+    /// An epoch that has ended gracefully, and the number of its messages.
     pub(super) end: Option<(u64, u64)>,
-    /// Whether it is among the peers that this node reads.
+    /// Whether this node has chosen to read from the peer.
     pub(super) selected: bool,
     pub(super) refused: bool,
-    /// Streams in a row that ended early.
+    /// The number of consecutive streams that ended early.
     failures: u32,
     retry_at: Micros,
-    /// The latest receipts with their epochs, which are repeated on a new stream.
+    /// The latest acknowledgements as (epoch, message number). They are resent on a new stream.
     pub(super) acks: VecDeque<(u64, u64)>,
 }
 
@@ -52,21 +52,21 @@ pub(super) struct Client {
     pub(super) out: Outbox,
     opened: Micros,
     heard: Micros,
-    /// When something last needed the stream.
+    /// When the stream was last needed.
     pub(super) needed: Micros,
     /// The peer's epoch, once it has answered.
     pub(super) epoch: Option<u64>,
-    /// The peer's clock minus the own, and when that was measured. It is too small by the time in transit, so that a
-    /// subscription begins rather too early than too late.
+    /// The peer's clock minus the local clock, and when that was measured. The offset is too small by the transit time, so a
+    /// subscription starts early rather than late.
     pub(super) offset: (Micros, Micros),
     pub(super) pinged: bool,
     /// How far the peer's log has been read.
     pub(super) cursor: u64,
-    /// Registered subscriptions; with the time of the request until the last values are complete.
+    /// Subscriptions registered at the peer, each with its request time until all its last values have arrived.
     pub(super) wants: BTreeMap<u64, Option<Micros>>,
     keep: Levels,
     /// Whether a [`Frame::Follow`] waits for its [`Frame::Go`].
-    pub(super) go: bool,
+    pub(super) needs_go: bool,
 }
 
 impl Client {
@@ -86,7 +86,7 @@ impl Peer {
         self.over = self.over.max(self.epoch.saturating_sub(1));
     }
 
-    /// Takes a row, and returns whether more than the tags changed.
+    /// Updates the peer from its row, and returns whether anything other than the tags changed.
     fn update(&mut self, row: &PeerRow<'_>) -> bool {
         let before = (self.presence, self.advert, self.over);
         if self.tags != *row.tags {
@@ -99,7 +99,7 @@ impl Peer {
                 self.advert = advert;
                 self.note_epoch(advert.epoch);
             }
-            // An advert is never withdrawn, so a live row without one is that of a restart.
+            // An advert is never withdrawn, so a live peer without one has restarted.
             (Presence::Live, None) | (Presence::Left, _) => {
                 self.over = self.over.max(self.advert.epoch);
                 self.advert = Advert::default();
@@ -114,14 +114,14 @@ impl Peer {
 }
 
 impl Topics {
-    /// Takes the whole peer table, and this node's own tags.
+    /// Updates the known peers from the whole peer table, and sets this node's own tags.
     pub fn set_peers<'a>(&mut self, now: Now, tags: &Tags, rows: impl Iterator<Item = PeerRow<'a>>) {
         self.advance(now);
         let me = self.me.writer;
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         for row in rows.filter(|row| row.peer != me) {
-            // A node that is gone has no advert, but rules judge its copies and last values by its tags.
+            // A gone node has no advert, but the access rules need its tags to check its copied messages and last values.
             let matters = row.advert.is_some() || row.presence != Presence::Live && !row.tags.is_empty();
             if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
@@ -142,41 +142,44 @@ impl Topics {
         self.review_interests();
     }
 
-    /// Whether the writer of these messages is there to serve them.
+    /// Whether the writer of `source` is live and still in that epoch, so that it can serve the messages itself.
     pub(super) fn is_current(&self, source: Source) -> bool {
         let serves = |peer: &Peer| peer.is_live() && peer.epoch == source.epoch && peer.over < source.epoch;
         source == self.me || self.peers.get(&source.writer).is_some_and(serves)
     }
 
-    /// Whether an answer to a request of time `asked` is no longer waited for.
+    /// Whether to stop waiting for the response of peer `id` to a request sent at `asked`.
     pub(super) fn is_silent(&self, id: &PeerId, asked: Micros) -> bool {
         let has_failed = self.peers.get(id).is_none_or(|peer| peer.failures >= 2 || peer.refused);
         match self.clients.get(id) {
-            Some(client) if client.epoch.is_some() || !has_failed => self.now - client.heard.max(asked) > PATIENCE,
+            Some(client) if client.epoch.is_some() || !has_failed => {
+                self.now - client.heard.max(asked) > RESPONSE_TIMEOUT
+            }
             _ => has_failed,
         }
     }
 
-    /// The live peers that write or keep what a listener with these first levels reads.
+    /// The live peers that write or store topics under `levels`, or that store last values under the same levels as this node.
     pub(super) fn writers_of(&self, levels: Levels) -> impl Iterator<Item = PeerId> {
         let (me, keeps) = (self.me.writer, self.advert.keeps);
-        let is_writer = move |advert: &Advert| advert.writes.meets(levels) || advert.keeps.meets(levels.with(keeps));
+        let is_writer =
+            move |advert: &Advert| advert.writes.overlaps(levels) || advert.keeps.overlaps(levels.with(keeps));
         let writers =
             self.peers.iter().filter(move |(id, peer)| **id != me && peer.is_live() && is_writer(&peer.advert));
         writers.map(|(id, _)| *id)
     }
 
-    /// The peers to read: writers up to their bound, those with a stream first; and some that hold copies of lost writers.
+    /// Chooses the peers to read from: writers up to the limit, connected ones first, and some holders of lost writers' copies.
     fn select(&self) -> BTreeSet<PeerId> {
         let me = self.me.writer;
         let mut writers: Vec<PeerId> = self.writers_of(self.wanted).collect();
-        writers.sort_by_key(|id| (!self.peers[id].advert.writes.meets(self.wanted), !self.clients.contains_key(id)));
+        writers.sort_by_key(|id| (!self.peers[id].advert.writes.overlaps(self.wanted), !self.clients.contains_key(id)));
         let mut selected: BTreeSet<PeerId> = writers.into_iter().take(self.config.peers).chain([me]).collect();
         // Each node begins after its own id, which spreads the readers over the holders.
         let ring = self.peers.range(me..).chain(self.peers.range(..me));
         let levels = self.wanted.with(self.advert.keeps);
         let holders =
-            ring.filter(|(id, peer)| peer.is_live() && peer.advert.holds.meets(levels) && !selected.contains(id));
+            ring.filter(|(id, peer)| peer.is_live() && peer.advert.holds.overlaps(levels) && !selected.contains(id));
         let holders: Vec<PeerId> = holders.map(|(id, _)| *id).take(self.config.holders).collect();
         selected.extend(holders);
         selected
@@ -199,7 +202,7 @@ impl Topics {
             if !peer.is_live() || client.epoch.is_some_and(|epoch| epoch < peer.epoch) || now - client.needed > LINGER {
                 close.push(client.stream);
             } else if client.keep != self.advert.keeps
-                && peer.advert.keeps.with(peer.advert.holds).meets(self.advert.keeps)
+                && peer.advert.keeps.with(peer.advert.holds).overlaps(self.advert.keeps)
             {
                 client.keep = self.advert.keeps;
                 client.out.push(Frame::Keep { levels: client.keep });
@@ -208,7 +211,7 @@ impl Topics {
         }
         close.into_iter().for_each(|stream| self.close(stream));
         for (peer, at) in open {
-            if at <= now { self.open(peer) } else { self.arm() }
+            if at <= now { self.open(peer) } else { self.schedule_tick() }
         }
         if changed {
             self.review_interests();
@@ -230,7 +233,7 @@ impl Topics {
             cursor: 0,
             wants: BTreeMap::new(),
             keep: Levels::NONE,
-            go: false,
+            needs_go: false,
         };
         self.clients.insert(peer, client);
         if peer != self.me.writer {
@@ -247,20 +250,20 @@ impl Topics {
         self.serve(writer);
     }
 
-    /// Queues a request, and closes a stream that no longer takes any.
+    /// Queues a request to `peer`. If the queue overflows, the next tick closes the stream.
     pub(super) fn request(&mut self, peer: PeerId, frame: Frame) {
         let Some(client) = self.clients.get_mut(&peer) else { return };
         client.out.push(frame);
         self.woken.insert(client.stream.handle);
         if client.out.is_overfull() {
-            self.arm();
+            self.schedule_tick();
         }
     }
 
-    /// Commits the new positions on each stream together, so that their subscriptions catch up in one pass.
+    /// Sends `Go` on each stream with staged `Follow` requests, so that their subscriptions catch up in one pass.
     pub(super) fn send_go(&mut self) {
-        for client in self.clients.values_mut().filter(|client| client.go) {
-            client.go = false;
+        for client in self.clients.values_mut().filter(|client| client.needs_go) {
+            client.needs_go = false;
             client.out.push(Frame::Go {});
         }
     }
@@ -287,9 +290,9 @@ impl Topics {
             interest.detach(id, client.cursor);
         }
         if let Some(peer) = self.peers.get_mut(&id) {
-            let has_lasted = client.epoch.is_some() && self.now - client.opened > RETRY.1;
+            let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;
             peer.failures = if has_lasted { 0 } else { peer.failures.saturating_add(1) };
-            peer.retry_at = self.now + if has_lasted { 0 } else { (RETRY.0 << peer.failures.min(8)).min(RETRY.1) };
+            peer.retry_at = self.now + if has_lasted { 0 } else { (BACKOFF.0 << peer.failures.min(8)).min(BACKOFF.1) };
         }
         self.on_asked_peer_lost(id);
         self.due.streams = true;

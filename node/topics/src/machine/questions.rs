@@ -28,11 +28,11 @@ const FAILED: u64 = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// A program has answered this.
+    /// A program has answered with this payload.
     Answered(Bytes),
     /// No program on the node answers questions of this name.
     NoResponder,
-    /// The program has failed or gone, or the node has refused the question, for this reason.
+    /// The responder failed or exited, or the node refused the question; holds the reason.
     Failed(String),
     /// The node is dead, or the connection to it failed. The question may have arrived all the same.
     Unreachable,
@@ -72,7 +72,7 @@ pub struct Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Question {
-    /// Names the question in the reply.
+    /// The id to pass with the reply.
     pub id: u64,
     /// The node that asks.
     pub from: PeerId,
@@ -85,16 +85,16 @@ pub struct Question {
 #[derive(Debug, Default)]
 pub(super) struct Questions {
     asks: BTreeMap<Handle, Ask>,
-    /// Payloads of the own questions and of their answers.
+    /// Total payload size of the outgoing questions and their unread answers.
     asks_bytes: usize,
     pub(super) responders: BTreeMap<Handle, Responder>,
     open: BTreeMap<Handle, Open>,
     open_bytes: usize,
-    /// Of `asks` and `open`.
+    /// The deadlines of all entries in `asks` and `open`.
     deadlines: BTreeSet<(Micros, Handle)>,
 }
 
-/// An own question.
+/// An outgoing question.
 #[derive(Debug)]
 struct Ask {
     name: Topic,
@@ -106,7 +106,7 @@ struct Ask {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Pending {
-    /// Waits for a stream. One stream may fail: when two nodes dial each other, one of the connections is closed.
+    /// Waiting for a stream. Retried once, because one connection is closed when two nodes dial each other.
     Unsent {
         retried: bool,
     },
@@ -116,7 +116,7 @@ enum Pending {
 #[derive(Debug)]
 pub(super) struct Responder {
     name: Topic,
-    /// Its open questions that it has not taken yet, and the number of all.
+    /// The questions that the responder has not polled yet, and the number of all its unanswered questions.
     waiting: BTreeSet<Handle>,
     load: usize,
 }
@@ -125,7 +125,7 @@ pub(super) struct Responder {
 #[derive(Debug)]
 struct Open {
     from: PeerId,
-    /// The asker's id of it.
+    /// The id that the asker gave the question.
     id: u64,
     responder: Handle,
     payload: Bytes,
@@ -154,7 +154,7 @@ impl Questions {
 }
 
 impl Topics {
-    /// Asks `targets`, each given with whether it is live. Each gets one result from [`Topics::poll_answer`].
+    /// Sends a question to `targets`, given as (peer, is live). [`Topics::poll_answer`] yields one result per target.
     ///
     /// # Errors
     /// [`TopicError`]: nobody was asked.
@@ -176,9 +176,9 @@ impl Topics {
         }
         let (mut pending, mut answers) = (BTreeMap::new(), VecDeque::new());
         for &(peer, is_live) in targets {
-            // An open stream knows better than a row that may still be on its way.
+            // With an open stream, ask regardless of the advert, which may be out of date.
             let may_answer = self.clients.get(&peer).is_some_and(|client| client.epoch.is_some())
-                || self.peers.get(&peer).is_some_and(|peer| peer.advert.answers.meets(Levels::of(&name)));
+                || self.peers.get(&peer).is_some_and(|peer| peer.advert.answers.overlaps(Levels::of(&name)));
             match (is_live, may_answer && self.allows(Right::Subscribe, &name, &peer)) {
                 (false, _) => answers.push_back(Answer { peer, outcome: Outcome::Unreachable }),
                 (true, false) => answers.push_back(Answer { peer, outcome: Outcome::NoResponder }),
@@ -216,12 +216,12 @@ impl Topics {
         self.request(peer, frame);
     }
 
-    /// The stream to a peer is ready.
+    /// Sends the unsent questions for `peer`, once its stream is ready.
     pub(super) fn send_questions(&mut self, peer: PeerId) {
         self.questions.asks.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.send_question(id, peer));
     }
 
-    /// The stream to a peer has ended. A question that was sent is never repeated.
+    /// Fails or retries the pending questions to `peer` after its stream has ended. A question already sent is never resent.
     pub(super) fn on_asked_peer_lost(&mut self, peer: PeerId) {
         let is_live = self.peers.get(&peer).is_some_and(Peer::is_live);
         let (mut failed, mut retries) = (Vec::new(), false);
@@ -260,14 +260,14 @@ impl Topics {
         }
     }
 
-    /// The next result of an own question, in the order of arrival. Its handle is woken when there is one.
+    /// The next result of the outgoing question `ask`, in order of arrival. The handle is woken when a result arrives.
     pub fn poll_answer(&mut self, ask: Handle) -> Option<Answer> {
         let answer = self.questions.asks.get_mut(&ask)?.answers.pop_front()?;
         self.questions.asks_bytes -= answer.outcome.weight();
         Some(answer)
     }
 
-    /// Drops an own question with its results.
+    /// Cancels an outgoing question and drops its results.
     pub fn forget_ask(&mut self, handle: Handle) {
         while self.poll_answer(handle).is_some() {}
         if let Some(ask) = self.questions.asks.remove(&handle) {
@@ -286,7 +286,7 @@ impl Topics {
         }
     }
 
-    /// Registers a program that answers questions of this name. Of several, each question goes to the least busy one.
+    /// Registers a program that answers questions called `name`. If there are several, each question goes to the least busy.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -354,10 +354,10 @@ impl Topics {
         Some(Question { id, from: open.from, payload: open.payload.clone(), timeout })
     }
 
-    /// Answers a question, or lets it fail with a reason.
+    /// Answers a question, or fails it with a reason.
     ///
     /// # Errors
-    /// [`TopicError::UnknownQuestion`]; [`TopicError::TooLarge`], which also lets the question fail.
+    /// [`TopicError::UnknownQuestion`]; [`TopicError::TooLarge`], which also fails the question.
     pub fn reply(&mut self, now: Now, question: u64, reply: Result<Bytes, &str>) -> Result<(), TopicError> {
         self.advance(now);
         let open = self.questions.take_open(question).ok_or(TopicError::UnknownQuestion)?;
@@ -380,7 +380,7 @@ impl Topics {
         }
     }
 
-    /// The stream of an asker has ended.
+    /// Drops the unanswered questions from `peer`, whose stream has ended.
     pub(super) fn drop_questions_of(&mut self, peer: PeerId) {
         let open = self.questions.open.iter().filter(|(_, open)| open.from == peer).map(|(id, _)| *id);
         for id in open.collect::<Vec<_>>() {

@@ -1,4 +1,4 @@
-//! Frames that arrive on the streams which this node has opened: messages, copies, and what is said about them.
+//! Handles the frames received on streams that this node opened: messages, copies, and their control frames.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,15 +19,15 @@ use crate::{
 
 /// Most offers that one subscription keeps.
 const OFFERS_MAX: usize = 16_384;
-/// Most receipts for one writer that are repeated on a new stream.
+/// Maximum number of acknowledgements per writer that are resent on a new stream.
 const ACKS_MAX: usize = 1024;
 
-/// The subscriptions for which a message or a loss has come.
+/// How a message or a loss notice arrived, which determines the subscriptions that get it.
 #[derive(Debug, Clone, Copy)]
 enum Via {
-    /// All that follow the writer's log.
+    /// From the writer's log: for all subscriptions that follow the log.
     Log,
-    /// The one that has asked a holder.
+    /// From a holder's copies: only for the subscription with this id.
     Recall(u64),
 }
 
@@ -81,7 +81,7 @@ impl Topics {
                 client.wants.entry(id).and_modify(|asked| *asked = None);
                 self.due.interests.insert(id);
             }
-            Frame::Withheld { source } => self.copies.censor(source),
+            Frame::Withheld { source } => self.copies.mark_incomplete(source),
             Frame::Answer { id, outcome, payload } => self.on_answer(peer, id, outcome, payload),
             other => self.on_holder_reply(peer, other),
         }
@@ -92,12 +92,12 @@ impl Topics {
     }
 
     fn on_holder_reply(&mut self, holder: PeerId, frame: Frame) {
-        let recalling = State::Recalling { holder, spoiled: false };
+        let recalling = State::Recalling { holder, untrusted: false };
         match frame {
             Frame::Offer { id, source, start, end, since, newest, clock } => {
                 let offset = clock - self.now;
                 let since = if start == 0 { Micros::MIN } else { since - offset };
-                let offer = Offer { start, end, since, newest: newest - offset, offset, came: self.now };
+                let offer = Offer { start, end, since, newest: newest - offset, offset, received: self.now };
                 let is_known = self.peers.contains_key(&source.writer) || self.peers.len() < PEERS_MAX;
                 let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.phase != Phase::Retired)
                 else {
@@ -117,7 +117,7 @@ impl Topics {
                     return;
                 };
                 if !is_trusted {
-                    place.state = State::Recalling { holder, spoiled: true };
+                    place.state = State::Recalling { holder, untrusted: true };
                 } else if place.span.is_some_and(|span| span.next <= message.id.number) {
                     self.on_message(holder, &message, Via::Recall(id));
                     self.recalled_to(id, message.id.source(), message.id.number + 1);
@@ -130,17 +130,17 @@ impl Topics {
                     self.on_lost(source, first..end, &topic, Via::Recall(id));
                     self.recalled_to(id, source, end);
                 } else if let Some(place) = self.place(id, source) {
-                    place.state = State::Recalling { holder, spoiled: true };
+                    place.state = State::Recalling { holder, untrusted: true };
                 }
             }
             Frame::Recalled { id, source, end, last } => {
                 let Some(place) = self.place(id, source) else { return };
-                let State::Recalling { holder: asked, spoiled } = place.state else { return };
+                let State::Recalling { holder: asked, untrusted } = place.state else { return };
                 if asked != holder {
                     return;
                 }
                 place.state = State::Idle;
-                if !spoiled {
+                if !untrusted {
                     self.recalled_to(id, source, end);
                     if last && !self.is_current(source) {
                         self.on_end(source, end);
@@ -154,7 +154,7 @@ impl Topics {
         }
     }
 
-    /// Whether `holder` is believed about `topic`. Copies are not signed, so the holder itself must have the right to write it.
+    /// Whether to accept copies of `topic` from `holder`. Copies are unsigned, so the holder needs the right to write the topic.
     fn trusts(&self, holder: &PeerId, topic: &Topic) -> bool {
         *holder == self.me.writer || self.allows(Right::Publish, topic, holder)
     }
@@ -164,21 +164,22 @@ impl Topics {
     }
 
     fn recalled_to(&mut self, id: u64, source: Source, end: u64) {
-        if let Some(Place { span: Some(span), told, .. }) = self.place(id, source).filter(|place| place.span.is_some())
+        if let Some(Place { span: Some(span), gap_reported, .. }) =
+            self.place(id, source).filter(|place| place.span.is_some())
         {
-            *told &= end <= span.next;
+            *gap_reported &= end <= span.next;
             span.next = span.next.max(end);
         }
     }
 
-    /// The writer goes back in its log for a new subscription. Those that are attached keep their positions.
+    /// Saves the positions of attached subscriptions when the writer rewinds its cursor from `was` for a new subscription.
     fn on_rewind(&mut self, source: Source, was: u64) {
         for place in self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source)) {
             place.span = place.span.zip(place.position(was)).map(|(span, next)| Span { next, ..span });
         }
     }
 
-    /// A provider, which was asked in state `asked`, begins at `from`.
+    /// Handles a provider's notice that it starts sending at `from`. Ignored unless the position is in state `asked`.
     fn on_started(&mut self, id: u64, source: Source, asked: State, from: u64, unsure: bool) {
         let now = self.now;
         let Some(interest) = self.interests.get_mut(&id) else { return };
@@ -189,7 +190,7 @@ impl Topics {
             place.span = Some(Span { start: from, next: from, since: if from == 0 { -TIME_MAX } else { since } });
         }
         let reason = if asked == State::Asked {
-            (place.state, place.told) = (State::Attached { caught_up: false }, false);
+            (place.state, place.gap_reported) = (State::Attached { caught_up: false }, false);
             GapReason::Expired
         } else {
             GapReason::WriterLost
@@ -225,7 +226,7 @@ impl Topics {
             let (Some(span), Some(position)) = (place.span, place.position(cursor)) else { continue };
             let listener = interest.listener;
             let (route, had) = routes.entry(listener).or_insert((Route { listener, ..Route::default() }, 0));
-            // Another subscription of the listener may have brought them already.
+            // Another subscription of the same listener may have delivered these messages already.
             *had = (*had).max(position.min(numbers.end).saturating_sub(span.start.max(numbers.start)));
             let is_meant = match via {
                 Via::Log => matches!(place.state, State::Attached { .. }),
@@ -245,7 +246,7 @@ impl Topics {
     fn on_message(&mut self, from: PeerId, message: &Arc<Message>, via: Via) {
         let (source, number) = (message.id.source(), message.id.number);
         if source != self.me && !self.allows(Right::Publish, message.topic(), &source.writer) {
-            return self.copies.censor(source);
+            return self.copies.mark_incomplete(source);
         }
         if from != self.me.writer {
             self.stats.received += 1;
@@ -312,12 +313,12 @@ impl Topics {
     }
 }
 
-/// A listener that lacks messages which have come.
+/// A listener that still needs some of the received messages.
 #[derive(Debug, Default, Clone, Copy)]
 struct Route {
     listener: Handle,
     count: u64,
-    /// Whether a subscription for which they have come is reliable, and whether one wants last values.
+    /// Whether any of the listener's receiving subscriptions is reliable, and whether any wants last values.
     reliable: bool,
     values: bool,
 }

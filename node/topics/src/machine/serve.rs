@@ -1,7 +1,7 @@
-//! Streams that peers have opened: their subscriptions, and what they are sent of the log and of the last values.
+//! The serving side of streams that peers opened: their subscriptions, and the sending of the log and the last values.
 //!
-//! A stream has one cursor into the log, so a message crosses once however many subscriptions match it. A subscription that begins
-//! before the cursor moves it back; the others skip what they have had.
+//! A stream has one cursor into the log, so a message is sent once however many subscriptions match it. A subscription that
+//! starts before the cursor rewinds it; the other subscriptions skip the messages that they already have.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,7 +22,7 @@ use crate::{
     wire::{Decoder, Frame, Malformed, Outbox, Start},
 };
 
-/// Most values that are looked at for one frame. Then the stream is woken again, so that others get their turn.
+/// Maximum number of values scanned for one frame. The stream then yields to other tasks and is woken again.
 const SCAN_STEPS_MAX: usize = 4096;
 
 /// A stream that a peer has opened.
@@ -37,21 +37,21 @@ pub(super) struct Served {
     filters: usize,
     /// Positions that wait for [`Frame::Go`].
     staged: BTreeMap<u64, Start>,
-    /// The next message of the log to look at, and that number as the peer knows it.
+    /// The number of the next log message to examine, and the cursor as last reported to the peer.
     cursor: u64,
-    told: u64,
+    reported_cursor: u64,
     pub(super) progress_due: bool,
     /// Messages before this number may have been evicted before they were sent.
     lost_before: u64,
-    /// Subscriptions with the number at which they have caught up, ascending.
+    /// (message number, subscription id), ascending: the subscription has caught up when the cursor reaches the number.
     catching_up: VecDeque<(u64, u64)>,
     keep: Levels,
     scans: VecDeque<Scan>,
-    /// Values that the scans have looked at for the next frame.
+    /// The number of values scanned so far for the next frame.
     scanned: usize,
-    /// The next change of last values to look at, and the first that is not due yet.
+    /// The numbers of the last-value changes that are due to be sent.
     changes: std::ops::Range<u64>,
-    /// Subscriptions whose values are complete with the scans and a change, ascending.
+    /// (change number, subscription id), ascending: its last values are complete once the scans and earlier changes are sent.
     listing: VecDeque<(u64, u64)>,
     pub(super) lending: Lending,
     withheld: bool,
@@ -62,9 +62,9 @@ pub(super) struct Served {
 #[derive(Debug)]
 pub(super) struct Want {
     pub(super) filters: Vec<Filter>,
-    /// Whether the peer gets, or has got, every last value that matches.
+    /// Whether all matching last values have been sent, or are being sent.
     has_values: bool,
-    /// If it follows the log: the number at which it began, and the first that it has not had before the cursor went back.
+    /// Set if the subscription follows the log: its start number, and the first number that it still needs after a rewind.
     follows: Option<(u64, u64)>,
 }
 
@@ -78,7 +78,7 @@ struct Scan {
 #[derive(Debug)]
 enum Scope {
     Filter(u64, Filter),
-    /// The first levels in the one set and not in the other.
+    /// The first levels that are in the first set but not in the second.
     Levels(Levels, Levels),
 }
 
@@ -91,13 +91,13 @@ impl Served {
         self.refused || self.ended == Some(true)
     }
 
-    /// Whether a subscription that follows the log matches the topic, and is such.
-    fn follows(&self, topic: &Topic, is_such: impl Fn(u64, u64) -> bool) -> bool {
+    /// Whether a subscription that follows the log matches `topic`, and `predicate` accepts its `Want::follows` pair.
+    fn follows(&self, topic: &Topic, predicate: impl Fn(u64, u64) -> bool) -> bool {
         let mut wants = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.wants.get(&id));
-        wants.any(|want| want.follows.is_some_and(|(start, from)| is_such(start, from)))
+        wants.any(|want| want.follows.is_some_and(|(start, from)| predicate(start, from)))
     }
 
-    /// Whether the peer must hear once that the rules have kept a message from it.
+    /// Returns the frame that tells the peer that access rules have withheld a message; only once per stream.
     fn withhold(&mut self, source: Source) -> Option<Frame> {
         (!std::mem::replace(&mut self.withheld, true)).then_some(Frame::Withheld { source })
     }
@@ -115,7 +115,7 @@ impl Served {
 }
 
 impl Topics {
-    /// A peer with these tags has opened a stream. It replaces an earlier one of that peer.
+    /// Accepts a stream that `peer` has opened, replacing any earlier one. `tags` are the peer's tags.
     pub fn accept(&mut self, now: Now, peer: PeerId, tags: Option<&Tags>) -> StreamId {
         self.advance(now);
         if let Some(old) = self.served.get(&peer).map(|served| served.stream) {
@@ -130,7 +130,7 @@ impl Topics {
 
     pub(super) fn serve(&mut self, peer: PeerId) -> StreamId {
         let stream = StreamId { peer, serving: true, handle: self.handle() };
-        // The stream of this node to itself is one of them.
+        // The count includes the loopback stream.
         let refused = self.served.values().filter(|served| !served.refused).count() > self.config.peers;
         self.stats.refused_streams += u64::from(refused);
         let mut out = Outbox::default();
@@ -145,7 +145,7 @@ impl Topics {
             filters: 0,
             staged: BTreeMap::new(),
             cursor: self.head,
-            told: self.head,
+            reported_cursor: self.head,
             progress_due: false,
             lost_before: 0,
             catching_up: VecDeque::new(),
@@ -197,7 +197,7 @@ impl Topics {
         Ok(())
     }
 
-    /// A known id may come again to ask for values.
+    /// Registers a subscription. A known `id` may be sent again to request the last values.
     fn on_want(&mut self, peer: PeerId, id: u64, filters: Vec<Filter>, values: bool) -> Result<(), Malformed> {
         let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
         if !served.wants.contains_key(&id) {
@@ -215,7 +215,7 @@ impl Topics {
             return Ok(());
         }
         for filter in &served.wants[&id].filters {
-            // The peer has the values of a wider subscription already, unless that one is still being listed.
+            // Skip the scan if a covering subscription has already got these values, unless a scan is still running.
             let is_listed = |other: &u64| served.wants.get(other).is_some_and(|want| want.has_values);
             if !served.scans.is_empty() || !served.trie.covering(filter.as_str()).iter().any(is_listed) {
                 served.scans.push_back(Scan { of: Scope::Filter(id, filter.clone()), after: None });
@@ -231,7 +231,7 @@ impl Topics {
         let starts: Vec<_> = staged.map(|(id, start)| (id, self.log.resolve(start, self.head))).collect();
         let was = served.cursor;
         served.cursor = starts.iter().map(|(_, (from, _))| *from).fold(was, u64::min);
-        served.told = served.cursor;
+        served.reported_cursor = served.cursor;
         served.out.push(Frame::Seek { was, to: served.cursor });
         if served.cursor < was {
             served
@@ -247,7 +247,7 @@ impl Topics {
         }
     }
 
-    /// Wakes the streams that get a new message. The others pass it at once, if they had reached it.
+    /// Wakes the caught-up streams that subscribe to a new `message`. Other caught-up streams skip it at once.
     pub(super) fn wake_readers(&mut self, message: &Message) {
         for served in self.served.values_mut().filter(|served| served.cursor == message.id.number) {
             if served.follows(message.topic(), |_, _| true) {
@@ -258,7 +258,7 @@ impl Topics {
         }
     }
 
-    /// Lets every stream send the last values that have changed.
+    /// Schedules the sending of changed last values on every stream.
     pub(super) fn push_values(&mut self) {
         for served in self.served.values_mut().filter(|served| served.changes.start < self.values.changes) {
             served.changes.end = self.values.changes;
@@ -294,7 +294,9 @@ impl Topics {
         while let Some(scan) = served.scans.front_mut() {
             let (prefix, wants): (&str, &dyn Fn(&Topic) -> bool) = match &scan.of {
                 Scope::Filter(_, filter) => (filter.prefix(), &|topic| filter.matches(topic)),
-                Scope::Levels(new, old) => ("", &|topic| new.meets(Levels::of(topic)) && !old.meets(Levels::of(topic))),
+                Scope::Levels(new, old) => {
+                    ("", &|topic| new.overlaps(Levels::of(topic)) && !old.overlaps(Levels::of(topic)))
+                }
             };
             for entry in self.values.below(prefix, scan.after.as_ref()) {
                 let is_found = wants(entry.message.topic()) && is_served(entry);
@@ -316,12 +318,12 @@ impl Topics {
             let (topic, id) = (entry.message.topic(), entry.message.id);
             let is_in_log = id.source() == self.me && served.follows(topic, |start, _| start <= id.number);
             if is_in_log && id.number >= served.cursor {
-                // The log sends it, unless it is evicted first: that shows when the cursor has passed it.
+                // The log will send this value unless it is evicted first, which is known once the cursor has passed it.
                 served.changes.start = entry.change;
                 break;
             }
             served.changes.start = entry.change + 1;
-            let is_wanted = served.keep.meets(Levels::of(topic)) || !served.trie.covering(topic.as_str()).is_empty();
+            let is_wanted = served.keep.overlaps(Levels::of(topic)) || !served.trie.covering(topic.as_str()).is_empty();
             if is_wanted && is_served(entry) && !(is_in_log && id.number >= served.lost_before) {
                 return Some(Frame::Value { message: Arc::clone(&entry.message) });
             }
@@ -356,7 +358,7 @@ impl Topics {
                 continue;
             }
             if topic.is_none_or(|topic| self.allows(Right::Subscribe, topic, &served.stream.peer)) {
-                served.told = end;
+                served.reported_cursor = end;
                 return Some(frame);
             }
             if let Some(frame) = served.withhold(self.me) {
@@ -368,11 +370,11 @@ impl Topics {
             return Some(frame);
         }
         if self.may_end() && served.ended.is_none() && !served.refused {
-            (served.ended, served.told) = (Some(false), self.head);
+            (served.ended, served.reported_cursor) = (Some(false), self.head);
             return Some(Frame::End { end: self.head });
         }
         let is_news = std::mem::take(&mut served.progress_due) && served.has_subscriptions();
-        (is_news && std::mem::replace(&mut served.told, served.cursor) < served.cursor)
+        (is_news && std::mem::replace(&mut served.reported_cursor, served.cursor) < served.cursor)
             .then_some(Frame::Progress { end: served.cursor })
     }
 }

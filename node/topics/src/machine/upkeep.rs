@@ -3,15 +3,15 @@
 use super::{Now, StreamId, Topics, follow::epochs, listeners::Phase};
 use crate::{Micros, advert::Levels, micros};
 
-/// Sweeps within the age of the log: one in 10 s.
-pub(super) const SWEEPS: Micros = 60;
-/// Every sweep of this many also looks at all last values and subscriptions.
-const THOROUGH: u64 = 6;
-/// Beyond this many known nodes, those are forgotten that have no row and no stream.
+/// Number of sweeps per `Config::log_age`: by default one every 10 s.
+pub(super) const SWEEPS_PER_LOG_AGE: Micros = 60;
+/// One in this many sweeps also checks all last values, peers and subscriptions.
+const FULL_SWEEP_EVERY: u64 = 6;
+/// Above this number of known peers, those with neither a row nor a stream are forgotten.
 const PEERS_KEPT: usize = 1024;
 
 impl Topics {
-    /// Does what is due.
+    /// Handles all timers that have expired.
     pub fn handle_timeout(&mut self, now: Now) {
         self.advance(now);
         let now = self.now;
@@ -36,13 +36,13 @@ impl Topics {
             self.review_orphans();
         }
         for listener in std::mem::take(&mut self.due.owed) {
-            self.pay_owed(listener, self.now);
+            self.send_owed_values(listener, self.now);
         }
         let stalled = self.clients.values().filter(|client| client.out.is_overfull()).map(|client| client.stream);
         stalled.collect::<Vec<StreamId>>().into_iter().for_each(|stream| self.close(stream));
         if self.leaving && !self.is_handed_over() {
             self.woken.extend(self.served.values().map(|served| served.stream.handle));
-            self.arm();
+            self.schedule_tick();
         }
     }
 
@@ -69,7 +69,7 @@ impl Topics {
         let active = self.interests.values().filter(|interest| interest.phase != Phase::Retired);
         self.wanted = active.map(|interest| interest.levels).fold(Levels::NONE, Levels::with);
         self.due.sweeps += 1;
-        if self.due.sweeps.is_multiple_of(THOROUGH) {
+        if self.due.sweeps.is_multiple_of(FULL_SWEEP_EVERY) {
             self.sweep_values();
             self.sweep_peers();
             self.review_interests();
