@@ -7,18 +7,37 @@
 
 use std::time::{Duration, Instant};
 
-/// Longest acceptable wait of a live object.
+/// The reaction of a pacer to the waits of live objects.
+#[derive(Debug, Clone, Copy)]
+struct Reaction {
+    /// Longest acceptable wait of a live object.
+    wait_max: Duration,
+    /// Factor on the rate after a longer wait.
+    cut: f64,
+    /// Whether the pacer also cuts when a live track starts, and grows slowly near the rate of the last wait.
+    is_cautious: bool,
+}
+
+/// Packages fill every queue that they are given.
+const OF_PACKAGES: Reaction = Reaction { wait_max: LIVE_WAIT_MAX, cut: 0.5, is_cautious: true };
+/// The window of a reliable track keeps queues short by itself, and the track goes at the rate of its most cautious relay.
+const OF_TRACKS: Reaction = Reaction { wait_max: Duration::from_millis(200), cut: 0.8, is_cautious: false };
+
+/// Longest acceptable wait of a live object behind packages.
 const LIVE_WAIT_MAX: Duration = Duration::from_millis(10);
-/// Factor on the rate of packages after a long wait, and at the start of a track whose needs are unknown.
-const CUT_FACTOR: f64 = 0.5;
+/// Factor on the rate of packages at the start of a track whose needs are unknown.
 const CUT_FACTOR_FIRST: f64 = 0.25;
+/// The rate stops growing at this multiple of the traffic, or a later cut would have no effect.
+const UNUSED_MAX: f64 = 4.0;
 /// Least interval between cuts: the time that a cut needs to take effect.
 const CUT_EVERY: Duration = Duration::from_millis(100);
+/// Cuts with less than this time between them form one series.
+const SERIES_GAP: Duration = Duration::from_secs(1);
 /// Relative growth of the rate each second while no object waits. It is slower near the rate of the last wait, so that
 /// this rate is not hit again and again.
 const GROWTH: f64 = 0.4;
 const GROWTH_NEAR: f64 = 0.02;
-/// The fraction of the rate at the last wait above which the growth is slower.
+/// The growth is slower from this fraction of the rate at the last wait up to that rate.
 const NEAR_CEILING_FRACTION: f64 = 0.75;
 /// Least rate, in bytes a second.
 const RATE_MIN: f64 = 256.0 * 1024.0;
@@ -36,6 +55,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The rate limiter for a node's package uploads to all peers.
 #[derive(Debug)]
 pub struct Pace {
+    reaction: Reaction,
     /// The limit in bytes per second; `None` while unlimited.
     rate: Option<f64>,
     /// The package rate at which live objects last waited too long.
@@ -62,6 +82,7 @@ impl Pace {
         let (rate, last_live_at, ineffective_since) = (None, None, None);
         let window = (now, 0);
         Self {
+            reaction: OF_PACKAGES,
             rate,
             ceiling: f64::INFINITY,
             measured: 0.0,
@@ -75,11 +96,18 @@ impl Pace {
         }
     }
 
+    /// A pacer for reliable tracks instead of packages.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_tracks(now: Instant) -> Self {
+        Self { reaction: OF_TRACKS, ..Self::new(now) }
+    }
+
     /// Notes that objects of a live track were sent to a child after a wait of `waited`.
     pub fn handle_live(&mut self, now: Instant, waited: Duration) {
         let begins =
             self.last_live_at.replace(now).is_none_or(|at| now.saturating_duration_since(at) >= LIVE_IDLE_TIMEOUT);
-        let long = waited >= LIVE_WAIT_MAX;
+        let (begins, long) = (begins && self.reaction.is_cautious, waited >= self.reaction.wait_max);
         if !long {
             self.ineffective_since = None;
         }
@@ -87,10 +115,11 @@ impl Pace {
         if (begins || long && since >= CUT_EVERY) && now >= self.cuts_suspended_until && self.is_sending(now) {
             self.cut = now;
             let before = self.rate.unwrap_or(self.measured);
-            if long {
+            // Later cuts of a series only meet the backlog from before the first, and say nothing about their own rates.
+            if long && (since >= SERIES_GAP || self.ceiling.is_infinite()) {
                 self.ceiling = before;
             }
-            let rate = (before * if begins { CUT_FACTOR_FIRST } else { CUT_FACTOR }).max(RATE_MIN);
+            let rate = (before * if begins { CUT_FACTOR_FIRST } else { self.reaction.cut }).max(RATE_MIN);
             self.rate = Some(rate);
             if rate > RATE_MIN {
                 self.ineffective_since = None;
@@ -109,7 +138,9 @@ impl Pace {
         }
         let Some(rate) = &mut self.rate else { return Duration::ZERO };
         let grown = self.grown.max(self.cut + CUT_EVERY);
-        let growth = if *rate < self.ceiling * NEAR_CEILING_FRACTION { GROWTH } else { GROWTH_NEAR };
+        let is_near = (self.ceiling * NEAR_CEILING_FRACTION..self.ceiling).contains(rate);
+        let growth = if is_near && self.reaction.is_cautious { GROWTH_NEAR } else { GROWTH };
+        let growth = if *rate < UNUSED_MAX * self.measured { growth } else { 0.0 };
         *rate *= 1.0 + growth * now.saturating_duration_since(grown).min(WAIT_MAX).as_secs_f64();
         self.grown = now;
         let wait = self.due.saturating_duration_since(now).min(WAIT_MAX);
@@ -182,6 +213,35 @@ mod tests {
         let beside = run(&mut pace, &mut now, 6, 8e6, 4e6, true);
         assert!((1.5e6..4.8e6).contains(&beside), "{beside} bytes a second of 4 million that are free");
         assert!(run(&mut pace, &mut now, 6, 8e6, 4e6, false) > 7e6, "nothing is live any more");
+    }
+
+    #[test]
+    fn the_rate_recovers_within_seconds_after_live_objects_have_waited_for_another_reason() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(now);
+        run(&mut pace, &mut now, 2, 2e6, 2e6, false);
+        run(&mut pace, &mut now, 2, 2e6, -1.0, true);
+        let after = run(&mut pace, &mut now, 7, 2e6, 4e6, true);
+        assert!(after > 1.3e6, "{after} bytes a second");
+    }
+
+    #[test]
+    fn a_reliable_track_is_not_slowed_by_the_start_of_a_live_one_or_by_short_waits() {
+        let mut now = Instant::now();
+        let mut pace = Pace::of_tracks(now);
+        run(&mut pace, &mut now, 2, 8e6, 8e6, false);
+        assert!(run(&mut pace, &mut now, 2, 8e6, -1.0, true) > 7e6);
+        pace.handle_live(now, Duration::from_secs(1));
+        assert!(pace.burst_bytes().is_some(), "a live track that stays behind comes first");
+    }
+
+    #[test]
+    fn a_limit_that_is_not_reached_for_an_hour_still_takes_effect() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(now);
+        run(&mut pace, &mut now, 1, 8e6, 8e6, false);
+        (0..1_800).for_each(|_| _ = run(&mut pace, &mut now, 2, 8e6, 16e6, true));
+        assert!(run(&mut pace, &mut now, 2, 8e6, 4e6, true) < 4.8e6);
     }
 
     #[test]

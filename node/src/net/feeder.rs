@@ -88,6 +88,8 @@ impl Sent {
 const DIRECT_WRITE_GAP: Duration = Duration::from_millis(1);
 /// Maximum bytes written directly, outside of the child's task.
 const DIRECT_WRITE_BYTES: usize = 64 * 1024;
+/// The allowance from which the wait of a live batch is reported in full.
+const FULL_WAIT_BYTES: usize = 128 * 1024;
 
 /// After a batch larger than this, the next batch's buffer is allocated at full size in advance.
 const PREALLOCATE_ABOVE_BYTES: usize = BATCH_BYTES / 4;
@@ -111,6 +113,8 @@ struct Sending<S> {
     filled_bytes: usize,
     /// The size limit of a batch, which adapts to the connection's throughput.
     allowance: Allowance,
+    /// The time since which each batch has left more to send.
+    behind_since: Option<Instant>,
     sent: Arc<Sent>,
     /// Receives the time that each batch of a live track takes to write.
     pace: Option<SharedPace>,
@@ -134,6 +138,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
             filled: Instant::now(),
             filled_bytes: 0,
             allowance,
+            behind_since: None,
             sent,
             pace,
         };
@@ -237,6 +242,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         if bytes == 0 && line.lock().waits_for_ack(feed.reader()) {
             sent.blocked.start(now);
         }
+        self.behind_since.take_if(|_| bytes == 0);
         if bytes > 0 {
             parts.add(batch);
             (self.flushed, self.filled, self.filled_bytes) = (false, now, bytes);
@@ -255,11 +261,19 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
             let now = Instant::now();
             let took = now.saturating_duration_since(self.filled);
             self.sent.unsent.stop(now);
+            let behind = now.saturating_duration_since(self.behind_since.unwrap_or(self.filled));
+            let is_cut_short = self.filled_bytes >= self.allowance.bytes();
+            self.behind_since = is_cut_short.then(|| self.behind_since.unwrap_or(self.filled));
             if 2 * self.filled_bytes >= self.allowance.bytes() {
                 self.allowance.on_full(took);
             }
             if let Some(pace) = &self.pace {
-                pace.note_live(took);
+                // A small buffer makes its writer wait on a link that merely is slow, so such a wait counts for less.
+                pace.note_live(
+                    now,
+                    took.mul_f64((self.allowance.bytes() as f64 / FULL_WAIT_BYTES as f64).min(1.0)),
+                    behind,
+                );
             }
         }
         Poll::Ready(Ok(self.is_idle()))

@@ -13,48 +13,55 @@ use tokio::time::sleep;
 use super::{system::lock, writing::BATCH_BYTES};
 use crate::library::pace::Pace;
 
-/// A node's rate limiter for packages and reliable tracks. Clones share it.
+/// A node's rate limiters for packages and for reliable tracks. Clones share them.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedPace(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    pace: Mutex<Pace>,
+    of_packages: Mutex<Pace>,
+    of_tracks: Mutex<Pace>,
     /// Package bytes sent since the last [`SharedPace::take_sent`].
     packages: AtomicU64,
 }
 
 impl SharedPace {
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Arc::new(Shared { pace: Mutex::new(Pace::new(now)), packages: AtomicU64::new(0) }))
+        let (of_packages, of_tracks) = (Mutex::new(Pace::new(now)), Mutex::new(Pace::of_tracks(now)));
+        Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0) }))
     }
 
-    /// Records that a batch of a live track `waited` before it was written.
-    pub(crate) fn note_live(&self, waited: Duration) {
-        lock(&self.0.pace).handle_live(Instant::now(), waited);
+    /// Records that a batch of a live track `waited` before it was written, and that its child has had a backlog for `behind`.
+    pub(crate) fn note_live(&self, now: Instant, waited: Duration, behind: Duration) {
+        lock(&self.0.of_packages).handle_live(now, waited);
+        lock(&self.0.of_tracks).handle_live(now, behind);
     }
 
     /// Counts `bytes` of a package as sent, and waits until the rate limit allows them.
     pub(in crate::net) async fn wait(&self, bytes: u64) {
         self.0.packages.fetch_add(bytes, Ordering::Relaxed);
-        self.wait_for_live(bytes).await;
+        wait_for(&self.0.of_packages, bytes).await;
     }
 
-    /// Waits until `bytes` of a package or a reliable track may be sent without delaying live tracks.
+    /// Waits until `bytes` of a reliable track may be sent without delaying live tracks.
     pub(in crate::net) async fn wait_for_live(&self, bytes: u64) {
-        let wait = lock(&self.0.pace).handle_bulk(Instant::now(), bytes);
-        if !wait.is_zero() {
-            sleep(wait).await;
-        }
+        wait_for(&self.0.of_tracks, bytes).await;
     }
 
     /// Maximum size of one batch of a reliable track, in bytes.
     pub(in crate::net) fn batch_bytes(&self) -> usize {
-        lock(&self.0.pace).burst_bytes().map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES))
+        lock(&self.0.of_tracks).burst_bytes().map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES))
     }
 
     /// The package bytes sent since the last call.
     pub(crate) fn take_sent(&self) -> u64 {
         self.0.packages.swap(0, Ordering::Relaxed)
+    }
+}
+
+async fn wait_for(pace: &Mutex<Pace>, bytes: u64) {
+    let wait = lock(pace).handle_bulk(Instant::now(), bytes);
+    if !wait.is_zero() {
+        sleep(wait).await;
     }
 }
