@@ -32,7 +32,7 @@ const REVIEW_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Durat
 /// An owner lags if this node's rate from outside exceeds the owner's by this factor.
 const LAG_RATIO: f64 = 2.5;
 /// An owner cannot count as lagging until it has had pieces to fetch for this long.
-const LAG_GRACE_PERIOD: Duration = Duration::from_secs(1);
+const LAG_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// If the site gets no new piece for this long, a node without a measured rate of its own treats the owners as lagging.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// If all near sources together need longer than this for a piece, faster sources outside may be used instead.
