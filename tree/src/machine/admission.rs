@@ -32,6 +32,7 @@ impl Tree {
     pub(super) fn on_join(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, join: Join) {
         // A new request ends the peer's former session here.
         self.end_child(cx, from, DetachReason::Superseded, false);
+        self.reported_lost = join.lost.or(self.reported_lost).filter(|lost| *lost != from);
         let verdict = self.judge(now, cx, from, &join);
         let may_refer = matches!(verdict, Ok(_) | Err(RefuseReason::Full));
         if let Some(entry) = may_refer.then(|| self.refer(now, cx, from, &join)).flatten() {

@@ -73,11 +73,18 @@ impl Tree {
         self.children.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
     }
 
-    /// Whether an orphan of `lost` is fed here.
+    /// Whether an orphan of `lost` has asked here, or is fed here.
     #[doc(hidden)]
     #[must_use]
-    pub fn feeds_orphan_of(&self, lost: &PeerId) -> bool {
-        self.children.values().any(|child| child.is_open() && child.lost == Some(*lost))
+    pub fn has_met_orphan_of(&self, lost: &PeerId) -> bool {
+        self.reported_lost == Some(*lost)
+            || self.children.values().any(|child| child.is_open() && child.lost == Some(*lost))
+    }
+
+    /// The children whose streams are open, and which so have claims.
+    #[doc(hidden)]
+    pub fn open_children(&self) -> impl Iterator<Item = PeerId> {
+        self.children.iter().filter(|(_, child)| child.is_open()).map(|(peer, _)| *peer)
     }
 
     /// Whether `peer` is a child that is not shed.

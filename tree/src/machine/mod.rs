@@ -79,6 +79,8 @@ pub struct Tree {
     summons: Summons,
     calls: Calls,
     regrouping: Regrouping,
+    /// The lost parent that the latest orphan has named in its request, until that parent asks here again.
+    reported_lost: Option<PeerId>,
     fork: Fork,
     crowd: Crowd,
     sites: Sites,
@@ -148,6 +150,7 @@ impl Tree {
             summons: Summons::default(),
             calls: Calls::default(),
             regrouping: Regrouping::default(),
+            reported_lost: None,
             fork: Fork::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),

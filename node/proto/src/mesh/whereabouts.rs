@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, TrackName};
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName};
 use banyan_tree::{Right, State, Tree};
 
 use super::Mesh;
@@ -58,12 +58,16 @@ impl Whereabouts {
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
         news |= tree.state() == State::Attached && track.release_ancestors(now, tree.root_path());
-        // Release the objects kept for a dead child once its children have attached here; else a chain stalls until a timeout.
+        // Release the objects kept for a dead child once its children have new parents; else a chain stalls until a timeout.
         news |= track.release_claims_if(|lost, _| {
-            let is_below = |row: &&Row| row.tracks.get(name).is_some_and(|entry| entry.parent == Some(*lost));
-            let has_come = |row: &Row| tree.children().any(|(child, _)| child == row.peer);
-            let is_dead = mesh.links().link(lost).is_none() && tree.feeds_orphan_of(lost);
-            is_dead && mesh.table().iter_live().filter(is_below).all(has_come)
+            let may_be_orphan = |entry: &TrackEntry| entry.parent == Some(*lost) || entry.depth.is_none();
+            let is_below = |row: &&Row| row.tracks.get(name).is_some_and(may_be_orphan);
+            let has_come = |row: &Row| tree.open_children().any(|child| child == row.peer);
+            let is_dead = mesh.links().link(lost).is_none() && tree.has_met_orphan_of(lost);
+            // A sparse row may not list the track.
+            let is_known = |row: &Row| row.tracks.contains_key(name) || !mesh.table().is_sparse(&row.peer);
+            let sees_all = || mesh.table().iter_live().all(is_known);
+            is_dead && mesh.table().iter_live().filter(is_below).all(has_come) && sees_all()
         });
         // Rows may be stale, so trust them only early in a publication, when all nodes move at once and buffers are still filling.
         if age < YOUNG {

@@ -105,15 +105,18 @@ impl Core {
         }
     }
 
-    /// Sends the probes that were waiting for the link to `peer`.
+    /// Sends the pending probes to `peer` over its new link. One that was sent before may have gone with a replaced connection.
     pub(super) fn on_probe_link_up(&mut self, peer: PeerId) {
         let now = Instant::now();
-        let due = self.probes.waiting.iter_mut().filter(|(_, waiting)| waiting.peer == peer && waiting.sent.is_none());
-        let due = due.map(|(nonce, waiting)| {
-            waiting.connected = Some(now);
-            *nonce
-        });
-        for nonce in due.collect::<Vec<_>>() {
+        let (due, others): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.probes.waiting).into_iter().partition(|(_, waiting)| waiting.peer == peer);
+        self.probes.waiting = others;
+        for waiting in due.into_values() {
+            // A new nonce, so that a late answer is not timed against the second probe.
+            let nonce = self.probes.next;
+            self.probes.next += 1;
+            let connected = if waiting.sent.is_none() { Some(now) } else { waiting.connected };
+            self.probes.waiting.insert(nonce, Waiting { connected, ..waiting });
             self.send_probe(now, nonce);
         }
     }
