@@ -116,6 +116,8 @@ const LINKS: &str = "\
 The rate of a receiver is its payload until its last object came. All systems run as they do by default, each node a process; objects
 that iroh-gossip and gossipsub may have under way are limited beside the network, to what serves them best, since they do not hold back a
 publisher. Zenoh's routers are given their parents by hand, who must know the network and mend the chain or tree when one is gone.
+Here they are given in the order of the hosts, whatever their buildings. The loss of zenoh's chain on one switch is no steady rate: in each of four runs the
+chain lost 20 to 99 %. In two of them the publisher went on, far faster than its link carries. The cause is unknown, and may lie in the benchmark's settings.
 uftp and udpcast send a file of the same amount by multicast, at 96 % of the narrowest link: what a network can do at most, where it passes multicast,
 everybody is there from the beginning, and somebody has set the rate.
 ";
