@@ -29,7 +29,10 @@ impl Gossip {
         for peer in self.push.keep(&kept) {
             self.graft(peer);
         }
-        while let Some(peer) = kept.is_empty().then(|| self.push.link_to_graft(self.feeds(), &mut self.rng)).flatten() {
+        if !kept.is_empty() {
+            return;
+        }
+        while let Some(peer) = self.push.link_to_graft(self.feeds(), &mut self.rng) {
             self.graft(peer);
         }
     }

@@ -346,7 +346,8 @@ impl Gossip {
         match signed.op() {
             Some(Op::Row(_)) => {
                 self.table.merge_row(now, signed.clone());
-                self.on_row_changed(&{ self.me });
+                let me = self.me;
+                self.on_row_changed(&me);
                 self.push_later(now, &signed);
             }
             Some(Op::Suspicion(claim)) => drop(self.take_suspicion(now, claim, &signed)),

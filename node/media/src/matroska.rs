@@ -43,7 +43,7 @@ pub(super) struct Matroska {
     is_out_of_sync: bool,
 }
 
-/// What a child element reveals about whether its cluster is a start point.
+/// A child element's evidence on whether its cluster is a start point.
 enum ClusterEvidence {
     Nothing,
     /// The cluster's first video block, and whether it is a key frame.

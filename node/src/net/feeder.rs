@@ -258,24 +258,24 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         } else if !self.flushed {
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(WriteError::Io)?;
             self.flushed = true;
-            let now = Instant::now();
-            let took = now.saturating_duration_since(self.filled);
-            self.sent.unsent.stop(now);
-            let behind = now.saturating_duration_since(self.behind_since.unwrap_or(self.filled));
-            let is_cut_short = self.filled_bytes >= self.allowance.bytes();
-            self.behind_since = is_cut_short.then(|| self.behind_since.unwrap_or(self.filled));
-            if 2 * self.filled_bytes >= self.allowance.bytes() {
-                self.allowance.on_full(took);
-            }
-            if let Some(pace) = &self.pace {
-                // A small buffer makes its writer wait on a link that merely is slow, so such a wait counts for less.
-                pace.note_live(
-                    now,
-                    took.mul_f64((self.allowance.bytes() as f64 / FULL_WAIT_BYTES as f64).min(1.0)),
-                    behind,
-                );
-            }
+            self.on_flushed(Instant::now());
         }
         Poll::Ready(Ok(self.is_idle()))
+    }
+
+    /// Reports the time that the batch has taken to the allowance, and to the rate limiters if the track is live.
+    fn on_flushed(&mut self, now: Instant) {
+        self.sent.unsent.stop(now);
+        let took = now.saturating_duration_since(self.filled);
+        let behind_since = self.behind_since.unwrap_or(self.filled);
+        self.behind_since = (self.filled_bytes >= self.allowance.bytes()).then_some(behind_since);
+        if 2 * self.filled_bytes >= self.allowance.bytes() {
+            self.allowance.on_full(took);
+        }
+        if let Some(pace) = &self.pace {
+            // A small buffer makes its writer wait on a link that merely is slow, so such a wait counts for less.
+            let weight = (self.allowance.bytes() as f64 / FULL_WAIT_BYTES as f64).min(1.0);
+            pace.note_live(now, took.mul_f64(weight), now.saturating_duration_since(behind_since));
+        }
     }
 }

@@ -81,12 +81,6 @@ impl Tree {
             || self.children.values().any(|child| child.is_open() && child.lost == Some(*lost))
     }
 
-    /// The children whose streams are open, and which so have claims.
-    #[doc(hidden)]
-    pub fn open_children(&self) -> impl Iterator<Item = PeerId> {
-        self.children.iter().filter(|(_, child)| child.is_open()).map(|(peer, _)| *peer)
-    }
-
     /// Whether `peer` is a child that is not shed.
     pub(super) fn stays(&self, peer: &PeerId) -> bool {
         self.children.get(peer).is_some_and(|child| child.shed.is_none())

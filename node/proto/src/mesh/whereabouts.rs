@@ -62,7 +62,7 @@ impl Whereabouts {
         news |= track.release_claims_if(|lost, _| {
             let may_be_orphan = |entry: &TrackEntry| entry.parent == Some(*lost) || entry.depth.is_none();
             let is_below = |row: &&Row| row.tracks.get(name).is_some_and(may_be_orphan);
-            let has_come = |row: &Row| tree.open_children().any(|child| child == row.peer);
+            let has_come = |row: &Row| tree.children().any(|(child, _)| child == row.peer);
             let is_dead = mesh.links().link(lost).is_none() && tree.has_met_orphan_of(lost);
             // A sparse row may not list the track.
             let is_known = |row: &Row| row.tracks.contains_key(name) || !mesh.table().is_sparse(&row.peer);

@@ -182,8 +182,7 @@ impl Mesh {
         if is_new || before.is_some_and(|(_, before)| before != situation) {
             self.sites.pause.reset();
         }
-        let pause = self.sites.pause.wait();
-        let pause = pause.max(self.sites.join_pause.wait());
+        let pause = self.sites.pause.wait().max(self.sites.join_pause.wait());
         if self.sites.has_rested(now, pause) && self.sites.screened_at.is_none_or(|at| now >= at + pause) {
             self.sites.pause.fail();
             self.begin_survey(now, Reach::Screening);

@@ -47,12 +47,9 @@ impl Mesh {
         let family: Vec<PeerId> = self.trees.values().flat_map(Tree::link_peers).collect();
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         // A train measures a slow peer's link instead of this one, and delays that peer's tracks.
-        let is_slow = |peer| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < expected / 2);
-        let slow: Vec<PeerId> =
-            self.links.iter().map(|(peer, _)| peer).filter(|peer| is_slow(*peer)).copied().collect();
-        peers.sort_by_cached_key(|peer| {
-            (self.seems_far(peer), slow.contains(peer), family.contains(peer), *peer < self.me)
-        });
+        let is_slow =
+            |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < expected / 2);
+        peers.sort_by_cached_key(|peer| (self.seems_far(peer), is_slow(peer), family.contains(peer), *peer < self.me));
         self.begin_probe(now, Purpose::Capacity(expected), peers);
     }
 
