@@ -7,7 +7,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -42,6 +42,8 @@ pub(crate) struct Line {
     taken_over: AtomicBool,
     shut: AtomicBool,
     delivered: AtomicBool,
+    /// At the origin: when the publisher ended the publication.
+    pub(crate) ended: OnceLock<Instant>,
     /// In tests: whether the data sent to children is falsified.
     #[cfg(test)]
     pub(crate) lies: AtomicBool,
@@ -63,6 +65,7 @@ impl Line {
             taken_over: AtomicBool::new(false),
             shut: AtomicBool::new(false),
             delivered: AtomicBool::new(false),
+            ended: OnceLock::new(),
             #[cfg(test)]
             lies: AtomicBool::new(false),
             data: Bell::default(),

@@ -174,9 +174,7 @@ impl Publisher {
         let wait = Wait { goal: Goal::Consumed, patience, limit: Duration::MAX };
         let watch = self.end_and_wait(if pauses { Ending::Paused } else { Ending::Complete }, wait).await?;
         let delivery = watch.tally().delivery();
-        if watch.is_overtaken() && (delivery.receivers.is_empty() || !delivery.is_complete()) {
-            return Err(NodeError::TakenOver(self.track.clone()));
-        }
+        self.check_rivals(&watch, !delivery.receivers.is_empty() && delivery.is_complete())?;
         if watch.tally().is_settled(Instant::now(), wait.goal) {
             self.line.set_delivered();
         }
@@ -190,7 +188,14 @@ impl Publisher {
         }
         let wait = Wait { goal: Goal::Begun, patience: RIVAL_PATIENCE, limit: RIVAL_PATIENCE };
         let watch = self.end_and_wait(Ending::Complete, wait).await?;
-        if watch.is_overtaken() && !watch.tally().is_followed() {
+        let is_followed = watch.tally().is_followed();
+        self.check_rivals(&watch, is_followed)
+    }
+
+    /// Fails if another origin's publication has taken receivers from this one. `is_received`: whether this publication
+    /// has receivers and has reached each of them.
+    fn check_rivals(&self, watch: &Watch, is_received: bool) -> Result<(), NodeError> {
+        if watch.is_overtaken() && !is_received || watch.tally().has_lost_to_rival(self.begun) {
             return Err(NodeError::TakenOver(self.track.clone()));
         }
         Ok(())
@@ -243,6 +248,9 @@ impl Publisher {
         // A track that was taken over continues in another epoch, so no end is written here.
         let ends = !self.line.is_taken_over();
         let interrupted = how == Ending::Interrupted;
+        if ends {
+            self.line.ended.get_or_init(|| now);
+        }
         if ends && !interrupted {
             let mut track = self.line.lock();
             if how == Ending::Paused { Track::pause(&mut track) } else { Track::finish(&mut track) }

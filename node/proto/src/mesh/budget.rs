@@ -99,6 +99,13 @@ const fn has_room(entry: &TrackEntry) -> bool {
 }
 
 impl Mesh {
+    /// Whether the mesh is so large that rows are sparse even if each node follows a single track.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_crowd(&self) -> bool {
+        self.table().sparse_len() > 0 && self.table().live_len() > ENTRIES_MAX
+    }
+
     /// Decides from the mesh size and the number of tracks whether the row is sparse (omits most followed tracks).
     pub(super) fn review_size(&mut self) {
         let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);

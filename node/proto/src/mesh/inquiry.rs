@@ -73,6 +73,13 @@ pub struct Statement {
     /// Subjects whose tracks this node also publishes, with an equal or greater epoch.
     #[serde(rename = "v", default, skip_serializing_if = "Vec::is_empty")]
     pub rival_of: Vec<u8>,
+    /// For each subject whose track this node has published too: the time since that publication ended.
+    #[serde(rename = "e", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rival_ended_ms: BTreeMap<u8, u64>,
+    /// For each subject: the time since a subscriber here was *diverted*, that is, ended with another publication of the
+    /// track without having read the subject.
+    #[serde(rename = "d", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub diverted_ms: BTreeMap<u8, u64>,
     /// The answers to [`Inquiry::Newest`]; 0 while the node serves the track.
     #[serde(rename = "a", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub newest_ages_ms: BTreeMap<u8, u64>,
@@ -94,7 +101,8 @@ impl Inquiry {
 
 impl Statement {
     pub(super) fn is_bounded(&self) -> bool {
-        self.receipts.len().max(self.rival_of.len()).max(self.newest_ages_ms.len()) <= SUBJECTS_MAX
+        let ages = [&self.rival_ended_ms, &self.diverted_ms, &self.newest_ages_ms].map(BTreeMap::len);
+        ages.into_iter().chain([self.receipts.len(), self.rival_of.len()]).all(|len| len <= SUBJECTS_MAX)
     }
 }
 

@@ -57,6 +57,10 @@ pub struct Tally {
     /// The number of objects, once the publication has ended.
     end: Option<u64>,
     overtaken: bool,
+    /// By the last inquiry: the latest time at which another origin ended a publication of the track, and at which a
+    /// subscriber was diverted. The time in transit makes both appear later than they were, never earlier.
+    rival_ended: Option<Instant>,
+    diverted: Option<Instant>,
     /// When a receiver last made progress.
     moved: Instant,
     /// The first object that not all subscribers have consumed, and since when the origin's children have had all objects.
@@ -94,7 +98,16 @@ impl Tally {
     /// An empty list.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
-        Self { entries: BTreeMap::new(), end: None, overtaken: false, moved: now, stable: 0, relayed: None }
+        Self {
+            entries: BTreeMap::new(),
+            end: None,
+            overtaken: false,
+            rival_ended: None,
+            diverted: None,
+            moved: now,
+            stable: 0,
+            relayed: None,
+        }
     }
 
     /// Updates the list from the peer table and from the `statements` of an inquiry, in which `subject` had position `index`.
@@ -103,6 +116,11 @@ impl Tally {
         self.end = subject.ended_ms.map(|_| subject.objects);
         let is_rival = |peer: &PeerId| *peer != mesh.me && mesh.allows(Right::Publish, track, peer);
         self.overtaken |= statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(peer));
+        let time = |ages: &BTreeMap<u8, u64>| now.checked_sub(Duration::from_millis(*ages.get(&index)?));
+        let rivals = statements.iter().filter(|(peer, _)| is_rival(peer));
+        self.rival_ended = rivals.filter_map(|(_, of)| time(&of.rival_ended_ms)).max();
+        let readers = statements.iter().filter(|(peer, _)| mesh.allows(Right::Subscribe, track, peer));
+        self.diverted = readers.filter_map(|(_, of)| time(&of.diverted_ms)).max();
 
         let place = |row: &Row| {
             row.tracks
@@ -177,6 +195,14 @@ impl Tally {
     #[must_use]
     pub const fn is_overtaken(&self) -> bool {
         self.overtaken
+    }
+
+    /// Whether a subscriber ended with the publication of another origin instead of this one, while both were running.
+    /// `begun` is the start of this publication. The epochs do not matter: a short publication with the smaller epoch can
+    /// end a subscription before the subscriber's node hears of the greater one.
+    #[must_use]
+    pub fn has_lost_to_rival(&self, begun: Instant) -> bool {
+        self.diverted >= Some(begun) && (self.overtaken || self.rival_ended >= Some(begun))
     }
 
     fn is_done(&self, now: Instant, entry: &Entry, goal: Goal) -> bool {

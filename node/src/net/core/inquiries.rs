@@ -7,7 +7,7 @@ use banyan_gossip::{PeerId, TrackName};
 use super::Core;
 use crate::{
     mesh::unstable::{Extension, Inquiry, Statement, Statements, Subject},
-    net::delivery::canvass::Round,
+    net::delivery::{age_ms, canvass::Round},
 };
 
 /// The longest pause between two rounds of a canvass is this duration times the number of live peers, clamped to
@@ -41,9 +41,13 @@ impl Core {
             Inquiry::Receipts(subjects) => {
                 for (index, subject) in (0..).zip(subjects) {
                     statement.receipts.extend(self.ledger.receipt(now, subject).map(|receipt| (index, receipt)));
-                    if subject.epoch.is_some() && self.published_epoch(&subject.track) >= subject.epoch {
-                        statement.rival_of.push(index);
-                    }
+                    let Some(epoch) = subject.epoch else { continue };
+                    let own = self.published(&subject.track);
+                    let age = |at: Instant| (index, age_ms(now, at));
+                    statement.rival_of.extend(own.filter(|line| line.epoch >= epoch).map(|_| index));
+                    let ended = own.and_then(|line| line.ended.get().copied());
+                    statement.rival_ended_ms.extend(ended.or_else(|| self.ledger.yielded_end(&subject.track)).map(age));
+                    statement.diverted_ms.extend(self.ledger.last_diverted(now, subject).map(age));
                 }
             }
             Inquiry::Newest(tracks) => {
@@ -69,7 +73,7 @@ impl Core {
     pub(super) fn canvass(&mut self, round: Round) {
         let now = Instant::now();
         let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();
-        if round.spares_crowd && self.mesh.table().sparse_len() > 0 {
+        if round.spares_crowd && self.mesh.is_crowd() {
             self.tally(now, &round, &subjects, &Statements::new());
             let _ = round.reply.send(None);
         } else {

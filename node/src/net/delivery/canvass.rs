@@ -1,7 +1,7 @@
 //! The origin's side: rounds of inquiries, until the receivers of a publication have reached a goal or stopped making progress.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -12,6 +12,7 @@ use tokio::{
     time::sleep,
 };
 
+use super::age_ms;
 use crate::{
     mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
     net::{core::FromTask, line::Line, system::lock, types::NodeError},
@@ -31,7 +32,6 @@ pub(crate) struct Watch {
     pub(crate) track: TrackName,
     /// `None`: the publication has not begun.
     pub(crate) line: Option<Arc<Line>>,
-    pub(crate) ended: OnceLock<Instant>,
     /// See [`Subject::follows_up`].
     follows_up: bool,
     tally: Mutex<Tally>,
@@ -64,7 +64,7 @@ pub(crate) struct Canvasser(pub(crate) mpsc::Sender<FromTask>);
 impl Watch {
     pub(crate) fn new(track: TrackName, line: Option<Arc<Line>>, tally: Option<Tally>, follows_up: bool) -> Arc<Self> {
         let tally = Mutex::new(tally.unwrap_or_else(|| Tally::new(Instant::now())));
-        Arc::new(Self { track, line, ended: OnceLock::new(), follows_up, tally })
+        Arc::new(Self { track, line, follows_up, tally })
     }
 
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
@@ -82,8 +82,7 @@ impl Watch {
         let is_taken = if state.mode() == Mode::Live { state.is_read() } else { state.stable() >= objects };
         let stable = if state.mode() == Mode::Live { 0 } else { state.stable() };
         self.tally().note_ring(now, stable, is_taken && !state.is_awaited());
-        let ended = state.end().map(|_| now.saturating_duration_since(*self.ended.get_or_init(|| now)));
-        let ended_ms = ended.map(|ended| u64::try_from(ended.as_millis()).unwrap_or(u64::MAX));
+        let ended_ms = state.end().map(|_| age_ms(now, *line.ended.get_or_init(|| now)));
         Subject { track, epoch: Some(line.epoch), objects, ended_ms, follows_up }
     }
 

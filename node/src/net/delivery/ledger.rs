@@ -22,6 +22,8 @@ use crate::{
 
 /// Maximum number of records of finished readings, about 100 bytes each. Beyond it, the oldest is evicted.
 const RECORDS_MAX: usize = 4_096;
+/// Maximum number of yielded publications that are remembered. The rival asks about one within seconds.
+const YIELDED_MAX: usize = 256;
 /// How long a stopping node waits for an origin to ask for its receipt, and then for the answer to be sent.
 const INQUIRY_WAIT: Duration = Duration::from_secs(3);
 const ANSWER_WAIT: Duration = Duration::from_millis(400);
@@ -35,6 +37,8 @@ struct Books {
     next_id: u64,
     open: BTreeMap<u64, Reading>,
     records: VecDeque<Record>,
+    /// When this node's publications ended that have since yielded to a rival; the newest [`YIELDED_MAX`].
+    yielded: VecDeque<(TrackName, Instant)>,
 }
 
 /// A subscriber that reads a publication, or waits for one.
@@ -119,6 +123,36 @@ impl Ledger {
             held: a.held && b.held,
             progress: a.progress.wrapping_add(b.progress),
         })
+    }
+
+    /// The latest time at which a subscriber ended with another publication of the track, without having read `subject`.
+    /// A subscriber that is still reading such a publication counts as ending `now`.
+    pub(crate) fn last_diverted(&self, now: Instant, subject: &Subject) -> Option<Instant> {
+        let books = lock(&self.0);
+        let records = || books.records.iter().filter(|it| it.track == subject.track);
+        let readers: Vec<u64> = records().filter(|it| Some(it.epoch) == subject.epoch).map(|it| it.account).collect();
+        let finished = records().filter(|it| !books.open.contains_key(&it.account));
+        let finishing =
+            books.open.iter().filter(|(_, it)| it.shared.name == subject.track && it.receipt(subject).is_none());
+        let ended = subject.ended_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
+        finished
+            .map(|it| (it.account, it.joined, it.closed))
+            .chain(finishing.map(|(account, it)| (*account, it.joined, now)))
+            .filter(|(account, joined, _)| !readers.contains(account) && ended.is_none_or(|at| *joined <= at))
+            .map(|(_, _, closed)| closed)
+            .max()
+    }
+
+    /// Records that a publication of this node, which ended at `ended`, has yielded to a rival.
+    pub(crate) fn note_yielded(&self, track: &TrackName, ended: Instant) {
+        let yielded = &mut lock(&self.0).yielded;
+        yielded.push_front((track.clone(), ended));
+        yielded.truncate(YIELDED_MAX);
+    }
+
+    /// The end of this node's last publication of `track` that has yielded to a rival.
+    pub(crate) fn yielded_end(&self, track: &TrackName) -> Option<Instant> {
+        lock(&self.0).yielded.iter().find(|(of, _)| of == track).map(|(_, ended)| *ended)
     }
 
     /// Whether an origin is about to ask for a receipt.
@@ -305,6 +339,20 @@ mod tests {
         while Instant::now() == closed {}
         let _next = open(&ledger);
         assert_eq!((state(&ledger, 1), state(&ledger, 2)), (Some((false, Some(3))), Some((true, Some(0)))));
+    }
+
+    #[test]
+    fn a_subscriber_is_diverted_only_if_it_ends_without_the_publication() {
+        let ledger: Arc<Ledger> = Arc::default();
+        let is_diverted = |epoch| ledger.last_diverted(Instant::now(), &subject(epoch)).is_some();
+        let account = read(&ledger, 1, &[0]);
+        account.close();
+        assert!(!is_diverted(2), "the subscriber goes on to the next publication");
+        account.begin(2);
+        account.end();
+        assert_eq!([1, 2, 3].map(is_diverted), [false, false, true]);
+        drop(account);
+        assert_eq!([1, 2, 3].map(is_diverted), [false, false, true]);
     }
 
     #[test]

@@ -79,6 +79,29 @@ fn the_origin_names_the_fate_of_every_receiver_in_small_meshes_and_in_crowds() {
 }
 
 #[test]
+fn a_publication_has_lost_to_a_rival_only_if_both_ran_together_and_a_subscriber_was_diverted() {
+    let mut world = World::new(3, |_| {});
+    world.run(Duration::from_secs(10));
+    let (now, peers) = (world.now, world.order.clone());
+    let begun = now.checked_sub(Duration::from_millis(100)).expect("the world has run");
+    // Who ended a publication how long ago, and how long ago a subscriber was diverted.
+    for (origin, ended, diverted, has_lost) in [
+        (1, 50, Some(40), true),
+        (1, 150, Some(40), false),
+        (1, 50, None, false),
+        (1, 50, Some(150), false),
+        (0, 50, Some(40), false),
+    ] {
+        let rival = Statement { rival_ended_ms: [(0, ended)].into(), ..Statement::default() };
+        let reader =
+            Statement { diverted_ms: diverted.map(|ms| (0, ms)).into_iter().collect(), ..Statement::default() };
+        let mut tally = Tally::new(now);
+        tally.update(now, world.mesh(0), (0, &subject(Some(2))), &[(peers[origin], rival), (peers[2], reader)].into());
+        assert_eq!(tally.has_lost_to_rival(begun), has_lost, "{origin} {ended} {diverted:?}");
+    }
+}
+
+#[test]
 fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
     let mut world = World::new(3, |_| {});
     world.run(Duration::from_secs(10));

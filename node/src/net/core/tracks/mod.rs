@@ -224,9 +224,9 @@ impl Core {
         Ok(Publisher::new(track, line, sealer, Canvasser(self.tasks.clone())))
     }
 
-    /// The epoch of the publication that this node serves as the origin of a track.
-    pub(super) fn published_epoch(&self, track: &TrackName) -> Option<u64> {
-        Some(self.tracks.get(track)?.published.as_ref()?.epoch)
+    /// The publication that this node serves as the origin of a track.
+    pub(super) fn published(&self, track: &TrackName) -> Option<&Line> {
+        self.tracks.get(track)?.published.as_deref()
     }
 
     /// Stops accepting objects from publishers. Returns the publications that may not have been fully delivered.
@@ -245,11 +245,7 @@ impl Core {
             if line.is_delivered() || !is_fresh && !is_owed {
                 return None;
             }
-            let watch = Watch::new(track.clone(), Some(Arc::clone(line)), None, false);
-            if let Some(ended) = local.ended {
-                watch.ended.get_or_init(|| ended);
-            }
-            Some(watch)
+            Some(Watch::new(track.clone(), Some(Arc::clone(line)), None, false))
         };
         self.tracks.iter().filter_map(in_transit).collect()
     }

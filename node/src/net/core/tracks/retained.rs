@@ -85,8 +85,8 @@ impl Core {
     }
 
     pub(in crate::net::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
-        let age = |kept: &Kept| now.saturating_duration_since(kept.ended).as_millis().try_into().unwrap_or(u64::MAX);
-        self.published_epoch(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
+        let age = |kept: &Kept| crate::net::delivery::age_ms(now, kept.ended);
+        self.published(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
 
     /// Searches for retained objects that subscribers want and no known origin serves. Only one such inquiry runs at a time.

@@ -247,6 +247,9 @@ impl Core {
         }
         if let Some(line) = local.published.take() {
             line.take_over();
+            if let Some(ended) = line.ended.get() {
+                self.ledger.note_yielded(track, *ended);
+            }
         }
         local.leaving = true;
         self.retained.forget(track);
