@@ -214,6 +214,13 @@ impl SignedOp {
         self.read().ok()
     }
 
+    /// The peer whose row this op carries; `None` for any other op, and for the row of a peer that has left.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live_row_author(&self) -> Option<PeerId> {
+        self.row().filter(|row| row.presence == crate::Presence::Alive).map(|row| row.peer)
+    }
+
     /// The row that this op carries; `None` for any other op.
     pub(crate) fn row(&self) -> Option<&Row> {
         match self.op() {

@@ -58,7 +58,7 @@ pub struct Gossip {
     suspicions: Suspicions,
     health: Health,
     sync_at: Instant,
-    /// Deferred table comparisons, each with its due time, for links that came up while this node had enough feeds.
+    /// Deferred table comparisons, each with its due time and its peer.
     late_syncs: BTreeSet<(Instant, PeerId)>,
     sweep_at: Instant,
     rates: Rates,
@@ -75,12 +75,12 @@ pub struct Gossip {
     outputs: VecDeque<Output>,
 }
 
-/// Range of the delay before tables are compared over a new link, if other links feed this node.
+/// Range of the delay before a deferred table comparison.
 const LATE_SYNC: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
 /// Rate limit for comparisons of a large table: (per second, burst). Each takes about 40 KB while many rows change, and
 /// hundreds of peers may request one from the same node.
 const COMPARISON_RATE: (u32, u32) = (10, 50);
-/// Maximum number of deferred table comparisons. Further ones run at once.
+/// Maximum number of deferred table comparisons. Further ones are left to the periodic comparisons.
 const LATE_SYNCS_MAX: usize = 1024;
 /// Interval between sweeps for expired tombstones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -194,6 +194,16 @@ impl Gossip {
         self.handle_input(now, Input::Update(body));
     }
 
+    /// Schedules a comparison of tables with `peer`, after all that are scheduled already. One comparison runs at a time,
+    /// because each may move a whole table while many rows change.
+    #[doc(hidden)]
+    pub fn queue_comparison(&mut self, now: Instant, peer: PeerId) {
+        if self.late_syncs.len() < LATE_SYNCS_MAX && self.late_syncs.iter().all(|(_, other)| *other != peer) {
+            let after = self.late_syncs.last().map_or(now, |(at, _)| now.max(*at));
+            self.late_syncs.insert((after + draw(&mut self.rng, LATE_SYNC), peer));
+        }
+    }
+
     /// The time at which [`Gossip::handle_timeout`] must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
@@ -290,14 +300,16 @@ impl Gossip {
         self.clear_suspicion(now, peer);
         self.tell_accusation(peer);
         self.introduce(peer);
-        if !fed || self.late_syncs.len() >= LATE_SYNCS_MAX {
+        if !fed {
             return self.open_sync(now, peer);
         }
-        // This node has enough feeds, so the comparison can wait. While a crowd joins a tree, tables always differ, and
-        // comparing with every peer at once would overload the parents.
+        // This node has enough feeds, so one deferred comparison does for all new links. While a crowd joins a tree, tables
+        // always differ, and comparing with every peer would overload the parents.
         self.push.prune(now, &peer);
         self.send(peer, Message::Prune);
-        self.late_syncs.insert((now + draw(&mut self.rng, LATE_SYNC), peer));
+        if self.late_syncs.is_empty() {
+            self.queue_comparison(now, peer);
+        }
     }
 
     fn open_late_syncs(&mut self, now: Instant) {

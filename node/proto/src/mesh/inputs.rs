@@ -75,6 +75,8 @@ impl Mesh {
         // A known live peer, newly linked while other links exist: this link reveals no new part of the mesh.
         let known = self.links.link(&peer).is_none() && !self.links.is_empty() && self.table().live(&peer).is_some();
         self.links.up(now, peer, dialer);
+        // The link may replace one on which a marker is lost.
+        self.backpressure.remove(&peer);
         let probe = self.connector.linked(now, peer, bootstrap, known);
         let needed = dialer || self.wanted.contains(&peer);
         self.wanted.remove(&peer);
@@ -97,6 +99,7 @@ impl Mesh {
         };
         let why = self.why_closed.remove(&peer).unwrap_or("connection closed");
         self.connector.unlinked(now, peer, &link);
+        self.backpressure.remove(&peer);
         self.on_parts_link_down(now, peer);
         self.on_census_link_down(now, peer);
         self.gossip.handle_input(now, banyan_gossip::Input::LinkDown { peer, graceful: link.graceful });
@@ -128,7 +131,10 @@ impl Mesh {
             Control::Ask { more, less } => self.on_ask(from, &more, &less),
             Control::Parts(parts) => self.on_parts(now, from, parts),
             Control::Ping(nonce) => self.send(from, Control::Pong(nonce)),
-            Control::Pong(nonce) => self.links.pong(now, &from, nonce),
+            Control::Pong(nonce) => {
+                self.links.pong(now, &from, nonce);
+                self.on_marker_answered(now, from, nonce);
+            }
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
             // The driver answers probes, because the response needs the wall clock.
             Control::Probe(_) => {}

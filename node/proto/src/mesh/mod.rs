@@ -12,6 +12,7 @@
 //! too. All other methods are read-only.
 
 mod address_book;
+mod backpressure;
 mod budget;
 mod census;
 mod connector;
@@ -55,6 +56,7 @@ use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, t
 use banyan_tree::{Context, SlotPool, Tree};
 
 pub use address_book::{AddressBook, CONTACTS_MAX};
+use backpressure::Backpressure;
 use budget::Budget;
 use census::Census;
 use connector::Connector;
@@ -115,6 +117,7 @@ pub struct Mesh {
     last_epoch: u64,
     slots: SlotPool,
     sites: Sites,
+    backpressure: Backpressure,
     uplink: Uplink,
     links: Links,
     connector: Connector,
@@ -175,6 +178,7 @@ impl Mesh {
             last_epoch: 0,
             slots: SlotPool::new(capacity),
             sites: Sites::default(),
+            backpressure: Backpressure::new(),
             uplink: Uplink::new(now),
             links: Links::new(config.links),
             connector,

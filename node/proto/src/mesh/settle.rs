@@ -55,6 +55,9 @@ impl Mesh {
     pub(super) fn collect_gossip(&mut self, now: Instant) {
         while let Some(output) = self.gossip.poll_output() {
             match output {
+                banyan_gossip::Output::Send { to, message: banyan_gossip::Message::Ops(ops) } => {
+                    self.send_ops(now, to, ops);
+                }
                 banyan_gossip::Output::Send { to, message } => self.send(to, Control::Gossip(message)),
                 banyan_gossip::Output::Event(event) => {
                     if let banyan_gossip::Event::Left { peer } = event {

@@ -1,0 +1,85 @@
+//! Backpressure for gossip: no rows are added to a link that has a queue.
+//!
+//! Each row reaches a node over several links. While a tree is rebuilt, those copies can exceed a narrow link, and queue for
+//! many seconds in front of the messages that would end the rebuilding. So after every few rows a node sends a ping as a
+//! *marker*. While the marker is late, the node's own row waits and the rows of others are dropped. A comparison of tables
+//! makes up for the dropped rows afterwards.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{Message, PeerId, op::SignedOp};
+
+use super::{Control, Mesh};
+
+/// Ops between two markers: about 2 KB.
+pub(super) const OPS_PER_MARKER: usize = 4;
+/// A link has a queue if its marker takes this much longer than the link's least round-trip time.
+pub(super) const MARKER_LATE: Duration = Duration::from_millis(100);
+
+/// The state of outgoing gossip, by link.
+pub(super) type Backpressure = BTreeMap<PeerId, Outgoing>;
+
+/// The gossip that goes out on one link.
+#[derive(Debug, Default)]
+pub(super) struct Outgoing {
+    /// Ops sent since the last marker.
+    unmarked: usize,
+    /// The nonce of the pending marker, and the time from which the marker is late.
+    marker: Option<(u32, Instant)>,
+    /// This node's newest row, which waits for the marker.
+    own_row: Option<SignedOp>,
+    /// Whether rows of other nodes were dropped.
+    has_dropped: bool,
+}
+
+impl Mesh {
+    /// Sends `ops` to `peer`. While the link has a queue, only ops other than the rows of live peers are sent.
+    pub(super) fn send_ops(&mut self, now: Instant, peer: PeerId, mut ops: Vec<SignedOp>) {
+        // Comparing large tables costs more than the dropped rows would.
+        let is_small = self.table().len() <= self.config.gossip.full_digest_max;
+        let Some(link) = self.links.link(&peer).filter(|_| is_small) else {
+            return self.send(peer, Control::Gossip(Message::Ops(ops)));
+        };
+        let late_at = now + link.least_rtt().unwrap_or_default() + MARKER_LATE;
+        let outgoing = self.backpressure.entry(peer).or_default();
+        if outgoing.marker.is_some_and(|(_, late_at)| late_at <= now) {
+            for row in ops.extract_if(.., |op| op.live_row_author().is_some()) {
+                if row.live_row_author() == Some(self.me) {
+                    outgoing.own_row = Some(row);
+                } else {
+                    outgoing.has_dropped = true;
+                }
+            }
+        }
+        outgoing.unmarked += ops.len();
+        let nonce = (outgoing.marker.is_none() && outgoing.unmarked >= OPS_PER_MARKER).then(|| self.rng.u32(..));
+        if let Some(nonce) = nonce {
+            (outgoing.marker, outgoing.unmarked) = (Some((nonce, late_at)), 0);
+        }
+        if !ops.is_empty() {
+            self.send(peer, Control::Gossip(Message::Ops(ops)));
+        }
+        if let Some(nonce) = nonce {
+            self.send(peer, Control::Ping(nonce));
+        }
+    }
+
+    /// Handles a pong from `peer`. If the pong answers a marker, the link's queue has drained up to that marker.
+    pub(super) fn on_marker_answered(&mut self, now: Instant, peer: PeerId, nonce: u32) {
+        let Some(outgoing) = self.backpressure.get_mut(&peer) else { return };
+        if outgoing.marker.take_if(|(expected, _)| *expected == nonce).is_none() {
+            return;
+        }
+        if std::mem::take(&mut outgoing.has_dropped) {
+            self.gossip.queue_comparison(now, peer);
+        }
+        if let Some(row) = outgoing.own_row.take() {
+            // The queue may still be there, so a marker follows the row at once.
+            outgoing.unmarked = OPS_PER_MARKER;
+            self.send_ops(now, peer, vec![row]);
+        }
+    }
+}
