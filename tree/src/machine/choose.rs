@@ -61,6 +61,13 @@ impl Tree {
         lost || matches!(reason, MoveReason::ParentSilent | MoveReason::ParentGone | MoveReason::Shed)
     }
 
+    /// The lost parent, while the search avoids it and its subtree. Once a round of the search has failed, a lost parent
+    /// that still responds is an ordinary candidate: in a chain it may have the only free place.
+    pub(super) fn avoided_parent(&self, cx: &Context<'_>) -> Option<PeerId> {
+        let responds = |peer: &PeerId| cx.links.linked(peer) && !cx.links.silent(peer);
+        self.upstream.lost.filter(|lost| self.upstream.failures == 0 || !responds(lost))
+    }
+
     /// Asks the next candidate, or waits.
     pub(super) fn next_try(&mut self, now: Instant, cx: &mut Context<'_>) {
         loop {
@@ -276,7 +283,7 @@ impl Tree {
             source,
             repair: self.is_repair(attempt.reason),
             deepest: attempt.deepest.min(restraint.map_or(u8::MAX, |restraint| restraint.deepest)),
-            avoid: if only_better || goes_down { None } else { self.parent().or(self.upstream.lost) },
+            avoid: if only_better || goes_down { None } else { self.parent().or(self.avoided_parent(cx)) },
             allow_doubtful: !only_better && site.is_none(),
             linked_only: restraint.is_some(),
             site,
@@ -331,7 +338,8 @@ impl Tree {
         let Some((source, attempt)) = self.source.zip(self.upstream.attempt.as_ref()) else {
             return false;
         };
-        if peer == self.me || self.eligibility(now, cx, peer) != Eligibility::Open || self.upstream.lost == Some(peer) {
+        let is_avoided = self.avoided_parent(cx) == Some(peer);
+        if peer == self.me || self.eligibility(now, cx, peer) != Eligibility::Open || is_avoided {
             return false;
         }
         let Some(row) = cx.peers.live(&peer) else {

@@ -235,7 +235,7 @@ impl Tree {
             return Vec::new();
         };
         let repair = self.upstream.attempt.as_ref().is_some_and(|attempt| self.is_repair(attempt.reason));
-        let avoid = self.upstream.lost;
+        let avoid = self.avoided_parent(cx);
         let constraints = Constraints { repair, avoid, ..Constraints::any(source) };
         self.with_query(now, cx, constraints, |query| {
             let others = cx.peers.iter_live().filter(|row| row.peer != self.me);

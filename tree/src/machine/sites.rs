@@ -116,7 +116,7 @@ impl Tree {
     /// The near peers that can relay and have an intact path to the origin, whether or not they have a free slot.
     fn near_feeders(&self, now: Instant, cx: &Context<'_>, attempt: &Attempt) -> Vec<PeerId> {
         let Some(source) = self.source else { return Vec::new() };
-        let former = self.parent().or(self.upstream.lost);
+        let former = self.parent().or(self.avoided_parent(cx));
         let is_whole = attempt.is_optional() || attempt.reason == MoveReason::Shed;
         let constraints = Constraints { avoid: former.filter(|_| !is_whole), ..Constraints::any(source) };
         self.with_query(now, cx, constraints, |query| {

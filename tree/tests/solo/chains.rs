@@ -97,3 +97,25 @@ fn who_is_sent_on_does_not_settle_for_a_gap_in_a_file() {
     solo.pass(ms(1_200));
     assert_eq!(solo.asked(peer(20)).map(|(_, _, need, _)| need), Some(Some(9)));
 }
+
+#[test]
+fn an_orphan_follows_advice_to_its_lost_parent_once_nobody_else_has_a_place() {
+    let (mut solo, lost) = (in_chain(), peer(100));
+    solo.row(lost, Some(1), Some(SOURCE.origin), 0);
+    solo.row(peer(20), Some(1), Some(SOURCE.origin), 1);
+    solo.input(Input::ParentClosed { peer: lost, ticket: 7, reason: "closed".to_owned() });
+    let mut steps = 0;
+    while solo.asked(lost).is_none() {
+        assert!(steps < 1_000, "the lost parent is never asked");
+        steps += 1;
+        match solo.all_asked().last().copied() {
+            Some(asked) => {
+                let request = solo.asked(asked).expect("it was asked").0;
+                solo.outputs.clear();
+                solo.message(asked, Message::Refuse { request, reason: RefuseReason::Full, try_instead: vec![lost] });
+            }
+            None => solo.pass(ms(20)),
+        }
+    }
+    assert!(steps > 1, "other peers come first");
+}
