@@ -31,7 +31,7 @@ impl World {
     /// Keeps the first objects of a publication for followers that take a while to come, as the program does.
     fn await_followers(&mut self, host: u32, track: &TrackName, epoch: u64) -> Option<()> {
         let (now, heard) = (self.now, self.instant() + Duration::from_nanos(HEARD));
-        let expected = self.mesh(host)?.is_awaited(track, epoch);
+        let expected = self.mesh(host)?.may_be_awaited(track, epoch);
         let local = self.track(host, track)?;
         local.awaited_since = Some(now);
         let mut ours = local.epochs.line()?.lock();

@@ -50,6 +50,8 @@ pub struct Figures {
     pub lost: usize,
     /// The same of reliable tracks in the whole run. A late host is owed the objects from its first one on.
     pub lost_reliable: usize,
+    /// A host that lacks objects of a reliable track, and the first such object.
+    pub first_lost: Option<(usize, usize)>,
     /// The 99th percentile of a host's latency.
     pub p99_ms: f64,
     /// The longest time without an object.
@@ -112,7 +114,9 @@ impl Figures {
         self.lost += flowed.published(&seconds).filter(|id| came(*id).is_none()).count();
         if mode == Mode::Reliable {
             let first = plan.hosts[host].late.and_then(|_| got.iter().position(Option::is_some)).unwrap_or(0);
-            self.lost_reliable += (first..flowed.sent.len()).filter(|id| came(*id).is_none()).count();
+            let missing = || (first..flowed.sent.len()).filter(|id| came(*id).is_none());
+            self.lost_reliable += missing().count();
+            self.first_lost = self.first_lost.or(missing().next().map(|id| (host, id)));
         }
         let mut latencies: Vec<f64> =
             flowed.published(&seconds).filter_map(|id| Some(came(id)? - flowed.sent[id])).collect();
@@ -139,8 +143,8 @@ impl Figures {
             let (host, share, least) = (self.slowest, self.share * 100.0, must.share * 100.0);
             broken.push(format!("h{host} gets {share:.0} % of the best possible, not {least:.0} %"));
         }
-        if self.lost_reliable > 0 {
-            broken.push(format!("{} objects of a reliable track are lost", self.lost_reliable));
+        if let Some((host, id)) = self.first_lost {
+            broken.push(format!("{} objects of a reliable track are lost, first {id} at h{host}", self.lost_reliable));
         } else if must.lossless && self.lost > 0 {
             broken.push(format!("{} objects are lost", self.lost));
         }

@@ -99,6 +99,13 @@ impl Mesh {
                 .any(|row| row.tracks.get(track).is_some_and(waits) && self.allows(Right::Subscribe, track, &row.peer))
     }
 
+    /// Whether a new publication should expect a child. Sparse rows do not show the subscribers that wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_awaited(&self, track: &TrackName, epoch: u64) -> bool {
+        self.table().sparse_len() > 0 || self.is_awaited(track, epoch)
+    }
+
     /// Marks this node's publication of `track` as ended. Its objects are still served.
     pub fn end_publish(&mut self, now: Instant, track: &TrackName) {
         self.note_recent(track);

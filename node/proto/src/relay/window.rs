@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 pub(super) const FIRST_BYTES: usize = 64 * 1024;
 /// Least size of every window after the first.
 const LEAST_BYTES: usize = 128 * 1024;
-/// The delay may reach this factor times its minimum, plus the margin below.
-const DELAY_FACTOR: f64 = 1.5;
+/// The delay may reach this factor times its minimum, plus the margin below. BBR allows the same: other traffic on the path
+/// adds delay too, and a window that yields to all of it starves.
+const DELAY_FACTOR: f64 = 2.0;
 const DELAY_MARGIN: Duration = Duration::from_millis(20);
 /// Extra delay allowed per tree level: on busy links, objects and acknowledgements queue briefly at each.
 const DELAY_PER_LEVEL: Duration = Duration::from_millis(6);
@@ -140,6 +141,7 @@ impl Window {
             (self.least, self.since) = ((Duration::MAX, Duration::MAX), None);
             // A standing queue would be mistaken for the new path's minimum delay, and the window would grow on top of it.
             if self.was_limited {
+                self.probe_at = None;
                 self.probe_min_delay();
             } else if self.phase == Phase::Steady {
                 self.phase = Phase::SlowStart;
@@ -204,7 +206,7 @@ impl Window {
             let room = allowed.div_duration_f64(delay).sqrt().clamp(GROWTH, 2.0);
             self.resize(if self.phase == Phase::SlowStart { 2.0 } else { room });
         }
-        let probe_at = *self.probe_at.get_or_insert(now + PROBE_EVERY);
+        let probe_at = *self.probe_at.get_or_insert(now + period);
         if now >= probe_at {
             self.probe_at = Some(now + period);
             self.probe_min_delay();

@@ -327,6 +327,19 @@ fn a_publisher_of_a_reliable_track_waits_for_the_slowest_reader() {
 }
 
 #[test]
+fn the_window_stays_small_while_the_only_child_is_lost() {
+    let (now, mut track) = (Instant::now(), Track::new_origin(TrackConfig::default(), Mode::Reliable));
+    let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
+    track.set_way(true, 1);
+    while track.may_publish(10_000) {
+        track.publish(now, &object(0, 10_000));
+    }
+    track.close_reader(now, child, true);
+    track.set_way(false, 0);
+    assert!(!track.may_publish(10_000));
+}
+
+#[test]
 fn an_object_over_the_window_is_published_when_all_before_it_is_stable() {
     let now = Instant::now();
     let mut node = Node::new(Track::new_origin(small_config(), Mode::Reliable), now, Start::Oldest);

@@ -59,8 +59,11 @@ impl Track {
     }
 
     /// Describes the track's path to the window: whether it crosses `links` between machines, and its `levels` of relays.
+    /// While the claim of a lost child is kept, the path counts as unchanged: the child's subtree will come back.
     pub fn set_way(&mut self, links: bool, levels: u8) {
-        self.window.set_way(links, levels);
+        if links || self.holds.is_empty() {
+            self.window.set_way(links, levels);
+        }
     }
 
     /// Sets whether the publisher waits for acknowledgements, which are then sent sooner.

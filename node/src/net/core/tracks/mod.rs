@@ -212,7 +212,7 @@ impl Core {
         let sealer = signed.then(|| Sealer::start(Arc::clone(&line), scope, Arc::clone(&self.keys)));
         let (me, table) = (self.mesh.me(), self.mesh.table());
         line.lock().set_awaited(table.iter_live().any(|row| row.peer != me));
-        if self.mesh.is_awaited(&track, epoch) {
+        if self.mesh.may_be_awaited(&track, epoch) {
             line.lock().expect_child(now + GOSSIP_DELAY);
         }
         let local = self.local_track(&track);
