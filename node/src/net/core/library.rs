@@ -61,8 +61,10 @@ impl Core {
         let now = Instant::now();
         match request {
             LibraryRequest::Rows { since, reply } => drop(reply.send(self.library_rows(since))),
-            LibraryRequest::Positions(reply) => {
-                self.mesh.survey_sites(now);
+            LibraryRequest::Positions { is_flowing, reply } => {
+                if is_flowing {
+                    self.mesh.survey_sites(now);
+                }
                 let _ = reply.send(self.positions());
             }
             LibraryRequest::Served(served) => {

@@ -418,7 +418,8 @@ impl Fetch {
                 }
                 _ = look.tick() => {
                     let (me, pusher) = (self.shared.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
-                    let around = self.shared.port.positions().await.map(|peers| Surroundings { me, peers, pusher });
+                    let positions = self.shared.port.positions(self.planner.in_flight_bytes() > 0).await;
+                    let around = positions.map(|peers| Surroundings { me, peers, pusher });
                     now = Instant::now();
                     self.look_for_sources(now, around.as_ref());
                     self.planner.set_surroundings(now, around);

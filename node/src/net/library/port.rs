@@ -64,8 +64,9 @@ pub(crate) struct PeerRow {
 pub(crate) enum LibraryRequest {
     /// The rows, if they have changed since this revision of the table.
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
-    /// Sent during a transfer: checks for saturated links, and returns the peers' positions if there are several sites.
-    Positions(oneshot::Sender<Option<BTreeMap<PeerId, Position>>>),
+    /// Returns the peers' positions if there are several sites. If a transfer `is_flowing`, also checks for saturated links.
+    /// A check before that would find nothing, and delay the next one.
+    Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
     /// The bytes of packages that each peer was sent since the last report.
     Served(BTreeMap<PeerId, u64>),
     /// Sets the library digest in this node's row.
@@ -160,9 +161,9 @@ impl Port {
     }
 
     /// See [`LibraryRequest::Positions`].
-    pub(super) async fn positions(&self) -> Option<BTreeMap<PeerId, Position>> {
+    pub(super) async fn positions(&self, is_flowing: bool) -> Option<BTreeMap<PeerId, Position>> {
         let (reply, answer) = oneshot::channel();
-        self.send(LibraryRequest::Positions(reply)).await;
+        self.send(LibraryRequest::Positions { is_flowing, reply }).await;
         answer.await.ok().flatten()
     }
 

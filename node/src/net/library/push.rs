@@ -286,7 +286,7 @@ impl Push {
 
     /// Lets the targets in other sites see all pieces.
     async fn exempt_far(&self) {
-        let Some(peers) = self.shared.port.positions().await else { return };
+        let Some(peers) = self.shared.port.positions(true).await else { return };
         let targets: Vec<PeerId> =
             self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
         let far = Surroundings { me: self.shared.me, peers, pusher: None }.exempt(&targets);
