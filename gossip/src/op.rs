@@ -214,11 +214,12 @@ impl SignedOp {
         self.read().ok()
     }
 
-    /// The peer whose row this op carries; `None` for any other op, and for the row of a peer that has left.
+    /// The author of a row that may be delayed. `None` for any other op, and for the rows that decide whether a peer is
+    /// alive: the first of an incarnation, which refutes suspicions, and that of a peer that has left.
     #[doc(hidden)]
     #[must_use]
-    pub fn live_row_author(&self) -> Option<PeerId> {
-        self.row().filter(|row| row.presence == crate::Presence::Alive).map(|row| row.peer)
+    pub fn routine_row_author(&self) -> Option<PeerId> {
+        self.row().filter(|row| row.presence == crate::Presence::Alive && row.version > 1).map(|row| row.peer)
     }
 
     /// The row that this op carries; `None` for any other op.

@@ -309,6 +309,8 @@ impl Gossip {
         self.send(peer, Message::Prune);
         if self.late_syncs.is_empty() {
             self.queue_comparison(now, peer);
+        } else {
+            self.resend_events(now, peer);
         }
     }
 

@@ -15,9 +15,12 @@ use banyan_gossip::{Message, PeerId, op::SignedOp};
 use super::{Control, Mesh};
 
 /// Ops between two markers: about 2 KB.
-pub(super) const OPS_PER_MARKER: usize = 4;
+const OPS_PER_MARKER: usize = 4;
 /// A link has a queue if its marker takes this much longer than the link's least round-trip time.
-pub(super) const MARKER_LATE: Duration = Duration::from_millis(100);
+const MARKER_LATE: Duration = Duration::from_millis(100);
+
+/// Any pong ends a marker that is this late: a full send queue may have dropped the marker or its answer.
+const MARKER_LOST: Duration = Duration::from_secs(5);
 
 /// The state of outgoing gossip, by link.
 pub(super) type Backpressure = BTreeMap<PeerId, Outgoing>;
@@ -36,7 +39,7 @@ pub(super) struct Outgoing {
 }
 
 impl Mesh {
-    /// Sends `ops` to `peer`. While the link has a queue, only ops other than the rows of live peers are sent.
+    /// Sends `ops` to `peer`. While the link has a queue, routine rows are left out.
     pub(super) fn send_ops(&mut self, now: Instant, peer: PeerId, mut ops: Vec<SignedOp>) {
         // Comparing large tables costs more than the dropped rows would.
         let is_small = self.table().len() <= self.config.gossip.full_digest_max;
@@ -46,8 +49,8 @@ impl Mesh {
         let late_at = now + link.least_rtt().unwrap_or_default() + MARKER_LATE;
         let outgoing = self.backpressure.entry(peer).or_default();
         if outgoing.marker.is_some_and(|(_, late_at)| late_at <= now) {
-            for row in ops.extract_if(.., |op| op.live_row_author().is_some()) {
-                if row.live_row_author() == Some(self.me) {
+            for row in ops.extract_if(.., |op| op.routine_row_author().is_some()) {
+                if row.routine_row_author() == Some(self.me) {
                     outgoing.own_row = Some(row);
                 } else {
                     outgoing.has_dropped = true;
@@ -67,10 +70,18 @@ impl Mesh {
         }
     }
 
+    /// Resets the state of a link that has replaced an earlier one, on which a marker may be lost.
+    pub(super) fn reset_backpressure(&mut self, now: Instant, peer: PeerId) {
+        if self.backpressure.remove(&peer).is_some_and(|outgoing| outgoing.has_dropped) {
+            self.gossip.queue_comparison(now, peer);
+        }
+    }
+
     /// Handles a pong from `peer`. If the pong answers a marker, the link's queue has drained up to that marker.
     pub(super) fn on_marker_answered(&mut self, now: Instant, peer: PeerId, nonce: u32) {
         let Some(outgoing) = self.backpressure.get_mut(&peer) else { return };
-        if outgoing.marker.take_if(|(expected, _)| *expected == nonce).is_none() {
+        if outgoing.marker.take_if(|(expected, late_at)| *expected == nonce || now >= *late_at + MARKER_LOST).is_none()
+        {
             return;
         }
         if std::mem::take(&mut outgoing.has_dropped) {

@@ -75,8 +75,7 @@ impl Mesh {
         // A known live peer, newly linked while other links exist: this link reveals no new part of the mesh.
         let known = self.links.link(&peer).is_none() && !self.links.is_empty() && self.table().live(&peer).is_some();
         self.links.up(now, peer, dialer);
-        // The link may replace one on which a marker is lost.
-        self.backpressure.remove(&peer);
+        self.reset_backpressure(now, peer);
         let probe = self.connector.linked(now, peer, bootstrap, known);
         let needed = dialer || self.wanted.contains(&peer);
         self.wanted.remove(&peer);

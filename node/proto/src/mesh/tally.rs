@@ -21,6 +21,9 @@ pub const RECEIVERS_MAX: usize = 4_096;
 /// Time allowed for a track's end marker to follow its last object down the tree, to receivers that send no receipts.
 const END_MARKER_DELAY: Duration = Duration::from_millis(300);
 
+/// Nodes answer an inquiry within this time of its start. The inquiry itself may last longer, if it waits for a stalled node.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
+
 /// The stage that the origin wants every receiver to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
@@ -57,8 +60,10 @@ pub struct Tally {
     /// The number of objects, once the publication has ended.
     end: Option<u64>,
     overtaken: bool,
+    /// The start of the last inquiry.
+    asked: Instant,
     /// By the last inquiry: the latest time at which another origin ended a publication of the track, and at which a
-    /// subscriber was diverted. The time in transit makes both appear later than they were, never earlier.
+    /// subscriber was diverted. The time in transit makes both appear a little later than they were.
     rival_ended: Option<Instant>,
     diverted: Option<Instant>,
     /// When a receiver last made progress.
@@ -102,6 +107,7 @@ impl Tally {
             entries: BTreeMap::new(),
             end: None,
             overtaken: false,
+            asked: now,
             rival_ended: None,
             diverted: None,
             moved: now,
@@ -110,13 +116,19 @@ impl Tally {
         }
     }
 
+    /// Records that an inquiry begins.
+    pub const fn note_inquiry(&mut self, now: Instant) {
+        self.asked = now;
+    }
+
     /// Updates the list from the peer table and from the `statements` of an inquiry, in which `subject` had position `index`.
     pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), statements: &Statements) {
         let (table, track) = (mesh.table(), &subject.track);
         self.end = subject.ended_ms.map(|_| subject.objects);
         let is_rival = |peer: &PeerId| *peer != mesh.me && mesh.allows(Right::Publish, track, peer);
         self.overtaken |= statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(peer));
-        let time = |ages: &BTreeMap<u8, u64>| now.checked_sub(Duration::from_millis(*ages.get(&index)?));
+        let answered = now.min(self.asked + ANSWERED_WITHIN);
+        let time = |ages: &BTreeMap<u8, u64>| answered.checked_sub(Duration::from_millis(*ages.get(&index)?));
         let rivals = statements.iter().filter(|(peer, _)| is_rival(peer));
         self.rival_ended = rivals.filter_map(|(_, of)| time(&of.rival_ended_ms)).max();
         let readers = statements.iter().filter(|(peer, _)| mesh.allows(Right::Subscribe, track, peer));

@@ -77,6 +77,7 @@ impl Watch {
         let Some(line) = &self.line else {
             return Subject { track, epoch: None, objects: 0, ended_ms: None, follows_up };
         };
+        self.tally().note_inquiry(now);
         let state = line.lock();
         let objects = state.ring().newest();
         let is_taken = if state.mode() == Mode::Live { state.is_read() } else { state.stable() >= objects };
