@@ -27,7 +27,7 @@ impl At {
         self.socket.clone().unwrap_or_else(|| socket::default_path(&self.mesh))
     }
 
-    /// The socket to connect to: that of the user's node, or else that of the system service if it is accessible.
+    /// The socket to connect to: the user's own node's socket, or else the system service's socket if it is accessible.
     pub(crate) fn path(&self) -> PathBuf {
         let own = self.own_path();
         match folders::service_socket(&self.mesh) {

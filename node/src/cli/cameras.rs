@@ -31,7 +31,7 @@ pub(super) struct Feed {
 }
 
 /// Parses settings like `cam/door = rtsp://…`. Errors never quote a setting, since it may contain a password.
-pub(super) fn read(settings: &[Secret]) -> Outcome<Vec<Feed>> {
+pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<Feed>> {
     let mut tracks = BTreeSet::new();
     let mut read = |Secret(text): &Secret| {
         let (track, source) = text.split_once('=').ok_or_else(|| Failure::usage("a source has no track", HINT))?;
@@ -64,10 +64,10 @@ pub(super) async fn publish(node: Node, feeds: Vec<Feed>, stop: CancellationToke
 }
 
 impl Feed {
-    /// Publishes the source, restarting it whenever it fails. Logs when the source starts and stops, and once if it never
-    /// starts.
+    /// Publishes the source, and restarts it whenever it fails. Logs each start and stop. A source that never starts is
+    /// not logged at every retry.
     async fn run(self, node: Node) {
-        let (mut pauses, mut last_error) = (self.source.pauses(), String::new());
+        let (mut backoff, mut last_error) = (self.source.backoff(), String::new());
         loop {
             let begun = Instant::now();
             let mut has_started = false;
@@ -80,7 +80,7 @@ impl Feed {
                 tracing::warn!(track = %self.track, "the source does not come, and is tried again and again: {text}");
             }
             last_error = text;
-            sleep(pauses.after_run(begun.elapsed(), &error)).await;
+            sleep(backoff.after_run(begun.elapsed(), &error)).await;
         }
     }
 
@@ -135,9 +135,9 @@ async fn forward(mut publisher: Publisher, first: Bytes, input: &mut mpsc::Recei
 mod tests {
     use super::*;
 
-    fn read(settings: &[&str]) -> Result<Vec<String>, String> {
+    fn parse_feeds(settings: &[&str]) -> Result<Vec<String>, String> {
         let settings: Vec<Secret> = settings.iter().map(|text| Secret((*text).to_owned())).collect();
-        let feeds = super::read(&settings).map_err(|failure| failure.view.message)?;
+        let feeds = super::parse_feeds(&settings).map_err(|failure| failure.view.message)?;
         Ok(feeds.iter().map(|feed| format!("{} {:?}", feed.track, feed.source)).collect())
     }
 
@@ -145,7 +145,7 @@ mod tests {
     fn sources_have_a_track_and_an_address() {
         let sources = ["cam/door = rtsp://a:b=c@camera/1", "cam/yard=udp://0.0.0.0:5000"];
         assert_eq!(
-            read(&sources).expect("they are valid"),
+            parse_feeds(&sources).expect("they are valid"),
             ["cam/door Rtsp(rtsp://camera)", "cam/yard Udp(0.0.0.0:5000)"]
         );
     }
@@ -163,7 +163,7 @@ mod tests {
             &["cam = udp://secret"],
             &["cam = udp://127.0.0.1:1", "cam = udp://127.0.0.1:2"],
         ] {
-            let message = read(wrong).expect_err("it is wrong");
+            let message = parse_feeds(wrong).expect_err("it is wrong");
             assert!(!message.contains("secret") || wrong[0].contains("udp://secret"), "{message}");
         }
     }

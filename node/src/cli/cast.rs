@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     args::At,
     client::{Client, Streamed},
-    ending::{ended, nothing_came},
+    ending::{nothing_came, subscription_outcome},
     exit::{Exit, Failure, Outcome},
     waiting,
 };
@@ -30,10 +30,10 @@ const SYNC: u8 = 0x47;
 const DATAGRAM_BYTES: usize = 7 * PACKET_BYTES;
 /// The longest wait for more packets to fill a datagram.
 const FILL_TIMEOUT: Duration = Duration::from_millis(20);
-/// The datagrams sent back to back before a short pause. This limits the rate to 170 Mbit/s.
+/// Number of datagrams sent back to back before a short pause. This limits the rate to 170 Mbit/s.
 const BURST_DATAGRAMS: u32 = 32;
 const BURST_PAUSE: Duration = Duration::from_millis(2);
-/// The delay before requesting a track again that has no publisher yet.
+/// The interval between requests for a track that has no publisher yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The destination of the datagrams.
@@ -78,7 +78,7 @@ impl Target {
     }
 }
 
-/// Sends a track to an address until it ends.
+/// Sends `track` to `target` until the track ends. Fails if no data arrives for the duration `limit`.
 pub(super) async fn cast(at: &At, track: &TrackName, limit: Option<Duration>, target: &Target) -> Outcome {
     let unsent = |error: io::Error| {
         let hint = "is there a way to it? for multicast: ip route add 239.0.0.0/8 dev eth0";
@@ -86,15 +86,15 @@ pub(super) async fn cast(at: &At, track: &TrackName, limit: Option<Duration>, ta
     };
     let client = Client::new(at.path())?;
     let socket = target.open().await.map_err(unsent)?;
-    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::tell(client.clone(), track.to_string())));
-    let stream = begin(&client, track, limit).await?;
+    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string())));
+    let stream = request_stream(&client, track, limit).await?;
     waiting.abort();
     let send_one = async |datagram: Vec<u8>| socket.send_to(&datagram, target.address).await.map_err(unsent);
     send(&client, stream, limit, send_one).await
 }
 
 /// Requests the track, retrying until it is published or `limit` expires.
-async fn begin(client: &Client, track: &TrackName, limit: Option<Duration>) -> Outcome<Streamed> {
+async fn request_stream(client: &Client, track: &TrackName, limit: Option<Duration>) -> Outcome<Streamed> {
     let (begun, path) = (Instant::now(), format!("/live/{track}.ts"));
     loop {
         let asked = client.stream(&path);
@@ -118,10 +118,10 @@ async fn send(
     let (mut packets, mut since, mut sent) = (Packets::default(), Instant::now(), 0);
     loop {
         let frame = match timeout(FILL_TIMEOUT, stream.body.frame()).await {
-            Ok(Some(frame)) => frame.map_err(|error| client.lost(&error))?,
-            Ok(None) => return ended(&Default::default()),
+            Ok(Some(frame)) => frame.map_err(|error| client.connection_lost(&error))?,
+            Ok(None) => return subscription_outcome(&Default::default()),
             Err(_) => {
-                if let Some(datagram) = packets.rest() {
+                if let Some(datagram) = packets.flush_padded() {
                     send(datagram).await?;
                 }
                 if limit.is_some_and(|limit| since.elapsed() >= limit) {
@@ -143,10 +143,10 @@ async fn send(
                 }
             }
             Err(frame) => {
-                if let Some(datagram) = packets.rest() {
+                if let Some(datagram) = packets.flush_padded() {
                     send(datagram).await?;
                 }
-                return ended(&frame.into_trailers().unwrap_or_default());
+                return subscription_outcome(&frame.into_trailers().unwrap_or_default());
             }
         }
     }
@@ -168,7 +168,7 @@ impl Packets {
     }
 
     /// The remaining whole packets, padded to a full datagram with null packets.
-    fn rest(&mut self) -> Option<Vec<u8>> {
+    fn flush_padded(&mut self) -> Option<Vec<u8>> {
         self.align();
         let whole = self.0.len() / PACKET_BYTES * PACKET_BYTES;
         let mut datagram: Vec<u8> = self.0.drain(..whole).collect();
@@ -217,7 +217,7 @@ mod tests {
             packets.push(read);
             datagrams.extend(std::iter::from_fn(|| packets.next()));
         }
-        datagrams.extend(packets.rest());
+        datagrams.extend(packets.flush_padded());
         assert!(datagrams.iter().all(|datagram| datagram.len() == DATAGRAM_BYTES));
         let mut sent = datagrams.concat();
         assert!(
@@ -227,7 +227,7 @@ mod tests {
         );
         sent.truncate(RECORDED.len());
         assert!(sent == RECORDED);
-        assert_eq!(packets.rest(), None);
+        assert_eq!(packets.flush_padded(), None);
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(super) async fn clicked() -> Outcome {
         std::future::pending().await
     };
     tokio::select! {
-        ended = asked("run") => ended,
+        ended = run_command("run") => ended,
         never = page => never,
     }
 }
@@ -42,11 +42,11 @@ pub(super) fn wait_for_reader() {
 }
 
 async fn open() -> Outcome {
-    asked("open").await
+    run_command("open").await
 }
 
 /// Runs a command with its default arguments.
-async fn asked(command: &str) -> Outcome {
+async fn run_command(command: &str) -> Outcome {
     let asked = Invocation::read(&["banyan".into(), command.into()])
         .map_err(|error| Failure::usage(error.to_string(), "see `banyan help`"))?;
     Box::pin(execute(asked)).await

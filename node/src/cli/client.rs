@@ -65,7 +65,7 @@ impl Streamed {
 /// A publication that is under way.
 #[derive(Debug)]
 pub(crate) struct Publication<T = Published> {
-    /// Cancelled as soon as the node publishes the track.
+    /// Used as a signal: the token is cancelled as soon as the node has accepted the publication.
     pub(crate) accepted: CancellationToken,
     interrupted: CancellationToken,
     failed: CancellationToken,
@@ -73,14 +73,14 @@ pub(crate) struct Publication<T = Published> {
 }
 
 impl<T> Publication<T> {
-    /// Aborts the request when its chunks end, so that the node does not end the track normally. Call it before
-    /// dropping the sender of chunks.
+    /// Makes the request abort after the last chunk, so that the node does not end the track normally. Call this method
+    /// before dropping the sender of the chunks.
     pub(crate) fn interrupt(&self) {
         self.interrupted.cancel();
     }
 
-    /// Reports at the end of the request that the source has failed. For live video or audio that counts as a pause,
-    /// not a loss. Call it before dropping the sender of chunks.
+    /// Makes the request end with a trailer that reports a failed source. The node then treats live video or audio as
+    /// paused, not as lost. Call this method before dropping the sender of the chunks.
     pub(crate) fn fail(&self) {
         self.failed.cancel();
     }
@@ -193,7 +193,7 @@ impl Client {
         self.publish_with(&path, chunks, HeaderMap::new())
     }
 
-    /// Like `publish`, but the response lists the receivers if the node supports that.
+    /// Like `publish`, but asks the node to list the receivers in its response. A node may omit the list.
     pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
         self.publish_with(path, chunks, HeaderMap::from_iter([(PREFER, HeaderValue::from_static(PREFER_RECEIVERS))]))
     }
@@ -237,7 +237,7 @@ impl Client {
     }
 
     /// The error for a lost connection to the node.
-    pub(crate) fn lost(&self, error: &dyn std::error::Error) -> Failure {
+    pub(crate) fn connection_lost(&self, error: &dyn std::error::Error) -> Failure {
         let message = format!("the node on {} went away: {error}", self.socket.display());
         Failure::new(Exit::Unreachable, message, "start it again with `banyan run`")
     }
@@ -246,12 +246,13 @@ impl Client {
         let stream = local::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
         let mut http = http1::Builder::new();
         http.max_buf_size(READ_BYTES_MAX);
-        let (mut sender, connection) = http.handshake(TokioIo::new(stream)).await.map_err(|error| self.lost(&error))?;
+        let (mut sender, connection) =
+            http.handshake(TokioIo::new(stream)).await.map_err(|error| self.connection_lost(&error))?;
         // An error of the connection also reaches the request or its body.
         let connection = AbortOnDropHandle::new(tokio::spawn(async move {
             let _ = connection.await;
         }));
-        let response = sender.send_request(request).await.map_err(|error| self.lost(&error))?;
+        let response = sender.send_request(request).await.map_err(|error| self.connection_lost(&error))?;
         Ok((response, connection))
     }
 
@@ -281,7 +282,7 @@ impl Client {
         match Limited::new(response.into_body(), VIEW_BYTES_MAX).collect().await {
             Ok(body) => Ok(body.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => Err(self.not_understood()),
-            Err(error) => Err(self.lost(&*error)),
+            Err(error) => Err(self.connection_lost(&*error)),
         }
     }
 

@@ -10,7 +10,7 @@ use super::{
     args::Show,
     exit::Outcome,
     render::{short, style::Style, table::pairs},
-    show::{client, shown},
+    show::{client, print_view},
 };
 use crate::views::{
     View,
@@ -168,10 +168,10 @@ async fn send<T: View + DeserializeOwned>(
     sentence: impl FnOnce(&T) -> String,
 ) -> Outcome {
     let answer: T = client(show)?.send(method, path, document_sent).await?;
-    shown(show.format, answer, |_, answer| sentence(answer) + "\n")
+    print_view(show.format, answer, |_, answer| sentence(answer) + "\n")
 }
 
-/// `KEY=VALUE`.
+/// Parses and validates a tag of the form `KEY=VALUE`.
 pub(crate) fn parse_tag(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("a tag is KEY=VALUE, as in site=berlin")?;
     let tags = BTreeMap::from([(key.to_owned(), value.to_owned())]);

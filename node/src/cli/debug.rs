@@ -60,8 +60,8 @@ pub(crate) async fn debug(args: Debug) -> Outcome {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let file = args.file.clone().unwrap_or_else(|| format!("banyan-debug-{seconds}.tar.gz").into());
     let parts = collect(&args.at).await?;
-    let bytes = pack(&parts, seconds).map_err(|error| failed(&file, &error))?;
-    write(&file, &bytes).map_err(|error| failed(&file, &error))?;
+    let bytes = pack(&parts, seconds).map_err(|error| write_failed(&file, &error))?;
+    write(&file, &bytes).map_err(|error| write_failed(&file, &error))?;
     let mut text = format!("{}, {}, holds:\n", file.display(), amount(bytes.len() as u64));
     for (name, content) in &parts {
         text += &format!("  {name:<28} {}\n", amount(content.len() as u64));
@@ -70,11 +70,11 @@ pub(crate) async fn debug(args: Debug) -> Outcome {
     print(&text)
 }
 
-fn failed(file: &Path, error: &io::Error) -> Failure {
+fn write_failed(file: &Path, error: &io::Error) -> Failure {
     Failure::internal(format!("cannot write {}: {error}", file.display()), "name another file")
 }
 
-/// The bundle's files by name. A failed request is recorded in place of its answer.
+/// Collects the bundle's files as pairs of name and content. If a request fails, its file contains the error.
 async fn collect(at: &At) -> Outcome<Vec<(String, String)>> {
     let client = Client::new(at.path())?;
     let show = Show { at: at.clone(), format: Format::Json };
@@ -91,13 +91,19 @@ async fn collect(at: &At) -> Outcome<Vec<(String, String)>> {
         ("config.json", "/v1/config"),
         ("library.json", "/v1/library"),
     ] {
-        parts.push((name.to_owned(), ask(&client, path).await));
+        parts.push((name.to_owned(), fetch_redacted(&client, path).await));
     }
     if let Ok(tracks) = client.view::<Tracks>("/v1/tracks").await {
         for (nth, track) in tracks.tracks.iter().take(TREES_MAX).enumerate() {
             let name = percent_encode(&track.track);
-            parts.push((format!("tracks/{nth}-tree.json"), ask(&client, &format!("/v1/tracks/{name}/tree")).await));
-            parts.push((format!("tracks/{nth}-why.json"), ask(&client, &format!("/v1/why/track:{name}")).await));
+            parts.push((
+                format!("tracks/{nth}-tree.json"),
+                fetch_redacted(&client, &format!("/v1/tracks/{name}/tree")).await,
+            ));
+            parts.push((
+                format!("tracks/{nth}-why.json"),
+                fetch_redacted(&client, &format!("/v1/why/track:{name}")).await,
+            ));
         }
     }
     parts.push(("events.jsonl".to_owned(), events(&client).await));
@@ -106,7 +112,7 @@ async fn collect(at: &At) -> Outcome<Vec<(String, String)>> {
     Ok(parts)
 }
 
-async fn ask(client: &Client, path: &str) -> String {
+async fn fetch_redacted(client: &Client, path: &str) -> String {
     match client.document(path).await {
         Ok(mut value) => {
             remove_secrets(&mut value);

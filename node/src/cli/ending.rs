@@ -6,7 +6,7 @@ use super::exit::{Exit, Failure, Outcome};
 use crate::api::subscribe::{END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 
 /// How many objects were missing, as the trailers say.
-pub(super) fn missing(trailers: &HeaderMap) -> u64 {
+pub(super) fn missing_objects(trailers: &HeaderMap) -> u64 {
     count(trailers, MISSING_TRAILER)
 }
 
@@ -14,17 +14,17 @@ fn count(trailers: &HeaderMap, name: HeaderName) -> u64 {
     trailers.get(name).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
 }
 
-/// Warns if the subscription missed the start of the track, unless that already counts as a failure.
+/// Warns if the subscription missed the start of the track. Stays silent if objects count as missing, which is an error.
 pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
     let skipped = count(trailers, SKIPPED_TRAILER);
-    if skipped > 0 && missing(trailers) == 0 {
+    if skipped > 0 && missing_objects(trailers) == 0 {
         eprintln!("warning: the track began before this subscription, which lacks its first {skipped} objects");
     }
 }
 
 /// The outcome of a subscription according to its trailers.
-pub(super) fn ended(trailers: &HeaderMap) -> Outcome {
-    let missing = missing(trailers);
+pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
+    let missing = missing_objects(trailers);
     let end = trailers.get(END_TRAILER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let and_missing = match missing {
         0 => String::new(),
@@ -72,7 +72,7 @@ mod tests {
     fn exit(end: &'static str, missing: u64) -> u8 {
         let end = (END_TRAILER, hyper::header::HeaderValue::from_static(end));
         let trailers = HeaderMap::from_iter([end, (MISSING_TRAILER, missing.into())]);
-        ended(&trailers).map_or_else(|failure| failure.exit as u8, |()| 0)
+        subscription_outcome(&trailers).map_or_else(|failure| failure.exit as u8, |()| 0)
     }
 
     #[test]
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(exit("shutdown", 0), 9);
         assert_eq!(exit("timeout", 0), 6);
         assert_eq!(exit("timeout", 1), 9);
-        assert_eq!(ended(&HeaderMap::new()).map_err(|failure| failure.exit as u8), Err(1));
+        assert_eq!(subscription_outcome(&HeaderMap::new()).map_err(|failure| failure.exit as u8), Err(1));
     }
 }

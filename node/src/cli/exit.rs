@@ -98,7 +98,7 @@ pub(crate) fn one_line(text: &str) -> String {
     words.collect::<Vec<_>>().join(" ").replace(is_unprintable, "?")
 }
 
-/// An error that the node answered with.
+/// Maps the node's error response to an exit code.
 impl From<ErrorView> for Failure {
     fn from(view: ErrorView) -> Self {
         let exit = match view.code.as_str() {

@@ -7,7 +7,7 @@ use std::{env, ffi::OsString, process};
 
 use crate::{platform::process::reexec, text::without_logins};
 
-/// The prefix of the variables that hold hidden arguments. The argument's position follows.
+/// The prefix of the environment variables that hold hidden arguments. Each name ends with the argument's position.
 const VARIABLE_PREFIX: &str = "_BANYAN_WORD_";
 /// Flags whose value is secret.
 const SECRET_FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-key"];
@@ -15,12 +15,12 @@ const SECRET_FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-k
 /// Returns the command line arguments with their secrets restored. Re-executes the program first if a secret is visible.
 pub(super) fn words() -> Vec<OsString> {
     let given: Vec<OsString> = env::args_os().collect();
-    // Child processes inherit these variables, so each value is prefixed with the id of the process that it is for.
+    // Child processes inherit these variables. Each value starts with this process's id, so that they ignore it.
     let own = format!("{}:", process::id());
     let variable = |at: usize| env::var(format!("{VARIABLE_PREFIX}{at}")).ok()?.strip_prefix(&own).map(OsString::from);
     let words: Vec<OsString> =
         given.iter().enumerate().map(|(at, word)| variable(at).unwrap_or_else(|| word.clone())).collect();
-    let shown = shown(&words);
+    let shown = mask_secrets(&words);
     if given != shown {
         let hidden = words.iter().zip(&shown).enumerate().filter(|(_, (word, shown))| word != shown);
         let variables =
@@ -31,7 +31,7 @@ pub(super) fn words() -> Vec<OsString> {
 }
 
 /// The arguments with secrets masked. Those after `--` belong to another program and stay unchanged.
-fn shown(words: &[OsString]) -> Vec<OsString> {
+fn mask_secrets(words: &[OsString]) -> Vec<OsString> {
     let (mut is_secret, mut is_ours) = (false, true);
     let show = |word: &OsString| {
         let Some(text) = word.to_str().filter(|_| is_ours) else { return word.clone() };
@@ -55,7 +55,7 @@ mod tests {
     fn secrets_are_not_among_the_words_that_everybody_sees() {
         let shown = |line: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            shown(&words).iter().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
+            mask_secrets(&words).iter().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
         };
         for (line, seen) in [
             ("banyan publish cam/1 rtsp://a:b@camera/1 --mode live", "banyan publish cam/1 rtsp://camera --mode live"),

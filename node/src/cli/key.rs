@@ -13,7 +13,7 @@ use super::{
     args::Show,
     exit::{Exit, Failure, Outcome},
     render::style::{Paint, Style},
-    show::{client, items, print, shown},
+    show::{client, items, print, print_view},
     watch::{Read, read},
 };
 use crate::{
@@ -82,7 +82,7 @@ pub(crate) struct Invite {
 /// Carries out `banyan key`.
 pub(crate) async fn key(Key { action }: Key) -> Outcome {
     match action {
-        Action::New { file } => new(file.as_deref()),
+        Action::New { file } => generate_key(file.as_deref()),
         Action::List(how) => {
             read(&how, "/v1/keys", table, |keys| items(KeysView::SCHEMA, std::slice::from_ref(keys))).await
         }
@@ -90,17 +90,17 @@ pub(crate) async fn key(Key { action }: Key) -> Outcome {
             let key = read_key(&file)?;
             let request = InstallRequest { key: key.to_text() };
             let keys: KeysView = client(&show)?.send(Method::POST, "/v1/keys", Some(&request)).await?;
-            shown(show.format, keys, table)
+            print_view(show.format, keys, table)
         }
         Action::Use(Named { key, show }) => {
             let path = format!("/v1/keys/{key}/use");
             let keys: KeysView = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
-            shown(show.format, keys, table)
+            print_view(show.format, keys, table)
         }
         Action::Remove(Named { key, show }) => {
             let path = format!("/v1/keys/{key}");
             let keys: KeysView = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
-            shown(show.format, keys, table)
+            print_view(show.format, keys, table)
         }
     }
 }
@@ -109,7 +109,7 @@ pub(crate) async fn key(Key { action }: Key) -> Outcome {
 pub(crate) async fn invite(Invite { expires, uses, show }: Invite) -> Outcome {
     let request = InviteRequest { expires_s: expires.as_secs(), uses };
     let invitation: InviteView = client(&show)?.send(Method::POST, "/v1/invitations", Some(&request)).await?;
-    shown(show.format, invitation, |_, invitation| format!("{}\n", invitation.token))
+    print_view(show.format, invitation, |_, invitation| format!("{}\n", invitation.token))
 }
 
 /// Redeems an invitation before the node starts.
@@ -131,7 +131,7 @@ pub(crate) async fn join(token: &Token, data_dir: &Path) -> Outcome {
     Ok(())
 }
 
-fn new(file: Option<&Path>) -> Outcome {
+fn generate_key(file: Option<&Path>) -> Outcome {
     let random = random().map_err(|error| Failure::internal(error.to_string(), "the system gives no random bytes"))?;
     let key = MeshKey::from_bytes(random);
     let Some(file) = file else { return print(&format!("{}\n", key.to_text())) };

@@ -48,7 +48,7 @@ const LEVELS: [(&str, &str); 21] = [
     ("5", "trace"),
 ];
 
-/// The log targets whose crate name is a single word. All other crate names contain a `_`.
+/// The known crates without a `_` in their names. Any word with a `_` is accepted as a log target anyway.
 const TARGETS: [&str; 10] = ["axum", "banyan", "hyper", "libp2p", "mio", "notify", "quinn", "rustls", "tokio", "yamux"];
 
 /// Installs the logger, and returns a callback that replaces its filter.
@@ -68,7 +68,7 @@ pub(super) fn start(filter: Option<&str>, format: LogFormat) -> Outcome<LogContr
 }
 
 fn parse(filter: &str) -> Result<EnvFilter, String> {
-    let understood = understood(filter)?;
+    let understood = normalise_filter(filter)?;
     let shown = || filter.chars().take(160).collect::<String>();
     let parsed = EnvFilter::builder().parse(understood);
     parsed.map_err(|error| format!("log filter {:?} is not valid: {error}", shown()))
@@ -76,7 +76,7 @@ fn parse(filter: &str) -> Result<EnvFilter, String> {
 
 /// Normalises a filter for `EnvFilter`, accepting common spellings of levels. A word that is neither a level nor a
 /// target is refused. Targets that the filter does not mention still log errors.
-pub(crate) fn understood(filter: &str) -> Result<String, String> {
+pub(crate) fn normalise_filter(filter: &str) -> Result<String, String> {
     // Pass span and field filters through unchecked: they may contain any text.
     if filter.contains(['[', '{']) {
         return Ok(filter.to_owned());
@@ -135,7 +135,7 @@ mod tests {
             ("", "error"),
             ("[span{a=1}]=debug", "[span{a=1}]=debug"),
         ] {
-            assert_eq!(understood(typed).as_deref(), Ok(filter), "{typed:?}");
+            assert_eq!(normalise_filter(typed).as_deref(), Ok(filter), "{typed:?}");
             assert!(parse(typed).is_ok(), "{typed:?}");
         }
         assert!(parse(DEFAULT).is_ok());
@@ -146,6 +146,6 @@ mod tests {
         for typed in ["wran", "loud", "a=b=c", "banyan_node=loud", "=b", "warn;info"] {
             assert!(parse(typed).is_err(), "{typed:?}");
         }
-        assert!(understood("wran").is_err_and(|message| message.ends_with("did you mean warn?")));
+        assert!(normalise_filter("wran").is_err_and(|message| message.ends_with("did you mean warn?")));
     }
 }

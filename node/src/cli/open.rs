@@ -22,7 +22,7 @@ use crate::{
     views::open::{OpenRequest, Opened},
 };
 
-/// A browser launcher that fails does so within this time. One that keeps running may be the browser itself.
+/// How long to wait for a browser launcher to fail. A launcher that runs longer may be the browser itself.
 const FAILS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub(crate) struct OpenArgs {
     print: bool,
 }
 
-/// Prints the address of the page, and starts a browser there.
+/// Prints the URL of the page, and opens it in a browser.
 pub(crate) async fn open(OpenArgs { at, print: only_print }: OpenArgs) -> Outcome {
     let request = OpenRequest { uid: Some(users::own()) };
     let opened: Outcome<Opened> = Client::new(at.path())?.send(Method::POST, "/v1/open", Some(&request)).await;

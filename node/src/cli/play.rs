@@ -23,7 +23,7 @@ use super::{
 };
 
 /// If playback falls behind by more than this, it resumes at normal speed instead of catching up.
-const LATE_MAX: Duration = Duration::from_secs(1);
+const LAG_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct Play {
@@ -38,7 +38,7 @@ pub(crate) struct Play {
     service: Option<u16>,
 }
 
-/// A file that is played.
+/// A media file to publish in real time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Film {
     path: PathBuf,
@@ -76,7 +76,7 @@ impl Film {
             let mut begun = Instant::now();
             while let Some((after, part)) = due.recv().await {
                 let late = begun.elapsed().saturating_sub(after);
-                if late > LATE_MAX {
+                if late > LAG_MAX {
                     begun += late;
                 }
                 sleep_until(begun + after).await;
@@ -120,13 +120,13 @@ fn unplayable(path: &Path, error: &PlaybackError) -> Failure {
 /// Filters an MPEG-TS `input` down to the service (program) with `number`.
 pub(super) fn service(input: Input, number: u16) -> Input {
     let mut service = Service::new(number);
-    mapped(input, move |chunk| service.push(&chunk).map(Bytes::from).map_err(io::Error::other))
+    map_chunks(input, move |chunk| service.push(&chunk).map(Bytes::from).map_err(io::Error::other))
 }
 
 /// Passes `input` through, and warns once if viewers would not get all of its streams.
-pub(super) fn surveyed(input: Input, say: fn(&str)) -> Input {
+pub(super) fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
     let mut survey = Survey::default();
-    mapped(input, move |chunk| {
+    map_chunks(input, move |chunk| {
         match survey.push(&chunk) {
             Some(Shortfall::WholeMp4) => say(
                 "this MP4 is not in fragments and goes out as a file; to show it to viewers: banyan publish TRACK FILE --play",
@@ -138,8 +138,8 @@ pub(super) fn surveyed(input: Input, say: fn(&str)) -> Input {
     })
 }
 
-/// Applies `map` to each chunk of an input. The source is closed when the result is dropped.
-fn mapped((mut input, failure): Input, mut map: impl FnMut(Bytes) -> io::Result<Bytes> + Send + 'static) -> Input {
+/// Applies `map` to each chunk of an input. Dropping the returned input closes the original one.
+fn map_chunks((mut input, failure): Input, mut map: impl FnMut(Bytes) -> io::Result<Bytes> + Send + 'static) -> Input {
     let ((chunks, queue), (failed, mapped_failure)) = (mpsc::channel(1), oneshot::channel());
     tokio::spawn(async move {
         let mapping = async {

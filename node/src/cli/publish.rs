@@ -74,11 +74,11 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish images/new disk.img --receivers 20
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
 
-/// The warning about a publication that has not ended normally.
+/// The hint for a publication that has not ended normally.
 const INCOMPLETE: &str = "subscribers are told that the track is incomplete; publish it again";
 
-/// A source that ran for this long may come back. The node decides whether its stream counts as paused or as
-/// interrupted.
+/// A restartable source that fails after running this long is reported as failed; an earlier failure aborts the request.
+/// After such a report, the node decides whether the stream counts as paused or as interrupted.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(3);
 
 /// Why reading from the source stopped.
@@ -89,7 +89,7 @@ enum Stop {
     Failed(io::Error),
     /// A signal came.
     Interrupted,
-    /// The node answered early, with a refusal.
+    /// The node has rejected the request before the end of its body.
     Refused,
 }
 
@@ -118,13 +118,13 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
             print_summary(&delivered.published);
             args.delivery.report(&delivered)
         }
-        never = uplink::warn_of_too_much(&client, track) => match never {},
+        never = uplink::warn_of_overload(&client, track) => match never {},
     }
 }
 
 /// Publishes a source, restarting it after each failure if it is restartable.
 async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outcome<Delivered> {
-    let (mut signals, mut pauses) = (Signals::listen()?, source.pauses());
+    let (mut signals, mut backoff) = (Signals::listen()?, source.backoff());
     let (mut has_run, mut last_error) = (false, String::new());
     loop {
         let begun = Instant::now();
@@ -136,7 +136,7 @@ async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outc
         if !has_run && is_permanent(&error) {
             return Err(cannot_read(&error));
         }
-        let pause = pauses.after_run(begun.elapsed(), &error);
+        let pause = backoff.after_run(begun.elapsed(), &error);
         // Retries are frequent, so do not repeat the same error message.
         let text = error.to_string();
         if had_begun || text != last_error {
@@ -171,10 +171,10 @@ async fn run(
     source: &Source,
     signals: &mut Signals,
 ) -> Outcome<Result<Delivered, FailedRun>> {
-    let comes_back = source.comes_back();
+    let is_restartable = source.is_restartable();
     let (mut input, mut failed) = source.open(|text| eprintln!("{text}")).await?;
     let mut first = None;
-    if comes_back {
+    if is_restartable {
         // Do not start the publication until the source produces data.
         first = tokio::select! {
             chunk = input.recv() => chunk,
@@ -206,7 +206,7 @@ async fn run(
         () = signals.next() => Stop::Interrupted,
         stop = forwarded => stop,
     };
-    let may_come_back = comes_back && begun.elapsed() >= LIVE_DURATION_MIN;
+    let may_come_back = is_restartable && begun.elapsed() >= LIVE_DURATION_MIN;
     match stop {
         Stop::Failed(_) if may_come_back => publication.fail(),
         Stop::Failed(_) | Stop::Interrupted => publication.interrupt(),
@@ -220,7 +220,7 @@ async fn run(
     match stop {
         Stop::Ended | Stop::Refused => answer.map(Ok),
         Stop::Interrupted => Err(interrupted()),
-        Stop::Failed(error) if comes_back => Ok(Err(FailedRun { error, had_begun: true })),
+        Stop::Failed(error) if is_restartable => Ok(Err(FailedRun { error, had_begun: true })),
         Stop::Failed(error) => Err(Failure::internal(format!("cannot read the source: {error}"), INCOMPLETE)),
     }
 }

@@ -64,8 +64,7 @@ impl Receivers {
         }
     }
 
-    /// With `--receivers`, lists the receivers and fails if any is incomplete. Without it, only warns about incomplete
-    /// ones.
+    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only warns.
     pub(super) fn report(&self, delivered: &Delivered) -> Outcome {
         let receivers = delivered.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {

@@ -55,7 +55,7 @@ pub(crate) enum TreeFormat {
 }
 
 impl TreeFormat {
-    /// The matching plain format. `None` for a graph.
+    /// The equivalent `Format`. `None` for the graph formats.
     pub(crate) const fn plain(self) -> Option<Format> {
         match self {
             Self::Table => Some(Format::Table),
@@ -167,7 +167,7 @@ pub(crate) async fn events(args: Events) -> Outcome {
     Ok(())
 }
 
-/// Prints one view.
+/// Prints `view` in `format`. `table` renders the human-readable form.
 pub(super) fn shown<T: View>(format: Format, view: T, table: impl FnOnce(Style, &T) -> String) -> Outcome {
     match format {
         Format::Table => print(&table(Style::of_stdout(), &view)),
@@ -180,11 +180,13 @@ pub(super) fn client(args: &Show) -> Outcome<Client> {
     Client::new(args.at.path())
 }
 
+/// Formats `view` as one pretty-printed JSON document.
 pub(crate) fn document(view: impl View) -> String {
     printable_json(&serde_json::to_string_pretty(&view.enveloped()).expect("views have text keys and finite numbers"))
         + "\n"
 }
 
+/// Formats `items` as JSON lines, each in an envelope that names `schema`.
 pub(crate) fn items<T: Serialize>(schema: &str, items: &[T]) -> String {
     items.iter().map(|data| json(&Envelope { schema: schema.to_owned(), data }) + "\n").collect()
 }

@@ -30,10 +30,11 @@ use crate::rtsp::{Camera, RtspAddress, RtspError};
 
 /// Largest datagram, in bytes.
 const DATAGRAM_BYTES: usize = 64 * 1024;
-/// The initial delay before a source is restarted. The next two constants cap the delay for a program and for a camera. A
-/// camera is retried often, so that its picture returns quickly.
+/// The initial delay before a source is restarted.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
+/// The maximum delay before a program is restarted.
 const PROGRAM_BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The maximum delay before reconnecting to a camera. It is short, so that the picture returns quickly.
 const CAMERA_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The pause after a permanent error. Cameras lock out clients that keep trying a wrong password.
 const PERMANENT_ERROR_PAUSE: Duration = Duration::from_secs(60);
@@ -54,7 +55,7 @@ pub(super) enum Source {
     Service(Box<Self>, u16),
 }
 
-/// A queue of chunks, which closes at the end of the input, and a channel for the error that ended it early.
+/// An open source: a queue of its chunks, and a channel for a read error. The queue closes when the source ends or fails.
 pub(super) type Input = (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>);
 
 impl Source {
@@ -90,25 +91,25 @@ impl Source {
         }
     }
 
-    /// Whether the source is restarted after a failure. Its track is unpublished while the source is silent.
-    pub(super) fn comes_back(&self) -> bool {
+    /// Whether the source is restarted after a failure. Such a source's track is published only once data arrives.
+    pub(super) fn is_restartable(&self) -> bool {
         match self {
             Self::Stdin | Self::File(_) | Self::Udp(_) | Self::Play(_) => false,
-            Self::Service(source, _) => source.comes_back(),
+            Self::Service(source, _) => source.is_restartable(),
             #[cfg(feature = "video")]
             Self::Rtsp(_) => true,
             Self::Program(_) => true,
         }
     }
 
-    pub(super) fn pauses(&self) -> Backoff {
+    pub(super) fn backoff(&self) -> Backoff {
         let longest = if matches!(self, Self::Program(_)) { PROGRAM_BACKOFF_MAX } else { CAMERA_BACKOFF_MAX };
         Backoff { next: BACKOFF_MIN, longest }
     }
 
     /// Starts reading. Notices for the user are passed to `say`.
     pub(super) async fn open(&self, say: fn(&str)) -> Outcome<Input> {
-        Ok(play::surveyed(self.read(say).await?, say))
+        Ok(play::with_playback_warnings(self.read(say).await?, say))
     }
 
     async fn read(&self, say: fn(&str)) -> Outcome<Input> {
@@ -128,7 +129,7 @@ impl Source {
     }
 }
 
-/// Whether `error` is permanent: it occurred before any data, and a retry would meet it again.
+/// Whether a retry would probably fail with `error` again: access is denied, or the stream is missing or unsupported.
 pub(super) fn is_permanent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::Unsupported)
 }
@@ -242,7 +243,7 @@ fn program(words: &[OsString]) -> Outcome<Input> {
             loop {
                 buffer.reserve(READ_BYTES);
                 if output.read_buf(&mut buffer).await? == 0 {
-                    return child.wait().await.and_then(ended);
+                    return child.wait().await.and_then(check_exit_status);
                 }
                 if chunks.send(buffer.split().freeze()).await.is_err() {
                     return Ok(());
@@ -261,7 +262,7 @@ fn program(words: &[OsString]) -> Outcome<Input> {
     Ok((queue, failure))
 }
 
-fn ended(status: ExitStatus) -> io::Result<()> {
+fn check_exit_status(status: ExitStatus) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("the program ended with {status}"))) }
 }
 
@@ -296,11 +297,11 @@ mod tests {
 
     #[test]
     fn pauses_grow_and_begin_anew_after_a_good_run() {
-        let mut pauses = Source::Program(Vec::new()).pauses();
+        let mut backoff = Source::Program(Vec::new()).backoff();
         let error = io::Error::other("it is gone");
-        let short: Vec<Duration> = (0..8).map(|_| pauses.after_run(Duration::ZERO, &error)).collect();
+        let short: Vec<Duration> = (0..8).map(|_| backoff.after_run(Duration::ZERO, &error)).collect();
         assert_eq!((short[0], short[1], short[7]), (BACKOFF_MIN, 2 * BACKOFF_MIN, PROGRAM_BACKOFF_MAX));
-        assert_eq!(pauses.after_run(BACKOFF_RESET, &error), BACKOFF_MIN);
-        assert_eq!(pauses.after_run(BACKOFF_RESET, &io::ErrorKind::PermissionDenied.into()), PERMANENT_ERROR_PAUSE);
+        assert_eq!(backoff.after_run(BACKOFF_RESET, &error), BACKOFF_MIN);
+        assert_eq!(backoff.after_run(BACKOFF_RESET, &io::ErrorKind::PermissionDenied.into()), PERMANENT_ERROR_PAUSE);
     }
 }

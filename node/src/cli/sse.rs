@@ -52,7 +52,7 @@ impl Events {
             }
             match self.stream.body.frame().await {
                 Some(Ok(frame)) => self.lines.push(&frame.into_data().unwrap_or_default())?,
-                Some(Err(error)) => return Err(self.client.lost(&error)),
+                Some(Err(error)) => return Err(self.client.connection_lost(&error)),
                 None => return Ok(None),
             }
         }

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     args::At,
     client::Client,
-    ending::{ended, warn_of_late_start},
+    ending::{subscription_outcome, warn_of_late_start},
     exit::{Failure, Outcome},
     pipe::Stdout,
     waiting,
@@ -64,13 +64,13 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         return super::cast::cast(&args.at, &args.track, args.timeout, target).await;
     }
     let client = Client::new(args.at.path())?;
-    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::tell(client.clone(), args.track.to_string())));
+    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), args.track.to_string())));
     let (written, confirmation) = oneshot::channel();
     let mut stream = client.stream_confirmed(&path(&args), confirmation).await?;
     let stdout = Stdout::new();
     let mut trailers = None;
     while let Some(frame) = stream.body.frame().await {
-        match frame.map_err(|error| client.lost(&error))?.into_data() {
+        match frame.map_err(|error| client.connection_lost(&error))?.into_data() {
             Ok(chunk) => {
                 waiting.abort();
                 if !stdout.write(chunk).await {
@@ -86,7 +86,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
             stream.closed().await;
             let trailers = trailers.unwrap_or_default();
             warn_of_late_start(&trailers);
-            ended(&trailers)
+            subscription_outcome(&trailers)
         }
         // The reader closed the pipe, which is a normal way to stop.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

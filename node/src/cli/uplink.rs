@@ -24,11 +24,12 @@ const TRACKS_MAX: usize = 10;
 const NAMES_MAX: usize = 6;
 /// How long a child stays listed after it was redirected to another parent.
 const SHED_LISTED_FOR: Duration = Duration::from_secs(600);
-/// A publisher's polling interval. Following events instead would cost each of hundreds of publishers a second
-/// connection.
+/// How often `banyan publish` polls for overload events. An open event stream would take a second connection per
+/// publisher, and a node may have hundreds of publishers.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// A table of each track's load on the uplink, and of the children shed because of it. Empty if all tracks are light.
+/// A table of each track's load on the uplink, and of the children shed because of that load. Empty if no track has a
+/// significant load. `only` restricts the table to one track.
 pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<String> {
     let Tracks { tracks, .. } = client.known_tracks().await?;
     let wanted = tracks.iter().filter(|track| only.is_none_or(|only| only.as_str() == track.track));
@@ -55,7 +56,7 @@ pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<
     Ok(format!("\n{}", table(Style::of_stdout(), &head, &rows)))
 }
 
-/// Whether the track is unpaced: it has no rate, yet its number of children is limited.
+/// Whether the track is published at full speed: it reports no rate, yet its number of children is limited.
 const fn is_unpaced(here: &TrackHere) -> bool {
     here.needs_bytes_per_s == 0 && here.children_max.is_some()
 }
@@ -81,7 +82,7 @@ fn names(mut all: Vec<&str>) -> String {
 
 /// Warns on standard error whenever the track exceeds the mesh's capacity, and names the links between sites that have too
 /// little bandwidth. Connection errors are ignored, since the publication reports them.
-pub(super) async fn warn_of_too_much(client: &Client, published: &TrackName) -> Infallible {
+pub(super) async fn warn_of_overload(client: &Client, published: &TrackName) -> Infallible {
     let mut since = Since::Ago(POLL_INTERVAL);
     loop {
         sleep(POLL_INTERVAL).await;

@@ -21,7 +21,7 @@ pub(super) fn wants_json(words: &[OsString]) -> bool {
 pub(super) fn answer(error: &clap::Error, json: bool) -> Exit {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // With colours where they are shown, as clap decides.
+            // Let clap print the text, so that it decides whether to use colours.
             if let Err(error) = error.print()
                 && error.kind() != std::io::ErrorKind::BrokenPipe
             {

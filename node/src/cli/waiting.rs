@@ -1,4 +1,4 @@
-//! The hint that `banyan subscribe` prints while nobody publishes the track, whose name may be mistyped.
+//! The hint that `banyan subscribe` prints while nobody publishes the track. It suggests similar names in case of a typo.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use super::client::Client;
 use crate::text::distance;
 use crate::views::Track;
 
-/// The silence after which the hint is printed.
+/// How long to wait for the first data before printing the hint.
 const HINT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of names suggested.
 const NAMES_MAX: usize = 5;
 
 /// Prints the hint on standard error, unless the future is dropped first.
-pub(super) async fn tell(client: Client, track: String) {
+pub(super) async fn print_hint(client: Client, track: String) {
     tokio::time::sleep(HINT_DELAY).await;
     // Ignore errors: the subscription itself reports any problem with the node.
     if let Ok(tracks) = client.known_tracks().await

@@ -34,7 +34,7 @@ pub(crate) struct Read {
     pub(crate) watch: bool,
 }
 
-/// Asks for a view and prints it: `table` for people, `lines` an item a line.
+/// Fetches the view at `path` and prints it. `table` renders it for people, and `lines` renders it as JSON lines.
 pub(crate) async fn read<T: View + DeserializeOwned + Clone>(
     args: &Read,
     path: &str,
@@ -55,7 +55,7 @@ pub(crate) async fn read_part<T: View + DeserializeOwned + Clone>(
     show(args, path, cut, async |_| Ok(()), |style, view, ()| table(style, view), lines).await
 }
 
-/// As [`read`], for a table that needs `more` from the node than the view.
+/// As [`read`], but `more` fetches additional data from the node, which is passed to `table`.
 pub(crate) async fn read_with<T: View + DeserializeOwned + Clone, M>(
     args: &Read,
     path: &str,
@@ -119,12 +119,12 @@ fn without_clock_fields(document: &str) -> Value {
     value
 }
 
-/// Rows of the terminal.
+/// The height of the terminal, in rows.
 fn rows() -> usize {
     terminal_size_of(io::stdout()).map_or(24, |(_, Height(rows))| usize::from(rows)).max(2)
 }
 
-/// Text from the top of the screen on, cut to its rows.
+/// Terminal output that redraws the screen with `text`, truncated to fit `rows`.
 fn screen(text: &str, rows: usize) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     if lines.len() >= rows {

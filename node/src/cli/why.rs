@@ -1,4 +1,4 @@
-//! `banyan why`: why a peer, or this node's place in a track, is as it is.
+//! `banyan why`: explains the state of a peer, or this node's position in a track's tree.
 
 use super::{
     client::Client,

@@ -15,12 +15,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    args,
+    args, check_delivery,
     feed::{Clock, Feed},
     report::{delivery_of, per_second, rounded},
     show,
     tally::Tally,
-    verdict,
 };
 use crate::{
     From, Item, Node, NodeError, PublishOptions, Publisher, SubscribeOptions, Subscriber,
@@ -57,7 +56,7 @@ pub(super) async fn fanout(args: args::Fanout) -> Outcome {
     let (interrupted, found) = mesh.run(&args, clock, &mut signals).await?;
     let (lost, doubled) = (found.delivery.lost, found.delivery.doubled);
     show(args.format, interrupted, BenchResults::Fanout(found))?;
-    verdict(lost, doubled)
+    check_delivery(lost, doubled)
 }
 
 /// The attached nodes of the benchmark, and their tasks.
@@ -79,22 +78,22 @@ impl Mesh {
         let builder = Node::builder().mesh(mesh).mdns(false).listen("/ip4/127.0.0.1/tcp/0");
         let builder = builder.capacity(args.capacity).root_slots(args.capacity);
         let origin = builder.clone().start().await?;
-        let address = listening(&origin, deadline).await?;
+        let address = wait_for_address(&origin, deadline).await?;
         let options = PublishOptions { mode: args.load.mode, integrity: args.integrity };
-        let publisher = origin.publish(track.clone(), options).await.map_err(failed)?;
+        let publisher = origin.publish(track.clone(), options).await.map_err(node_failure)?;
         let (mut nodes, mut receivers) = (vec![origin], JoinSet::new());
         let stop = CancellationToken::new();
         for _ in 1..args.nodes {
             let node = builder.clone().bootstrap(&address).start().await?;
             let options = SubscribeOptions { from: From::Oldest };
-            let subscriber = node.subscribe(track.clone(), options).await.map_err(failed)?;
+            let subscriber = node.subscribe(track.clone(), options).await.map_err(node_failure)?;
             receivers.spawn(receive(subscriber, clock, stop.clone()));
             nodes.push(node);
         }
         let mesh = Self { nodes, track, publisher, receivers, stop };
         while mesh.tree().await?.attached < mesh.nodes.len() {
             if Instant::now() >= deadline {
-                return Err(late("did not all find a place in the tree"));
+                return Err(timed_out("did not all find a place in the tree"));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -102,7 +101,7 @@ impl Mesh {
     }
 
     async fn tree(&self) -> Outcome<Tree> {
-        let tree = self.nodes[0].tree(&self.track).await.map_err(failed)?;
+        let tree = self.nodes[0].tree(&self.track).await.map_err(node_failure)?;
         let attached = tree.nodes.iter().filter(|node| node.attached);
         Ok(Tree {
             attached: attached.clone().count(),
@@ -117,13 +116,13 @@ impl Mesh {
         let mut sent = 0;
         let interrupted = tokio::select! {
             published = publish(&mut self.publisher, Feed::start(&args.load, clock), &mut sent) => {
-                published.map_err(failed)?;
+                published.map_err(node_failure)?;
                 false
             }
             () = signals.next() => true,
         };
         let depth = self.tree().await?.depth;
-        self.publisher.finish().await.map_err(failed)?;
+        self.publisher.finish().await.map_err(node_failure)?;
 
         let mut total = Tally::default();
         let mut late = pin!(async {
@@ -175,7 +174,7 @@ struct Tree {
 }
 
 async fn publish(publisher: &mut Publisher, mut feed: Feed, sent: &mut u64) -> Result<(), NodeError> {
-    while feed.due().await {
+    while feed.wait_until_due().await {
         let mut object = BytesMut::with_capacity(feed.size());
         feed.write(&mut object);
         publisher.send(object.freeze()).await?;
@@ -195,7 +194,7 @@ async fn receive(mut subscriber: Subscriber, clock: Clock, stop: CancellationTok
         };
         match item {
             Item::Object { payload, .. } => {
-                let _ours = tally.take(clock.now_ns(), &payload);
+                let _ours = tally.record(clock.now_ns(), &payload);
             }
             Item::End(_) => return tally,
             _ => {}
@@ -204,25 +203,27 @@ async fn receive(mut subscriber: Subscriber, clock: Clock, stop: CancellationTok
 }
 
 /// The first address that a node listens on.
-async fn listening(node: &Node, deadline: Instant) -> Outcome<String> {
+async fn wait_for_address(node: &Node, deadline: Instant) -> Outcome<String> {
     loop {
-        let status =
-            timeout(ATTACH_TIMEOUT, node.status()).await.map_err(|_| late("did not answer"))?.map_err(failed)?;
+        let status = timeout(ATTACH_TIMEOUT, node.status())
+            .await
+            .map_err(|_| timed_out("did not answer"))?
+            .map_err(node_failure)?;
         if let Some(address) = status.addresses.into_iter().next() {
             return Ok(address);
         }
         if Instant::now() >= deadline {
-            return Err(late("did not listen"));
+            return Err(timed_out("did not listen"));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn late(what: &str) -> Failure {
+fn timed_out(what: &str) -> Failure {
     let message = format!("the nodes {what} within {} s", ATTACH_TIMEOUT.as_secs());
     Failure::new(Exit::Timeout, message, "use less --nodes or more --capacity")
 }
 
-fn failed(error: NodeError) -> Failure {
+fn node_failure(error: NodeError) -> Failure {
     Failure::internal(format!("a node failed: {error}"), "use less --nodes")
 }

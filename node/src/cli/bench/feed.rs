@@ -18,8 +18,8 @@ pub(super) const STAMP_BYTES: usize = 24;
 /// The magic number at the start of a stamp.
 const MAGIC: u32 = u32::from_be_bytes(*b"bnch");
 
-/// A monotonic clock in Unix nanoseconds: the wall clock at its creation, plus monotonic time since. Copies agree
-/// exactly; other processes agree as well as their wall clocks do.
+/// A monotonic clock in Unix nanoseconds: the wall clock time at its creation, plus the monotonic time since then. Copies
+/// of a clock agree exactly. Clocks in different processes differ as much as their wall clocks do.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
     start: Instant,
@@ -109,7 +109,7 @@ impl Feed {
     }
 
     /// Waits until the next object is due; `false` when the time is over. Cancel-safe.
-    pub(super) async fn due(&self) -> bool {
+    pub(super) async fn wait_until_due(&self) -> bool {
         let due_at = self.due_at();
         if due_at >= self.end || Instant::now() >= self.end {
             return false;
@@ -156,7 +156,7 @@ mod tests {
     async fn no_more_objects_are_due_than_rate_and_time_say() {
         let mut feed = feed(STAMP_BYTES, Some(50), Duration::from_millis(100));
         let mut objects = BytesMut::new();
-        while feed.due().await {
+        while feed.wait_until_due().await {
             assert!(feed.due_at() <= Instant::now(), "none is sent before it is due");
             feed.write(&mut objects);
         }

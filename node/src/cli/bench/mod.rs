@@ -39,8 +39,8 @@ fn show(format: ReportFormat, interrupted: bool, results: BenchResults) -> Outco
     }
 }
 
-/// The exit status of a benchmark whose results are already printed.
-fn verdict(lost: u64, doubled: u64) -> Outcome {
+/// Fails if any objects were lost or duplicated. Call it after printing the results.
+fn check_delivery(lost: u64, doubled: u64) -> Outcome {
     if lost == 0 && doubled == 0 {
         return Ok(());
     }

@@ -24,7 +24,7 @@ use crate::{
     views::reports::{BenchResults, Publish},
 };
 
-/// Objects that are due are sent together up to this size, in bytes.
+/// Objects that are due at the same time are batched until the batch reaches this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
 /// The timeout for the node to accept the publication.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ pub(super) async fn publish(args: args::Publish) -> Outcome {
 /// Sends objects for the duration of the benchmark, batching those that are already due.
 async fn feed(mut feed: Feed, chunks: &mpsc::Sender<Bytes>) {
     let length = u32::try_from(feed.size()).expect("objects are at most 16 MiB");
-    while feed.due().await {
+    while feed.wait_until_due().await {
         let mut chunk = BytesMut::new();
         loop {
             chunk.put_u32(length);

@@ -10,7 +10,7 @@ use crate::{
     views::reports::{BenchReport, BenchResults, Delivery, Fanout, LatencyMs, Publish, Subscribe},
 };
 
-/// The delivery figures of `tally`. The rates are multiplied by `share`.
+/// The delivery figures of `tally` over a period of `seconds`. The rates are multiplied by the factor `share`.
 pub(super) fn delivery_of(tally: &Tally, seconds: f64, share: f64) -> Delivery {
     Delivery {
         received: tally.objects,
@@ -65,10 +65,10 @@ type Lines = Vec<(&'static str, String)>;
 
 fn fanout_lines(found: &Fanout) -> Lines {
     let receivers = found.nodes.saturating_sub(1);
-    let rate = rate(found.delivery.objects_per_s, found.delivery.mb_per_s);
+    let rate = rate_text(found.delivery.objects_per_s, found.delivery.mb_per_s);
     let mut lines = vec![
         ("tree", format!("{receivers} receivers, deepest level {}, capacity {}", found.depth, found.capacity)),
-        ("sent", sent(found.sent, found.size, found.delivery.seconds, found.mode, found.rate)),
+        ("sent", sent_text(found.sent, found.size, found.delivery.seconds, found.mode, found.rate)),
         ("each", rate),
         ("all", format!("{:.1} MB/s", found.mb_per_s_all)),
         ("latency", latency_text(found.delivery.latency_ms)),
@@ -83,8 +83,8 @@ fn fanout_lines(found: &Fanout) -> Lines {
 fn publish_lines(found: &Publish) -> Lines {
     vec![
         ("track", found.track.clone()),
-        ("sent", sent(found.sent, found.size, found.seconds, found.mode, found.rate)),
-        ("rate", rate(found.objects_per_s, found.mb_per_s)),
+        ("sent", sent_text(found.sent, found.size, found.seconds, found.mode, found.rate)),
+        ("rate", rate_text(found.objects_per_s, found.mb_per_s)),
     ]
 }
 
@@ -95,7 +95,7 @@ fn subscribe_lines(found: &Subscribe) -> Lines {
             "received",
             format!("{}, {} in {:.1} s", delivery_text(&found.delivery), amount(found.bytes), found.delivery.seconds),
         ),
-        ("rate", rate(found.delivery.objects_per_s, found.delivery.mb_per_s)),
+        ("rate", rate_text(found.delivery.objects_per_s, found.delivery.mb_per_s)),
         ("latency", latency_text(found.delivery.latency_ms)),
     ];
     if found.early > 0 {
@@ -109,12 +109,12 @@ fn delivery_text(delivery: &Delivery) -> String {
     format!("{} objects, {} lost, {} doubled", delivery.received, delivery.lost, delivery.doubled)
 }
 
-fn sent(objects: u64, size: usize, seconds: f64, mode: Mode, rate: Option<u32>) -> String {
+fn sent_text(objects: u64, size: usize, seconds: f64, mode: Mode, rate: Option<u32>) -> String {
     let asked = rate.map(|rate| format!(", {rate} a second asked for")).unwrap_or_default();
     format!("{objects} objects of {} in {seconds:.1} s, {}{asked}", amount(size as u64), mode_name(mode))
 }
 
-fn rate(objects_per_s: f64, mb_per_s: f64) -> String {
+fn rate_text(objects_per_s: f64, mb_per_s: f64) -> String {
     format!("{objects_per_s:.0} objects/s, {mb_per_s:.1} MB/s")
 }
 

@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{args, feed::Clock, report::delivery_of, show, tally::Tally, verdict};
+use super::{args, check_delivery, feed::Clock, report::delivery_of, show, tally::Tally};
 use crate::{
     api::framing::ObjectReader,
     cli::{
@@ -44,14 +44,18 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let mut deadline = None;
     let ended = loop {
         let chunk = tokio::select! {
-            chunk = next(&mut stream, &client) => chunk?,
+            chunk = next_chunk(&mut stream, &client) => chunk?,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => break Ended::Time,
             () = signals.next() => break Ended::Signal,
         };
         let chunk = match chunk {
             Ok(chunk) => chunk,
             // The track ended before this subscription began: wait for a new publication.
-            Err(trailers) if tally.objects == 0 && ending::ended(&trailers).is_ok() && Instant::now() < give_up => {
+            Err(trailers)
+                if tally.objects == 0
+                    && ending::subscription_outcome(&trailers).is_ok()
+                    && Instant::now() < give_up =>
+            {
                 sleep(RETRY_INTERVAL).await;
                 stream = client.stream(&path).await?;
                 continue;
@@ -62,7 +66,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
         while let Some((_, object)) = objects.next_object().map_err(|error| {
             Failure::internal(format!("the node sends {error}"), "use the same version of banyan for both")
         })? {
-            if !tally.take(clock.now_ns(), &object) {
+            if !tally.record(clock.now_ns(), &object) {
                 let message = format!("track {track} carries other objects than those of `banyan bench publish`");
                 return Err(Failure::usage(message, "choose a track of its own, or use `banyan subscribe`"));
             }
@@ -74,8 +78,8 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let (interrupted, outcome) = match ended {
         Ended::Stream(trailers) => {
             // Losses at the end of a track leave no gap in the sequence numbers, so use the node's count too.
-            tally.lost = tally.lost.max(ending::missing(&trailers));
-            (false, ending::ended(&trailers))
+            tally.lost = tally.lost.max(ending::missing_objects(&trailers));
+            (false, ending::subscription_outcome(&trailers))
         }
         Ended::Time => (false, Ok(())),
         Ended::Signal => (true, Ok(())),
@@ -96,14 +100,14 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let found = Subscribe { track: track.to_string(), bytes: tally.bytes, early: tally.early, delivery };
     show(format, interrupted, BenchResults::Subscribe(found))?;
     outcome?;
-    verdict(tally.lost, tally.doubled)
+    check_delivery(tally.lost, tally.doubled)
 }
 
 /// The next bytes of the stream, or its trailers at its end. Cancel-safe.
-async fn next(stream: &mut Streamed, client: &Client) -> Outcome<Result<Bytes, HeaderMap>> {
+async fn next_chunk(stream: &mut Streamed, client: &Client) -> Outcome<Result<Bytes, HeaderMap>> {
     match stream.body.frame().await {
         Some(Ok(frame)) => Ok(frame.into_data().map_err(|frame| frame.into_trailers().unwrap_or_default())),
-        Some(Err(error)) => Err(client.lost(&error)),
+        Some(Err(error)) => Err(client.connection_lost(&error)),
         None => Ok(Err(HeaderMap::new())),
     }
 }

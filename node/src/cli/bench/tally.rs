@@ -2,8 +2,8 @@
 
 use super::{feed::Stamp, histogram::Histogram};
 
-/// Counters of received objects. A skipped sequence number counts as lost; one at or below the highest so far counts as
-/// a duplicate.
+/// Counters of received objects. A skipped sequence number counts as lost. A number at or below the highest so far counts
+/// as a duplicate.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     /// Distinct objects received.
@@ -12,6 +12,7 @@ pub(super) struct Tally {
     pub(super) bytes: u64,
     /// Sequence numbers skipped since the first received object.
     pub(super) lost: u64,
+    /// Objects that arrived twice or out of order.
     pub(super) doubled: u64,
     /// Objects whose stamp lies in the future: the clocks of the two ends differ.
     pub(super) early: u64,
@@ -27,7 +28,7 @@ pub(super) struct Tally {
 
 impl Tally {
     /// Counts an object. Returns `false` if it is not a benchmark object.
-    pub(super) fn take(&mut self, now_ns: u64, object: &[u8]) -> bool {
+    pub(super) fn record(&mut self, now_ns: u64, object: &[u8]) -> bool {
         let Some(stamp) = Stamp::read(object) else { return false };
         let expected = self.next.filter(|(run, _)| *run == stamp.run).map_or(stamp.number, |(_, number)| number);
         if stamp.number < expected {
@@ -70,19 +71,19 @@ mod tests {
     fn lost_and_doubled_are_told_by_numbers() {
         let mut tally = Tally::default();
         for number in [3, 4, 4, 7, 5, 8] {
-            assert!(tally.take(50, &object(1, number, 40)));
+            assert!(tally.record(50, &object(1, number, 40)));
         }
         assert_eq!((tally.objects, tally.bytes, tally.lost, tally.doubled), (4, 128, 2, 2));
         assert_eq!(tally.latency.max(), Some(10));
-        assert!(!tally.take(50, b"something else"));
-        assert!(tally.take(60, &object(1, u64::MAX, 40)), "no number is too great");
+        assert!(!tally.record(50, b"something else"));
+        assert!(tally.record(60, &object(1, u64::MAX, 40)), "no number is too great");
     }
 
     #[test]
     fn numbers_of_another_run_start_anew() {
         let mut tally = Tally::default();
         for (run, number) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
-            tally.take(5, &object(run, number, 5));
+            tally.record(5, &object(run, number, 5));
         }
         assert_eq!((tally.objects, tally.lost, tally.doubled), (4, 0, 0));
     }
@@ -90,8 +91,8 @@ mod tests {
     #[test]
     fn stamps_from_the_future_are_told() {
         let mut tally = Tally::default();
-        tally.take(10, &object(1, 0, 20));
-        tally.take(30, &object(1, 1, 20));
+        tally.record(10, &object(1, 0, 20));
+        tally.record(30, &object(1, 1, 20));
         assert_eq!((tally.early, tally.latency.max(), tally.first_ns, tally.last_ns), (1, Some(10), Some(10), 30));
     }
 }

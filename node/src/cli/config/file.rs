@@ -20,7 +20,8 @@ use crate::{
 /// Largest configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The file to read: `named`, or else the first default that exists. An inaccessible default is skipped with a warning.
+/// The configuration file to read: `named`, or else the first default file that exists. An inaccessible default file is
+/// skipped with a warning.
 pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<String>) -> Option<PathBuf> {
     let mut is_there = |path: &PathBuf| {
         path.try_exists().unwrap_or_else(|error| {
@@ -28,7 +29,7 @@ pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<Str
             false
         })
     };
-    if let Some(path) = named.map(Path::to_owned).or_else(|| own(mesh).filter(&mut is_there)) {
+    if let Some(path) = named.map(Path::to_owned).or_else(|| user_file(mesh).filter(&mut is_there)) {
         return Some(path);
     }
     let shared = folders::settings_of_all().map(|folder| of_mesh(&folder, mesh)).filter(is_there)?;
@@ -43,7 +44,7 @@ pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<Str
 }
 
 /// The path of the user's configuration file for `mesh`.
-pub(super) fn own(mesh: &MeshName) -> Option<PathBuf> {
+pub(super) fn user_file(mesh: &MeshName) -> Option<PathBuf> {
     Some(of_mesh(&folders::settings()?, mesh))
 }
 
@@ -88,7 +89,7 @@ pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
     let mut layer = Layer::new();
     for (key, value) in &table {
         let setting =
-            settings.iter().find(|setting| setting.key == *key).ok_or_else(|| unknown(name, key, &settings))?;
+            settings.iter().find(|setting| setting.key == *key).ok_or_else(|| unknown_key(name, key, &settings))?;
         let place = format!("{name}: {key}");
         let values = values(setting.kind, value).ok_or_else(|| {
             let wanted = match setting.kind {
@@ -118,7 +119,7 @@ fn values(kind: Kind, value: &Value) -> Option<Vec<OsString>> {
     }
 }
 
-fn unknown(name: &str, key: &str, settings: &[Setting]) -> Failure {
+fn unknown_key(name: &str, key: &str, settings: &[Setting]) -> Failure {
     let key: String = key.chars().take(64).collect();
     let near = text::nearest(&key, settings.iter().map(|setting| &*setting.key));
     let hint = match (&*key, near) {

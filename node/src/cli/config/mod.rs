@@ -70,14 +70,14 @@ pub(crate) async fn config(command: ConfigCommand) -> Outcome {
     match command {
         ConfigCommand::Show(args) => {
             let lines = |config: &Config| items("banyan.setting/v1", &config.settings);
-            read(&args.read, "/v1/config", |style, config| shown(style, config, args.origin), lines).await
+            read(&args.read, "/v1/config", |style, config| settings_table(style, config, args.origin), lines).await
         }
         ConfigCommand::Check(args) => check(&args),
         ConfigCommand::Init(args) => init(&args),
     }
 }
 
-fn shown(style: Style, config: &Config, origin: bool) -> String {
+fn settings_table(style: Style, config: &Config, origin: bool) -> String {
     let row = |setting: &Setting| {
         let values = if setting.values.is_empty() { "-".to_owned() } else { setting.values.join(" ") };
         let origin = match (&*setting.origin, &config.file) {
@@ -117,7 +117,7 @@ fn init(args: &Init) -> Outcome {
     let path = match &args.file {
         Some(path) if path.as_os_str() == "-" => return print(&text),
         Some(path) => path.clone(),
-        None => file::own(&args.at.mesh)
+        None => file::user_file(&args.at.mesh)
             .ok_or_else(|| Failure::usage("there is no home directory for the file", "name the file"))?,
     };
     let write = || {
@@ -146,7 +146,7 @@ fn template() -> String {
     let head = "# Settings of a Banyan node. Remove the # before a setting to set it.\n\
                 # A flag of `banyan run` comes before the environment (BANYAN_MAX_LINKS), and that before this file.\n";
     let settings = settings::settings();
-    settings.iter().fold(head.to_owned(), |text, setting| text + "\n" + &setting.commented())
+    settings.iter().fold(head.to_owned(), |text, setting| text + "\n" + &setting.template_entry())
 }
 
 const EXAMPLES: &str = "EXAMPLES:

@@ -1,5 +1,5 @@
-//! The settings of `banyan run`. Its arguments are the single source of names, types, defaults and help texts, and
-//! flags, environment and file are all parsed the same way.
+//! The settings of `banyan run`. The command's arguments define all names, types, defaults and help texts. Values from
+//! flags, the environment and the file go through the same parser.
 
 use std::{
     collections::BTreeMap,
@@ -24,13 +24,13 @@ use crate::{
 };
 
 /// The settings that a reload can change while the node runs.
-const LIVE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "tag"];
-/// Arguments that have an environment variable but no key in files: the file's own path, and secrets.
+const RELOADABLE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "tag"];
+/// Arguments that may be set in the environment but not in the configuration file: that file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
 /// Settings that are allowed in a file, but whose values are never displayed.
 const SECRETS: [&str; 2] = ["http-password", "mqtt-password"];
 /// Arguments that exist only as flags.
-const FLAGS: [&str; 2] = ["exit-with-stdin", "help"];
+const FLAGS_ONLY: [&str; 2] = ["exit-with-stdin", "help"];
 /// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "BANYAN_";
 /// Maximum number of warnings about unknown environment variables.
@@ -55,7 +55,7 @@ pub(super) enum Kind {
     Many,
 }
 
-/// The values from one source, by key: flags, the environment, or a file.
+/// The values of settings by key, from one source: the flags, the environment, or a file.
 pub(crate) type Layer = BTreeMap<String, Vec<OsString>>;
 
 /// Every setting, in the order of the help.
@@ -63,10 +63,10 @@ pub(super) fn settings() -> Vec<Setting> {
     arguments().into_iter().filter(|setting| !NOT_IN_FILES.contains(&&*setting.key)).collect()
 }
 
-/// All arguments: the settings, plus those that only flags and the environment can give.
+/// All settings, plus the arguments that may be set only by a flag or in the environment.
 fn arguments() -> Vec<Setting> {
     let run = Run::augment_args(Command::new("run"));
-    run.get_arguments().filter_map(Setting::of).filter(|setting| !FLAGS.contains(&&*setting.key)).collect()
+    run.get_arguments().filter_map(Setting::of).filter(|setting| !FLAGS_ONLY.contains(&&*setting.key)).collect()
 }
 
 impl Setting {
@@ -94,8 +94,9 @@ impl Setting {
         format!("{VARIABLE_PREFIX}{}", self.key.to_uppercase().replace('-', "_"))
     }
 
+    /// Whether a reload can change this setting while the node runs.
     pub(super) fn is_live(&self) -> bool {
-        LIVE.contains(&&*self.key)
+        RELOADABLE.contains(&&*self.key)
     }
 
     /// The values without surrounding spaces and quotes. Empty values are dropped; with none left, the setting is
@@ -134,7 +135,7 @@ impl Setting {
             return Ok(());
         }
         let words = [OsString::from("banyan"), "run".into()].into_iter().chain(self.words(&values));
-        strict().try_get_matches_from(words).map_err(|error| {
+        strict_parser().try_get_matches_from(words).map_err(|error| {
             let mut failure = usage::failure(&error);
             if let Some(place) = place {
                 failure.view.message = format!("{place}: {}", failure.view.message);
@@ -157,7 +158,7 @@ impl Setting {
     }
 
     /// The setting as a comment for a template file: help text, type and default.
-    pub(super) fn commented(&self) -> String {
+    pub(super) fn template_entry(&self) -> String {
         let quoted = |text: &str| format!("\"{text}\"");
         let value = match (self.kind, self.default.first()) {
             (Kind::Switch, _) => "true".to_owned(),
@@ -199,21 +200,21 @@ pub(crate) fn lenient(command: Command) -> Command {
         ArgAction::Set | ArgAction::Append => arg.env(Resettable::Reset).value_parser(OsStringValueParser::new()),
         _ => arg,
     };
-    without_empty(command).mut_subcommand("run", |run| run.mut_args(text))
+    ignore_empty_variables(command).mut_subcommand("run", |run| run.mut_args(text))
 }
 
 /// Ignores empty environment variables, which compose files and environment files often contain.
-fn without_empty(command: Command) -> Command {
+fn ignore_empty_variables(command: Command) -> Command {
     let is_empty = |name: &OsStr| env::var_os(name).is_some_and(|value| value.to_string_lossy().trim().is_empty());
     let command = command.mut_args(|arg| match arg.get_env() {
         Some(name) if is_empty(name) => arg.env(Resettable::Reset),
         _ => arg,
     });
-    command.mut_subcommands(without_empty)
+    command.mut_subcommands(ignore_empty_variables)
 }
 
 /// The parser for the second pass. It parses every value of `run`, and ignores the environment.
-fn strict() -> Command {
+fn strict_parser() -> Command {
     let run = Run::augment_args(Command::new("run")).mut_args(|arg| arg.env(Resettable::Reset));
     Command::new("banyan").subcommand(run)
 }
@@ -260,7 +261,7 @@ pub(super) fn environment(variable: impl Fn(&str) -> Option<OsString>) -> Outcom
 }
 
 /// A warning for each variable that looks like a setting but is unknown.
-pub(super) fn unknown(names: impl Iterator<Item = OsString>) -> Vec<String> {
+pub(super) fn unknown_variable_warnings(names: impl Iterator<Item = OsString>) -> Vec<String> {
     let known: Vec<String> = arguments().iter().map(Setting::variable).collect();
     let unknown = |name: OsString| {
         let name = name.into_string().ok()?;
@@ -278,7 +279,7 @@ pub(super) fn unknown(names: impl Iterator<Item = OsString>) -> Vec<String> {
     names.filter_map(unknown).take(UNKNOWN_MAX).collect()
 }
 
-/// Whether `name` is a variable that Kubernetes sets in pods beside a service named `banyan` or `banyan-…`.
+/// Whether Kubernetes generates the variable `name` for a service called `banyan` or `banyan-…`.
 fn is_kubernetes_variable(name: &str) -> bool {
     let name = format!("_{name}");
     ["_SERVICE_HOST", "_PORT"].iter().any(|end| name.ends_with(end))
@@ -307,7 +308,7 @@ pub(super) fn resolve(flags: &Flags, environment: &Layer, file: &Layer) -> Outco
     if flags.exit_with_stdin {
         words.push("--exit-with-stdin".into());
     }
-    let mut matches = strict().try_get_matches_from(words).map_err(|error| usage::failure(&error))?;
+    let mut matches = strict_parser().try_get_matches_from(words).map_err(|error| usage::failure(&error))?;
     let (_, given) = matches.remove_subcommand().expect("the words are those of `banyan run`");
     let run = Run::from_arg_matches(&given).map_err(|error| usage::failure(&error))?;
     let shown = |setting: Setting| {
@@ -345,7 +346,7 @@ pub(crate) struct Loaded {
 pub(crate) fn load(flags: &Flags) -> Outcome<Loaded> {
     let environment = environment(|name| env::var_os(name))?;
     let (run, _) = resolve(flags, &environment, &Layer::new())?;
-    let mut warnings = unknown(env::vars_os().map(|(name, _)| name));
+    let mut warnings = unknown_variable_warnings(env::vars_os().map(|(name, _)| name));
     let path = super::file::find(run.config.as_deref(), &run.at.mesh, &mut warnings);
     let file = path.as_deref().map(super::file::read).transpose()?.unwrap_or_default();
     let (run, settings) = resolve(flags, &environment, &file)?;
@@ -454,7 +455,7 @@ mod tests {
 
     #[test]
     fn unknown_variables_are_named_with_the_nearest_right_one() {
-        let warnings = |names: &[&str]| unknown(names.iter().map(OsString::from));
+        let warnings = |names: &[&str]| unknown_variable_warnings(names.iter().map(OsString::from));
         let [listne, foo] = &warnings(&["BANYAN_LISTNE", "BANYAN_FOO_BAR", "BANYAN_LISTEN", "PATH"])[..] else {
             panic!("two of them are unknown");
         };
@@ -462,13 +463,13 @@ mod tests {
         assert!(foo.contains("BANYAN_FOO_BAR") && foo.contains("config init"), "{foo}");
         let pod = ["BANYAN_SERVICE_HOST", "BANYAN_SERVICE_PORT_TCP", "BANYAN_PORT", "BANYAN_PORT_4001_TCP_ADDR"];
         assert!(warnings(&pod).is_empty());
-        assert!(unknown(arguments().iter().map(|setting| setting.variable().into())).is_empty());
+        assert!(unknown_variable_warnings(arguments().iter().map(|setting| setting.variable().into())).is_empty());
     }
 
     #[test]
     fn live_settings_are_settings() {
         let settings = settings();
-        assert!(LIVE.iter().all(|key| settings.iter().any(|setting| setting.key == *key)));
+        assert!(RELOADABLE.iter().all(|key| settings.iter().any(|setting| setting.key == *key)));
         assert!(settings.iter().all(|setting| !setting.help.is_empty()));
     }
 }

@@ -13,8 +13,8 @@ use crate::{
 const NODES_MAX: i64 = 64;
 /// The longest chain that this command builds, in levels.
 const DEPTH_MAX: u16 = 16;
-/// Nodes that are never killed: the publisher and two that receive.
-const SPARED: u16 = 3;
+/// Minimum number of nodes that stay alive: the publisher and two receivers.
+const SURVIVORS_MIN: u16 = 3;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -88,7 +88,7 @@ fn parse_seconds(text: &str) -> Result<u32, String> {
 impl Args {
     /// Validates the combination of arguments.
     pub(super) fn check(&self) -> Outcome {
-        let killable = self.nodes.saturating_sub(SPARED);
+        let killable = self.nodes.saturating_sub(SURVIVORS_MIN);
         if self.kill > killable {
             let message = format!("of {} nodes at most {killable} can be killed, not {}", self.nodes, self.kill);
             return Err(Failure::usage(message, "two must be left to receive: use more --nodes or less --kill"));

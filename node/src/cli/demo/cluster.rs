@@ -70,7 +70,7 @@ impl Cluster {
             Failure::internal(format!("cannot find this program: {error}"), "start it by its full path")
         })?;
         self.spawn(&program, args, None)?;
-        let status = self.ready(BOOTSTRAP, deadline).await?;
+        let status = self.wait_ready(BOOTSTRAP, deadline).await?;
         let address = status.addresses.iter().find(|address| address.contains("/tcp/")).ok_or_else(|| {
             Failure::internal("the first node does not listen", "is the loopback interface up? see `ip address`")
         })?;
@@ -80,7 +80,7 @@ impl Cluster {
             self.spawn(&program, args, Some(&address))?;
         }
         for index in 1..usize::from(args.nodes) {
-            self.ready(index, deadline).await?;
+            self.wait_ready(index, deadline).await?;
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     /// Waits until a node answers and listens.
-    async fn ready(&mut self, index: usize, deadline: Instant) -> Outcome<Status> {
+    async fn wait_ready(&mut self, index: usize, deadline: Instant) -> Outcome<Status> {
         let member = &mut self.members[index];
         loop {
             match member.client.view::<Status>("/v1/status").await {
@@ -168,7 +168,7 @@ impl Cluster {
     /// Ends all nodes and removes their folder. With `keep`, returns the folder's path instead of removing it.
     pub(super) async fn stop(mut self, keep: bool) -> Option<PathBuf> {
         for member in &mut self.members {
-            // An error means that it ended already.
+            // An error means that the process has already exited.
             let _ = member.process.start_kill();
         }
         for member in &mut self.members {

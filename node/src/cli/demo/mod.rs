@@ -22,7 +22,7 @@ use super::{
 
 pub(crate) use args::Args;
 
-/// Runs the demo; however it ends, no process and no file is left.
+/// Runs the demo. Even after a failure, it stops all its processes and, without `--keep`, removes its files.
 pub(crate) async fn demo(args: Args) -> Outcome {
     args.check()?;
     let mut signals = Signals::listen()?;

@@ -18,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Narrator {
     to_stderr: bool,
     pub(super) style: Style,
-    /// Whether a line of progress is shown that the next line replaces.
+    /// Whether the last output was a progress line, which the next output overwrites.
     has_progress_line: bool,
     last_progress: Option<Instant>,
     start: Instant,

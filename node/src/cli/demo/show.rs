@@ -33,7 +33,7 @@ const TRACK: &str = "demo/stream";
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the surviving nodes to reattach before the final tree is drawn.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for the nodes' advertised child counts, which lag a little, to match the tree.
+/// How long to wait until the child counts that the nodes advertise match the tree. The counts lag a little.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for delivery to the surviving nodes after the last object is published.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,8 +50,10 @@ pub(super) struct Show<'a> {
     narrator: &'a mut Narrator,
     /// The receiver of each node. The publisher has none.
     receivers: Vec<Option<Receiver>>,
+    /// The delivery pause of each repair, in milliseconds.
     repairs: Vec<f64>,
-    /// The longest pause at each survivor: first before any failure, then after each one.
+    /// The longest delivery pause at each survivor, in ms. One list covers the time before any failure, and one more
+    /// follows for each failure.
     pauses: Vec<Vec<f64>>,
     killed: u16,
     rng: fastrand::Rng,
@@ -83,12 +85,12 @@ impl<'a> Show<'a> {
         watch.discard_events();
         let start = Instant::now();
         let sent = self.stream(feed, &chunks, &mut publication, &mut watch).await?;
-        self.note_pauses();
+        self.record_pauses();
         let after = match self.wait_attached(SETTLE_TIMEOUT).await {
             Ok(tree) => tree,
             Err(_) => self.tree().await?,
         };
-        let dropped = self.dropped().await;
+        let dropped = self.count_dropped_duplicates().await;
         // End the track only now, since receivers that have every object leave the tree.
         drop(chunks);
         let published = timeout(DELIVERY_TIMEOUT, publication.answer()).await.unwrap_or_else(|_| {
@@ -145,7 +147,7 @@ impl<'a> Show<'a> {
         }
     }
 
-    /// Streams everything, killing relays at moments spread evenly over it.
+    /// Sends all objects of `feed`, and meanwhile kills relays at even intervals.
     async fn stream(
         &mut self,
         feed: Feed,
@@ -188,7 +190,7 @@ impl<'a> Show<'a> {
             alive: &alive,
             bootstrap_now: last && self.args.kill >= 2,
         };
-        let Some(index) = choice.draw(&tree, &mut self.rng).and_then(|id| self.cluster.index_of(&id)) else {
+        let Some(index) = choice.pick_victim(&tree, &mut self.rng).and_then(|id| self.cluster.index_of(&id)) else {
             return Ok(());
         };
         let member = &self.cluster.members[index];
@@ -197,7 +199,7 @@ impl<'a> Show<'a> {
         let doing = if self.args.by == Blow::Kill { "killing" } else { "freezing" };
         let text = format!("{doing} {}{role} which feeds {fed}", member.name);
         self.narrator.say(Paint::Yellow, &text);
-        self.note_pauses();
+        self.record_pauses();
         self.cluster.kill_or_freeze(index, self.args.by)?;
         self.killed += 1;
         Ok(())
@@ -230,13 +232,13 @@ impl<'a> Show<'a> {
     }
 
     /// Records each survivor's longest pause since the last failure.
-    fn note_pauses(&mut self) {
+    fn record_pauses(&mut self) {
         let pauses = self.survivors().map(|receiver| receiver.tally().take_pause().as_secs_f64() * 1e3).collect();
         self.pauses.push(pauses);
     }
 
     /// The number of duplicate objects that the live nodes received and dropped.
-    async fn dropped(&self) -> u64 {
+    async fn count_dropped_duplicates(&self) -> u64 {
         let mut dropped = 0;
         for member in self.cluster.members.iter().filter(|member| member.alive) {
             let Ok(tracks) = member.client.view::<Tracks>("/v1/tracks").await else { continue };

@@ -23,14 +23,14 @@ use crate::{
 pub(super) struct Tally {
     /// Objects with an id not seen before.
     pub(super) objects: u64,
-    /// Objects whose id came before.
+    /// Objects whose id is not above the highest id so far.
     pub(super) duplicates: u64,
     /// The number of gaps in the sequence of ids.
     pub(super) gaps: u64,
     /// The next expected id: the highest id so far, plus one.
     next: u64,
     digest: Sha256,
-    /// When an object came last.
+    /// When the last object arrived.
     last: Option<Instant>,
     /// The longest time between two objects since the last call of `take_pause`.
     pause: Duration,
@@ -39,7 +39,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    fn take(&mut self, now: Instant, id: u64, payload: &[u8]) {
+    fn record(&mut self, now: Instant, id: u64, payload: &[u8]) {
         self.digest.update(payload);
         let before = self.last.replace(now).unwrap_or(now);
         self.pause = self.pause.max(now.saturating_duration_since(before));
@@ -57,13 +57,13 @@ impl Tally {
         std::mem::take(&mut self.pause)
     }
 
-    /// The digest of all payloads as they came.
+    /// The SHA-256 hash of all payloads, in order of arrival.
     pub(super) fn sha256(&self) -> [u8; 32] {
         self.digest.clone().finalize().into()
     }
 }
 
-/// A subscription that is being counted; dropping it ends it.
+/// A subscription whose objects are counted. Dropping this value unsubscribes.
 #[derive(Debug)]
 pub(super) struct Receiver {
     tally: Arc<Mutex<Tally>>,
@@ -92,7 +92,7 @@ async fn receive(mut stream: Streamed, tally: Arc<Mutex<Tally>>) {
         reader.push(chunk);
         let mut tally = lock(&tally);
         while let Ok(Some((id, payload))) = reader.next_object() {
-            tally.take(Instant::now(), id, &payload);
+            tally.record(Instant::now(), id, &payload);
         }
     }
     lock(&tally).ended = true;
@@ -106,7 +106,7 @@ mod tests {
     fn duplicates_and_gaps_are_told_by_ids() {
         let mut tally = Tally::default();
         for id in [0, 1, 1, 4, 2, 5, 9] {
-            tally.take(Instant::now(), id, b"x");
+            tally.record(Instant::now(), id, b"x");
         }
         assert_eq!((tally.objects, tally.duplicates, tally.gaps), (5, 2, 2));
         assert_eq!(tally.sha256(), <[u8; 32]>::from(Sha256::digest(b"xxxxxxx")));

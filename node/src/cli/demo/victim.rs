@@ -5,19 +5,19 @@ use crate::views::{TreeNode, TreeView};
 /// The constraints on the choice of a victim.
 #[derive(Debug)]
 pub(super) struct Choice<'a> {
-    /// Never killed.
+    /// The publisher's peer id. This node is never killed.
     pub(super) publisher: &'a str,
-    /// Killed only if `bootstrap_now` is set or no other relay is left.
+    /// The bootstrap node's peer id. This node is killed only if `bootstrap_now` is set or no other relay is left.
     pub(super) bootstrap: &'a str,
     /// The nodes that are still alive.
     pub(super) alive: &'a [&'a str],
-    /// Whether it is the bootstrap node's turn.
+    /// Whether to kill the bootstrap node now.
     pub(super) bootstrap_now: bool,
 }
 
 impl Choice<'_> {
     /// Picks a random relay with live children, or else a leaf, and returns its peer id. `None` if there is no candidate.
-    pub(super) fn draw(&self, tree: &TreeView, rng: &mut fastrand::Rng) -> Option<String> {
+    pub(super) fn pick_victim(&self, tree: &TreeView, rng: &mut fastrand::Rng) -> Option<String> {
         let is_alive = |id: &str| self.alive.contains(&id);
         if self.bootstrap_now && is_alive(self.bootstrap) {
             return Some(self.bootstrap.to_owned());
@@ -57,7 +57,7 @@ mod tests {
 
     fn drawn(alive: &[&str], bootstrap_now: bool, parents: &[(&str, Option<&str>)]) -> Vec<String> {
         let choice = Choice { publisher: "p", bootstrap: "b", alive, bootstrap_now };
-        let draws = (0..40).filter_map(|seed| choice.draw(&tree(parents), &mut fastrand::Rng::with_seed(seed)));
+        let draws = (0..40).filter_map(|seed| choice.pick_victim(&tree(parents), &mut fastrand::Rng::with_seed(seed)));
         let mut drawn: Vec<String> = draws.collect();
         drawn.sort();
         drawn.dedup();

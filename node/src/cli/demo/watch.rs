@@ -66,7 +66,7 @@ pub(super) struct Extremes {
 }
 
 impl Extremes {
-    fn take(&mut self, tree: &TreeView) {
+    fn record(&mut self, tree: &TreeView) {
         let depth = tree.nodes.iter().filter_map(|node| node.depth).max().unwrap_or_default();
         let children = tree.nodes.iter().map(|node| node.children).max().unwrap_or_default();
         self.depth_max = self.depth_max.max(depth);
@@ -82,7 +82,7 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    /// Starts sampling the nodes in turn, since each knows its own place best.
+    /// Starts polling the nodes in turn for the tree, since each node has the freshest view of its own position.
     pub(super) fn start(clients: Vec<Client>, track: &str) -> Self {
         let extremes = Arc::<Mutex<Extremes>>::default();
         let (shared, path) = (Arc::clone(&extremes), format!("/v1/tracks/{track}/tree"));
@@ -92,7 +92,7 @@ impl Sampler {
                 turns.tick().await;
                 // Killed nodes do not answer.
                 if let Ok(tree) = client.view::<TreeView>(&path).await {
-                    shared.lock().expect("comparing does not panic").take(&tree);
+                    shared.lock().expect("comparing does not panic").record(&tree);
                 }
             }
         });

@@ -98,7 +98,7 @@ fn send_query(interface: Ipv4Addr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Collects the senders heard on any of the sockets.
+/// Returns the IPv4 source addresses of all datagrams that arrive on `sockets` within `LISTEN_TIME`.
 fn listen<'a>(sockets: impl Iterator<Item = &'a Socket>) -> BTreeSet<Ipv4Addr> {
     let sockets: Vec<&Socket> = sockets.collect();
     let mut heard = BTreeSet::new();

@@ -13,7 +13,7 @@ use self::args::{Action, Get, Job, Jobs, List, Package, Push, Root, Start};
 use super::{
     exit::{Failure, Outcome},
     render::library as render,
-    show::{client, items, shown},
+    show::{client, items, print_view},
     watch::{read, read_part},
 };
 use crate::views::{
@@ -30,30 +30,30 @@ pub(crate) async fn library(Library { action, read }: Library) -> Outcome {
         None => list(List { name: None, read }).await,
         Some(Action::List(args)) => list(args).await,
         Some(Action::Show(args)) => package(args).await,
-        Some(Action::Add(args)) => root(Method::POST, "roots", args).await,
-        Some(Action::RemoveRoot(args)) => root(Method::DELETE, "roots", args).await,
-        Some(Action::Make(args)) => root(Method::POST, "make", args).await,
+        Some(Action::Add(args)) => send_folder_request(Method::POST, "roots", args).await,
+        Some(Action::RemoveRoot(args)) => send_folder_request(Method::DELETE, "roots", args).await,
+        Some(Action::Make(args)) => send_folder_request(Method::POST, "make", args).await,
         Some(Action::Get(Get { start, install })) => {
             let install = install.then_some(true);
-            begin("get", start, |request| StartRequest { install, ..request }).await
+            start_job("get", start, |request| StartRequest { install, ..request }).await
         }
-        Some(Action::Install(args)) => begin("install", args, |request| request).await,
-        Some(Action::Update(args)) => begin("update", args, |request| request).await,
-        Some(Action::Uninstall(args)) => begin("uninstall", args, |request| request).await,
-        Some(Action::Remove(args)) => begin("remove", args, |request| request).await,
-        Some(Action::Verify(args)) => begin("verify", args, |request| request).await,
+        Some(Action::Install(args)) => start_job("install", args, |request| request).await,
+        Some(Action::Update(args)) => start_job("update", args, |request| request).await,
+        Some(Action::Uninstall(args)) => start_job("uninstall", args, |request| request).await,
+        Some(Action::Remove(args)) => start_job("remove", args, |request| request).await,
+        Some(Action::Verify(args)) => start_job("verify", args, |request| request).await,
         Some(Action::Push(Push { start, to, activate_when })) => {
-            begin("push", start, |request| StartRequest { to: Some(to), activate_when, ..request }).await
+            start_job("push", start, |request| StartRequest { to: Some(to), activate_when, ..request }).await
         }
         Some(Action::Jobs(args)) => jobs(args).await,
         Some(Action::Explain(Job { id, show })) => {
             let explanation: ExplainView = client(&show)?.view(&format!("/v1/library/jobs/{id}/explain")).await?;
-            shown(show.format, explanation, render::explanation)
+            print_view(show.format, explanation, render::explanation)
         }
         Some(Action::Cancel(Job { id, show })) => {
             let path = format!("/v1/library/jobs/{id}/cancel");
             let job: JobView = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
-            shown(show.format, job, render::job)
+            print_view(show.format, job, render::job)
         }
         Some(Action::Watch(show)) => watch::watch(&client(&show)?, show.format).await,
     }
@@ -77,17 +77,17 @@ async fn list(List { name, read }: List) -> Outcome {
 async fn package(Package { package, show }: Package) -> Outcome {
     let path = format!("/v1/library/packages/{}", percent_encode(package.as_str()));
     let package: PackageView = client(&show)?.view(&path).await?;
-    shown(show.format, package, render::package)
+    print_view(show.format, package, render::package)
 }
 
 /// Sends a request about a folder: share it, unshare it, or make it a package.
-async fn root(method: Method, what: &str, Root { path, show }: Root) -> Outcome {
+async fn send_folder_request(method: Method, what: &str, Root { path, show }: Root) -> Outcome {
     let path = std::path::absolute(&path).map_err(|error| {
         Failure::usage(format!("{} is no path: {error}", path.display()), "name a folder that is there")
     })?;
     let library: LibraryView =
         client(&show)?.send(method, &format!("/v1/library/{what}"), Some(&RootRequest { path })).await?;
-    shown(show.format, library, render::roots)
+    print_view(show.format, library, render::roots)
 }
 
 async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
@@ -100,7 +100,7 @@ async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
 }
 
 /// Starts a job and, unless `--detach` is given, waits until it ends.
-async fn begin(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> StartRequest) -> Outcome {
+async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> StartRequest) -> Outcome {
     let Start { package: Package { package, show }, detach } = args;
     let request =
         with(StartRequest { package: package.as_str().to_owned(), install: None, to: None, activate_when: None });
@@ -109,7 +109,7 @@ async fn begin(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> Start
     if !detach {
         return wait::wait(&client, job, show.format).await;
     }
-    shown(show.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
+    print_view(show.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
 }
 
 /// Percent-encodes `text` as one segment of a URL path.

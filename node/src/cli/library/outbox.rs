@@ -1,4 +1,4 @@
-//! An outbox: a temporary library folder with one package, whose files are hard links to those that are to be sent.
+//! An outbox: a temporary library folder with one package, which consists of hard links to the files to send.
 
 use std::{
     fs, io,
@@ -33,8 +33,9 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// An outbox whose package is named after `given`, with the time as its version. A folder's contents form the
-    /// package, unless they clash with the library's reserved names; then the package contains the folder.
+    /// Creates an outbox for the file or folder `given`. The package is named after it, and its version is the current
+    /// time. A folder's contents form the package. If they use reserved names, the package contains the folder itself
+    /// instead.
     pub(super) fn of(given: &Path) -> Outcome<Self> {
         let failed = |error: io::Error| {
             let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
@@ -51,7 +52,7 @@ impl Outbox {
         let title = Title::read(&sentinel.as_bytes()[..sentinel.len().min(SENTINEL_BYTES_MAX)], FOLDER)
             .map_err(|error| Failure::usage(format!("{}: {error}", given.display()), "give it another name"))?;
         let dir = make_dir(&source).map_err(failed)?;
-        let place = fill(&source, name, &dir.path().join(FOLDER), &sentinel).map_err(failed)?;
+        let place = build_package(&source, name, &dir.path().join(FOLDER), &sentinel).map_err(failed)?;
         fs::write(dir.path().join(OUTBOX_MARKER), "").map_err(failed)?;
         Ok(Self { dir, title, place })
     }
@@ -64,14 +65,14 @@ impl Outbox {
         &self.title
     }
 
-    /// The path of the sent file or folder at a receiver that has the package in `folder`. The receiver may run any
-    /// system.
+    /// The path of the sent file or folder at a receiver that stores the package in `folder`. The path uses the separator
+    /// of the receiver's operating system.
     pub(super) fn place_in(&self, folder: &str) -> String {
         let separator = if folder.starts_with('/') { "/" } else { "\\" };
         self.place.iter().fold(folder.to_owned(), |path, name| path + separator + name)
     }
 
-    /// The selector of the outbox's package.
+    /// The outbox's package as `NAME@VERSION`.
     pub(super) fn selector(&self) -> String {
         format!("{}@{}", self.title.name, self.title.version)
     }
@@ -84,8 +85,9 @@ fn make_dir(source: &Path) -> io::Result<TempDir> {
     beside.map_or_else(|| within(&canonical(&std::env::temp_dir())?), Ok)
 }
 
-/// Links `source` into the folder `package`, writes the `sentinel` file, and returns the path of `source` in the package.
-fn fill(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<Vec<String>> {
+/// Links `source` into the folder `package`, and writes `sentinel` to its `version.ini`. Returns the path of `source`
+/// within the package.
+fn build_package(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<Vec<String>> {
     let is_taken =
         |name: &str| is_called(name, SENTINEL) || PackagePath::new(name).is_ok_and(|path| path.is_reserved());
     let holds_taken =
@@ -119,7 +121,7 @@ fn link(from: &Path, to: &Path, depth: usize) -> io::Result<()> {
         let permissions = metadata.permissions();
         return if permissions.readonly() { Ok(()) } else { fs::set_permissions(to, permissions) };
     }
-    // Symbolic links and devices are linked too; the node reports those that it cannot share.
+    // Symbolic links and devices are hard-linked like files. The node reports any entry that it cannot share.
     match fs::hard_link(from, to) {
         Err(_) if from.is_file() => {
             fs::copy(from, to).map_err(named)?;

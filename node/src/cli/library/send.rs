@@ -15,7 +15,7 @@ use crate::{
         client::Client,
         exit::{Exit, Failure, Outcome},
         render::library::deliveries,
-        show::{client, items, print, shown},
+        show::{client, items, print, print_view},
         signals::Signals,
     },
     views::{
@@ -71,7 +71,9 @@ pub(crate) async fn send(Send { path, to, show }: Send) -> Outcome {
     let job = ended?;
     match show.format {
         Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(&job)))?,
-        format => shown(format, job.clone(), |style, job| deliveries(style, job, |folder| outbox.place_in(folder)))?,
+        format => {
+            print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| outbox.place_in(folder)))?
+        }
     }
     if job.state == "done" {
         return Ok(());

@@ -32,11 +32,11 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two lines of JSON.
 const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until a job has ended. A signal ends the waiting, not the job.
+/// Waits until a job has ended. A signal stops the waiting, but the job keeps running.
 pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outcome {
     let (mut signals, id) = (Signals::listen()?, job.id);
     tokio::select! {
-        job = follow(client, job, format) => ended(job?, format),
+        job = follow(client, job, format) => report_result(job?, format),
         () = signals.next() => Err(interrupted(id)),
     }
 }
@@ -59,8 +59,8 @@ pub(super) fn is_running(job: &JobView) -> bool {
     matches!(job.state.as_str(), "running" | "waiting")
 }
 
-/// The command's result for a job that has ended.
-fn ended(job: JobView, format: Format) -> Outcome {
+/// Prints the result of a job that has succeeded, or returns the error of a failed or cancelled job.
+fn report_result(job: JobView, format: Format) -> Outcome {
     match (job.state.as_str(), job.error) {
         ("done", _) => {
             let job = JobView { error: None, ..job };
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn exit_code_tells_how_the_job_ended() {
-        let exit = |job| ended(job, Format::Json).map_err(|failure| failure.exit as u8);
+        let exit = |job| report_result(job, Format::Json).map_err(|failure| failure.exit as u8);
         assert_eq!(exit(job("cancelled")), Err(9));
         assert_eq!(exit(job("failed")), Err(1));
         for (code, expected) in [("disk_full", 9), ("bad_package", 8), ("no_source", 3), ("busy", 7), ("io", 1)] {

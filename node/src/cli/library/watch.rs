@@ -78,7 +78,7 @@ impl Screen {
                 if let Some(bar) = shown.bar {
                     bar.clear();
                 }
-                self.ended(job)?;
+                self.print_result(job)?;
             }
         }
         // Forget the jobs that the node no longer lists.
@@ -105,7 +105,7 @@ impl Screen {
         }
     }
 
-    fn ended(&self, job: &JobView) -> Outcome {
+    fn print_result(&self, job: &JobView) -> Outcome {
         let text = match (&job.error, job.state.as_str()) {
             (Some(error), _) => format!("{}: {}", job.state, error.message),
             (None, "done") => outcome(job),

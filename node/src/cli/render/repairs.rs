@@ -36,7 +36,7 @@ fn row(repair: &Repair) -> Vec<String> {
         _ => repair.to.as_ref().map_or_else(dash, display_name),
     };
     vec![
-        clock(repair.unix_ms),
+        utc_timestamp(repair.unix_ms),
         repair.track.clone(),
         repair.cause.clone(),
         repair.detected_by.clone(),
@@ -76,7 +76,7 @@ pub(crate) fn display_name(peer: &PeerName) -> String {
 }
 
 /// The date and time of day in UTC.
-fn clock(unix_ms: u64) -> String {
+fn utc_timestamp(unix_ms: u64) -> String {
     let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
     let (hours, minutes, seconds) = (ms / 3_600_000, ms / 60_000 % 60, ms as f64 % 60_000.0 / 1000.0);
     let (month, day) = month_and_day(days);

@@ -10,7 +10,7 @@ use crate::{
 const NAMES_MAX: usize = 6;
 const LINKS_MAX: usize = 20;
 
-/// A table of the sites and one of the links, each after an empty line.
+/// Renders a table of the sites and a table of the links between them. An empty line precedes each table.
 pub(crate) fn sites(style: Style, sites: &Sites) -> String {
     if !sites.are_several() {
         return String::new();
@@ -60,8 +60,8 @@ pub(crate) fn load(link: &SiteLink) -> String {
     link.bytes_per_s.map_or(copies.clone(), |rate| format!("{copies}, {}", mbit(rate)))
 }
 
-/// The site of `peer` if the tree enters that site at `peer`, that is, unless `parent` is in the same site.
-pub(crate) fn entered<'a>(sites: &'a Sites, peer: &str, parent: Option<&str>) -> Option<&'a str> {
+/// The site that the tree enters at `peer`. `None` if `parent` is in the same site, or if `peer` has no known site.
+pub(crate) fn entered_site<'a>(sites: &'a Sites, peer: &str, parent: Option<&str>) -> Option<&'a str> {
     sites.of(peer).filter(|site| parent.and_then(|parent| sites.of(parent)) != Some(*site))
 }
 

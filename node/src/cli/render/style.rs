@@ -17,7 +17,7 @@ pub(crate) struct Style {
     pub(crate) width: Option<usize>,
 }
 
-/// How a piece of text stands out.
+/// The colour or emphasis of a piece of text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Paint {
     Plain,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     mbit, names,
-    sites::entered,
+    sites::entered_site,
     style::{Line, Paint, Style},
 };
 use crate::{
@@ -30,7 +30,7 @@ pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites) -> String {
     } else {
         drawing.line(&[(Paint::Yellow, "no origin is known".to_owned())]);
     }
-    drawing.fragments();
+    drawing.draw_detached();
     drawing.text
 }
 
@@ -57,7 +57,7 @@ impl<'a> Drawing<'a> {
         for siblings in children.values_mut() {
             siblings.sort_by_cached_key(|node| {
                 (
-                    entered(sites, &node.peer_id, node.parent.as_deref()),
+                    entered_site(sites, &node.peer_id, node.parent.as_deref()),
                     names.get(&*node.peer_id).copied(),
                     &node.peer_id,
                 )
@@ -71,7 +71,8 @@ impl<'a> Drawing<'a> {
         self.text.push('\n');
     }
 
-    /// Draws `node` and its subtree. For each level down to `node`, `branches` holds whether the path takes the last child.
+    /// Draws `node` and its subtree. `branches` has one entry per level down to `node`: whether the node on that level is
+    /// the last of its siblings.
     fn node(&mut self, node: &'a TreeNode, branches: &mut Vec<bool>) {
         self.drawn.insert(&node.peer_id);
         let branch = self.branches(branches);
@@ -116,13 +117,13 @@ impl<'a> Drawing<'a> {
         let depth = node.depth.map(|depth| format!(" · depth {depth}")).unwrap_or_default();
         let uplink = node.uplink_bytes_per_s.map(|bytes| format!(" · uplink {}", mbit(bytes))).unwrap_or_default();
         let rest = format!("{role}{depth} · {}/{}{uplink}", node.children, node.capacity);
-        let site = entered(self.sites, &node.peer_id, node.parent.as_deref());
+        let site = entered_site(self.sites, &node.peer_id, node.parent.as_deref());
         let site = site.map(|site| (Paint::Bold, format!(" [{}]", site.replace(is_unprintable, "?"))));
         [(paint, name.replace(is_unprintable, "?")), (Paint::Dim, rest)].into_iter().chain(site).collect()
     }
 
     /// Draws the subtrees that are not connected to the origin, each from its root.
-    fn fragments(&mut self) {
+    fn draw_detached(&mut self) {
         let is_known = |id: &String| self.nodes.iter().any(|node| node.peer_id == *id);
         let tops = self.nodes.iter().filter(|node| !node.parent.as_ref().is_some_and(is_known));
         // Any node that is still undrawn after these roots is in or below a loop of parents.

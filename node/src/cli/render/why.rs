@@ -27,13 +27,13 @@ pub(crate) fn why(style: Style, why: &Why, labels: &Labels, sites: &Sites) -> St
 }
 
 fn track(style: Style, why: &WhyTrack, labels: &Labels, sites: &Sites) -> String {
-    let mut lines = vec![("track", why.track.clone()), ("here", here(why))];
+    let mut lines = vec![("track", why.track.clone()), ("here", local_role(why))];
     if let Some(origin) = &why.origin {
         lines.push(("origin", display_name(origin)));
     }
     if let Some(parent) = &why.parent {
         let near = nearness(sites, &parent.peer_id).map(|near| format!("; {near}")).unwrap_or_default();
-        lines.push(("parent", format!("{}{}{near}", display_name(parent), chosen(why))));
+        lines.push(("parent", format!("{}{}{near}", display_name(parent), parent_choice_reason(why))));
     }
     if !why.root_path.is_empty() {
         lines.push(("path", list(&why.root_path, " → ") + " → here"));
@@ -81,7 +81,7 @@ fn uplink(why: &WhyTrack) -> Option<String> {
     (!said.is_empty()).then(|| said.join(", "))
 }
 
-fn here(why: &WhyTrack) -> String {
+fn local_role(why: &WhyTrack) -> String {
     let depth = why.depth.map(|depth| format!(" at depth {depth}")).unwrap_or_default();
     match &why.role {
         None => "no part in it: this node neither publishes nor follows nor relays it".to_owned(),
@@ -91,7 +91,7 @@ fn here(why: &WhyTrack) -> String {
 }
 
 /// The reason why the current parent was chosen.
-fn chosen(why: &WhyTrack) -> String {
+fn parent_choice_reason(why: &WhyTrack) -> String {
     let parent = why.parent.as_ref().map(|parent| &parent.peer_id);
     let last = why.moves.iter().rev().find_map(|past| match &past.event {
         Event::ParentChanged { to, reason, tries, took_ms, .. } if Some(to) == parent => {
@@ -166,7 +166,7 @@ fn peer_in(style: Style, peer: &PeerDetail, sites: &Sites) -> String {
     }
     let mut text = pairs(style, &lines);
     if !peer.tracks.is_empty() {
-        let rows: Vec<_> = peer.tracks.iter().map(part).collect();
+        let rows: Vec<_> = peer.tracks.iter().map(track_row).collect();
         text.push('\n');
         text.push_str(&table(style, &["TRACK", "ROLE", "DEPTH", "PARENT", "CHILDREN", "FREE", "TO THIS NODE"], &rows));
     }
@@ -212,7 +212,7 @@ fn no_link(reason: &NoLink) -> String {
     }
 }
 
-fn part(part: &PeerTrack) -> Vec<String> {
+fn track_row(part: &PeerTrack) -> Vec<String> {
     let dash = || "-".to_owned();
     vec![
         part.track.clone(),

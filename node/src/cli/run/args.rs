@@ -131,7 +131,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "TRACK = URL", value_parser = secret)]
     pub(crate) source: Vec<Secret>,
     /// What to log: error, warn, info, debug, trace, or target=level,… [default: info of banyan, else warn]
-    #[arg(long, value_name = "FILTER", value_parser = log::understood)]
+    #[arg(long, value_name = "FILTER", value_parser = log::normalise_filter)]
     pub(crate) log: Option<String>,
     /// How to log, on standard error
     #[arg(long, value_name = "FORMAT", default_value = "text", ignore_case = true)]

@@ -15,7 +15,8 @@ use crate::{Node, api::socket, views::Status};
 /// How long the banner waits for the first listener address.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints a banner with the node's identity, its addresses and example commands.
+/// Prints a banner with the node's identity, its addresses and example commands. `ports` holds the addresses of the HTTP
+/// and MQTT listeners.
 pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 2]) {
     let deadline = Instant::now() + ADDRESS_TIMEOUT;
     let status = loop {

@@ -45,7 +45,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     // Validate the settings before the invitation is used up.
     builder(&args)?;
     #[cfg(feature = "video")]
-    let feeds = cameras::read(&args.source)?;
+    let feeds = cameras::parse_feeds(&args.source)?;
     let log = log::start(args.log.as_deref(), args.log_format)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if args.library.is_empty() && !(args.library_accept.is_empty() && args.library_allow.is_empty()) {
@@ -169,8 +169,8 @@ async fn redeem_invitation(token: &Token, args: &mut Run) -> Outcome {
     Ok(())
 }
 
-/// Waits for a signal to leave. SIGHUP reloads the settings, unless the node's terminal was closed: then it means to
-/// leave.
+/// Waits for a signal to shut down. SIGHUP normally reloads the settings. If the node's terminal has been closed, SIGHUP
+/// shuts the node down instead.
 async fn wait_for_signal(signals: &mut Signals, reload: &Reload) {
     let terminals = terminals();
     while signals.next_kind().await == Signal::Hangup && terminals == self::terminals() {
@@ -178,7 +178,7 @@ async fn wait_for_signal(signals: &mut Signals, reload: &Reload) {
     }
 }
 
-/// Whether the node's output goes to a terminal. This becomes false when the terminal is closed.
+/// Whether standard output and standard error are terminals. Each becomes `false` when its terminal is closed.
 fn terminals() -> [bool; 2] {
     [io::stdout().is_terminal(), io::stderr().is_terminal()]
 }

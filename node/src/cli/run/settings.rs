@@ -20,11 +20,11 @@ use crate::{
     platform::folders,
 };
 
-/// Whether a node can start with these settings, as far as that can be told without starting one.
+/// Validates the settings as far as possible without starting a node.
 pub(in crate::cli) fn check(args: &Run) -> Outcome {
     socket::check_length(&args.at.own_path())?;
     #[cfg(feature = "video")]
-    cameras::read(&args.source)?;
+    cameras::parse_feeds(&args.source)?;
     Ok(builder(args)?.check()?)
 }
 

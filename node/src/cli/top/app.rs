@@ -32,15 +32,16 @@ pub(super) enum Input {
     Key(KeyEvent),
     Snapshot(Box<Snapshot>),
     Event(EventView),
-    /// The node could not be read.
+    /// Polling the node has failed with this error message.
     Trouble(String),
     /// Time has passed, or the terminal has another size.
     Tick,
 }
 
-/// The action required besides redrawing.
+/// What the caller must do after an input, besides redrawing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
+    /// Nothing.
     Stay,
     /// Another track was selected, and its tree must be fetched.
     Track,
@@ -101,18 +102,21 @@ pub(super) enum Kind {
 pub(super) struct App {
     pub(super) colours: bool,
     pub(super) focus: Pane,
-    pub(super) over: Option<Overlay>,
+    pub(super) overlay: Option<Overlay>,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) rows: Vec<Row>,
     pub(super) rates: Rates,
     pub(super) events: VecDeque<EventLine>,
+    /// The error message of the last poll, if that poll failed.
     pub(super) trouble: Option<String>,
-    /// The selected lines of the tree, the tracks, the peers and the events.
+    /// The index of the selected line in each pane: tree, tracks, peers, events.
     pub(super) marked: [usize; 4],
     /// The scroll position of each pane, updated while drawing.
     pub(super) scroll_offsets: [usize; 4],
     track: Option<String>,
+    /// The peers whose subtrees are collapsed.
     folded: BTreeSet<String>,
+    /// The peers that have recently changed their parent, each with the time of the change.
     moved: BTreeMap<String, Instant>,
 }
 
@@ -121,7 +125,7 @@ impl App {
         Self {
             colours,
             focus: Pane::Tree,
-            over: None,
+            overlay: None,
             snapshot: None,
             rows: Vec::new(),
             rates: Rates::default(),
@@ -156,7 +160,7 @@ impl App {
         }
     }
 
-    // --- What the node tells ---------------------------------------------------------------------
+    // --- Snapshots and events --------------------------------------------------------------------
 
     fn on_snapshot(&mut self, now: Instant, mut snapshot: Snapshot) -> Flow {
         self.trouble = None;
@@ -165,33 +169,33 @@ impl App {
             let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
             (rank(&peer.state), name.to_owned(), peer.peer_id.clone())
         });
-        self.rates.take(now, &snapshot.tracks.tracks);
+        self.rates.record(now, &snapshot.tracks.tracks);
         // Discard a tree that was requested before another track was selected.
         let stale = snapshot.tree.as_ref().is_some_and(|tree| Some(&*tree.track) != self.track());
         if !stale {
-            self.note_moves(now, &snapshot);
+            self.record_parent_changes(now, &snapshot);
         }
         self.snapshot = Some(if stale { Snapshot { tree: None, offload: None, ..snapshot } } else { snapshot });
         self.moved.retain(|_, at| now.saturating_duration_since(*at) < MOVE_HIGHLIGHT);
         self.lay_out();
         match self.track {
             Some(_) => Flow::Stay,
-            None => self.choose_first(),
+            None => self.select_default_track(),
         }
     }
 
-    fn choose_first(&mut self) -> Flow {
+    fn select_default_track(&mut self) -> Flow {
         let tracks = self.tracks();
         let live = |track: &&Track| track.state == "live";
         let first = tracks.iter().filter(live).find(|track| track.here.is_some());
         let first = first.or_else(|| tracks.iter().find(live)).or(tracks.first());
         match first.map(|track| track.track.clone()) {
-            Some(track) => self.choose(track),
+            Some(track) => self.select_track(track),
             None => Flow::Stay,
         }
     }
 
-    fn choose(&mut self, track: String) -> Flow {
+    fn select_track(&mut self, track: String) -> Flow {
         if self.track() == Some(&track) {
             return Flow::Stay;
         }
@@ -224,7 +228,7 @@ impl App {
         }
     }
 
-    fn note_moves(&mut self, now: Instant, snapshot: &Snapshot) {
+    fn record_parent_changes(&mut self, now: Instant, snapshot: &Snapshot) {
         let before = self.snapshot.as_ref().and_then(|before| before.tree.as_ref());
         let (Some(before), Some(after)) = (before, &snapshot.tree) else { return };
         let parents: BTreeMap<&str, &TreeNode> = before.nodes.iter().map(|node| (&*node.peer_id, node)).collect();
@@ -275,7 +279,7 @@ impl App {
         }
     }
 
-    // --- Looking ---------------------------------------------------------------------------------
+    // --- Accessors -------------------------------------------------------------------------------
 
     pub(super) fn tracks(&self) -> &[Track] {
         self.snapshot.as_ref().map_or(&[], |snapshot| &snapshot.tracks.tracks)
@@ -318,7 +322,7 @@ impl App {
 
     fn on_key(&mut self, key: KeyEvent) -> Flow {
         let control = key.modifiers.contains(KeyModifiers::CONTROL);
-        match (key.code, self.over.clone()) {
+        match (key.code, self.overlay.clone()) {
             (KeyCode::Char('c'), _) if control => Flow::Quit,
             (KeyCode::Char('q'), None) => Flow::Quit,
             (code, Some(Overlay::Pick(marked))) => self.on_pick_key(code, marked),
@@ -328,8 +332,8 @@ impl App {
         }
     }
 
-    fn set_overlay(&mut self, over: Option<Overlay>) -> Flow {
-        self.over = over;
+    fn set_overlay(&mut self, overlay: Option<Overlay>) -> Flow {
+        self.overlay = overlay;
         Flow::Stay
     }
 
@@ -339,9 +343,9 @@ impl App {
             KeyCode::Up | KeyCode::Char('k') => self.set_overlay(Some(Overlay::Pick(marked.saturating_sub(1)))),
             KeyCode::Down | KeyCode::Char('j') => self.set_overlay(Some(Overlay::Pick((marked + 1).min(last)))),
             KeyCode::Enter => {
-                self.over = None;
+                self.overlay = None;
                 let track = self.tracks().get(marked).map(|track| track.track.clone());
-                track.map_or(Flow::Stay, |track| self.choose(track))
+                track.map_or(Flow::Stay, |track| self.select_track(track))
             }
             KeyCode::Esc | KeyCode::Char('q' | 't') => self.set_overlay(None),
             _ => Flow::Stay,
@@ -353,12 +357,12 @@ impl App {
         match code {
             KeyCode::Tab => self.cycle_focus(1),
             KeyCode::BackTab => self.cycle_focus(3),
-            KeyCode::Up | KeyCode::Char('k') => self.step(-1),
-            KeyCode::Down | KeyCode::Char('j') => self.step(1),
-            KeyCode::PageUp => self.step(-PAGE),
-            KeyCode::PageDown => self.step(PAGE),
-            KeyCode::Home | KeyCode::Char('g') => self.step(isize::MIN),
-            KeyCode::End | KeyCode::Char('G') => self.step(isize::MAX),
+            KeyCode::Up | KeyCode::Char('k') => self.move_selection(-1),
+            KeyCode::Down | KeyCode::Char('j') => self.move_selection(1),
+            KeyCode::PageUp => self.move_selection(-PAGE),
+            KeyCode::PageDown => self.move_selection(PAGE),
+            KeyCode::Home | KeyCode::Char('g') => self.move_selection(isize::MIN),
+            KeyCode::End | KeyCode::Char('G') => self.move_selection(isize::MAX),
             KeyCode::Left | KeyCode::Char('h') if self.focus == Pane::Tree => self.ascend(),
             KeyCode::Right | KeyCode::Char('l') if self.focus == Pane::Tree => self.descend(),
             KeyCode::Char('t') => {
@@ -378,7 +382,7 @@ impl App {
         Flow::Stay
     }
 
-    fn step(&mut self, by: isize) -> Flow {
+    fn move_selection(&mut self, by: isize) -> Flow {
         let last = self.len(self.focus).saturating_sub(1);
         let marked = &mut self.marked[self.focus as usize];
         *marked = marked.saturating_add_signed(by).min(last);
@@ -389,7 +393,7 @@ impl App {
     fn ascend(&mut self) -> Flow {
         let Some(row) = self.row().cloned() else { return Flow::Stay };
         if row.kids > 0 && !self.folded.contains(&row.peer) {
-            return self.fold(&row.peer);
+            return self.toggle_fold(&row.peer);
         }
         if let Some(at) = self.rows.iter().position(|other| Some(&other.peer) == row.parent.as_ref()) {
             self.marked[Pane::Tree as usize] = at;
@@ -400,10 +404,14 @@ impl App {
     /// Unfolds the selected subtree, or moves to its first child.
     fn descend(&mut self) -> Flow {
         let Some(row) = self.row().cloned() else { return Flow::Stay };
-        if self.folded.contains(&row.peer) { self.fold(&row.peer) } else { self.step(isize::from(row.kids > 0)) }
+        if self.folded.contains(&row.peer) {
+            self.toggle_fold(&row.peer)
+        } else {
+            self.move_selection(isize::from(row.kids > 0))
+        }
     }
 
-    fn fold(&mut self, peer: &str) -> Flow {
+    fn toggle_fold(&mut self, peer: &str) -> Flow {
         if !self.folded.remove(peer) {
             self.folded.insert(peer.to_owned());
         }
@@ -414,12 +422,12 @@ impl App {
     fn enter(&mut self) -> Flow {
         match self.focus {
             Pane::Tree => match self.row().cloned() {
-                Some(row) if row.kids > 0 => self.fold(&row.peer),
+                Some(row) if row.kids > 0 => self.toggle_fold(&row.peer),
                 _ => self.inspect(),
             },
             Pane::Tracks => {
                 let track = self.tracks().get(self.marked[Pane::Tracks as usize]).map(|track| track.track.clone());
-                track.map_or(Flow::Stay, |track| self.choose(track))
+                track.map_or(Flow::Stay, |track| self.select_track(track))
             }
             Pane::Peers => self.inspect(),
             Pane::Events => Flow::Stay,
@@ -432,7 +440,7 @@ impl App {
             _ => self.row().map(|row| row.peer.clone()),
         };
         if let Some(peer) = peer {
-            self.over = Some(Overlay::Peer(peer));
+            self.overlay = Some(Overlay::Peer(peer));
         }
         Flow::Stay
     }

@@ -62,7 +62,7 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     canvas.peers(peers, wide);
     canvas.events(feed);
     canvas.foot(foot);
-    match canvas.app.over.clone() {
+    match canvas.app.overlay.clone() {
         Some(Overlay::Help) => canvas.help(area),
         Some(Overlay::Pick(marked)) => canvas.pick(area, marked),
         Some(Overlay::Peer(peer)) => canvas.peer(area, &peer),
@@ -93,11 +93,11 @@ impl Canvas<'_, '_> {
     }
 
     fn dim(&self) -> Style {
-        // Without colours nothing is dimmed: it may be unreadable.
+        // Do not dim text when colours are off: it may be unreadable.
         if self.app.colours { Style::new().add_modifier(Modifier::DIM) } else { Style::new() }
     }
 
-    /// Draws a pane's title line, and returns the area below it.
+    /// Draws a pane's `title`, followed by the summary `told`. Returns the area below that line.
     fn pane(&mut self, area: Rect, pane: Option<Pane>, title: &str, told: &str) -> Rect {
         let focused = pane.is_some_and(|pane| pane == self.app.focus);
         let bold = Style::new().add_modifier(Modifier::BOLD);
@@ -246,7 +246,8 @@ impl Canvas<'_, '_> {
             Span::styled(rest, self.dim()),
         ];
         let sites = self.app.snapshot.as_ref().map(|snapshot| &snapshot.sites);
-        if let Some(site) = sites.and_then(|sites| render::sites::entered(sites, &row.peer, row.parent.as_deref())) {
+        if let Some(site) = sites.and_then(|sites| render::sites::entered_site(sites, &row.peer, row.parent.as_deref()))
+        {
             line.push(Span::styled(format!(" [{site}]"), Style::new().add_modifier(Modifier::BOLD)));
         }
         if self.app.has_moved(self.now, &row.peer) {
@@ -372,9 +373,9 @@ impl Canvas<'_, '_> {
         self.frame.render_widget(Line::from(line), area);
     }
 
-    // --- Over the panes --------------------------------------------------------------------------
+    // --- Overlays --------------------------------------------------------------------------------
 
-    fn over(&mut self, area: Rect, title: &str, lines: Vec<Line<'static>>, width: u16) {
+    fn draw_overlay(&mut self, area: Rect, title: &str, lines: Vec<Line<'static>>, width: u16) {
         let height = u16::try_from(lines.len()).unwrap_or(u16::MAX).saturating_add(2).min(area.height);
         let width = width.min(area.width);
         let place =
@@ -405,7 +406,7 @@ impl Canvas<'_, '_> {
         let line = |(key, what): (&'static str, &'static str)| {
             Line::from(vec![Span::styled(format!("{key:<16}"), bold), Span::raw(what)])
         };
-        self.over(area, "Keys", lines.map(line).to_vec(), 68);
+        self.draw_overlay(area, "Keys", lines.map(line).to_vec(), 68);
     }
 
     fn pick(&mut self, area: Rect, marked: usize) {
@@ -420,7 +421,7 @@ impl Canvas<'_, '_> {
         if lines.is_empty() {
             lines.push(Line::raw("There is no track."));
         }
-        self.over(area, "Track", lines, 60);
+        self.draw_overlay(area, "Track", lines, 60);
     }
 
     fn peer(&mut self, area: Rect, id: &str) {
@@ -449,7 +450,7 @@ impl Canvas<'_, '_> {
         let line = |(what, fact)| Line::from(vec![Span::styled(format!("{what:<11}"), dim), Span::raw(fact)]);
         let lines = facts.into_iter().map(line).collect();
         let title = app.name_of(id).to_owned();
-        self.over(area, &title, lines, 74);
+        self.draw_overlay(area, &title, lines, 74);
     }
 }
 
@@ -464,7 +465,7 @@ fn rate(bytes: u64) -> String {
     format!("{amount:.digits$} {}/s", units[unit])
 }
 
-/// How long ago, in at most five columns.
+/// Formats the age of an event in at most five columns.
 fn age(age: Duration) -> String {
     match age.as_secs() {
         seconds @ 0..60 => format!("{seconds}s"),

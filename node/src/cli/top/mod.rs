@@ -32,8 +32,9 @@ use super::{
 };
 use app::{App, Flow, Input, Snapshot};
 
-/// The polling interval, and the shorter delay after an event.
+/// The interval between snapshots of the node.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay between an event and the extra snapshot that it triggers.
 const EVENT_REFRESH_DELAY: Duration = Duration::from_millis(150);
 /// The interval at which the keyboard thread checks whether to exit.
 const KEY_POLL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -66,18 +67,18 @@ pub(super) async fn top(args: Args) -> Outcome {
     let client = Client::new(args.at.path())?;
     let track = args.track.map(|track| track.to_string());
     // Nothing is drawn before a node has answered.
-    let first = read(&client, track.as_deref()).await?;
+    let first = fetch_snapshot(&client, track.as_deref()).await?;
     let mut signals = Signals::listen()?;
     let (inputs, mut taken) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let (chosen, chosen_by_user) = watch::channel(track.clone());
     let (refresh, refresh_requests) = mpsc::channel(1);
     let reading = tokio::spawn(poll_snapshots(client.clone(), chosen_by_user, refresh_requests, inputs.clone()));
-    let following = tokio::spawn(follow(client, refresh, inputs.clone()));
+    let following = tokio::spawn(forward_events(client, refresh, inputs.clone()));
 
     let mut app = App::new(Style::of_stdout().colours, track);
     let mut flow = app.handle(Instant::now(), Input::Snapshot(Box::new(first)));
     let failed = |error: io::Error| Failure::new(Exit::Internal, format!("the terminal fails: {error}"), "try again");
-    // Restores the terminal on a panic, too.
+    // `try_init` also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init().map_err(failed)?;
     std::thread::spawn(move || read_keys(&inputs));
     let shown = loop {
@@ -108,7 +109,7 @@ pub(super) async fn top(args: Args) -> Outcome {
 }
 
 /// Reads one snapshot of the node.
-async fn read(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
+async fn fetch_snapshot(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
     let (status, peers, tracks) =
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;
     let topics = client.view("/v1/status/topics").await.ok();
@@ -138,7 +139,7 @@ async fn poll_snapshots(
             refresh = timeout(POLL_INTERVAL, refresh_requests.recv()) => if refresh.is_ok() { sleep(EVENT_REFRESH_DELAY).await },
         }
         let track = chosen.borrow_and_update().clone();
-        let input = match read(&client, track.as_deref()).await {
+        let input = match fetch_snapshot(&client, track.as_deref()).await {
             Ok(snapshot) => Input::Snapshot(Box::new(snapshot)),
             Err(failure) => Input::Trouble(failure.view.message),
         };
@@ -148,7 +149,7 @@ async fn poll_snapshots(
     }
 }
 
-async fn follow(client: Client, refresh: mpsc::Sender<()>, inputs: mpsc::Sender<Input>) {
+async fn forward_events(client: Client, refresh: mpsc::Sender<()>, inputs: mpsc::Sender<Input>) {
     loop {
         if let Ok(mut events) = Events::open(&client).await {
             while let Ok(Some(event)) = events.next().await {

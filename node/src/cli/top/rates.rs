@@ -12,7 +12,7 @@ const POINTS_MAX: usize = 300;
 /// The minimum interval between two readings that give a rate.
 const INTERVAL_MIN: Duration = Duration::from_millis(900);
 
-/// Counters of a track in an epoch.
+/// The counters of one publication (epoch) of a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Counters {
     epoch: u64,
@@ -23,6 +23,7 @@ struct Counters {
 /// The node's throughput, summed over all its tracks.
 #[derive(Debug, Default)]
 pub(super) struct Rates {
+    /// The previous reading: its time, and the counters of each track.
     before: Option<(Instant, BTreeMap<String, Counters>)>,
     /// Bytes per second received or published, the oldest first.
     pub(super) bytes_in: VecDeque<u64>,
@@ -33,7 +34,7 @@ pub(super) struct Rates {
 }
 
 impl Rates {
-    pub(super) fn take(&mut self, now: Instant, tracks: &[Track]) {
+    pub(super) fn record(&mut self, now: Instant, tracks: &[Track]) {
         if self.before.as_ref().is_some_and(|(at, _)| now.saturating_duration_since(*at) < INTERVAL_MIN) {
             return;
         }
@@ -51,15 +52,15 @@ impl Rates {
             });
             let sums = grown.fold([0; 3], |sums, more| [0, 1, 2].map(|which| sums[which] + more[which]));
             let [bytes_in, bytes_out, objects_in] = sums.map(|sum| sum as f64 / took);
-            keep(&mut self.bytes_in, bytes_in as u64);
-            keep(&mut self.bytes_out, bytes_out as u64);
+            push_sample(&mut self.bytes_in, bytes_in as u64);
+            push_sample(&mut self.bytes_out, bytes_out as u64);
             self.objects_in = objects_in;
         }
         self.before = Some((now, counted));
     }
 }
 
-fn keep(rates: &mut VecDeque<u64>, rate: u64) {
+fn push_sample(rates: &mut VecDeque<u64>, rate: u64) {
     if rates.len() == POINTS_MAX {
         rates.pop_front();
     }

@@ -212,7 +212,7 @@ fn keys_walk_fold_and_inspect() {
     press(&mut app, &[KeyCode::Right, KeyCode::Right]);
     assert_eq!((app.rows.len(), marked(&app)), (5, id("cellar")), "unfolded, then to the first child");
     press(&mut app, &[KeyCode::Enter]);
-    assert_eq!(app.over, Some(Overlay::Peer(id("cellar"))), "a leaf is inspected");
+    assert_eq!(app.overlay, Some(Overlay::Peer(id("cellar"))), "a leaf is inspected");
     let text = screen(&mut app, now, 80, 24);
     assert!(text.contains("fed by     attic") && text.contains("/ip4/10.0.0.7/tcp/4001"), "{text}");
     assert_eq!(press(&mut app, &[KeyCode::Char('q')]), Flow::Stay, "closes what lies over the panes");

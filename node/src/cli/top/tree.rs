@@ -1,9 +1,9 @@
-//! The tree of a track as rows that can be walked and folded.
+//! The tree of a track as rows that the user can navigate and collapse.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    cli::render::{short, sites::entered},
+    cli::render::{short, sites::entered_site},
     views::{TreeNode, TreeView, sites::Sites},
 };
 
@@ -39,7 +39,7 @@ pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) ->
     for (parent, list) in &mut kids {
         // Sort by site, with relays first, since their subtrees interest users most.
         list.sort_by_cached_key(|peer| {
-            (entered(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
+            (entered_site(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
         });
     }
     let mut walk = Walk { kids: &kids, folded, seen: BTreeSet::new(), rows: Vec::new() };
@@ -49,7 +49,7 @@ pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) ->
     let rest = tops.chain(&view.nodes).map(|node| &*node.peer_id);
     for top in origin.into_iter().chain(rest) {
         if !walk.seen.contains(top) {
-            walk.down(top, None, "", "", "");
+            walk.visit(top, None, "", "", "");
         }
     }
     walk.rows
@@ -63,7 +63,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    fn down(&mut self, peer: &'a str, parent: Option<&str>, before: &str, branch: &str, below: &str) {
+    fn visit(&mut self, peer: &'a str, parent: Option<&str>, before: &str, branch: &str, below: &str) {
         self.seen.insert(peer);
         let kids: Vec<&str> = self.kids.get(peer).into_iter().flatten().copied().collect();
         let row = self.rows.len();
@@ -85,7 +85,7 @@ impl<'a> Walk<'a> {
         for (index, kid) in kids.iter().enumerate() {
             if !self.seen.contains(kid) {
                 let (branch, below) = if index + 1 == kids.len() { ("└─ ", "   ") } else { ("├─ ", "│  ") };
-                self.down(kid, Some(peer), &before, branch, below);
+                self.visit(kid, Some(peer), &before, branch, below);
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::{
     views::topics::{QuestionView, Replied},
 };
 
-/// The part of a failed program's standard error that the asker gets, in bytes.
+/// Maximum number of bytes of a failed program's standard error that are sent to the asker.
 const REASON_BYTES_MAX: usize = 900;
 /// Maximum number of questions queued here for a free job slot. Further questions wait in the node.
 const WAITING_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! `banyan ask`: asks nodes a question, and prints the result at each.
+//! `banyan ask`: sends a question to nodes, and prints each node's answer or failure.
 
 use std::{ffi::OsString, time::Duration};
 

@@ -95,10 +95,10 @@ impl ListenState<'_> {
                     return Err(Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'"));
                 }
             };
-            let (before, mut flow) = (self.messages, self.take(first));
+            let (before, mut flow) = (self.messages, self.handle_line(first));
             while flow == Ok(true) && self.out.len() < BATCH_BYTES {
-                let Some(heard) = lines.ready() else { break };
-                flow = self.take(heard);
+                let Some(heard) = lines.try_next() else { break };
+                flow = self.handle_line(heard);
             }
             if !stdout.write(std::mem::take(&mut self.out).into()).await || !flow? {
                 return Ok(());
@@ -110,7 +110,7 @@ impl ListenState<'_> {
     }
 
     /// Handles one line of the stream, and returns whether to keep listening.
-    fn take(&mut self, heard: Heard) -> Outcome<bool> {
+    fn handle_line(&mut self, heard: Heard) -> Outcome<bool> {
         let is_text = self.args.show.format == Format::Table;
         if !is_text {
             self.out.extend(items(Heard::SCHEMA, std::slice::from_ref(&heard)).bytes());

@@ -92,8 +92,8 @@ impl Lines {
         Self { client, streamed, buffer: BytesMut::new(), searched: 0 }
     }
 
-    /// The next line if it has arrived. Lines that this program does not know are skipped.
-    fn ready<T: View + DeserializeOwned>(&mut self) -> Option<T> {
+    /// The next line, if it is already buffered. Lines of an unknown schema are skipped.
+    fn try_next<T: View + DeserializeOwned>(&mut self) -> Option<T> {
         while let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
             let line = self.buffer.split_to(std::mem::take(&mut self.searched) + at + 1);
             if let Some(envelope) =
@@ -106,17 +106,17 @@ impl Lines {
         None
     }
 
-    /// Waits for the next line. These streams announce their end in a line or never end, so the end of the body means that
-    /// the node is gone. Cancel-safe.
+    /// Waits for the next line. Cancel-safe. A stream that ends normally says so in its last line, so the end of the body
+    /// is reported as a lost connection.
     async fn next<T: View + DeserializeOwned>(&mut self) -> Outcome<T> {
         loop {
-            if let Some(line) = self.ready() {
+            if let Some(line) = self.try_next() {
                 return Ok(line);
             }
             match self.streamed.body.frame().await.filter(|_| self.buffer.len() <= LINE_BYTES_MAX) {
                 Some(Ok(frame)) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
-                Some(Err(error)) => return Err(self.client.lost(&error)),
-                None => return Err(self.client.lost(&io::Error::other("its answer has ended"))),
+                Some(Err(error)) => return Err(self.client.connection_lost(&error)),
+                None => return Err(self.client.connection_lost(&io::Error::other("its answer has ended"))),
             }
         }
     }

@@ -18,7 +18,7 @@ use crate::{
         exit::{Failure, Outcome},
         library::percent_encode,
         pipe,
-        show::{client, shown},
+        show::{client, print_view},
     },
     topics::Topic,
     views::topics::Written,
@@ -101,7 +101,7 @@ async fn write(client: &Client, args: &Args, value: Bytes) -> Outcome {
         (percent_encode(args.topic.as_str()), args.retain || args.remove, args.timeout.as_millis());
     let path = format!("/v1/topics/{topic}?retain={retain}&wait={}&timeout={millis}ms", args.wait);
     let written: Written = client.post(&path, value, args.timeout).await?;
-    shown(args.show.format, written, |_, written| {
+    print_view(args.show.format, written, |_, written| {
         written.receipts.iter().map(|node| name(node) + " has it\n").collect()
     })
 }

@@ -10,7 +10,7 @@ use crate::{
     views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
 };
 
-/// Digits of a package's id that are shown where there is little room.
+/// Number of digits of a package id shown in tables.
 const ID_DIGITS: usize = 12;
 
 /// A table with one row per title, followed by this node's shared folders.
@@ -26,15 +26,15 @@ pub(crate) fn titles(style: Style, library: &LibraryView) -> String {
             if older == 0 { version.to_owned() } else { format!("{version} +{older}") },
             newest.map_or("-".to_owned(), |newest| amount(newest.bytes)),
             title.peers.to_string(),
-            here(title),
+            local_state(title),
         ]
     };
     let rows: Vec<_> = library.titles.iter().map(row).collect();
     table(style, &["NAME", "VERSION", "SIZE", "PEERS", "HERE"], &rows) + &roots(style, library)
 }
 
-/// The local state of a title: that of its newest version, or else of the other version that is here.
-fn here(title: &TitleView) -> String {
+/// The state of each version of `title` that this node has. Older versions are shown with their version number.
+fn local_state(title: &TitleView) -> String {
     let states = title.versions.iter().enumerate().filter_map(|(index, version)| {
         let state = version.here.as_ref()?;
         Some(if index == 0 { state.clone() } else { format!("{state} {}", version.version) })
