@@ -2,10 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes shorter than this are copied together to one write; longer ones are shared.
+/// Buffers shorter than this are copied into one contiguous buffer. Longer ones are shared without a copy.
 pub const COPY_BELOW_BYTES: usize = 16 * 1024;
 
-/// Frames on their way into one write: small ones lie together, large ones are shared.
+/// The frames for one vectored write. Small frames are copied into one buffer; large ones are shared without a copy.
 #[derive(Debug, Default)]
 pub struct Batch {
     parts: Vec<Bytes>,
@@ -15,13 +15,13 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Bytes in it.
+    /// The number of bytes in the batch.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.bytes
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the batch is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.bytes == 0
@@ -32,7 +32,7 @@ impl Batch {
         self.small.reserve(bytes);
     }
 
-    /// Adds what is encoded.
+    /// Calls `encode` to append bytes directly to the batch.
     pub fn encode(&mut self, encode: impl FnOnce(&mut BytesMut)) {
         let before = self.small.len();
         encode(&mut self.small);
@@ -45,20 +45,20 @@ impl Batch {
         if bytes.len() < COPY_BELOW_BYTES {
             self.small.extend_from_slice(bytes);
         } else {
-            self.cut();
+            self.flush_small();
             self.parts.push(bytes.clone());
         }
     }
 
-    fn cut(&mut self) {
+    fn flush_small(&mut self) {
         if !self.small.is_empty() {
             self.parts.push(self.small.split().freeze());
         }
     }
 
-    /// Takes everything out, in order.
+    /// Empties the batch, and returns its buffers in order.
     pub fn take(&mut self) -> Vec<Bytes> {
-        self.cut();
+        self.flush_small();
         self.bytes = 0;
         std::mem::take(&mut self.parts)
     }

@@ -2,7 +2,7 @@
 
 use std::io::{Result, Write};
 
-/// Takes whatever is written to it and keeps its length alone, in bytes.
+/// A writer that counts the bytes written to it, and discards them.
 #[derive(Debug, Default)]
 pub struct Count(pub usize);
 

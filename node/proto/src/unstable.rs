@@ -17,7 +17,7 @@ pub fn ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
-/// The methods of [`Line`] for a type that is shared through an [`Arc`]: another crate may not implement `Line` for `Arc<T>` itself.
+/// The methods of [`Line`] for a type inside an [`Arc`]. The orphan rule forbids other crates to implement `Line` for `Arc<T>`.
 pub trait SharedLine {
     fn epoch(&self) -> u64;
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;

@@ -10,12 +10,12 @@ use std::{
 const BURST: u32 = 100;
 /// Interval at which one failure of a host is forgotten.
 const REFILL: Duration = Duration::from_millis(100);
-/// Failures forgiven for each admitted connection. On hosts with many nodes, some dials always break off.
-const CREDIT: u32 = 4;
+/// Number of failures forgiven for each admitted connection. On a host with many nodes, some dials always fail.
+const FORGIVEN_PER_SUCCESS: u32 = 4;
 /// Maximum number of hosts tracked, at about 100 bytes each.
 const HOSTS_MAX: usize = 4096;
 
-/// A bucket of failures for each host (an IPv4 address, or an IPv6 network of 64 bits).
+/// Counts recent failures per host in a leaky bucket. A host is an IPv4 address, or an IPv6 /64 network.
 #[derive(Debug, Default)]
 pub struct Gate {
     /// The time at which each host's last failure is forgotten.
@@ -23,7 +23,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Whether connections from `host` are accepted, which they are unless it has failed too often.
+    /// Whether connections from `host` are accepted. Returns `false` if the host has failed too often.
     #[must_use]
     pub fn admits(&self, now: Instant, host: IpAddr) -> bool {
         self.until.get(&network(host)).is_none_or(|until| until.saturating_duration_since(now) <= REFILL * (BURST - 1))
@@ -49,7 +49,7 @@ impl Gate {
     pub fn succeeded(&mut self, now: Instant, host: IpAddr) {
         let network = network(host);
         if let Some(until) = self.until.get_mut(&network) {
-            match until.checked_sub(REFILL * CREDIT).filter(|until| *until > now) {
+            match until.checked_sub(REFILL * FORGIVEN_PER_SUCCESS).filter(|until| *until > now) {
                 Some(earlier) => *until = earlier,
                 None => drop(self.until.remove(&network)),
             }
@@ -69,6 +69,7 @@ impl Gate {
     }
 }
 
+/// The table key of `host`: its IPv4 address, or the /64 prefix of its IPv6 address.
 fn network(host: IpAddr) -> [u8; 8] {
     let bits = match host.to_canonical() {
         IpAddr::V4(host) => host.to_ipv6_mapped().octets(),

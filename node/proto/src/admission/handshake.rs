@@ -4,7 +4,7 @@ use banyan_gossip::{MeshName, PeerId};
 
 use super::{InviteId, KEYS_MAX, Keyring, MeshKey};
 
-/// First bytes of a hello, the version last.
+/// The first bytes of a hello. The last of these bytes is the protocol version.
 const MAGIC: [u8; 7] = *b"banyan\x01";
 /// Length of a hello.
 pub const HELLO_BYTES: usize = MAGIC.len() + 8 + 32;
@@ -84,14 +84,14 @@ impl Binding {
     }
 }
 
-/// The secrets for proofs, one for each accepted key. An open mesh has one that all nodes know.
+/// Derives one proof secret from each accepted key. An open mesh has a single secret, which all nodes know.
 fn secrets(keyring: &Keyring) -> Vec<[u8; 32]> {
     let keys = keyring.keys();
     let secret = |key: &[u8]| blake3::derive_key("banyan mesh admission v1", key);
     if keys.is_empty() { vec![secret(&[])] } else { keys.iter().map(|key| secret(key.as_bytes())).collect() }
 }
 
-/// A dialer's nonce that hints at its keys: 16 random bytes, then a hint for each key; the rest stays random.
+/// Builds a dialer's nonce from `random`: 16 random bytes, then one hint for each key. The other bytes stay random.
 #[must_use]
 pub fn hinting_nonce(mut random: [u8; 32], keyring: &Keyring) -> [u8; 32] {
     let (salt, hints) = random.split_at_mut(SALT_BYTES);
@@ -113,7 +113,7 @@ fn invite_secret(secret: &[u8; 32]) -> [u8; 32] {
 }
 
 impl Dialing {
-    /// A dialer and its hello.
+    /// Starts a handshake. Returns the dialer's state and the hello to send.
     #[must_use]
     pub fn new(binding: Binding, nonce: [u8; 32], invite: Option<(InviteId, &[u8; 32])>) -> (Self, [u8; HELLO_BYTES]) {
         let mut hello = [0; HELLO_BYTES];
@@ -128,7 +128,7 @@ impl Dialing {
     /// # Errors
     /// [`NotAdmitted`].
     pub fn answered(&self, answer: &[u8; ANSWER_BYTES], keyring: &Keyring) -> Result<[u8; PROOF_BYTES], NotAdmitted> {
-        let (listener, theirs) = halves(answer);
+        let (listener, theirs) = split_answer(answer);
         let nonces = Nonces { dialer: self.nonce, listener };
         let secrets = self.invite.map_or_else(|| secrets(keyring), |secret| vec![secret]);
         let shown = |secret: &&[u8; 32]| self.binding.proof(secret, Role::Listener, &nonces) == theirs;
@@ -186,7 +186,7 @@ impl Listening {
     }
 }
 
-/// The message to an invited node: the key in use, if there is one.
+/// Encodes the grant: the message that gives an invited node the key in use, if the mesh has a key.
 #[must_use]
 pub fn grant(keyring: &Keyring) -> [u8; GRANT_BYTES] {
     let mut grant = [0; GRANT_BYTES];
@@ -204,7 +204,7 @@ pub fn read_grant(grant: &[u8; GRANT_BYTES]) -> Option<MeshKey> {
     (*keyed == 1).then(|| MeshKey::from_bytes(key.try_into().expect("the rest of a grant is a key")))
 }
 
-fn halves(answer: &[u8; ANSWER_BYTES]) -> ([u8; 32], blake3::Hash) {
+fn split_answer(answer: &[u8; ANSWER_BYTES]) -> ([u8; 32], blake3::Hash) {
     let (nonce, proof) = answer.split_at(32);
     let part = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).expect("half of an answer");
     (part(nonce), blake3::Hash::from(part(proof)))

@@ -5,13 +5,13 @@ use std::{fmt, str::FromStr};
 use banyan_gossip::{MeshName, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::key::{InvalidKey, bare, checked_text, from_checked_text};
+use super::key::{InvalidKey, checked_text, from_checked_text, trim_quotes};
 
 /// First characters of a token's text.
 pub(super) const PREFIX: &str = "bnyi";
 /// Maximum size of a token before its encoding as text, in bytes.
 const TOKEN_BYTES_MAX: usize = 1024;
-/// Most addresses in a token.
+/// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 8;
 
 /// The id of an invitation. Never zero.
@@ -20,7 +20,7 @@ pub type InviteId = [u8; 8];
 /// The inviting node's record of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invite {
-    /// The secret that the guest proves to know.
+    /// The secret that the invited node must prove it knows.
     #[serde(with = "serde_bytes")]
     pub secret: [u8; 32],
     /// The expiry, in milliseconds since 1970.
@@ -29,7 +29,7 @@ pub struct Invite {
     pub uses: u32,
 }
 
-/// The guest's part of an invitation, written as letters and digits.
+/// The invited node's copy of an invitation. Its text form consists of letters and digits.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The mesh to join.
@@ -40,7 +40,7 @@ pub struct Token {
     pub addresses: Vec<String>,
     /// The id of the invitation.
     pub id: InviteId,
-    /// The secret that the guest proves to know.
+    /// The secret that the invited node must prove it knows.
     #[serde(with = "serde_bytes")]
     pub secret: [u8; 32],
 }
@@ -97,7 +97,7 @@ impl FromStr for Token {
 
     /// Parses a token. Line breaks and spaces, which mail programs and terminals insert, are ignored.
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let text: String = text.split_whitespace().map(bare).collect();
+        let text: String = text.split_whitespace().map(trim_quotes).collect();
         let text = text.strip_prefix(PREFIX).ok_or(InvalidToken::Prefix)?;
         let bytes = from_checked_text(text, TOKEN_BYTES_MAX).map_err(|error| match error {
             InvalidKey::Checksum => InvalidToken::Checksum,

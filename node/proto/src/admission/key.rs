@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 /// First characters of a key's text.
 pub(super) const PREFIX: &str = "bnyk";
-/// Bytes of the checksum behind a key in its text.
+/// Length in bytes of the checksum that follows the key in its text form.
 const CHECK_BYTES: usize = 4;
 
 /// The secret that the members of a mesh share: 256 random bits.
@@ -92,11 +92,11 @@ impl FromStr for Fingerprint {
 }
 
 /// Strips the quotes and whitespace that editors, shells and environment files leave around a word.
-pub(super) fn bare(word: &str) -> &str {
+pub(super) fn trim_quotes(word: &str) -> &str {
     word.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}' | '\u{200b}'))
 }
 
-/// Base58 of the bytes and a checksum.
+/// Appends a checksum to `bytes`, and encodes the result in base58.
 pub(super) fn checked_text(bytes: &[u8]) -> String {
     let mut checked = bytes.to_vec();
     checked.extend(&blake3::hash(bytes).as_bytes()[..CHECK_BYTES]);

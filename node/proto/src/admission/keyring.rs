@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use super::{Fingerprint, InvalidKey, Invite, InviteId, MeshKey, key::bare};
+use super::{Fingerprint, InvalidKey, Invite, InviteId, MeshKey, key::trim_quotes};
 
 /// Maximum number of keys that a node accepts.
 pub const KEYS_MAX: usize = 8;
 /// Maximum number of open invitations.
 pub const INVITES_MAX: usize = 256;
 
-/// The keys that a node accepts, the first of which it uses; without any the mesh is open.
+/// The keys that a node accepts. The node uses the first key. Without any key, the mesh is open.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keyring {
     keys: Vec<MeshKey>,
@@ -52,7 +52,7 @@ pub enum InvalidKeys {
         /// The word's length in characters.
         length: usize,
     },
-    /// A key is there twice, or there are too many.
+    /// The text has a duplicate key, or too many keys.
     #[error("line {line}: {reason}")]
     Keyring {
         /// The line, from 1.
@@ -66,10 +66,10 @@ pub enum InvalidKeys {
 }
 
 /// First line of the files that Banyan writes.
-const HEAD: &str = "# Mesh keys of Banyan: the first is used, all are accepted.";
+const FILE_HEADER: &str = "# Mesh keys of Banyan: the first is used, all are accepted.";
 
-/// Keys as text, in files and in variables: one a line, the first is used; `#` begins a comment. Line ends, quotes and a
-/// byte-order mark around a key do no harm.
+/// Parses keys from a file or an environment variable: one key per line, the key in use first. `#` begins a comment. Line
+/// ends, quotes and a byte-order mark around a key are ignored.
 impl FromStr for Keyring {
     type Err = InvalidKeys;
 
@@ -77,9 +77,9 @@ impl FromStr for Keyring {
         let mut ring = Self::default();
         // A file that was copied into a variable may have lost its line breaks. Remove the header, so that it does not
         // comment out the keys.
-        for (index, line) in text.replace(HEAD, "").lines().enumerate() {
+        for (index, line) in text.replace(FILE_HEADER, "").lines().enumerate() {
             let number = index + 1;
-            for word in line.split('#').next().unwrap_or_default().split_whitespace().map(bare) {
+            for word in line.split('#').next().unwrap_or_default().split_whitespace().map(trim_quotes) {
                 let invalid = |reason| InvalidKeys::Key { line: number, reason, length: word.chars().count() };
                 if !word.is_empty() {
                     let key = word.parse().map_err(invalid)?;
@@ -93,16 +93,16 @@ impl FromStr for Keyring {
 }
 
 impl Keyring {
-    /// The keys as [`Keyring::from_str`] reads them.
+    /// Formats the keys as text that [`Keyring::from_str`] can parse.
     #[must_use]
     pub fn to_text(&self) -> String {
-        self.keys.iter().fold(format!("{HEAD}\n"), |text, key| text + &key.to_text() + "\n")
+        self.keys.iter().fold(format!("{FILE_HEADER}\n"), |text, key| text + &key.to_text() + "\n")
     }
 
     /// A keyring that accepts all `keys` and uses the first.
     ///
     /// # Errors
-    /// [`KeyringError::TooManyKeys`], [`KeyringError::Known`] for one that is there twice.
+    /// [`KeyringError::TooManyKeys`], or [`KeyringError::Known`] for a duplicate key.
     pub fn new(keys: impl IntoIterator<Item = MeshKey>) -> Result<Self, KeyringError> {
         let mut ring = Self::default();
         keys.into_iter().try_for_each(|key| ring.install(key))?;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::{invite, key};
 
 /// A word that begins like a secret is masked if it is longer than this.
-const SHOWN_MAX: usize = 12;
+const UNMASKED_LENGTH_MAX: usize = 12;
 
 /// Masks the mesh keys and invitations in `text`, for messages and logs. Only their first letters and lengths remain.
 #[must_use]
@@ -16,7 +16,7 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     loop {
         let (before, found) = rest.split_at(at);
         let end = found.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(found.len());
-        let secret = end > SHOWN_MAX;
+        let secret = end > UNMASKED_LENGTH_MAX;
         shown.push_str(before);
         shown.push_str(&found[..if secret { key::PREFIX.len() } else { end }]);
         if secret {

@@ -1,10 +1,9 @@
 //! Admission to the mesh: mesh keys, the handshake that proves a key, and invitations.
 //!
-//! Right after a connection is authenticated and before any other protocol is answered, both ends
-//! prove on its first stream that they know a key of the mesh. A proof is a keyed BLAKE3 hash over the
-//! peer ids of both ends, both nonces, the mesh name and the role, so that it is worth nothing on any other
-//! connection, in the other direction or in another mesh. A mesh without a key is open: there the
-//! proof shows only that both ends mean the same mesh.
+//! Both ends of a new, authenticated connection prove on its first stream that they know a key of the mesh. No other
+//! protocol is served before that. A proof is a keyed BLAKE3 hash over both peer ids, both nonces, the mesh name and the
+//! role. So it cannot be replayed on another connection, in the other direction or in another mesh. A mesh without a key is
+//! open: there the proof shows only that both ends use the same mesh name.
 //!
 //! | message | bytes |
 //! |---|---|
@@ -13,10 +12,10 @@
 //! | dialer: proof | proof (32) |
 //! | listener, to the invited only: grant | whether the mesh has a key (1), the key or zeros (32) |
 //!
-//! The dialer's nonce hints at its keys. The listener proves first, with the first of its keys that is hinted at, or
-//! else with the key that it *uses*. The dialer responds with the *accepted* key that matches this proof. So two nodes
-//! that accept a common key admit each other, and keys can be rotated without an outage: accept the new key everywhere,
-//! then use it everywhere, then remove the old one.
+//! The dialer's nonce contains a hint for each of its keys. The listener sends its proof first. It takes the first of its
+//! keys that matches a hint, or else the key that it *uses*. The dialer responds with a proof for the same key, if it
+//! *accepts* that key. So two nodes that accept a common key admit each other, and keys can be rotated without an outage:
+//! accept the new key everywhere, then use it everywhere, then remove the old one.
 
 mod gate;
 pub(crate) mod handshake;

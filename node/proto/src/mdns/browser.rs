@@ -16,15 +16,15 @@ use super::{
 const FIRST_DELAY_MS: RangeInclusive<u64> = 520..=620;
 /// First and longest pause between two questions of a search; the pause doubles (RFC 6762, 5.2).
 const QUERY_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// Ages at which a record is asked for again, in percent of its TTL, each plus up to 2 (RFC 6762, 5.2).
+/// Ages at which a record is refreshed, in percent of its TTL. Jitter adds up to 2 points (RFC 6762, 5.2).
 const REFRESH_PERCENT: [u32; 2] = [80, 90];
 /// A query also replaces the refreshes that would be due within this percentage of the TTL.
 const EARLY_PERCENT: u32 = 5;
-/// Minimum time from a query to the next refresh, however short the TTLs that other hosts choose.
+/// Minimum time from a query to the next refresh. It applies even if other hosts choose very short TTLs.
 const REFRESH_GAP: Duration = Duration::from_secs(5);
 /// Longest TTL that is honoured: the longest that RFC 6762, 10 recommends.
 const TTL_MAX: Duration = Duration::from_secs(4500);
-/// Most instances in the cache, at up to 350 bytes each.
+/// Maximum number of cached instances. Each takes up to 350 bytes.
 pub(super) const INSTANCES_MAX: usize = 1024;
 /// Maximum number of packets for one query; about 25 known answers fit into each.
 const QUESTION_PACKETS_MAX: usize = 16;
@@ -53,11 +53,11 @@ pub(super) struct Browser {
     service: Name,
     cache: BTreeMap<Name, Cached>,
     /// Time of the next query, and the interval after it.
-    search: (Instant, Duration),
+    next_search: (Instant, Duration),
     /// Time at which any host last queried the service.
     last_question: Option<Instant>,
-    /// This host's jitter, from 0 to 1, within the 2 % by which refreshes vary. It is drawn once for all records;
-    /// otherwise every host in a crowd would draw about zero for some record.
+    /// This host's refresh jitter, from 0 to 1; 1 delays a refresh by 2 % of the TTL. All records share one random value.
+    /// With a value per record, each host on a large network would get almost zero for some record.
     refresh_jitter: f64,
     rng: fastrand::Rng,
 }
@@ -68,7 +68,7 @@ impl Browser {
             has_enough_peers: false,
             service: Name::new(SERVICE),
             cache: BTreeMap::new(),
-            search: (now + jitter(&mut rng, FIRST_DELAY_MS), QUERY_INTERVALS.0),
+            next_search: (now + jitter(&mut rng, FIRST_DELAY_MS), QUERY_INTERVALS.0),
             last_question: None,
             refresh_jitter: rng.f64(),
             rng,
@@ -124,7 +124,7 @@ impl Browser {
         let mut silenced = query.answers.iter().filter_map(|record| self.instance_of(record));
         if query.questions.iter().any(is_same) && silenced.all(|instance| self.cache.contains_key(instance)) {
             // The rest of a truncated list may suppress answers from instances that this host is still searching for.
-            let (at, pause) = self.search;
+            let (at, pause) = self.next_search;
             if !query.is_truncated && at <= now + pause / 4 {
                 self.advance_search(now);
             }
@@ -150,7 +150,7 @@ impl Browser {
 
     pub(super) fn deadline(&self) -> Instant {
         let expiries = self.cache.values().map(|cached| cached.at_percent(100));
-        expiries.chain(self.refresh_at()).fold(self.search.0, Instant::min)
+        expiries.chain(self.refresh_at()).fold(self.next_search.0, Instant::min)
     }
 
     pub(super) fn on_timeout(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
@@ -159,21 +159,21 @@ impl Browser {
         if self.cache.is_empty() && !was_empty {
             // Even this node's own record has expired, so the network was down. Restart the search, as nothing is left
             // to refresh.
-            self.search = (now + jitter(&mut self.rng, FIRST_DELAY_MS), QUERY_INTERVALS.0);
+            self.next_search = (now + jitter(&mut self.rng, FIRST_DELAY_MS), QUERY_INTERVALS.0);
         }
-        let searches = self.search.0 <= now;
+        let searches = self.next_search.0 <= now;
         if searches {
             self.advance_search(now);
         }
         if (searches && !self.has_enough_peers) || self.refresh_at().is_some_and(|at| at <= now) {
-            self.ask(now, outputs);
+            self.send_query(now, outputs);
             self.note_question(now);
         }
     }
 
     fn advance_search(&mut self, now: Instant) {
-        let (at, pause) = self.search;
-        self.search = (at.max(now) + pause, (2 * pause).min(QUERY_INTERVALS.1));
+        let (at, pause) = self.next_search;
+        self.next_search = (at.max(now) + pause, (2 * pause).min(QUERY_INTERVALS.1));
     }
 
     fn note_question(&mut self, now: Instant) {
@@ -189,7 +189,7 @@ impl Browser {
     }
 
     /// Sends a query. Records with over half of their TTL left are listed as known answers (RFC 6762, 7.1 and 7.2).
-    fn ask(&self, now: Instant, outputs: &mut VecDeque<Output>) {
+    fn send_query(&self, now: Instant, outputs: &mut VecDeque<Output>) {
         let mut query = Message { questions: vec![self.question()], ..Message::default() };
         let (mut bytes, mut packets) = (QUERY_BYTES, 1);
         for (instance, cached) in self.cache.iter().filter(|(_, cached)| cached.at_percent(50) > now) {

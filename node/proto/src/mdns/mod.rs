@@ -5,8 +5,8 @@
 //! `browser` finds the others.
 //!
 //! Three rules limit the traffic among many hosts. A new node announces itself first, and queries only if too few peers
-//! connect. A query lists the instances that its sender knows, and these do not respond. A query by any host counts for
-//! all hosts. So a stable network carries about one answer per node and TTL.
+//! connect. A query lists the instances that its sender knows, and these do not respond. One host's query replaces the same
+//! query of all other hosts. So a stable network carries about one answer per node and TTL.
 
 mod browser;
 mod packet;
@@ -29,14 +29,14 @@ use responder::Responder;
 pub const PORT: u16 = 5353;
 const SERVICE: &str = "_p2p._udp.local";
 
-/// TTL of this node's records among few instances, in seconds. Records are refreshed at 80 % of their TTL, so this also
-/// bounds how long two networks that were joined take to notice each other.
+/// TTL of this node's records on a network with few instances, in seconds. Records are refreshed at 80 % of their TTL. So
+/// after two networks are joined, their nodes find each other within this time.
 const TTL_FEW_S: u32 = 60;
-/// TTL among [`CROWD`] instances or more, in seconds: the value of RFC 6762, 10.
+/// TTL among [`CROWD_INSTANCES`] instances or more, in seconds: the value of RFC 6762, 10.
 const TTL_CROWD_S: u32 = 120;
-const CROWD: usize = 16;
+const CROWD_INSTANCES: usize = 16;
 
-/// The contents of this node's records. Entries that do not fit one packet are left out, so the best come first.
+/// The contents of this node's records. List the best entries first: those that do not fit one packet are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Offer {
     /// The strings of the TXT record. Without any, nothing is offered.
@@ -76,8 +76,8 @@ pub struct Mdns {
 }
 
 impl Mdns {
-    /// `label` names the instance and its host. It must have 1 to 63 letters and digits, and be random enough to be unique,
-    /// because it is not probed for (RFC 6762, 8.1).
+    /// Creates the state machine. `label` names the instance and its host, and must have 1 to 63 letters and digits. It
+    /// must be random enough to be unique, because there is no probing for name conflicts (RFC 6762, 8.1).
     #[must_use]
     pub fn new(now: Instant, label: &str, mut rng: fastrand::Rng) -> Self {
         Self { responder: Responder::new(label, rng.fork()), browser: Browser::new(now, rng), outputs: VecDeque::new() }
@@ -88,7 +88,7 @@ impl Mdns {
         self.responder.set_offer(now, offer, &mut self.outputs);
     }
 
-    /// A node that has enough peers only refreshes its cache, and does not search.
+    /// Sets whether this node has enough peers. If so, it only refreshes its cache, and does not search.
     pub const fn set_has_enough_peers(&mut self, has_enough: bool) {
         self.browser.has_enough_peers = has_enough;
     }
@@ -105,7 +105,7 @@ impl Mdns {
             (true, true) => {
                 self.responder.on_response(&message);
                 self.browser.on_response(now, from.ip(), &message, &mut self.outputs);
-                self.responder.ttl_s = if self.browser.instances() < CROWD { TTL_FEW_S } else { TTL_CROWD_S };
+                self.responder.ttl_s = if self.browser.instances() < CROWD_INSTANCES { TTL_FEW_S } else { TTL_CROWD_S };
             }
             // RFC 6762, 6: responses from other ports must be ignored.
             (true, false) => {}

@@ -6,11 +6,11 @@ use std::{collections::BTreeMap, net::IpAddr};
 pub const SEND_BYTES_MAX: usize = 1_232;
 /// Longest packet that is read, in bytes (RFC 6762, 17).
 pub const READ_BYTES_MAX: usize = 9_000;
-/// Most questions, and most records of each section, that a message may have.
+/// Maximum number of entries in each section of a message.
 const ENTRIES_MAX: usize = 512;
 /// Longest name, in bytes (RFC 6762, appendix C).
 const NAME_BYTES_MAX: usize = 255;
-/// Most compression pointers that are followed in one name.
+/// Maximum number of compression pointers followed in one name.
 const POINTERS_MAX: usize = 16;
 
 /// Record types.
@@ -39,7 +39,7 @@ const OPCODE_AND_RCODE: u16 = 0x780f;
 pub struct Name(Vec<u8>);
 
 impl Name {
-    /// The name that is written with dots. Its labels must have 1 to 63 bytes.
+    /// Parses a name in dotted form. Each label must have 1 to 63 bytes.
     pub(super) fn new(dotted: &str) -> Self {
         let mut name = Self::default();
         dotted.split('.').for_each(|label| name.push(label.as_bytes()));
@@ -51,7 +51,7 @@ impl Name {
         self.0.extend(label.iter().map(u8::to_ascii_lowercase));
     }
 
-    /// The most bytes that the name takes in a packet that already holds the name `earlier`.
+    /// An upper bound on the name's encoded length in a packet that already contains the name `earlier`.
     pub(super) fn compressed_len(&self, earlier: &Self) -> usize {
         match self.0.first().map(|length| self.0.split_at(1 + usize::from(*length))) {
             Some((label, parent)) if parent == earlier.0 => label.len() + 2,
@@ -158,6 +158,7 @@ impl Message {
     }
 }
 
+/// The class field of a question or record, with its top bit set to `flag`.
 const fn class(flag: bool) -> u16 {
     if flag { CLASS_INTERNET | CLASS_FLAG } else { CLASS_INTERNET }
 }

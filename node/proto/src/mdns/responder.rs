@@ -18,11 +18,11 @@ const ALL_SERVICES: &str = "_services._dns-sd._udp.local";
 const SHARED_DELAY_MS: RangeInclusive<u64> = 20..=120;
 /// Delay of an answer while more known answers are on their way (RFC 6762, 7.2).
 const TRUNCATED_DELAY_MS: RangeInclusive<u64> = 400..=500;
-/// Least time between two multicast responses (RFC 6762, 6).
+/// Minimum interval between multicast responses (RFC 6762, 6).
 const MULTICAST_GAP: Duration = Duration::from_secs(1);
-/// Announcements after a change (RFC 6762, 8.3).
+/// Number of announcements sent after the records change (RFC 6762, 8.3).
 const ANNOUNCEMENTS: u8 = 2;
-/// Most unicast responses in one second.
+/// Maximum number of unicast responses per second.
 pub(super) const UNICASTS_MAX: u32 = 20;
 /// TTL in an answer to a one-shot query, in seconds (RFC 6762, 6.7).
 const ONE_SHOT_TTL_S: u32 = 10;
@@ -110,7 +110,7 @@ impl Responder {
         records
     }
 
-    /// The indexes of the records that answer `question`. If this node's name has no record of that type, its NSEC record.
+    /// The indexes of the records that answer `question`. If the name has no record of that type, returns its NSEC record.
     fn answers_to(&self, question: &Question) -> Vec<usize> {
         let named = (0..self.records.len()).filter(|index| self.records[*index].name == question.name);
         let kind_of = |index: &usize| self.records[*index].data.kind();
@@ -158,11 +158,11 @@ impl Responder {
             }
         }
         if !direct.is_empty() {
-            self.unicast(now, from, &Message { id: query.id, ..self.response(&direct) }, outputs);
+            self.send_unicast(now, from, &Message { id: query.id, ..self.build_response(&direct) }, outputs);
         }
     }
 
-    /// Answers a resolver that is no full mDNS host, such as `dig`, as a unicast DNS server would (RFC 6762, 6.7).
+    /// Answers a simple resolver such as `dig`, in the way of a unicast DNS server (RFC 6762, 6.7).
     pub(super) fn on_one_shot_query(
         &mut self,
         now: Instant,
@@ -174,14 +174,15 @@ impl Responder {
         if indexes.is_empty() {
             return;
         }
-        let mut response = Message { id: query.id, questions: query.questions.clone(), ..self.response(&indexes) };
+        let mut response =
+            Message { id: query.id, questions: query.questions.clone(), ..self.build_response(&indexes) };
         for record in response.answers.iter_mut().chain(&mut response.additional) {
             (record.ttl_s, record.flush) = (ONE_SHOT_TTL_S, false);
         }
-        self.unicast(now, from, &response, outputs);
+        self.send_unicast(now, from, &response, outputs);
     }
 
-    fn unicast(&mut self, now: Instant, to: SocketAddr, response: &Message, outputs: &mut VecDeque<Output>) {
+    fn send_unicast(&mut self, now: Instant, to: SocketAddr, response: &Message, outputs: &mut VecDeque<Output>) {
         let (since, sent) =
             self.unicasts.filter(|(since, _)| now < *since + Duration::from_secs(1)).unwrap_or((now, 0));
         let packet = response.encode();
@@ -202,8 +203,8 @@ impl Responder {
         }
     }
 
-    /// A response with these records, and with the records that the asker will want next (RFC 6763, 12).
-    fn response(&self, indexes: &[usize]) -> Message {
+    /// Builds a response from the records at `indexes`, plus the records that the querier will need next (RFC 6763, 12).
+    fn build_response(&self, indexes: &[usize]) -> Message {
         let answers = || indexes.iter().map(|index| &self.records[*index]);
         let names_instance = answers().any(|record| matches!(&record.data, Data::Ptr(to) if *to == self.instance));
         let names_host = answers().any(|record| matches!(record.data, Data::Srv { .. } | Data::Ip(_)));
@@ -237,7 +238,7 @@ impl Responder {
         }
         self.pending.retain(|index, _| !due.contains(index));
         self.last_multicast = Some(now);
-        outputs.push_back(Output::Multicast(self.response(&due).encode()));
+        outputs.push_back(Output::Multicast(self.build_response(&due).encode()));
     }
 }
 

@@ -1,11 +1,11 @@
 //! Adaptive size of a send buffer, so that it holds a short time's worth of data at any connection speed.
 //!
-//! Bytes in a buffer cannot be taken back, and hide a full link from the node. With large buffers, thirty children on an uplink of
-//! 10 Mbit/s hold three seconds of it. With small ones a fast connection needs many system calls.
+//! Buffered bytes cannot be withdrawn, and they hide congestion from the node. With large buffers, thirty children on a 10
+//! Mbit/s uplink queue three seconds of data. With small buffers, a fast connection needs many system calls.
 
 use std::time::Duration;
 
-/// The allowance doubles if the writer waited less than the first time, and halves if it waited more than the second.
+/// The target range of a writer's wait. The allowance doubles after a shorter wait, and halves after a longer one.
 const TARGET_WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
 
 /// The number of bytes that a connection may buffer. It starts at the minimum.
@@ -16,7 +16,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// The least allowance: one record of TLS.
+    /// The minimum allowance: one TLS record.
     pub const LEAST_BYTES: usize = 16 * 1024;
 
     /// An allowance that may grow to `most` bytes.

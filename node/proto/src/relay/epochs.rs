@@ -1,8 +1,9 @@
 //! The epochs of a track at one node: which epoch is stored, where its pull starts, and which epochs local subscribers have yet
 //! to read.
 //!
-//! A subscriber that joined before a publication began gets all of it, or a gap if the beginning is gone. A later subscriber
-//! chooses its start; if the publication has ended, it waits for the next one, unless it asks for the stored objects.
+//! A subscriber that joined before a publication began gets the whole publication, with a gap if the beginning was evicted.
+//! A later subscriber chooses its start. If the publication has already ended, that subscriber waits for the next one,
+//! unless it asks for the stored objects.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,8 +15,8 @@ use super::{Mode, Start, Track, track::ReaderId};
 /// Maximum number of epochs queued for a slow subscriber. Each keeps its ring in memory.
 const LINES_MAX: usize = 4;
 
-/// A publication younger than this is pulled from its beginning, and kept for the members that wait for it. So a node
-/// that finds its parent late still gets the first object.
+/// A publication younger than this is pulled from its beginning, and its objects are kept for members that are still
+/// joining. So a node that finds its parent late still gets the first object.
 pub const YOUNG: Duration = Duration::from_secs(5);
 
 /// The shared state of one epoch of a track.
@@ -71,7 +72,7 @@ struct LocalSubscriber<L> {
 #[derive(Debug)]
 pub struct Epochs<L> {
     line: Option<L>,
-    /// The publication that the tree follows (no other may begin), and when its age was reported.
+    /// The publication that the tree follows, and when its age was reported. No line is created for any other epoch.
     following: Option<(Publication, Instant)>,
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
     next_place: u64,
@@ -98,7 +99,7 @@ impl<L: Line> Epochs<L> {
 
     // --- Epochs ------------------------------------------------------------------------------
 
-    /// Records the publication that the tree now follows. Its epoch may be lower than the last, if that one's origin is gone.
+    /// Records the publication that the tree now follows. The epoch may decrease if the previous epoch's origin is gone.
     pub const fn follow(&mut self, now: Instant, publication: Publication) {
         self.following = Some((publication, now));
     }
@@ -116,8 +117,8 @@ impl<L: Line> Epochs<L> {
         self.age(now).is_some_and(|age| age < YOUNG)
     }
 
-    /// Whether a subscriber came before the publication that is followed began.
-    fn came_before(&self, place: &LocalSubscriber<L>) -> bool {
+    /// Whether the subscriber joined before the followed publication began.
+    fn joined_before_start(&self, place: &LocalSubscriber<L>) -> bool {
         self.following.is_some_and(|(publication, at)| match publication.age {
             Some(age) => at.checked_duration_since(place.joined).is_some_and(|waited| waited >= age),
             None => !place.published,
@@ -131,7 +132,7 @@ impl<L: Line> Epochs<L> {
         let start = match place.wants {
             Start::Id(id) if !seen_another => Start::Id(id),
             // Even if the beginning has been evicted everywhere: that is reported as a gap.
-            _ if self.came_before(place) => Start::Id(0),
+            _ if self.joined_before_start(place) => Start::Id(0),
             Start::Latest if !seen_another && ended => return None,
             Start::Latest if !seen_another => Start::Late(begin.latest),
             Start::Newest if !seen_another => Start::Late(begin.newest),
@@ -140,9 +141,9 @@ impl<L: Line> Epochs<L> {
         Some(from_zero_if_finite(start, mode, ended))
     }
 
-    /// The start of a pull of this epoch: after the objects that are here, or else at the earliest start that a local
-    /// subscriber wants, and early enough to serve children. A volunteer takes all that the parent holds, since its
-    /// children may be orphans.
+    /// Where a pull of `epoch` starts. If this node already stores the epoch, the pull continues after the stored objects.
+    /// Otherwise it starts early enough for all local subscribers and for children. A volunteer requests everything that
+    /// the parent holds, since its children may be orphans.
     #[must_use]
     pub fn start_of(&self, now: Instant, epoch: u64) -> Start {
         if let Some(line) = self.line.as_ref().filter(|line| line.epoch() == epoch) {
@@ -154,7 +155,7 @@ impl<L: Line> Epochs<L> {
         let wanted = self.places.values().map(|place| match place.wants {
             // A subscriber that has seen an epoch wants the next one whole.
             _ if young || !place.lines.is_empty() => Start::Oldest,
-            Start::Latest if self.came_before(place) => Start::Oldest,
+            Start::Latest if self.joined_before_start(place) => Start::Oldest,
             Start::Latest => Start::Stable,
             // The id may be in the future, and other readers would have to wait for it.
             Start::Id(_) => Start::Oldest,
@@ -170,14 +171,14 @@ impl<L: Line> Epochs<L> {
         line.map_or(0, |line| line.with(|track| track.marks().known_header()))
     }
 
-    /// The line of `epoch`, created with `line` if needed; see [`Epochs::begin`]. `None` if the tree now follows another epoch,
-    /// in which case the calling pull is about to be stopped.
+    /// Returns the line of `epoch`, and creates it with `line` if needed; see [`Epochs::begin`]. Returns `None` if the tree
+    /// now follows another epoch. The calling pull is then about to be stopped.
     pub fn line_of(&mut self, now: Instant, epoch: u64, late: Late, line: impl FnOnce() -> L) -> Option<&L> {
         if self.following.is_none_or(|(publication, _)| publication.epoch != epoch) {
             return None;
         }
         if self.line.as_ref().is_none_or(|line| line.epoch() != epoch) {
-            self.hold(now, line(), late);
+            self.set_current_line(now, line(), late);
         }
         self.line.as_ref()
     }
@@ -186,10 +187,11 @@ impl<L: Line> Epochs<L> {
     /// nothing.
     pub fn begin(&mut self, now: Instant, line: L) {
         self.follow(now, Publication { epoch: line.epoch(), age: Some(Duration::ZERO), ended: false });
-        self.hold(now, line, Late::default());
+        self.set_current_line(now, line, Late::default());
     }
 
-    fn hold(&mut self, now: Instant, line: L, late: Late) {
+    /// Makes `line` the current epoch, and opens readers on it for the local subscribers.
+    fn set_current_line(&mut self, now: Instant, line: L, late: Late) {
         let mode = line.with(|track| track.mode());
         let starts = self.places.iter().filter_map(|(id, place)| Some((*id, self.start_in(place, late, mode)?)));
         for (id, start) in starts.collect::<Vec<_>>() {
@@ -250,8 +252,8 @@ impl<L: Line> Epochs<L> {
         }
     }
 
-    /// The number of epochs that a local subscriber skipped or left before their end. It has missed an unknown number of
-    /// objects of each, at least one.
+    /// The number of epochs that a local subscriber skipped or left before their end. In each of these epochs it missed at
+    /// least one object; the exact number is unknown.
     #[must_use]
     pub fn cut_short(&self, id: PlaceId) -> u64 {
         self.places.get(&id).map_or(0, |place| place.cut_short)

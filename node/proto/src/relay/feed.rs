@@ -22,8 +22,9 @@ pub struct Feed {
     /// The unsent chunks of the header, the last one first.
     header: Vec<Chunk>,
     sent_stable: u64,
-    /// Whether the child supports start points, and the last start point sent to it.
+    /// Whether the child supports start points.
     marks: bool,
+    /// The last start point sent to the child.
     sent_start: Option<u64>,
     /// Whether the end or the cut-off has been sent.
     ended: bool,
@@ -33,7 +34,7 @@ pub struct Feed {
 /// The result of [`Feed::fill`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filled {
-    /// The child was cut off and notified: close the stream once no more frames are produced.
+    /// The child was cut off for stalling the track, and was notified. Close the stream once `fill` yields no frames.
     pub cut_off: bool,
     /// An acknowledgement that arrived ahead of the data has taken effect: wake the publisher, or notify the parent.
     pub acked: bool,
@@ -47,7 +48,7 @@ pub struct NotAnAck;
 impl Feed {
     /// Opens a reader at `start` for a child that does not support start points.
     pub fn new(now: Instant, track: &mut Track, epoch: u64, start: Start) -> Self {
-        Self::begin(now, track, epoch, start, None)
+        Self::open(now, track, epoch, start, None)
     }
 
     /// Opens a reader at the start that the child's `opening` requests.
@@ -62,7 +63,7 @@ impl Feed {
     /// Opens a reader for a child that supports start points. `header`: the id after the header that the child has, or 0.
     pub fn new_marked(now: Instant, track: &mut Track, epoch: u64, start: Start, header: u64) -> Self {
         let (start, late) = track.late_start(start);
-        let mut feed = Self::begin(now, track, epoch, start, Some(late));
+        let mut feed = Self::open(now, track, epoch, start, Some(late));
         let begin = track.marks().header_at(late).filter(|known| known.ids().1 != header);
         // Send the header even if its objects follow anyway: the child's readers reach the start point before its mark arrives.
         if let Some(known) = begin.filter(|_| track.integrity() == Integrity::None) {
@@ -71,7 +72,7 @@ impl Feed {
         feed
     }
 
-    fn begin(now: Instant, track: &mut Track, epoch: u64, start: Start, late: Option<u64>) -> Self {
+    fn open(now: Instant, track: &mut Track, epoch: u64, start: Start, late: Option<u64>) -> Self {
         let (reader, from) = track.open_reader(now, ReaderKind::Child, start);
         let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
         let marks = late.is_some();
@@ -94,7 +95,7 @@ impl Feed {
         self.reader
     }
 
-    /// Sets the number of the child's lenders. The child gets stubs for their share.
+    /// Sets the number of the child's lenders. The chunks that the lenders supply are replaced by stubs.
     pub fn set_lenders(&mut self, lenders: u8) {
         self.splitter.set_lenders(lenders);
     }
@@ -152,7 +153,7 @@ impl Feed {
     }
 }
 
-/// The id below which a child has consumed everything, for [`Track::ack`]. Acknowledgements are cumulative.
+/// Returns the id in an acknowledgement, for [`Track::ack`]. The child has consumed all objects below that id.
 ///
 /// # Errors
 /// [`NotAnAck`] if `frame` is of any other kind.

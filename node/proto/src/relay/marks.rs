@@ -13,7 +13,7 @@ use super::{frame::Chunk, ring::Ring};
 
 /// Maximum size of a header in bytes; a larger one is dropped.
 pub const HEADER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Start points that are remembered: more than a ring holds of any video; the oldest go first.
+/// Maximum number of stored start points; the oldest is evicted first. A ring of video never holds this many.
 const STARTS_MAX: usize = 256;
 
 /// The role of an object for a late reader.
@@ -22,7 +22,7 @@ pub enum Mark {
     /// An ordinary object.
     #[default]
     Plain,
-    /// A reader can begin with it, once it has the header.
+    /// A start point: a reader that has the header can begin with this object.
     Start,
     /// A part of the header. Consecutive parts form one header, which applies to the start points after it.
     Header,
@@ -89,7 +89,7 @@ pub struct Marks {
     pending_header: Option<Header>,
     /// The header of the next start point.
     header: Option<Arc<Header>>,
-    /// The start point that the first parent named before it sent anything.
+    /// The start point that the first parent announced before it sent any object.
     announced: Option<u64>,
 }
 
@@ -113,7 +113,7 @@ impl Marks {
             }
             Mark::Start => {
                 self.header = self.pending_header.take().map(Arc::new).or_else(|| self.header.take());
-                self.add(id, self.header.clone(), ring);
+                self.add_start(id, self.header.clone(), ring);
             }
         }
     }
@@ -131,7 +131,7 @@ impl Marks {
     /// Records a start point from the parent. It is ignored if its header is not available.
     pub fn take_start(&mut self, start: StartPoint, ring: &Ring) {
         if start.header.0 == start.header.1 {
-            return self.add(start.id, None, ring);
+            return self.add_start(start.id, None, ring);
         }
         let is = |header: &Header| header.ids == start.header;
         if !self.header.as_deref().is_some_and(is) {
@@ -144,10 +144,10 @@ impl Marks {
             let Some(header) = found.filter(is) else { return };
             self.header = Some(Arc::new(header));
         }
-        self.add(start.id, self.header.clone(), ring);
+        self.add_start(start.id, self.header.clone(), ring);
     }
 
-    fn add(&mut self, id: u64, header: Option<Arc<Header>>, ring: &Ring) {
+    fn add_start(&mut self, id: u64, header: Option<Arc<Header>>, ring: &Ring) {
         if self.starts.back().is_some_and(|(newest, _)| *newest >= id) || id < ring.oldest() {
             return;
         }
@@ -157,7 +157,7 @@ impl Marks {
         self.starts.push_back((id, header));
     }
 
-    /// The newest start point that is held.
+    /// The newest start point that is still in `ring`.
     #[must_use]
     pub fn newest(&self, ring: &Ring) -> Option<u64> {
         self.starts.back().map(|(id, _)| *id).filter(|id| *id >= ring.oldest())
@@ -169,7 +169,7 @@ impl Marks {
     }
 
     /// The start point for a new reader: the newest stored one, or else the announced one.
-    pub(super) fn for_newcomer(&self, ring: &Ring) -> Option<u64> {
+    pub(super) fn start_for_new_reader(&self, ring: &Ring) -> Option<u64> {
         self.newest(ring).or(self.announced.filter(|id| *id >= ring.oldest()))
     }
 
@@ -179,7 +179,7 @@ impl Marks {
         self.starts.iter().map(|(id, _)| *id).find(|id| *id >= ring.oldest())
     }
 
-    /// The newest start point after `told` and before `id`, to announce to a child that has read up to `id`.
+    /// The newest start point between `told`, the last one sent to a child, and `id`, the child's read position.
     #[must_use]
     pub fn between(&self, told: Option<u64>, id: u64) -> Option<StartPoint> {
         let (start, header) = self.starts.iter().rev().find(|(start, _)| *start < id)?;
@@ -198,7 +198,7 @@ impl Marks {
         header.filter(|header| header.ids.1 <= id)
     }
 
-    /// The id after the header that is known; 0 if none is.
+    /// The id after the current header's last object; 0 if there is no header.
     #[must_use]
     pub fn known_header(&self) -> u64 {
         self.header.as_ref().map_or(0, |header| header.ids.1)

@@ -9,7 +9,7 @@
 /// Maximum total bytes in a node's rings. Unacknowledged objects of reliable tracks that other nodes publish may exceed it.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The least share of a ring: enough for a burst of small objects.
+/// The minimum share of a ring: enough for a burst of small objects.
 const SHARE_BYTES_MIN: usize = 64 * 1024;
 
 /// The size and the mode of a ring.
@@ -43,8 +43,8 @@ impl Shares {
         if live { self.live } else { self.reliable }
     }
 
-    /// The next shares, given the rings' `holdings` under the present ones. `bytes_max` is a ring's limit when memory
-    /// is plentiful.
+    /// Computes new shares from the rings' current sizes, `holdings`. `bytes_max` is one ring's limit when memory is
+    /// plentiful, and `total_max` is the limit for all rings together.
     #[must_use]
     pub fn next(&self, holdings: &[Holding], bytes_max: usize, total_max: usize) -> Self {
         // Assume that a ring that has filled three quarters of its share wants the maximum.

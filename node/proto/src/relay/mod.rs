@@ -50,7 +50,7 @@ pub enum Integrity {
 /// The settings of a publication, which its origin signs in the deed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Terms {
-    /// The treatment of subscribers that cannot keep up.
+    /// How subscribers that cannot keep up are handled.
     pub mode: Mode,
     /// Whether the objects are signed.
     pub integrity: Integrity,

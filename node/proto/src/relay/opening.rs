@@ -14,7 +14,7 @@ pub struct Opening {
     /// The track.
     #[serde(rename = "n")]
     pub track: TrackName,
-    /// The ticket that the parent gave.
+    /// The ticket: a number that the parent issued when it accepted the child.
     #[serde(rename = "k")]
     pub ticket: u64,
     /// The epoch that the child follows.

@@ -13,11 +13,11 @@ use super::{
 };
 
 /// Delay for coalescing acknowledgements.
-const COALESCE: Duration = Duration::from_millis(10);
+const COALESCE_DELAY: Duration = Duration::from_millis(10);
 /// An acknowledgement is sent without delay once this many consumed bytes are unacknowledged.
 const COALESCE_BYTES: usize = 1024 * 1024;
-/// The coalescing delay on a slow track. One acknowledgement per object would cost as much as the objects themselves (30 % of
-/// the processor time at 200 objects/s).
+/// The coalescing delay on a slow track. One acknowledgement per object would cost as much as the objects themselves: 30 %
+/// of the CPU time at 200 objects/s.
 const COALESCE_SLOW: Duration = Duration::from_millis(50);
 /// A track is slow if its publisher does not wait for acknowledgements and fewer bytes than this arrive in `COALESCE_SLOW`.
 const SLOW_BYTES: usize = 320 * 1024;
@@ -40,7 +40,7 @@ pub enum PullError {
     /// The parent sent more unsealed data than an honest parent does.
     #[error("the parent sends objects without the origin's seals")]
     Unsealed,
-    /// The parent withholds the seals, or does not receive them itself.
+    /// No seal arrived in time. The parent withholds the seals, or does not receive them itself.
     #[error("no seal came in time for what the parent has sent")]
     Late,
     /// This node is at fault.
@@ -66,13 +66,13 @@ impl PullError {
 /// The first frame of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Begin {
-    /// The first object that comes.
+    /// The id of the stream's first object.
     pub from: u64,
     /// The id after the newest object that the parent has begun to receive.
     pub newest: u64,
     /// The first object for a late reader: the newest start point, or the next new object.
     pub late: u64,
-    /// The treatment of subscribers that cannot keep up.
+    /// How subscribers that cannot keep up are handled.
     pub mode: Mode,
 }
 
@@ -127,7 +127,7 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// A stream from the parent that gave this ticket.
+    /// Creates the state for a stream from the parent that issued `ticket`.
     #[must_use]
     pub const fn new(ticket: u64) -> Self {
         Self { ticket, position: None, unsealed: None, verified: None }
@@ -227,12 +227,14 @@ impl Pull {
 /// [`AckStep::At`] names.
 #[derive(Debug, Default)]
 pub struct Acks {
-    told: Option<u64>,
+    /// The id in the last acknowledgement sent.
+    last_acked: Option<u64>,
     /// Time of the last acknowledgement.
     last_ack_at: Option<Instant>,
     /// Deadline of the pending acknowledgement.
-    due: Option<Instant>,
-    slow: bool,
+    deadline: Option<Instant>,
+    /// Whether the track's rate is so low that `COALESCE_SLOW` applies.
+    is_slow_track: bool,
 }
 
 /// The next action for acknowledgements.
@@ -250,31 +252,32 @@ impl Acks {
     /// The action that is due now.
     pub fn poll(&mut self, now: Instant, track: &Track) -> AckStep {
         let acked = track.acked();
-        if track.mode() == Mode::Live || self.told.is_some_and(|told| acked <= told) {
-            self.due = None;
+        if track.mode() == Mode::Live || self.last_acked.is_some_and(|told| acked <= told) {
+            self.deadline = None;
             return AckStep::Wait;
         }
-        if let Some(told) = self.told {
+        if let Some(told) = self.last_acked {
             let piled_up = track.ring().bytes_from(told).saturating_sub(track.ring().bytes_from(acked));
-            let due = self.due.unwrap_or_else(|| self.next_due(now, track));
-            self.due = Some(due);
+            let due = self.deadline.unwrap_or_else(|| self.next_deadline(now, track));
+            self.deadline = Some(due);
             if piled_up < COALESCE_BYTES && now < due {
                 return AckStep::At(due);
             }
             let elapsed = self.last_ack_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-            self.slow = piled_up as f64 * COALESCE_SLOW.as_secs_f64() < SLOW_BYTES as f64 * elapsed.as_secs_f64();
+            self.is_slow_track =
+                piled_up as f64 * COALESCE_SLOW.as_secs_f64() < SLOW_BYTES as f64 * elapsed.as_secs_f64();
         }
-        (self.told, self.last_ack_at, self.due) = (Some(acked), Some(now), None);
+        (self.last_acked, self.last_ack_at, self.deadline) = (Some(acked), Some(now), None);
         AckStep::Send(Frame::Ack(acked))
     }
 
-    fn next_due(&self, now: Instant, track: &Track) -> Instant {
+    fn next_deadline(&self, now: Instant, track: &Track) -> Instant {
         match self.last_ack_at.filter(|_| track.is_hurried()) {
             // Only leaves use the full delay; otherwise each level of relays would add it again.
-            Some(last) if track.readers(ReaderKind::Child) > 0 => last + COALESCE / 4,
-            Some(last) => last + COALESCE,
-            None if self.slow => now + COALESCE_SLOW,
-            None => now + COALESCE,
+            Some(last) if track.readers(ReaderKind::Child) > 0 => last + COALESCE_DELAY / 4,
+            Some(last) => last + COALESCE_DELAY,
+            None if self.is_slow_track => now + COALESCE_SLOW,
+            None => now + COALESCE_DELAY,
         }
     }
 }
@@ -298,13 +301,13 @@ mod tests {
         assert_eq!(acks.poll(now, &track), AckStep::Send(Frame::Ack(0)), "the first at once");
         assert_eq!(acks.poll(now, &track), AckStep::Wait);
         push(now, &mut track, 0, 10);
-        assert_eq!(acks.poll(now, &track), AckStep::At(now + COALESCE));
+        assert_eq!(acks.poll(now, &track), AckStep::At(now + COALESCE_DELAY));
         push(now, &mut track, 1, 10);
-        assert_eq!(acks.poll(now + COALESCE / 2, &track), AckStep::At(now + COALESCE));
-        assert_eq!(acks.poll(now + COALESCE, &track), AckStep::Send(Frame::Ack(2)));
+        assert_eq!(acks.poll(now + COALESCE_DELAY / 2, &track), AckStep::At(now + COALESCE_DELAY));
+        assert_eq!(acks.poll(now + COALESCE_DELAY, &track), AckStep::Send(Frame::Ack(2)));
         push(now, &mut track, 2, COALESCE_BYTES);
-        assert_eq!(acks.poll(now + COALESCE, &track), AckStep::Send(Frame::Ack(3)));
-        assert_eq!(acks.poll(now + COALESCE, &track), AckStep::Wait);
+        assert_eq!(acks.poll(now + COALESCE_DELAY, &track), AckStep::Send(Frame::Ack(3)));
+        assert_eq!(acks.poll(now + COALESCE_DELAY, &track), AckStep::Wait);
     }
 
     #[test]
@@ -336,7 +339,7 @@ mod tests {
         track.set_hurried(true);
         let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
         acks.poll(now, &track);
-        for (id, pause) in (0..).zip([COALESCE, COALESCE / 2, Duration::ZERO]) {
+        for (id, pause) in (0..).zip([COALESCE_DELAY, COALESCE_DELAY / 2, Duration::ZERO]) {
             now += pause;
             push(now, &mut track, id, 10);
             track.read(child);

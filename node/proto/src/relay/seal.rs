@@ -19,7 +19,7 @@ use super::{
     ring::{Position, Push},
 };
 
-/// Most bytes of a group, headers included.
+/// Maximum size of a group in bytes, headers included.
 pub const GROUP_BYTES_MAX: usize = 16 * (CHUNK_BYTES_MAX + HEADER_BYTES);
 /// Maximum unsealed bytes in flight or in a ring. At the limit a parent stops sending and the origin stops publishing. A child
 /// accepts one chunk more.
@@ -27,11 +27,11 @@ pub const TAIL_BYTES_MAX: usize = 2 * GROUP_BYTES_MAX;
 /// Maximum number of retractions that a parent may send between two seals.
 const RETRACTIONS_MAX: u32 = 16;
 
-/// A tail smaller than this is sealed after `SMALL_PAUSE`, so that a slow track's objects are hardly delayed.
+/// An unsealed tail smaller than this is sealed after `SMALL_PAUSE`, so that a slow track's objects are hardly delayed.
 const SMALL_BYTES: usize = 16 * 1024;
-/// The least time between two seals of small tails.
+/// Minimum interval between seals if the unsealed tail is small.
 const SMALL_PAUSE: Duration = Duration::from_millis(4);
-/// The least time between two seals of groups that are not full. Each costs every node about 50 µs.
+/// Minimum interval between seals of groups that are not full. Each seal costs every node about 50 µs.
 const SEAL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// Bytes hashed in one call: enough for BLAKE3 to use SIMD.
 const GATHER_BYTES: usize = 32 * 1024;
@@ -269,7 +269,7 @@ impl Unsealed {
         Ok(())
     }
 
-    /// The place of each chunk.
+    /// The position of each chunk.
     fn positions(&self) -> impl Iterator<Item = Position> + '_ {
         let mut next = self.begin.unwrap_or(Position { id: 0, chunk: 0 });
         self.chunks.iter().map(move |chunk| {

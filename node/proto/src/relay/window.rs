@@ -1,39 +1,41 @@
 //! The window of a reliable track: enough bytes in flight to keep its links busy, without a standing queue.
 //!
-//! The window is delay-based, as in TCP Vegas. The delay runs from publishing an object to its being stable, and is
-//! measured once a *round*, the time that one window takes. The window grows while the delay stays near its recent
-//! minimum, and shrinks when the delay is longer. At intervals a smaller window measures that minimum anew, as BBR's
-//! ProbeRTT does.
+//! The window is delay-based, as in TCP Vegas. The delay is the time from publishing an object until it is stable. It is
+//! measured once per *round*, the time to deliver one window. The window grows while the delay stays near its recent
+//! minimum, and shrinks when the delay is longer. Periodically the window is reduced to measure that minimum again, as in
+//! BBR's ProbeRTT.
 //!
 //! If nothing at all is consumed, the cause is a lost reader's claim rather than a queue. Then the window grows with time, so
 //! that the publisher keeps its pace and the other readers are not affected.
 
 use std::time::{Duration, Instant};
 
-/// The initial window. Small, since it goes to all children before the tree fits its uplinks, and delays control messages.
+/// The initial window. It is small because all children get this data before the tree has adapted to the uplinks, and the
+/// data delays control messages.
 pub(super) const FIRST_BYTES: usize = 64 * 1024;
-/// Least size of every window after the first.
+/// Minimum size of every window after the first.
 const LEAST_BYTES: usize = 128 * 1024;
-/// The delay may reach this factor times its minimum, plus the margin below. BBR allows the same: other traffic on the path
-/// adds delay too, and a window that yields to all of it starves.
+/// The allowed delay is the minimum delay times this factor, plus `DELAY_MARGIN`. BBR uses the same factor. Other traffic
+/// on the path also adds delay, and a window that shrank for all of that delay would starve.
 const DELAY_FACTOR: f64 = 2.0;
 const DELAY_MARGIN: Duration = Duration::from_millis(20);
-/// Extra delay allowed per tree level: on busy links, objects and acknowledgements queue briefly at each.
+/// Extra delay allowed per tree level. On busy links, objects and acknowledgements queue briefly at each level.
 const DELAY_PER_LEVEL: Duration = Duration::from_millis(6);
-/// The minimum delay stays valid while the number of levels changes by at most 1 / this. A probe takes seconds on a long chain.
-const LEVELS_PART: u8 = 4;
-/// Least factors by which a steady window grows and shrinks in a round.
+/// The minimum delay is measured again only if the number of levels changes by more than the old number divided by this. On
+/// a long chain of relays such a probe takes seconds.
+const LEVELS_DIVISOR: u8 = 4;
+/// In the steady phase, a round grows the window by at least `GROWTH`, or shrinks it to at most `DECREASE` times its size.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
-/// The minimum delay is taken over one to two times this share of the probe interval.
+/// The length of a measuring period, as a fraction of the probe interval. The minimum delay covers the last two periods.
 const MIN_DELAY_PERIOD_SHARE: f64 = 0.8;
 /// A probe for the minimum delay shrinks the window to this fraction; probes are at least `PROBE_EVERY` apart.
-const PROBE_PART: f64 = 0.25;
+const PROBE_FRACTION: f64 = 0.25;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
-/// Least rounds between probes. A probe costs two rounds, which matters on a long path.
+/// Minimum number of rounds between probes. A probe costs two rounds, which matters on a long path.
 const PROBE_ROUNDS: u32 = 50;
 
-/// A reader counts as lost when nothing was consumed for this time plus a multiple of the minimum delay.
+/// A reader counts as lost when nothing was consumed for this time, and for at least `STALL_DELAYS` times the minimum delay.
 const STALL_TIME: Duration = Duration::from_millis(100);
 const STALL_DELAYS: u32 = 3;
 
@@ -47,7 +49,7 @@ enum Phase {
     SlowStart,
     /// The window follows the delay.
     Steady,
-    /// A small window drains the queues, so that the least delay shows. After `rounds` more rounds the window is `bytes` again.
+    /// A small window drains the queues, to measure the minimum delay. After `rounds` more rounds the window is `bytes` again.
     ProbeMinDelay { bytes: usize, rounds: u8 },
 }
 
@@ -56,31 +58,32 @@ enum Phase {
 pub struct Window {
     bytes: usize,
     most: usize,
-    /// The largest object of this period and of the former one, and the start of this period.
+    /// The size of the largest object in the current period and in the previous one.
     largest: (usize, usize),
+    /// Start of the current period of `largest`.
     largest_since: Option<Instant>,
     /// Whether the track crosses links between machines. If not, queues do not matter and the window is at its maximum.
     links: bool,
     levels: u8,
-    /// The levels for which the least delay was measured.
+    /// The number of levels at which the minimum delay was measured.
     measured_levels: u8,
     /// The first object id and the start time of the current round.
     round: Option<(u64, Instant)>,
-    /// Time of the last consumption, or of a publication while nothing was in flight.
-    moved: Option<Instant>,
+    /// When the stable mark last advanced, or when an object was last published with nothing else in flight.
+    progress_at: Option<Instant>,
     /// The id below which all readers have consumed everything.
     stable: u64,
-    /// Whether the publisher was limited by the window, or nearly, in this round and in the previous one.
+    /// Whether more than half of the window was in use: in this round (`limited`), and in the previous one.
     limited: bool,
     was_limited: bool,
-    /// Whether the publisher has ever got through a round without waiting, and so has a pace of its own to keep.
+    /// Whether the publisher has ever completed a round without waiting. If so, it publishes at its own pace.
     has_pace: bool,
     phase: Phase,
-    /// The least delays of this and the former period, and when this one began.
-    least: (Duration, Duration),
-    since: Option<Instant>,
+    /// The minimum delay in the current period and in the previous one.
+    min_delays: (Duration, Duration),
+    period_start: Option<Instant>,
     /// The last known minimum delay, on this path or an earlier one.
-    usual: Option<Duration>,
+    known_min_delay: Option<Duration>,
     /// Time of the next probe.
     probe_at: Option<Instant>,
 }
@@ -98,15 +101,15 @@ impl Window {
             levels: 0,
             measured_levels: 0,
             round: None,
-            moved: None,
+            progress_at: None,
             stable: 0,
             limited: false,
             was_limited: false,
             has_pace: false,
             phase: Phase::SlowStart,
-            least: (Duration::MAX, Duration::MAX),
-            since: None,
-            usual: None,
+            min_delays: (Duration::MAX, Duration::MAX),
+            period_start: None,
+            known_min_delay: None,
             probe_at: None,
         }
     }
@@ -122,8 +125,8 @@ impl Window {
     /// The window size at `now`: larger than `bytes` if nothing has been consumed for a long time.
     #[must_use]
     pub fn bytes_at(&self, now: Instant) -> usize {
-        let Some(usual) = self.usual.filter(|_| self.has_pace) else { return self.bytes() };
-        let still = self.moved.map_or(Duration::ZERO, |moved| now.saturating_duration_since(moved));
+        let Some(usual) = self.known_min_delay.filter(|_| self.has_pace) else { return self.bytes() };
+        let still = self.progress_at.map_or(Duration::ZERO, |moved| now.saturating_duration_since(moved));
         if still < STALL_TIME.max(usual * STALL_DELAYS) {
             return self.bytes();
         }
@@ -136,9 +139,9 @@ impl Window {
     pub fn set_way(&mut self, links: bool, levels: u8) {
         self.links = links;
         self.levels = levels;
-        if levels.abs_diff(self.measured_levels) > self.measured_levels / LEVELS_PART {
+        if levels.abs_diff(self.measured_levels) > self.measured_levels / LEVELS_DIVISOR {
             self.measured_levels = levels;
-            (self.least, self.since) = ((Duration::MAX, Duration::MAX), None);
+            (self.min_delays, self.period_start) = ((Duration::MAX, Duration::MAX), None);
             // A standing queue would be mistaken for the new path's minimum delay, and the window would grow on top of it.
             if self.was_limited {
                 self.probe_at = None;
@@ -156,8 +159,8 @@ impl Window {
         }
         self.largest.0 = self.largest.0.max(length);
         self.round.get_or_insert((id, now));
-        if under_way <= length || self.moved.is_none() {
-            self.moved = Some(now);
+        if under_way <= length || self.progress_at.is_none() {
+            self.progress_at = Some(now);
         }
         self.limited |= 2 * under_way > self.bytes();
     }
@@ -165,7 +168,7 @@ impl Window {
     /// Notes that all readers have consumed the objects below `stable`.
     pub fn on_stable(&mut self, now: Instant, stable: u64) {
         if std::mem::replace(&mut self.stable, stable) != stable {
-            self.moved = Some(now);
+            self.progress_at = Some(now);
         }
         if let Some((_, begun)) = self.round.take_if(|(id, _)| *id < stable) {
             let limited = std::mem::take(&mut self.limited);
@@ -176,15 +179,15 @@ impl Window {
     }
 
     fn end_round(&mut self, now: Instant, delay: Duration) {
-        let period = (self.usual.unwrap_or_default() * PROBE_ROUNDS).clamp(PROBE_EVERY, 3 * PROBE_EVERY);
-        let since = *self.since.get_or_insert(now);
+        let period = (self.known_min_delay.unwrap_or_default() * PROBE_ROUNDS).clamp(PROBE_EVERY, 3 * PROBE_EVERY);
+        let since = *self.period_start.get_or_insert(now);
         if now.saturating_duration_since(since) >= period.mul_f64(MIN_DELAY_PERIOD_SHARE) {
-            (self.least, self.since) = ((Duration::MAX, self.least.0), Some(now));
+            (self.min_delays, self.period_start) = ((Duration::MAX, self.min_delays.0), Some(now));
         }
-        self.least.0 = self.least.0.min(delay);
+        self.min_delays.0 = self.min_delays.0.min(delay);
         // Limit the increase: a round in which a reader was lost says little about the path.
-        let most = self.usual.map_or(Duration::MAX, |usual| 2 * usual + Duration::from_millis(1));
-        self.usual = Some(self.least.0.min(self.least.1).min(most));
+        let most = self.known_min_delay.map_or(Duration::MAX, |usual| 2 * usual + Duration::from_millis(1));
+        self.known_min_delay = Some(self.min_delays.0.min(self.min_delays.1).min(most));
         if let Phase::ProbeMinDelay { bytes, rounds } = self.phase {
             match rounds.checked_sub(1) {
                 Some(rounds) => self.phase = Phase::ProbeMinDelay { bytes, rounds },
@@ -196,7 +199,7 @@ impl Window {
         if !self.was_limited {
             return;
         }
-        let least = self.least.0.min(self.least.1);
+        let least = self.min_delays.0.min(self.min_delays.1);
         let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MARGIN + DELAY_PER_LEVEL * u32::from(self.levels);
         if delay > allowed {
             self.phase = Phase::Steady;
@@ -219,7 +222,7 @@ impl Window {
             *rounds = 1;
         } else {
             self.phase = Phase::ProbeMinDelay { bytes: self.bytes, rounds: 1 };
-            self.resize(PROBE_PART);
+            self.resize(PROBE_FRACTION);
         }
     }
 

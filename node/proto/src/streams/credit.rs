@@ -1,5 +1,5 @@
-//! Byte credit. A grant names the absolute number of on-wire bytes that a sender may have sent in the
-//! stream's life, so that a repeated, late or lost one does no harm.
+//! Flow control by byte credit. A grant states the total on-wire bytes that the sender may send over the stream's lifetime.
+//! So a repeated, late or lost grant does no harm.
 
 /// A sender's credit.
 #[derive(Debug)]
@@ -8,7 +8,7 @@ pub(super) struct SendCredit {
     taken: u64,
     /// The total bytes that may be sent over the stream's life.
     limit: u64,
-    /// The largest credit that a correct reader can grant beyond the bytes sent.
+    /// The maximum window. A correct receiver never grants more than this beyond the bytes sent.
     window_max: u64,
 }
 
@@ -22,7 +22,7 @@ impl SendCredit {
     }
 
     /// The stream offset after a further message of `bytes`.
-    pub(super) const fn reach(&self, bytes: u64) -> u64 {
+    pub(super) const fn offset_after(&self, bytes: u64) -> u64 {
         self.taken.saturating_add(bytes)
     }
 

@@ -1,7 +1,7 @@
 //! Deficit round robin (Shreedhar and Varghese, 1996). Each turn adds `weight` quanta of bytes to a queue's allowance,
 //! and unused allowance carries over to its next turn.
 //!
-//! The scheduler holds keys, not queues, so it can serve whatever has a next frame of known size.
+//! The scheduler stores only the keys of queues. So it works for any queue that knows the size of its next frame.
 
 use std::collections::VecDeque;
 

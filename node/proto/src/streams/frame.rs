@@ -2,14 +2,14 @@
 //! `docs/PROTOCOL.md` has the table.
 //!
 //! Each direction of a stream is identified by its sender's *channel*: the stream's index in the low 12 bits, and the
-//! generation of that index above them. So frames of an earlier generation name a channel that the reader no longer
-//! knows.
+//! generation of that index in the high bits. The generation grows each time the index is reused. So the receiver can tell
+//! stale frames by their unknown channel.
 
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::{STREAMS_MAX, StreamId};
 
-/// Largest payload of one data frame, in bytes. A longer message is cut, so that it shares the link.
+/// Largest payload of one data frame, in bytes. A longer message is split, so that other streams can send in between.
 pub const CHUNK_BYTES_MAX: usize = 32 * 1024;
 /// Bytes before the payload of a data frame.
 pub const DATA_HEADER_BYTES: usize = 11;
@@ -69,7 +69,7 @@ pub enum Frame {
     },
     /// Credit: the total on-wire bytes that may be sent in this direction.
     Grant {
-        /// The direction that may send.
+        /// The direction that receives the credit.
         channel: Channel,
         /// The absolute number of bytes.
         limit: u64,
@@ -88,12 +88,12 @@ pub enum Frame {
         /// Whether unread messages are dropped.
         drop: bool,
     },
-    /// The answer to a close: the id is free again.
+    /// The response to `Close`: the id is free again.
     Closed {
         /// The stream.
         id: StreamId,
     },
-    /// The answer to an open: there is no room for the stream.
+    /// The response to `Open` if there is no room for the stream.
     Refuse {
         /// The direction that was opened.
         channel: Channel,
@@ -114,7 +114,7 @@ pub enum FrameError {
     NotABool(u8),
 }
 
-/// On-wire bytes of a message of this length, all its frames together.
+/// The total on-wire bytes of all frames of a message with `length` payload bytes.
 #[must_use]
 pub fn message_bytes(length: usize) -> u64 {
     (length + length.div_ceil(CHUNK_BYTES_MAX).max(1) * DATA_HEADER_BYTES) as u64

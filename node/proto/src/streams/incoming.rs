@@ -12,7 +12,7 @@ use super::{
     stream::{Rx, State, Stream},
 };
 
-/// Maximum queued control frames: those of all streams, and as many answers.
+/// Maximum number of queued control frames: enough for every stream's own frames, plus an equal number of responses.
 const CONTROL_MAX: usize = 8 * STREAMS_MAX;
 
 impl Link {
@@ -29,7 +29,7 @@ impl Link {
                 }
                 Frame::Open { channel, id, reliable, window, window_max } => {
                     let reliability = if reliable { Reliability::Reliable } else { Reliability::FireAndForget };
-                    let config = StreamConfig { reliability, window, window_max, weight: 1 }.normal();
+                    let config = StreamConfig { reliability, window, window_max, weight: 1 }.clamped();
                     self.on_open(now, channel, id, config)?;
                 }
                 Frame::Grant { channel, limit } => self.on_grant(now, channel, limit),
@@ -82,7 +82,7 @@ impl Link {
         }
         rx.push(seq, first, last, piece)?;
         stream.last_activity = now;
-        if last && std::mem::take(&mut stream.read_awaited) {
+        if last && std::mem::take(&mut stream.reader_waits) {
             self.events.push_back(Event::Readable(key));
         }
         Ok(())
@@ -129,7 +129,7 @@ impl Link {
         let Some(stream) = self.get_mut(key) else { return };
         if stream.tx.on_grant(limit) {
             stream.last_activity = now;
-            if std::mem::take(&mut stream.tx.awaited) {
+            if std::mem::take(&mut stream.tx.sender_waits) {
                 self.events.push_back(Event::Writable(key));
             }
         }
@@ -142,7 +142,7 @@ impl Link {
         match stream.state {
             State::Open => {
                 stream.end(behavior);
-                if !stream.accepted && stream.is_read() {
+                if !stream.accepted && stream.has_nothing_to_read() {
                     self.remove(key);
                     return;
                 }
@@ -178,6 +178,7 @@ impl Link {
         }
     }
 
+    /// Forgets the stream's remote channel, so that further frames on that channel are ignored.
     fn unbind(&mut self, key: Key) {
         let channel = self.get(key).and_then(|stream| stream.rx.as_ref()).map(|rx| rx.channel);
         if let Some(entry) = channel.and_then(|channel| self.inbound.get_mut(channel.index()))

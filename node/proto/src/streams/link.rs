@@ -41,7 +41,7 @@ impl Key {
 pub struct Opened {
     /// The stream.
     pub key: Key,
-    /// The stream was open already with another configuration, which stays.
+    /// Whether the stream was already open with a different configuration. The earlier configuration is kept.
     pub config_ignored: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct Opened {
 pub enum Event {
     /// A message can be read, or the stream has ended.
     Readable(Key),
-    /// Credit came, or the stream has ended.
+    /// Credit has arrived, or the stream has ended.
     Writable(Key),
     /// The stream is gone; its id and its index may be used anew.
     Gone(Key),
@@ -74,7 +74,7 @@ pub enum LinkError {
     /// A direction was opened twice.
     #[error("a direction of a stream was opened twice")]
     OpenedTwice,
-    /// The peer causes responses faster than it reads them.
+    /// The peer sends requests faster than it reads the responses.
     #[error("too many requests that were not answered yet")]
     TooManyAnswers,
 }
@@ -107,6 +107,7 @@ pub struct Link {
     /// The other end's channels, by their index.
     pub(super) inbound: Vec<Option<(Channel, Key)>>,
     pub(super) control: VecDeque<Control>,
+    /// The scheduler of the streams that have data to send.
     pub(super) ready: Drr<Key>,
     /// Bytes by which all windows together may still grow.
     pub(super) pool: u64,
@@ -115,7 +116,8 @@ pub struct Link {
     pub(super) events: VecDeque<Event>,
     disconnected: bool,
     /// Whether the writer is idle because its last `fill` gave no frames.
-    idle: bool,
+    writer_idle: bool,
+    /// Time of the next check for idle streams.
     next_sweep: Option<Instant>,
 }
 
@@ -125,7 +127,7 @@ pub(super) struct Slot {
     pub(super) stream: Option<Box<Stream>>,
 }
 
-const IDLE: Duration = Duration::from_secs(IDLE_SECONDS);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(IDLE_SECONDS);
 
 impl Default for Link {
     fn default() -> Self {
@@ -140,7 +142,7 @@ impl Default for Link {
             incoming: VecDeque::new(),
             events: VecDeque::new(),
             disconnected: false,
-            idle: true,
+            writer_idle: true,
             next_sweep: None,
         }
     }
@@ -157,32 +159,32 @@ impl Link {
         if self.disconnected {
             return Err(OpenError::NotConnected);
         }
-        let config = config.normal();
+        let config = config.clamped();
         // Prefer a stream with this id that the other end opened and closed before it was accepted here.
         let ended = || self.incoming.iter().find(|key| self.get(**key).is_some_and(|stream| stream.id == id));
         let Some(key) = self.ids.get(&id).or_else(ended).copied() else {
             let key = self.insert(now, id, config).ok_or(OpenError::TooMany)?;
-            self.begin(now, key, config);
+            self.open_direction(now, key, config);
             return Ok(Opened { key, config_ignored: false });
         };
         let stream = self.get(key).ok_or(OpenError::NotConnected)?;
         match (stream.state, stream.accepted) {
             (State::Open, true) => Ok(Opened { key, config_ignored: stream.tx.config != config }),
             (State::Open | State::Ended, false) => {
-                self.begin(now, key, config);
+                self.open_direction(now, key, config);
                 Ok(Opened { key, config_ignored: false })
             }
             _ => Err(OpenError::Closing),
         }
     }
 
-    /// Accepts a stream that the other end opened and this end has not. This end's direction gets the other end's
-    /// configuration, with a weight of 1.
+    /// Accepts the next stream that only the other end has opened. This end sends with the other end's configuration, but
+    /// with a weight of 1.
     pub fn accept(&mut self, now: Instant) -> Option<(Key, StreamId)> {
         while let Some(key) = self.incoming.pop_front() {
             let stream = self.get(key).filter(|stream| matches!(stream.state, State::Open | State::Ended));
             if let Some((id, config)) = stream.map(|stream| (stream.id, stream.tx.config)) {
-                self.begin(now, key, config);
+                self.open_direction(now, key, config);
                 if !self.incoming.is_empty() {
                     self.events.push_back(Event::Incoming);
                 }
@@ -253,15 +255,15 @@ impl Link {
                 if disconnected { Read::NotConnected } else { Read::End }
             }
             State::Open => {
-                stream.read_awaited = true;
+                stream.reader_waits = true;
                 Read::Empty
             }
             State::Draining | State::Closing => Read::NotConnected,
         }
     }
 
-    /// Closes a stream for both ends. Its handles get `NotConnected` from now on. Returns whether [`Event::Gone`] is
-    /// still to come, which happens when the other end has released the stream too.
+    /// Closes a stream for both ends. Its handles get `NotConnected` from now on. Returns whether [`Event::Gone`] is still
+    /// to come. That event follows once the other end has also released the stream.
     pub fn close(&mut self, key: Key, behavior: CloseBehavior) -> bool {
         let Some(stream) = self.get_mut(key) else { return false };
         let id = stream.id;
@@ -313,7 +315,7 @@ impl Link {
                 break;
             }
         }
-        self.idle = batch.is_empty();
+        self.writer_idle = batch.is_empty();
     }
 
     /// Adds the next scheduled data frame. Returns `false` if there is none.
@@ -346,7 +348,7 @@ impl Link {
     /// Whether the idle writer must be woken. Clears the flag.
     pub fn take_wake(&mut self) -> bool {
         let work = !self.control.is_empty() || !self.ready.is_empty();
-        work && std::mem::replace(&mut self.idle, false)
+        work && std::mem::replace(&mut self.writer_idle, false)
     }
 
     /// The next event.
@@ -387,7 +389,7 @@ impl Link {
         let mut next = None::<Instant>;
         for key in self.keys() {
             let Some(stream) = self.get(key) else { continue };
-            let due = stream.last_activity + IDLE;
+            let due = stream.last_activity + IDLE_TIMEOUT;
             if due > now {
                 next = Some(next.map_or(due, |next| next.min(due)));
             } else if matches!(stream.state, State::Open | State::Ended) {
@@ -433,12 +435,12 @@ impl Link {
         slot.stream = Some(Box::new(Stream::new(now, id, config)));
         let key = Key { index, life: slot.life };
         self.ids.insert(id, key);
-        self.next_sweep.get_or_insert(now + IDLE);
+        self.next_sweep.get_or_insert(now + IDLE_TIMEOUT);
         Some(key)
     }
 
     /// Opens this end's direction of the stream.
-    fn begin(&mut self, now: Instant, key: Key, config: StreamConfig) {
+    fn open_direction(&mut self, now: Instant, key: Key, config: StreamConfig) {
         self.incoming.retain(|incoming| *incoming != key);
         if let Some(stream) = self.get_mut(key) {
             (stream.accepted, stream.last_activity) = (true, now);

@@ -39,8 +39,8 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// The id that stands for a name: the first 8 bytes of its BLAKE3 hash, big-endian. It is the same on
-/// every node and in every version.
+/// Derives a stream id from the name `key`: the first 8 bytes of its BLAKE3 hash, big-endian. The id is the same on every
+/// node and in every version.
 #[must_use]
 pub fn stream_id_from_key(key: &str) -> StreamId {
     let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(key.as_bytes()).as_bytes();
@@ -63,14 +63,14 @@ pub enum Reliability {
 pub struct StreamConfig {
     /// The stream's delivery guarantee.
     pub reliability: Reliability,
-    /// The initial window: the on-wire bytes that may be unread at the other end. 0 asks for the maximum,
-    /// [`WINDOW_BYTES_MAX`]. The other end grants at least the smaller of this and [`WINDOW_BYTES`], and more while its
-    /// pool for this peer lasts.
+    /// The initial window: the on-wire bytes that may be unread at the other end. 0 requests the maximum,
+    /// [`WINDOW_BYTES_MAX`]. The other end always grants up to [`WINDOW_BYTES`]. It grants more only while its memory pool
+    /// for this peer has room.
     pub window: u32,
-    /// The limit up to which the receiver may grow the window, while its reader keeps up and the window is the
-    /// bottleneck. At least `window`, at most [`WINDOW_BYTES_MAX`]. Also bounds a message.
+    /// The maximum window, which also limits the size of a message. The receiver grows the window while its reader keeps up
+    /// and the window is the bottleneck. At least `window`, at most [`WINDOW_BYTES_MAX`].
     pub window_max: u32,
-    /// The stream's share of a busy link, 1–255 against those of the peer's other streams; 0 counts as 1.
+    /// The stream's weight on a busy link, relative to the other streams to this peer: 1–255. 0 counts as 1.
     pub weight: u8,
 }
 
@@ -88,7 +88,7 @@ impl StreamConfig {
     }
 
     /// A copy with every number clamped to its range.
-    const fn normal(self) -> Self {
+    const fn clamped(self) -> Self {
         let window = match self.window {
             0 | WINDOW_BYTES_MAX.. => WINDOW_BYTES_MAX,
             window => window,
@@ -102,7 +102,7 @@ impl StreamConfig {
     }
 }
 
-/// The fate of sent but undelivered messages when a stream is closed.
+/// What happens to sent but undelivered messages when a stream is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseBehavior {
     /// Queued messages are delivered before the stream closes.
@@ -165,7 +165,7 @@ pub enum Read {
     Empty,
     /// The other end closed the stream, and everything was read.
     End,
-    /// The stream has ended.
+    /// The stream cannot be read: the connection was lost, this end has closed the stream, or the key is unknown.
     NotConnected,
 }
 
@@ -183,5 +183,5 @@ pub const WINDOW_POOL_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of streams that a peer has opened and this end has not opened or accepted yet; more are refused. They
 /// hold at most 64 MiB.
 pub const UNACCEPTED_MAX: usize = 1024;
-/// A stream on which nothing was sent, received or read for this long is closed, in seconds.
+/// Idle timeout in seconds: a stream is closed if nothing was sent, received or read for this long.
 pub const IDLE_SECONDS: u64 = 300;

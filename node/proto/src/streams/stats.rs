@@ -5,11 +5,11 @@ use std::time::Instant;
 /// The counters of one stream at this end. Reading them is cheap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamStats {
-    /// The number of the next message sent; on a fire-and-forget stream those lost count too.
+    /// The sequence number of the next message to send. On a fire-and-forget stream, lost messages also use up a number.
     pub tx_seq: u64,
     /// The number of the next message expected.
     pub rx_seq: u64,
-    /// Messages that have come and wait to be read.
+    /// The number of received messages that have not been read yet.
     pub rx_pending: usize,
     /// The on-wire bytes of the unread messages, including a partly received one.
     pub rx_pending_bytes: u64,

@@ -21,7 +21,7 @@ pub(super) struct Stream {
     /// A handle was given to the application.
     pub(super) accepted: bool,
     /// A reader waits for a message.
-    pub(super) read_awaited: bool,
+    pub(super) reader_waits: bool,
     pub(super) tx: Tx,
     pub(super) rx: Option<Rx>,
     pub(super) last_activity: Instant,
@@ -45,7 +45,7 @@ impl Stream {
             id,
             state: State::Open,
             accepted: false,
-            read_awaited: false,
+            reader_waits: false,
             tx: Tx::new(config),
             rx: None,
             last_activity: now,
@@ -75,7 +75,7 @@ impl Stream {
     }
 
     /// Whether there is nothing to read.
-    pub(super) fn is_read(&self) -> bool {
+    pub(super) fn has_nothing_to_read(&self) -> bool {
         self.rx.as_ref().is_none_or(Rx::is_empty)
     }
 
@@ -98,13 +98,13 @@ impl Stream {
     }
 }
 
-/// The sending half. Its queue holds only messages with credit, so at most the window.
+/// The sending half. Only messages that have credit are queued, so the queue never exceeds the window.
 #[derive(Debug)]
 pub(super) struct Tx {
     pub(super) config: StreamConfig,
     pub(super) credit: SendCredit,
     queue: VecDeque<Message>,
-    /// Bytes of the first message that are sent.
+    /// The bytes already sent of the first queued message.
     sent: usize,
     seq: u64,
     /// Whether the stream is in the scheduler.
@@ -116,7 +116,7 @@ pub(super) struct Tx {
     /// Whether a `Blocked` frame is queued.
     blocked_queued: bool,
     /// A sender waits for credit.
-    pub(super) awaited: bool,
+    pub(super) sender_waits: bool,
     backpressure_events: u64,
     grants_received: u64,
 }
@@ -133,14 +133,14 @@ impl Tx {
             wanted: None,
             wanted_sent: None,
             blocked_queued: false,
-            awaited: false,
+            sender_waits: false,
             backpressure_events: 0,
             grants_received: 0,
         }
     }
 
-    /// Enqueues a message if there is credit for it. `first_try`: it has not been refused before.
-    /// `waits`: a refused message will be tried again.
+    /// Enqueues a message if there is credit for it. `first_try` is `false` for a retry. `waits` says that the caller will
+    /// retry if the message is refused.
     pub(super) fn push(&mut self, payload: &Bytes, first_try: bool, waits: bool) -> Result<(), TrySendError> {
         let (bytes, limit) = (message_bytes(payload.len()), u64::from(self.config.window_max));
         if bytes > limit {
@@ -152,8 +152,8 @@ impl Tx {
             self.wanted_sent = None;
             return Ok(());
         }
-        self.wanted = Some(self.credit.reach(bytes));
-        self.awaited |= waits;
+        self.wanted = Some(self.credit.offset_after(bytes));
+        self.sender_waits |= waits;
         self.backpressure_events += u64::from(first_try);
         if !waits && self.config.reliability == Reliability::FireAndForget {
             self.seq += 1;
@@ -187,7 +187,8 @@ impl Tx {
         Some((Frame::Data { channel, seq, first, last, length: payload.len() }, payload))
     }
 
-    /// Whether to send a `Blocked` frame now. It is sent once, after all earlier messages.
+    /// Returns whether to queue a `Blocked` frame now, and if so marks it as queued. It is sent once, after all earlier
+    /// messages.
     pub(super) fn mark_blocked_queued(&mut self) -> bool {
         let news = self.wanted.is_some() && self.wanted != self.wanted_sent;
         let starts = news && self.queue.is_empty() && !self.blocked_queued;
@@ -221,7 +222,7 @@ pub(super) struct Rx {
     /// The received part of a message, in the current block.
     partial: BytesMut,
     /// The sequence number of the partly received message.
-    open: Option<u64>,
+    partial_seq: Option<u64>,
     /// The number of the next message.
     seq: u64,
     pending_bytes: u64,
@@ -249,7 +250,7 @@ impl Rx {
             window: ReceiveWindow::new(config.window.min(WINDOW_BYTES), config.window_max),
             queue: VecDeque::new(),
             partial: BytesMut::new(),
-            open: None,
+            partial_seq: None,
             seq: 0,
             pending_bytes: 0,
             missed: 0,
@@ -266,7 +267,7 @@ impl Rx {
             return Err(RxError::Overrun);
         }
         self.pending_bytes += bytes;
-        let number = self.number(seq, first)?;
+        let number = self.expand_seq(seq, first)?;
         if !last && piece.len() != CHUNK_BYTES_MAX {
             return Err(RxError::OutOfOrder);
         }
@@ -275,9 +276,9 @@ impl Rx {
             self.partial.reserve(piece.len().max(block));
         }
         self.partial.extend_from_slice(piece);
-        self.open = Some(number);
+        self.partial_seq = Some(number);
         if last {
-            self.open = None;
+            self.partial_seq = None;
             self.seq = number + 1;
             self.queue.push_back(Message { seq: number, payload: self.partial.split().freeze() });
         }
@@ -296,8 +297,8 @@ impl Rx {
 
     /// Expands `seq`, the low 32 bits of a sequence number, to the full number, and checks the order.
     #[expect(clippy::cast_possible_truncation, reason = "compared with low bits")]
-    fn number(&mut self, seq: u32, first: bool) -> Result<u64, RxError> {
-        if let Some(open) = self.open {
+    fn expand_seq(&mut self, seq: u32, first: bool) -> Result<u64, RxError> {
+        if let Some(open) = self.partial_seq {
             return if !first && seq == open as u32 { Ok(open) } else { Err(RxError::OutOfOrder) };
         }
         let skipped = seq.wrapping_sub(self.seq as u32);

@@ -49,7 +49,7 @@ pub struct Checkup {
 }
 
 impl Checkup {
-    /// The findings with the worst of their levels.
+    /// Creates a checkup from `findings`. Its level is the worst of their levels.
     #[must_use]
     pub fn new(findings: Vec<Finding>) -> Self {
         let worst = findings.iter().map(|finding| finding.level).max();

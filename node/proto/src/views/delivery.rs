@@ -64,7 +64,7 @@ impl Receiver {
     }
 }
 
-/// A predicate for people, to follow the receiver's name.
+/// Formats the state as a phrase that follows the receiver's name, such as "has stalled".
 impl fmt::Display for ReceiverState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

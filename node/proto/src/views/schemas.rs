@@ -90,7 +90,7 @@ const fn item<T: JsonSchema>(name: &'static str) -> Named {
 }
 
 impl Named {
-    /// The schema of the whole document, which stands alone.
+    /// The self-contained schema of the whole document, with all its definitions.
     #[must_use]
     pub fn document(&self) -> Value {
         let mut generator = SchemaSettings::draft2020_12().into_generator();

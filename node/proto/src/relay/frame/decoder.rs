@@ -19,7 +19,7 @@ pub enum FrameError {
     TooLong {
         /// The announced payload length.
         length: usize,
-        /// The bound.
+        /// The maximum payload length.
         limit: usize,
     },
     /// The flags are not defined.
@@ -110,7 +110,7 @@ impl Decoder {
         self.check_order(id, first, last, length)?;
         let (mut count, mut bytes) = (1, HEADER_BYTES + length);
         if self.runs && first && last {
-            (count, bytes) = run(buffer, id, bytes);
+            (count, bytes) = measure_run(buffer, id, bytes);
         }
         let wire = buffer.split_to(bytes).freeze();
         Ok(Some(Frame::Chunk(Chunk { id, count, first, last, wire })))
@@ -130,9 +130,9 @@ impl Decoder {
     }
 }
 
-/// The number of objects and the end offset of the run that begins with object `id`, whose frame ends at `end`. A run
-/// holds only frames that would be accepted alone.
-fn run(buffer: &[u8], id: u64, mut end: usize) -> (u32, usize) {
+/// Measures the run that begins with object `id`, whose frame ends at offset `end`. Returns the run's object count and end
+/// offset. A run includes only frames that are valid on their own.
+fn measure_run(buffer: &[u8], id: u64, mut end: usize) -> (u32, usize) {
     let mut count = 1;
     while let Some((next, flags, length)) = read_header(&buffer[end..]) {
         let next_end = end + HEADER_BYTES + length;

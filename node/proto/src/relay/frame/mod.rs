@@ -19,7 +19,7 @@ use super::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal, str
 pub const HEADER_BYTES: usize = 13;
 /// Largest payload of one frame, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
-/// Most bytes of a run, headers included. An object larger than that stands alone.
+/// Maximum size of a run in bytes, headers included. A larger object is never part of a run.
 pub const RUN_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of chunks in one object; an origin fills every chunk but the last.
 pub const CHUNKS_MAX: u32 = (OBJECT_BYTES_MAX / CHUNK_BYTES_MAX) as u32;
@@ -27,7 +27,7 @@ pub const CHUNKS_MAX: u32 = (OBJECT_BYTES_MAX / CHUNK_BYTES_MAX) as u32;
 const FIRST: u8 = 0x01;
 const LAST: u8 = 0x02;
 const CONTROL: u8 = 0x80;
-/// The two control frames that may be long.
+/// `HEADER` and `LENT` are the only control frames that may be as long as a chunk.
 const HEADER: u8 = CONTROL | 9;
 const LENT: u8 = CONTROL | 15;
 const STUB: u8 = CONTROL | 13;
@@ -41,18 +41,17 @@ const SEAL_BYTES: usize = 81;
 pub enum Frame {
     /// A piece of an object, or a run of whole ones.
     Chunk(Chunk),
-    /// Parent to child, once, first: the stream carries `from..`; `newest` is the id that the
-    /// parent expects next.
+    /// Parent to child, as the first frame: the stream carries the objects `from..`.
     Start {
         /// First object id that follows.
         from: u64,
-        /// The id after the newest that the parent has begun.
+        /// The id after the newest object that the parent has at least partly received.
         newest: u64,
         /// Whether the track is reliable.
         reliable: bool,
         /// The publishing epoch.
         epoch: u64,
-        /// The first object for a late reader. Sent only to a child that knows start points; the default is `newest`.
+        /// The first object for a reader that joins late; the default is `newest`. Sent only if the child supports start points.
         late: Option<u64>,
     },
     /// Parent to child: the objects `from..to` will not come.
@@ -68,7 +67,7 @@ pub enum Frame {
     End(u64),
     /// Parent to child: this child held up a reliable track for too long.
     CutOff,
-    /// Child to parent: the child and all below it have consumed the objects below this id.
+    /// Child to parent: the child and its subtree have consumed the objects below this id.
     Ack(u64),
     /// Child to parent, as the last frame: the child needs no more objects, so its claim can be dropped.
     Leave,
@@ -79,7 +78,7 @@ pub enum Frame {
     /// Parent to child: a chunk of the track's header, if the stream starts after the header. This frame and the next two are
     /// sent only to children that support start points.
     Header(Chunk),
-    /// Parent to child: a reader can begin with this object, which was sent before.
+    /// Parent to child: an object that was already sent is a start point.
     Mark(StartPoint),
     /// Parent to child: the end at this id is only a pause; the source may come back.
     Pause(u64),
@@ -115,7 +114,7 @@ impl Chunk {
         self.id.saturating_add(self.count as u64)
     }
 
-    /// Payload bytes of all its objects.
+    /// The total payload bytes of the chunk's objects.
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
         self.wire.len() - self.count as usize * HEADER_BYTES
@@ -181,7 +180,7 @@ impl Chunk {
         offset_of(&self.wire, id, offset)
     }
 
-    /// The rest of a run from object `id` on. A chunk that is no run, or begins with `id`, is returned whole.
+    /// The rest of a run from object `id` on. Returns the whole chunk if it is not a run, or if it begins with `id`.
     pub(super) fn starting_with(&self, id: u64) -> Self {
         if id <= self.id || id >= self.end() {
             return self.clone();
@@ -226,23 +225,23 @@ impl Frame {
         match self {
             Self::Chunk(chunk) => out.extend_from_slice(&chunk.wire),
             Self::Start { from, newest, reliable, epoch, late } => {
-                header(out, *from, CONTROL, if late.is_some() { 25 } else { 17 });
+                write_header(out, *from, CONTROL, if late.is_some() { 25 } else { 17 });
                 out.put_u64(*newest);
                 out.put_u64(*epoch);
                 out.put_u8(u8::from(*reliable));
                 late.iter().for_each(|late| out.put_u64(*late));
             }
             Self::Gap { from, to } => {
-                header(out, *from, CONTROL | 1, 8);
+                write_header(out, *from, CONTROL | 1, 8);
                 out.put_u64(*to);
             }
-            Self::Stable(id) => header(out, *id, CONTROL | 2, 0),
-            Self::End(id) => header(out, *id, CONTROL | 3, 0),
-            Self::CutOff => header(out, 0, CONTROL | 4, 0),
-            Self::Ack(id) => header(out, *id, CONTROL | 5, 0),
-            Self::Leave => header(out, 0, CONTROL | 6, 0),
+            Self::Stable(id) => write_header(out, *id, CONTROL | 2, 0),
+            Self::End(id) => write_header(out, *id, CONTROL | 3, 0),
+            Self::CutOff => write_header(out, 0, CONTROL | 4, 0),
+            Self::Ack(id) => write_header(out, *id, CONTROL | 5, 0),
+            Self::Leave => write_header(out, 0, CONTROL | 6, 0),
             Self::Seal(seal) => {
-                header(out, seal.from.id, CONTROL | 7, SEAL_BYTES as u32);
+                write_header(out, seal.from.id, CONTROL | 7, SEAL_BYTES as u32);
                 out.put_u32(seal.from.chunk);
                 out.put_u64(seal.upto.id);
                 out.put_u32(seal.upto.chunk);
@@ -250,27 +249,32 @@ impl Frame {
                 out.put_slice(&seal.signature);
             }
             Self::Retract(place) => {
-                header(out, place.id, CONTROL | 8, 4);
+                write_header(out, place.id, CONTROL | 8, 4);
                 out.put_u32(place.chunk);
             }
             Self::Header(chunk) => {
-                header(out, chunk.id, HEADER, u32::try_from(chunk.wire.len()).expect("a chunk is at most 64 KiB"));
+                write_header(
+                    out,
+                    chunk.id,
+                    HEADER,
+                    u32::try_from(chunk.wire.len()).expect("a chunk is at most 64 KiB"),
+                );
                 out.put_slice(&chunk.wire);
             }
             Self::Mark(start) => {
-                header(out, start.id, CONTROL | 10, 16);
+                write_header(out, start.id, CONTROL | 10, 16);
                 out.put_u64(start.header.0);
                 out.put_u64(start.header.1);
             }
-            Self::Pause(id) => header(out, *id, CONTROL | 11, 0),
-            Self::Lenders(lenders) => header(out, (*lenders).into(), CONTROL | 12, 0),
+            Self::Pause(id) => write_header(out, *id, CONTROL | 11, 0),
+            Self::Lenders(lenders) => write_header(out, (*lenders).into(), CONTROL | 12, 0),
             Self::Stub(stub) | Self::Borrow(stub) => {
                 let flags = if matches!(self, Self::Stub(_)) { STUB } else { BORROW };
-                header(out, stub.position.id, flags, Stub::BYTES as u32);
+                write_header(out, stub.position.id, flags, Stub::BYTES as u32);
                 stub.encode(out);
             }
             Self::Lent(wire) => {
-                header(out, 0, LENT, u32::try_from(wire.len()).expect("a chunk is at most 64 KiB"));
+                write_header(out, 0, LENT, u32::try_from(wire.len()).expect("a chunk is at most 64 KiB"));
                 out.put_slice(wire);
             }
         }
@@ -300,7 +304,7 @@ impl Frame {
     }
 }
 
-fn header(out: &mut impl BufMut, id: u64, flags: u8, length: u32) {
+fn write_header(out: &mut impl BufMut, id: u64, flags: u8, length: u32) {
     out.put_u64(id);
     out.put_u8(flags);
     out.put_u32(length);
@@ -322,7 +326,7 @@ pub(super) fn offset_of(frames: &[u8], id: u64, mut offset: usize) -> usize {
 
 /// Appends the frame of an object that is a single chunk.
 pub(super) fn encode_whole(out: &mut Vec<u8>, id: u64, payload: &[u8]) {
-    header(out, id, FIRST | LAST, u32::try_from(payload.len()).expect("a chunk is at most 64 KiB"));
+    write_header(out, id, FIRST | LAST, u32::try_from(payload.len()).expect("a chunk is at most 64 KiB"));
     out.extend_from_slice(payload);
 }
 
@@ -335,7 +339,7 @@ pub fn chunks(id: u64, payload: &[u8]) -> impl Iterator<Item = Chunk> + '_ {
         let (first, last) = (index == 0, index + 1 == count);
         let mut wire = BytesMut::with_capacity(HEADER_BYTES + piece.len());
         let flags = if first { FIRST } else { 0 } | if last { LAST } else { 0 };
-        header(&mut wire, id, flags, u32::try_from(piece.len()).expect("a chunk is at most 64 KiB"));
+        write_header(&mut wire, id, flags, u32::try_from(piece.len()).expect("a chunk is at most 64 KiB"));
         wire.extend_from_slice(piece);
         Chunk { id, count: 1, first, last, wire: wire.freeze() }
     })

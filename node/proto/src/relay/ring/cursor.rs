@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Cut, Held, Ring};
+use super::{Content, Cut, Ring};
 use crate::relay::frame::{Chunk, Frame};
 
 /// A reader's position in a ring.
@@ -10,11 +10,11 @@ use crate::relay::frame::{Chunk, Frame};
 pub struct Cursor {
     /// The index of the next entry, counted since the ring's creation.
     pub(super) entry: u64,
-    /// The byte offset within that entry, if it is a run, up to which it is known to be read.
+    /// If that entry is a run: the byte offset of the unread part, or a lower bound on it.
     pub(super) offset: usize,
     /// The id of the next object, or of the partly read one.
     pub(super) id: u64,
-    /// The index of the next seal since the ring's creation. Set only for a verifying reader, which gets whole groups.
+    /// The index of the next seal, counted since the ring's creation. Set only for a reader that verifies seals.
     pub(super) seals: Option<u64>,
     /// The id of the first object in the group being read.
     pub(super) group: u64,
@@ -74,14 +74,14 @@ impl Ring {
 
     pub(super) fn index_of(&self, id: u64) -> usize {
         // An open run may still grow to include `id`.
-        self.entries.partition_point(|entry| !matches!(entry.what, Held::Open(_)) && entry.what.end() <= id)
+        self.entries.partition_point(|entry| !matches!(entry.content, Content::Open(_)) && entry.content.end() <= id)
     }
 
     /// The arrival time of the reader's next entry, if there is one.
     #[must_use]
     pub fn waits_since(&self, cursor: &Cursor) -> Option<Instant> {
         let index = usize::try_from(cursor.entry.saturating_sub(self.evicted)).ok()?;
-        let entry = self.entries.get(index).filter(|entry| entry.what.end() > cursor.id)?;
+        let entry = self.entries.get(index).filter(|entry| entry.content.end() > cursor.id)?;
         Some(entry.at)
     }
 
@@ -99,8 +99,8 @@ impl Ring {
         self.entries.front().map(|entry| entry.at)
     }
 
-    /// The next frame for a reader, if there is one; a run as a whole, or what is left of it. A reader whose objects were
-    /// evicted meanwhile gets the gap first.
+    /// The reader's next frame, if any. The unread part of a run is returned as one frame. If unread objects were evicted,
+    /// the reader first gets a gap.
     pub fn read(&mut self, cursor: &mut Cursor) -> Option<Frame> {
         self.read_by(cursor, Cursor::take_run)
     }
@@ -111,7 +111,7 @@ impl Ring {
     }
 
     fn read_by(&mut self, cursor: &mut Cursor, take: fn(&mut Cursor, &Chunk) -> Chunk) -> Option<Frame> {
-        if let Some(gap) = self.missed_seal(cursor) {
+        if let Some(gap) = self.gap_for_missed_seal(cursor) {
             return Some(gap);
         }
         if cursor.entry < self.evicted || self.oldest() > cursor.id {
@@ -125,7 +125,7 @@ impl Ring {
             }
         }
         if let Some((seals, told)) = self.seals.as_ref().zip(cursor.seals.as_mut()) {
-            if let Some(seal) = seals.due(told, cursor.entry) {
+            if let Some(seal) = seals.next_for_reader(told, cursor.entry) {
                 cursor.group = seal.upto.id;
                 return Some(Frame::Seal(seal));
             }
@@ -141,18 +141,18 @@ impl Ring {
                 return None;
             }
             let index = usize::try_from(cursor.entry - self.evicted).expect("a cursor is never that far ahead");
-            match &self.entries.get(index)?.what {
-                Held::Open(open) if open.end() <= cursor.id => return None,
-                Held::Open(_) => self.close_open(),
+            match &self.entries.get(index)?.content {
+                Content::Open(open) if open.end() <= cursor.id => return None,
+                Content::Open(_) => self.close_open_run(),
                 _ => {}
             }
-            match &self.entries[index].what {
+            match &self.entries[index].content {
                 // The cursor may have been created ahead of the stored objects.
-                Held::Chunk(chunk) if chunk.end() <= cursor.id => cursor.pass_entry(),
-                Held::Chunk(chunk) => return Some(Frame::Chunk(take(cursor, chunk))),
-                Held::Open(_) => return None,
-                Held::Gap { to, .. } if *to <= cursor.id => cursor.pass_entry(),
-                Held::Gap { to, .. } => {
+                Content::Chunk(chunk) if chunk.end() <= cursor.id => cursor.pass_entry(),
+                Content::Chunk(chunk) => return Some(Frame::Chunk(take(cursor, chunk))),
+                Content::Open(_) => return None,
+                Content::Gap { to, .. } if *to <= cursor.id => cursor.pass_entry(),
+                Content::Gap { to, .. } => {
                     let from = std::mem::replace(&mut cursor.id, *to);
                     cursor.pass_entry();
                     cursor.group = *to;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Cursor, Held, Position, Ring};
+use super::{Content, Cursor, Position, Ring};
 use crate::relay::frame::{self, Chunk};
 
 impl Cursor {
@@ -12,7 +12,7 @@ impl Cursor {
         self.seals.is_some()
     }
 
-    /// Whether the reader has got the seals of all its objects, if it needs any.
+    /// Whether the reader has received a seal for every object that it has read. Always `true` if it does not verify seals.
     pub(crate) const fn is_between_groups(&self) -> bool {
         self.seals.is_none() || self.group == self.id
     }
@@ -27,13 +27,13 @@ impl Ring {
         }
         let mut found = Vec::new();
         for entry in self.entries.range(self.index_of(from)..) {
-            match &entry.what {
-                what if what.id() >= to => break,
-                Held::Gap { .. } => return None,
-                Held::Chunk(chunk) => {
+            match &entry.content {
+                content if content.id() >= to => break,
+                Content::Gap { .. } => return None,
+                Content::Chunk(chunk) => {
                     found.extend(chunk.singles().filter(|single| (from..to).contains(&single.id)));
                 }
-                Held::Open(open) => {
+                Content::Open(open) => {
                     let wire = Bytes::copy_from_slice(&open.wire[frame::offset_of(&open.wire, from, 0)..]);
                     let id = open.id.max(from);
                     let count = u32::try_from(open.end() - id).ok()?;
@@ -45,12 +45,12 @@ impl Ring {
         Some(found)
     }
 
-    /// The frames of the chunk at `position`, or of `count` whole objects from there on; `None` unless they are held
-    /// and have `bytes` bytes. The asking node may have cut its runs differently.
+    /// The encoded frames of the chunk at `position`, or of `count` whole objects from there on. Returns `None` unless the
+    /// frames are stored and total `bytes` bytes. The requesting node may have grouped its runs differently.
     #[must_use]
     pub fn wire_at(&self, position: Position, count: u32, bytes: usize) -> Option<Bytes> {
         let entry = self.entries.get(self.index_of(position.id) + position.chunk as usize)?;
-        if let Held::Chunk(chunk) = &entry.what
+        if let Content::Chunk(chunk) = &entry.content
             && (entry.position(), chunk.count) == (position, count)
         {
             return (chunk.wire.len() == bytes).then(|| chunk.wire.clone());
@@ -60,7 +60,7 @@ impl Ring {
         (frames.iter().map(|frame| frame.len()).sum::<usize>() == bytes).then(|| frames.concat().into())
     }
 
-    /// Whether anything that `cursor` has not read yet has been evicted.
+    /// Whether entries were evicted before `cursor` read them.
     #[must_use]
     pub fn has_lost(&self, cursor: &Cursor) -> bool {
         cursor.entry < self.evicted || self.oldest() > cursor.id

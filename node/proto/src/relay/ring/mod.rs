@@ -1,4 +1,4 @@
-//! The recent objects of a track, in order, as chunks that are shared with all who read them.
+//! The recent objects of a track, in order. They are stored as chunks, which all readers share.
 //!
 //! The ring of a signed track also records how far the origin's seals reach (see [`super::seal`]). The unsealed rest, the
 //! *tail*, is forwarded to children but not delivered to subscribers, and may be retracted. Groups are evicted whole, so that a
@@ -31,20 +31,20 @@ mod tests;
 /// The size that a gap counts as, so that gaps alone cannot grow a ring beyond its bounds.
 const GAP_BYTES: usize = HEADER_BYTES + 8;
 
-/// A run of objects is split into chunks of at most `1 / RUN_PART` of the ring's byte limit, so that evicting the oldest
+/// A run of objects is split into chunks of at most `1 / RUN_DIVISOR` of the ring's byte limit, so that evicting the oldest
 /// chunk does not remove much more than necessary.
-const RUN_PART: usize = 16;
+const RUN_DIVISOR: usize = 16;
 
-/// The limits of a ring. A run is evicted as a whole, so a ring may hold up to a run less than `bytes_max`, and up to a
-/// run more than `objects_min`.
+/// The limits of a ring. Runs are evicted whole. So a ring may fall short of `bytes_max`, or exceed `objects_min`, by up to
+/// one run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingConfig {
     /// Objects younger than this are kept, within `bytes_max`. A reliable track keeps them twice as long.
     pub age_min: Duration,
     /// This many objects are kept even when older, within `bytes_max`.
     pub objects_min: usize,
-    /// Maximum bytes kept. Objects that a reliable track's readers still need may raise it to twice this plus one maximum-size
-    /// object.
+    /// Maximum number of bytes kept. While the readers of a reliable track still need objects, the ring may grow to twice
+    /// this size plus one maximum-size object.
     pub bytes_max: usize,
 }
 
@@ -86,7 +86,7 @@ impl Position {
 /// The result of pushing a chunk or a gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Push {
-    /// The chunk was the next one, and is stored; of a run, only the new part.
+    /// The chunk was the next one, and was stored. If it is a run, only its new objects were stored.
     Stored,
     /// The ring has the chunk already.
     Duplicate,
@@ -101,17 +101,18 @@ struct Entry {
     before: u64,
     /// The index of this chunk within its object.
     index: u32,
-    what: Held,
+    content: Content,
 }
 
 impl Entry {
     const fn position(&self) -> Position {
-        Position { id: self.what.id(), chunk: self.index }
+        Position { id: self.content.id(), chunk: self.index }
     }
 }
 
+/// The content of a ring entry.
 #[derive(Debug)]
-enum Held {
+enum Content {
     Chunk(Chunk),
     /// A run that may still grow. Only the last entry can be one.
     Open(Open),
@@ -121,7 +122,7 @@ enum Held {
     },
 }
 
-impl Held {
+impl Content {
     const fn id(&self) -> u64 {
         match self {
             Self::Chunk(chunk) => chunk.id,
@@ -214,10 +215,10 @@ impl Ring {
         self.next
     }
 
-    /// The oldest object held; `next` when there is none.
+    /// The id of the oldest stored object, or of the next object if the ring is empty.
     #[must_use]
     pub fn oldest(&self) -> u64 {
-        self.entries.front().map_or(self.next.id, |entry| entry.what.id())
+        self.entries.front().map_or(self.next.id, |entry| entry.content.id())
     }
 
     /// The id after the newest object that is at least partly stored.
@@ -232,13 +233,13 @@ impl Ring {
         self.bytes
     }
 
-    /// Bytes held of objects from `id` on, headers included.
+    /// The stored bytes of the objects from `id` on, headers included.
     #[must_use]
     pub fn bytes_from(&self, id: u64) -> usize {
-        let start = self.entries.partition_point(|entry| entry.what.last_id() < id);
-        let before = self.entries.get(start).map_or(self.appended, |entry| match &entry.what {
-            Held::Chunk(chunk) if chunk.id < id => entry.before + chunk.offset_of(id, 0) as u64,
-            Held::Open(open) if open.id < id => entry.before + frame::offset_of(&open.wire, id, 0) as u64,
+        let start = self.entries.partition_point(|entry| entry.content.last_id() < id);
+        let before = self.entries.get(start).map_or(self.appended, |entry| match &entry.content {
+            Content::Chunk(chunk) if chunk.id < id => entry.before + chunk.offset_of(id, 0) as u64,
+            Content::Open(open) if open.id < id => entry.before + frame::offset_of(&open.wire, id, 0) as u64,
             _ => entry.before,
         });
         usize::try_from(self.appended - before).expect("no more than is held")
@@ -259,7 +260,8 @@ impl Ring {
         self.start = id;
     }
 
-    /// Limits the ring to `bytes` from the next push or [`Ring::evict`] on, apart from objects that readers still need.
+    /// Limits the ring to `bytes`, not counting objects that readers still need. Takes effect at the next push or
+    /// [`Ring::evict`].
     pub fn set_share(&mut self, bytes: usize) {
         self.share = bytes.min(self.config.bytes_max);
     }
@@ -278,7 +280,7 @@ impl Ring {
         };
         match position.cmp(&self.next) {
             Ordering::Less if end <= self.newest() => return Push::Duplicate,
-            // The whole object is said to follow one of which the end is missing.
+            // The chunk goes beyond an object whose last chunk is still missing.
             Ordering::Less if self.next.chunk > 0 => return Push::Skipped,
             Ordering::Less => self.append_run(now, chunk.starting_with(self.next.id)),
             Ordering::Equal => self.append_run(now, chunk),
@@ -289,7 +291,7 @@ impl Ring {
     }
 
     fn append_run(&mut self, now: Instant, mut chunk: Chunk) {
-        let bytes_max = self.config.bytes_max / RUN_PART;
+        let bytes_max = self.config.bytes_max / RUN_DIVISOR;
         while chunk.count > 1 && chunk.wire.len() > bytes_max {
             let front = chunk.split_front(bytes_max);
             self.append(now, front);
@@ -300,17 +302,17 @@ impl Ring {
     fn append(&mut self, now: Instant, chunk: Chunk) {
         let position = self.next;
         self.next = position.after(&chunk);
-        self.hold(now, position.chunk, Held::Chunk(chunk));
+        self.push_entry(now, position.chunk, Content::Chunk(chunk));
     }
 
-    fn hold(&mut self, now: Instant, index: u32, what: Held) {
-        self.close_open();
-        let (before, (bytes, objects)) = (self.appended, what.size());
-        self.count(bytes, objects);
-        self.entries.push_back(Entry { at: now, before, index, what });
+    fn push_entry(&mut self, now: Instant, index: u32, content: Content) {
+        self.close_open_run();
+        let (before, (bytes, objects)) = (self.appended, content.size());
+        self.add_to_totals(bytes, objects);
+        self.entries.push_back(Entry { at: now, before, index, content });
     }
 
-    const fn count(&mut self, bytes: usize, objects: usize) {
+    const fn add_to_totals(&mut self, bytes: usize, objects: usize) {
         self.appended += bytes as u64;
         self.bytes += bytes;
         self.objects += objects;
@@ -329,7 +331,7 @@ impl Ring {
         self.drop_tail();
         let from = self.next.id;
         self.next = Position { id: to, chunk: 0 };
-        self.hold(now, 0, Held::Gap { from, to });
+        self.push_entry(now, 0, Content::Gap { from, to });
         if let Some(seals) = &mut self.seals {
             seals.on_gap(self.evicted + self.entries.len() as u64, self.next, self.appended);
         }
@@ -340,7 +342,7 @@ impl Ring {
     /// Evicts entries that are beyond the size or age limits. Cheap when there are none.
     pub fn evict(&mut self, now: Instant) {
         while let Some(front) = self.entries.front() {
-            let others = self.objects.checked_sub(front.what.size().1.max(1));
+            let others = self.objects.checked_sub(front.content.size().1.max(1));
             let over = self.bytes > self.share
                 || (others.is_some_and(|others| others >= self.config.objects_min)
                     && now.saturating_duration_since(front.at) > self.config.age_min);
@@ -349,14 +351,14 @@ impl Ring {
             };
             // Keep the newest object even if it exceeds the ring's limit: no reader has had time to read it.
             let newest = self.next.chunk == 0 && last.checked_add(1) == Some(self.next.id);
-            let large = matches!(&front.what, Held::Chunk(chunk) if !chunk.last);
+            let large = matches!(&front.content, Content::Chunk(chunk) if !chunk.last);
             let start = last >= self.start && self.share == self.config.bytes_max;
             let kept = last >= self.keep_from || start || newest && large;
             if kept && self.bytes <= self.config.bytes_hard_max() || last == self.next.id {
                 return;
             }
             self.evict_front_object();
-            while self.entries.front().is_some_and(|front| front.what.id() <= last) {
+            while self.entries.front().is_some_and(|front| front.content.id() <= last) {
                 self.evict_front_object();
             }
         }
@@ -366,22 +368,22 @@ impl Ring {
     fn front_group(&self) -> Option<u64> {
         let front = self.entries.front()?;
         let Some(seals) = &self.seals else {
-            return Some(front.what.last_id());
+            return Some(front.content.last_id());
         };
-        if let Held::Gap { .. } = front.what {
-            return Some(front.what.last_id());
+        if let Content::Gap { .. } = front.content {
+            return Some(front.content.last_id());
         }
-        seals.first_whole()
+        seals.first_whole_group()
     }
 
     fn evict_front_object(&mut self) {
-        let Some(id) = self.entries.front().map(|entry| entry.what.id()) else {
+        let Some(id) = self.entries.front().map(|entry| entry.content.id()) else {
             return;
         };
-        while self.entries.front().is_some_and(|entry| entry.what.id() == id) {
+        while self.entries.front().is_some_and(|entry| entry.content.id() == id) {
             let entry = self.entries.pop_front().expect("there is a front");
             self.evicted += 1;
-            self.forget(&entry.what);
+            self.subtract_from_totals(&entry.content);
         }
         if let Some(seals) = &mut self.seals {
             seals.on_evicted(self.evicted);
@@ -389,8 +391,8 @@ impl Ring {
     }
 
     /// Subtracts an evicted entry from the totals.
-    fn forget(&mut self, what: &Held) {
-        let (bytes, objects) = what.size();
+    fn subtract_from_totals(&mut self, content: &Content) {
+        let (bytes, objects) = content.size();
         self.bytes -= bytes;
         self.objects -= objects;
     }

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use super::{Entry, Held, Position, RUN_PART, Ring};
+use super::{Content, Entry, Position, RUN_DIVISOR, Ring};
 use crate::relay::frame::{self, Chunk, HEADER_BYTES, RUN_BYTES_MAX};
 
 /// Maximum size of a frame that the origin adds to a run. For larger ones the per-object cost is small.
 pub(super) const OPEN_OBJECT_BYTES_MAX: usize = 4 * 1024;
 
-/// Small objects of the origin that nobody has read yet: a run that may still grow.
+/// A run that may still grow: small objects that the origin has published and that no reader has read yet.
 #[derive(Debug)]
 pub(super) struct Open {
     pub(super) id: u64,
@@ -38,29 +38,30 @@ impl Ring {
             }
             return;
         }
-        let most = RUN_BYTES_MAX.min(self.config.bytes_max / RUN_PART);
+        let most = RUN_BYTES_MAX.min(self.config.bytes_max / RUN_DIVISOR);
         match self.entries.back_mut() {
-            Some(Entry { at, what: Held::Open(open), .. }) if open.wire.len() + bytes <= most => {
+            Some(Entry { at, content: Content::Open(open), .. }) if open.wire.len() + bytes <= most => {
                 frame::encode_whole(&mut open.wire, id, payload);
                 open.count += 1;
                 *at = now;
-                self.count(bytes, 1);
+                self.add_to_totals(bytes, 1);
             }
             _ => {
                 let mut wire = Vec::with_capacity(bytes);
                 frame::encode_whole(&mut wire, id, payload);
-                self.hold(now, 0, Held::Open(Open { id, count: 1, wire }));
+                self.push_entry(now, 0, Content::Open(Open { id, count: 1, wire }));
             }
         }
         self.next = Position { id: id + 1, chunk: 0 };
         self.evict(now);
     }
 
-    pub(crate) fn close_open(&mut self) {
-        if let Some(Entry { what, .. }) = self.entries.back_mut()
-            && let Held::Open(open) = what
+    /// Turns the open run, if there is one, into an ordinary chunk that no longer grows.
+    pub(crate) fn close_open_run(&mut self) {
+        if let Some(Entry { content, .. }) = self.entries.back_mut()
+            && let Content::Open(open) = content
         {
-            *what = Held::Chunk(open.close());
+            *content = Content::Chunk(open.close());
         }
     }
 }

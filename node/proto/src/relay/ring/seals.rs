@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Instant};
 
-use super::{Cursor, Entry, Held, Position, Push, Ring};
+use super::{Content, Cursor, Entry, Position, Push, Ring};
 use crate::relay::{
     frame::{Chunk, Frame},
     seal::{Group, Seal, TAIL_BYTES_MAX},
@@ -10,7 +10,7 @@ use crate::relay::{
 
 /// A seal and its range of entries, counted since the ring's creation.
 #[derive(Debug, Clone)]
-struct Sealed {
+struct SealedGroup {
     seal: Seal,
     begin: u64,
     end: u64,
@@ -19,7 +19,7 @@ struct Sealed {
 /// The seals of a signed track's ring.
 #[derive(Debug, Clone)]
 pub(super) struct Seals {
-    held: VecDeque<Sealed>,
+    held: VecDeque<SealedGroup>,
     /// The total number of evicted seals.
     evicted: u64,
     /// The total number of entries ever verified, and the position after them.
@@ -27,7 +27,7 @@ pub(super) struct Seals {
     next: Position,
     /// The total number of bytes appended up to that position.
     appended: u64,
-    /// The earliest place from which entries were dropped since [`Ring::take_cut`].
+    /// The earliest position from which entries were dropped since the last [`Ring::take_cut`].
     cut: Option<Cut>,
 }
 
@@ -45,8 +45,8 @@ impl Seals {
         Self { held: VecDeque::new(), evicted: 0, entries: 0, next, appended: 0, cut: None }
     }
 
-    /// The next seal that is due for a reader at `entry`. `told` counts the seals that the reader has got, and is advanced.
-    pub(super) fn due(&self, told: &mut u64, entry: u64) -> Option<Seal> {
+    /// The next seal to send to a reader at `entry`, if any. `told` is the index of the reader's next seal, and is advanced.
+    pub(super) fn next_for_reader(&self, told: &mut u64, entry: u64) -> Option<Seal> {
         *told = self.evicted.max(*told);
         let sealed = self.at(*told).filter(|sealed| sealed.end <= entry)?;
         *told += 1;
@@ -66,26 +66,26 @@ impl Seals {
         }
     }
 
-    /// The last object id of the oldest group that ends at an object boundary; the groups of one object are evicted together.
-    pub(super) fn first_whole(&self) -> Option<u64> {
+    /// The last object id of the oldest group that ends at an object boundary. All groups of one object are evicted together.
+    pub(super) fn first_whole_group(&self) -> Option<u64> {
         let seal = self.held.iter().find(|sealed| sealed.seal.upto.chunk == 0)?;
         Some(seal.seal.upto.id.saturating_sub(1))
     }
 
     /// Whether the track's final seal has arrived.
-    fn ended(&self) -> bool {
+    fn has_final_seal(&self) -> bool {
         self.held.back().is_some_and(|sealed| sealed.seal.last)
     }
 
     /// The seal with index `number`, counted since the ring's creation.
-    fn at(&self, number: u64) -> Option<&Sealed> {
+    fn at(&self, number: u64) -> Option<&SealedGroup> {
         self.held.get(usize::try_from(number - self.evicted).expect("a cursor is never that far ahead"))
     }
 }
 
 impl Ring {
-    /// A cursor for a child, at the start of the group that contains `id`, and the id of its first object. With `exact`, groups
-    /// that later turn out to end before `id` are skipped.
+    /// Creates a child's cursor at the start of the group that contains `id`. Returns the cursor and its first object id.
+    /// With `exact`, the cursor skips groups that later turn out to end before `id`.
     #[must_use]
     pub fn group_cursor(&self, id: u64, exact: bool) -> (Cursor, u64) {
         let Some(seals) = &self.seals else {
@@ -105,8 +105,8 @@ impl Ring {
         (Cursor { entry, offset: 0, id: start, seals: Some(seals.evicted + told), group: start, skip_to }, start)
     }
 
-    /// Returns a gap for the whole group if it was evicted before the reader got its seal, since the reader cannot verify it.
-    pub(super) fn missed_seal(&self, cursor: &mut Cursor) -> Option<Frame> {
+    /// If a group was evicted before the reader got its seal, returns a gap for the whole group: the reader cannot verify it.
+    pub(super) fn gap_for_missed_seal(&self, cursor: &mut Cursor) -> Option<Frame> {
         let seals = self.seals.as_ref()?;
         let told = cursor.seals.as_mut().filter(|told| **told < seals.evicted)?;
         let (from, to) = (cursor.group, self.oldest());
@@ -115,23 +115,24 @@ impl Ring {
         (from < to).then_some(Frame::Gap { from, to })
     }
 
-    /// Skips the groups before [`Cursor::skip_to`]. Returns `None` while that must wait, then the gap to report, if any.
+    /// Skips the groups before [`Cursor::skip_to`]. Returns `None` if more data must arrive first. Otherwise returns
+    /// `Some`, with the gap to report if anything was skipped.
     pub(super) fn skip_groups(&self, seals: &Seals, cursor: &mut Cursor) -> Option<Option<Frame>> {
         let to = loop {
             let Some(entry) = self.entries.get(usize::try_from(cursor.entry - self.evicted).ok()?) else {
                 break seals.next.id;
             };
             let group = cursor.seals.and_then(|told| seals.at(told)).filter(|group| group.begin == cursor.entry);
-            match (&entry.what, group) {
-                (what, _) if what.id() >= cursor.skip_to => break what.id(),
-                (Held::Gap { to, .. }, _) if *to <= cursor.skip_to => cursor.entry += 1,
-                (Held::Gap { from, .. }, _) => break *from,
-                (Held::Chunk(_), Some(group)) if group.seal.upto <= (Position { id: cursor.skip_to, chunk: 0 }) => {
+            match (&entry.content, group) {
+                (content, _) if content.id() >= cursor.skip_to => break content.id(),
+                (Content::Gap { to, .. }, _) if *to <= cursor.skip_to => cursor.entry += 1,
+                (Content::Gap { from, .. }, _) => break *from,
+                (Content::Chunk(_), Some(group)) if group.seal.upto <= (Position { id: cursor.skip_to, chunk: 0 }) => {
                     cursor.entry = group.end;
                     cursor.seals = cursor.seals.map(|told| told + 1);
                 }
-                (Held::Chunk(chunk), Some(_)) => break chunk.id,
-                (Held::Chunk(_), None) | (Held::Open(_), _) => return None,
+                (Content::Chunk(chunk), Some(_)) => break chunk.id,
+                (Content::Chunk(_), None) | (Content::Open(_), _) => return None,
             }
         };
         // No entry is there yet, and the next one may still be before `skip_to`.
@@ -144,7 +145,7 @@ impl Ring {
         Some((from < to).then_some(Frame::Gap { from, to }))
     }
 
-    /// Whether `cursor` may read its next entry. Subscribers read only sealed data; children also a limited unsealed tail.
+    /// Whether `cursor` may read its next entry. Subscribers read only sealed data. Children may read a limited unsealed tail.
     pub(super) fn may_read(&self, cursor: &Cursor) -> bool {
         let Some(seals) = &self.seals else {
             return true;
@@ -162,7 +163,7 @@ impl Ring {
         self.seals.as_ref().map_or(self.next, |seals| seals.next)
     }
 
-    /// Bytes held that are not sealed.
+    /// The number of stored bytes that are not sealed yet.
     #[must_use]
     pub fn tail_bytes(&self) -> usize {
         let sealed = self.seals.as_ref().map_or(self.appended, |seals| seals.appended);
@@ -172,7 +173,7 @@ impl Ring {
     /// Whether the track's end may be reported to readers; a signed track needs its final seal first.
     #[must_use]
     pub fn may_end(&self) -> bool {
-        self.seals.as_ref().is_none_or(Seals::ended)
+        self.seals.as_ref().is_none_or(Seals::has_final_seal)
     }
 
     /// The next group that the origin must seal.
@@ -180,9 +181,9 @@ impl Ring {
     pub fn next_group(&self) -> Option<Group> {
         let seals = self.seals.as_ref()?;
         let begin = usize::try_from(seals.entries - self.evicted).ok()?;
-        let chunks = self.entries.range(begin..).map_while(|entry| match &entry.what {
-            Held::Chunk(chunk) => Some((entry.index, chunk)),
-            Held::Open(_) | Held::Gap { .. } => None,
+        let chunks = self.entries.range(begin..).map_while(|entry| match &entry.content {
+            Content::Chunk(chunk) => Some((entry.index, chunk)),
+            Content::Open(_) | Content::Gap { .. } => None,
         });
         Group::first_of(seals.next, chunks)
     }
@@ -192,7 +193,7 @@ impl Ring {
         let Some(seals) = &self.seals else {
             return Push::Skipped;
         };
-        let known = if seal.last { seals.ended() } else { seal.upto <= seals.next };
+        let known = if seal.last { seals.has_final_seal() } else { seal.upto <= seals.next };
         if known {
             return Push::Duplicate;
         }
@@ -202,7 +203,7 @@ impl Ring {
         let begin = seals.entries;
         let mut index = usize::try_from(begin - self.evicted).expect("what is not sealed is held");
         for chunk in chunks {
-            let same = |entry: &Entry| matches!(&entry.what, Held::Chunk(held) if is_same(held, chunk));
+            let same = |entry: &Entry| matches!(&entry.content, Content::Chunk(held) if is_same(held, chunk));
             if !self.entries.get(index).is_some_and(same) {
                 self.truncate(index);
                 self.append(now, chunk.clone());
@@ -213,7 +214,7 @@ impl Ring {
         let end = self.evicted + index as u64;
         if let Some(seals) = &mut self.seals {
             (seals.entries, seals.next, seals.appended) = (end, seal.upto, appended);
-            seals.held.push_back(Sealed { seal, begin, end });
+            seals.held.push_back(SealedGroup { seal, begin, end });
         }
         self.evict(now);
         Push::Stored
@@ -241,14 +242,14 @@ impl Ring {
         let cut = Cut { entry: self.evicted + length as u64, position: first.position() };
         (self.appended, self.next) = (first.before, cut.position);
         for entry in self.entries.split_off(length) {
-            self.forget(&entry.what);
+            self.subtract_from_totals(&entry.content);
         }
         if let Some(seals) = &mut self.seals {
             seals.cut = Some(seals.cut.filter(|before| before.entry < cut.entry).unwrap_or(cut));
         }
     }
 
-    /// Takes the earliest place from which entries were dropped since the last call.
+    /// Returns and clears the earliest position from which entries were dropped since the last call.
     pub fn take_cut(&mut self) -> Option<Cut> {
         self.seals.as_mut()?.cut.take()
     }

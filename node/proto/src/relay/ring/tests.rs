@@ -155,8 +155,8 @@ impl Pair {
     /// Counts agree with what is held.
     fn check_counts(&self) {
         let ring = &self.runs;
-        assert_eq!(ring.bytes(), ring.entries.iter().map(|entry| entry.what.size().0).sum::<usize>());
-        assert_eq!(ring.objects, ring.entries.iter().map(|entry| entry.what.size().1).sum::<usize>());
+        assert_eq!(ring.bytes(), ring.entries.iter().map(|entry| entry.content.size().0).sum::<usize>());
+        assert_eq!(ring.objects, ring.entries.iter().map(|entry| entry.content.size().1).sum::<usize>());
         assert_eq!(ring.bytes_from(0), ring.bytes());
         assert_eq!(ring.next(), self.singles.next());
         assert_eq!(ring.appended(), self.singles.appended());
@@ -264,9 +264,9 @@ proptest! {
             // Beyond the limit is only what is owed, what is of one entry with it, and the newest object.
             let unowed = ring.bytes() - ring.bytes_from(kept);
             let newest = ring.entries.len() == 1 || ring.oldest() + 1 == ring.newest();
-            prop_assert!(ring.bytes() <= config.bytes_max || unowed <= config.bytes_max / RUN_PART || newest);
+            prop_assert!(ring.bytes() <= config.bytes_max || unowed <= config.bytes_max / RUN_DIVISOR || newest);
             // No more goes than has to, but for what is of one entry with it.
-            let largest = (config.bytes_max / RUN_PART).max(object(40).len() + 2 * HEADER_BYTES);
+            let largest = (config.bytes_max / RUN_DIVISOR).max(object(40).len() + 2 * HEADER_BYTES);
             let by_bytes = ring.bytes() + largest > config.bytes_max;
             prop_assert!(ring.oldest() == oldest || by_bytes || ring.objects >= config.objects_min);
         }

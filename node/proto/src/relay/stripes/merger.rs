@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::Stub;
 use crate::relay::{Frame, Integrity, Mode, Terms};
 
-/// Most bytes and frames that wait for an earlier chunk. Beyond that, the parent's stream is not read.
+/// Maximum bytes and frames queued behind a missing chunk. At either limit, the parent's stream is not read.
 const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
 const HELD_FRAMES_MAX: usize = 8192;
 /// Timeout for a lender's chunk. A late lender is not asked again until it has caught up.
@@ -28,19 +28,19 @@ pub struct MergeError;
 
 /// Puts borrowed chunks into the stream of one parent.
 ///
-/// Pass it the parent's frames unless it [is full](Merger::is_full), and the lenders' responses. Then send the requests from
-/// [`Merger::poll_ask`], and take frames with [`Merger::pop`].
+/// Pass it the lenders' responses, and also the parent's frames unless it [is full](Merger::is_full). Then send the
+/// requests from [`Merger::poll_ask`], and take frames with [`Merger::pop`].
 #[derive(Debug)]
 pub struct Merger {
     parent: PeerId,
     /// Whether a chunk that neither the parent nor a lender can supply may be skipped and reported as a gap.
-    skips: bool,
-    held: VecDeque<Held>,
+    may_skip: bool,
+    held: VecDeque<QueuedFrame>,
     held_bytes: usize,
     /// The number of frames popped so far, which is the sequence number of the first frame in `held`.
-    taken: u64,
+    popped: u64,
     /// Sequence numbers of the stubs that still need a request.
-    unasked: VecDeque<u64>,
+    to_request: VecDeque<u64>,
     /// Earliest time of the next request.
     retry_at: Option<Instant>,
     /// The lenders, including the parent, which is asked last.
@@ -48,7 +48,7 @@ pub struct Merger {
 }
 
 #[derive(Debug)]
-struct Held {
+struct QueuedFrame {
     frame: Frame,
     bytes: usize,
     /// The peers that were asked for the chunk, if this is a stub.
@@ -61,7 +61,8 @@ struct Lender {
     /// Pending requests, in order: each stub's sequence number and the time of the request.
     pending: VecDeque<(u64, Instant)>,
     /// How many more bytes were requested from this lender than from the others, for load balancing.
-    ahead: u64,
+    extra_bytes: u64,
+    /// Whether a request has timed out. Cleared once the lender has answered all pending requests.
     is_late: bool,
 }
 
@@ -71,17 +72,17 @@ impl Merger {
     pub fn new(parent: PeerId, terms: Terms) -> Self {
         Self {
             parent,
-            skips: terms.mode == Mode::Live && terms.integrity == Integrity::None,
+            may_skip: terms.mode == Mode::Live && terms.integrity == Integrity::None,
             held: VecDeque::new(),
             held_bytes: 0,
-            taken: 0,
-            unasked: VecDeque::new(),
+            popped: 0,
+            to_request: VecDeque::new(),
             retry_at: None,
             lenders: BTreeMap::new(),
         }
     }
 
-    /// The number of lenders that the parent may count on; 0 unless the parent itself can be asked.
+    /// The number of responsive lenders, to report to the parent. 0 unless the parent also accepts requests for chunks.
     #[must_use]
     pub fn lenders(&self) -> u8 {
         let others = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
@@ -100,33 +101,33 @@ impl Merger {
         self.held_bytes >= HELD_BYTES_MAX || self.held.len() >= HELD_FRAMES_MAX
     }
 
-    /// Takes the parent's next frame.
+    /// Queues the parent's next frame.
     pub fn push(&mut self, frame: Frame) {
         let mut bytes = frame.wire_bytes();
         if let Frame::Stub(stub) = &frame {
             bytes = stub.bytes as usize;
-            self.unasked.push_back(self.taken + self.held.len() as u64);
+            self.to_request.push_back(self.popped + self.held.len() as u64);
         }
         self.held_bytes += bytes;
-        self.held.push_back(Held { frame, bytes, asked: Vec::new(), retries: 0 });
+        self.held.push_back(QueuedFrame { frame, bytes, asked: Vec::new(), retries: 0 });
     }
 
-    /// Handles a lender's response. Its first response answers no request, and only confirms that it lends.
+    /// Handles a lender's response. A lender's first response is unsolicited, and only confirms that it will serve requests.
     pub fn on_lent(&mut self, from: PeerId, wire: Bytes) {
         let lender = self.lenders.entry(from).or_default();
         let Some((number, _)) = lender.pending.pop_front() else { return };
         lender.is_late &= !lender.pending.is_empty();
         let Some((held, stub)) = self.stub(number) else { return };
-        match stub.filled(wire) {
+        match stub.verify_chunk(wire) {
             Some(chunk) => held.frame = Frame::Chunk(chunk),
-            None => self.ask_another(from, number),
+            None => self.requeue_stub(from, number),
         }
     }
 
     /// Removes a lender whose stream has closed, and requeues its pending requests.
     pub fn on_closed(&mut self, peer: PeerId) {
         for (number, _) in self.lenders.remove(&peer).unwrap_or_default().pending {
-            self.ask_another(peer, number);
+            self.requeue_stub(peer, number);
         }
     }
 
@@ -146,13 +147,13 @@ impl Merger {
             self.reset_asked_peers();
         }
         while self.retry_at.is_none()
-            && let Some(number) = self.unasked.pop_front()
+            && let Some(number) = self.to_request.pop_front()
         {
             let Some((asked, stub)) = self.stub(number).map(|(held, stub)| (held.asked.clone(), stub)) else {
                 continue;
             };
-            let chosen = self.choose(now, number, &stub, &asked);
-            let skips = self.skips && self.lenders.contains_key(&self.parent);
+            let chosen = self.choose_lender(now, number, &stub, &asked);
+            let skips = self.may_skip && self.lenders.contains_key(&self.parent);
             let Some((held, _)) = self.stub(number) else { continue };
             match chosen {
                 Some(peer) => {
@@ -166,58 +167,58 @@ impl Merger {
                 None => {
                     held.retries += 1;
                     self.retry_at = Some(now + RETRY_INTERVAL);
-                    self.unasked.push_front(number);
+                    self.to_request.push_front(number);
                 }
             }
         }
         Ok(None)
     }
 
-    /// The next frame of the stream, unless it is still to be borrowed.
+    /// Removes and returns the next frame. `None` if the queue is empty, or if the next chunk has not been borrowed yet.
     pub fn pop(&mut self) -> Option<Frame> {
         if matches!(self.held.front()?.frame, Frame::Stub(_)) {
             return None;
         }
         let held = self.held.pop_front()?;
-        self.taken += 1;
+        self.popped += 1;
         self.held_bytes -= held.bytes;
         Some(held.frame)
     }
 
     /// Assigns a stub to the lender that was asked for the fewest bytes, among those not in `asked`.
-    fn choose(&mut self, now: Instant, number: u64, stub: &Stub, asked: &[PeerId]) -> Option<PeerId> {
+    fn choose_lender(&mut self, now: Instant, number: u64, stub: &Stub, asked: &[PeerId]) -> Option<PeerId> {
         let parent = self.parent;
         let is_open = |lender: &Lender| !lender.is_late && lender.pending.len() < 2 * HELD_FRAMES_MAX;
         let open = self.lenders.iter_mut().filter(|(peer, lender)| is_open(lender) && !asked.contains(peer));
-        let (&peer, lender) = open.min_by_key(|(peer, lender)| (**peer == parent, lender.ahead))?;
-        let least = lender.ahead;
-        lender.ahead += u64::from(stub.bytes);
+        let (&peer, lender) = open.min_by_key(|(peer, lender)| (**peer == parent, lender.extra_bytes))?;
+        let least = lender.extra_bytes;
+        lender.extra_bytes += u64::from(stub.bytes);
         lender.pending.push_back((number, now));
-        self.lenders.values_mut().for_each(|lender| lender.ahead = lender.ahead.saturating_sub(least));
+        self.lenders.values_mut().for_each(|lender| lender.extra_bytes = lender.extra_bytes.saturating_sub(least));
         Some(peer)
     }
 
     /// The frame with sequence number `number`, if it is still a stub.
-    fn stub(&mut self, number: u64) -> Option<(&mut Held, Stub)> {
-        let held = self.held.get_mut(usize::try_from(number.checked_sub(self.taken)?).ok()?)?;
+    fn stub(&mut self, number: u64) -> Option<(&mut QueuedFrame, Stub)> {
+        let held = self.held.get_mut(usize::try_from(number.checked_sub(self.popped)?).ok()?)?;
         let Frame::Stub(stub) = held.frame else { return None };
         Some((held, stub))
     }
 
     /// Requeues a stub that `peer` failed to deliver, unless another peer has been asked since.
-    fn ask_another(&mut self, peer: PeerId, number: u64) {
+    fn requeue_stub(&mut self, peer: PeerId, number: u64) {
         if self.stub(number).is_some_and(|(held, _)| held.asked.last() == Some(&peer)) {
-            self.unasked.push_back(number);
+            self.to_request.push_back(number);
         }
     }
 
     fn reset_asked_peers(&mut self) {
-        for number in self.unasked.clone() {
+        for number in self.to_request.clone() {
             self.stub(number).into_iter().for_each(|(held, _)| held.asked.clear());
         }
     }
 
-    /// The next lender to time out, and its deadline. The parent has none: the tree watches it.
+    /// The next lender to time out, and its deadline. The parent has no deadline here, because the tree detects its failure.
     fn next_lender_timeout(&self) -> Option<(Instant, PeerId)> {
         let watched = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
         watched.filter_map(|(peer, lender)| Some((lender.pending.front()?.1 + LENDER_TIMEOUT, *peer))).min()
@@ -228,7 +229,7 @@ impl Merger {
             let lender = self.lenders.entry(peer).or_default();
             lender.is_late = true;
             for (number, _) in lender.pending.clone() {
-                self.ask_another(peer, number);
+                self.requeue_stub(peer, number);
             }
         }
     }

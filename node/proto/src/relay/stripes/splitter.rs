@@ -1,4 +1,4 @@
-//! The fork's side: which chunks a child is to borrow.
+//! The parent's (fork's) side: selects the chunks that a child must borrow.
 
 use banyan_tree::LENDERS_MAX;
 
@@ -15,7 +15,7 @@ const STUB_FROM_BYTES: usize = 256;
 pub(in crate::relay) struct Splitter {
     lenders: u8,
     /// Bytes still to be replaced by stubs, multiplied by 2*n* + 2.
-    owed: i64,
+    stub_budget: i64,
     /// The index of the next chunk within its object.
     index: u32,
 }
@@ -23,7 +23,7 @@ pub(in crate::relay) struct Splitter {
 impl Splitter {
     /// Sets the number of the child's lenders.
     pub(in crate::relay) fn set_lenders(&mut self, lenders: u8) {
-        (self.lenders, self.owed) = (lenders.min(LENDERS_MAX), 0);
+        (self.lenders, self.stub_budget) = (lenders.min(LENDERS_MAX), 0);
     }
 
     /// Returns `frame` or its stub. Must be called for every frame of the stream.
@@ -38,11 +38,11 @@ impl Splitter {
             return frame;
         }
         let (bytes, lenders) = (chunk.wire.len() as i64, i64::from(self.lenders));
-        self.owed += bytes * lenders;
-        if self.owed <= 0 {
+        self.stub_budget += bytes * lenders;
+        if self.stub_budget <= 0 {
             return frame;
         }
-        self.owed -= bytes * (2 * lenders + 2);
+        self.stub_budget -= bytes * (2 * lenders + 2);
         Frame::Stub(Stub::of(index, chunk))
     }
 }

@@ -20,7 +20,7 @@ pub struct Stub {
 }
 
 impl Stub {
-    /// Payload bytes of its frame.
+    /// The payload length of a stub frame, in bytes.
     pub(in crate::relay) const BYTES: usize = 45;
 
     /// The stub of `chunk`, which has the given `index` within its object.
@@ -30,7 +30,7 @@ impl Stub {
     }
 
     /// Builds the chunk from `wire`; `None` if the bytes do not match the stub.
-    pub(super) fn filled(&self, wire: Bytes) -> Option<Chunk> {
+    pub(super) fn verify_chunk(&self, wire: Bytes) -> Option<Chunk> {
         let is_same = wire.len() == self.bytes as usize && blake3::hash(&wire) == self.hash;
         let Position { id, chunk: index } = self.position;
         let chunk = Chunk { id, count: self.count, first: index == 0, last: self.last, wire };

@@ -147,7 +147,7 @@ fn the_parent_waits_while_much_is_held_behind_a_stub() {
 fn a_stub_brings_in_nothing_that_a_stream_would_refuse() {
     for false_chunk in [Chunk { count: 2, ..chunk(5) }, Chunk { id: 6, ..chunk(5) }, Chunk { last: false, ..chunk(5) }]
     {
-        assert_eq!(Stub::of(0, &false_chunk).filled(false_chunk.wire), None);
+        assert_eq!(Stub::of(0, &false_chunk).verify_chunk(false_chunk.wire), None);
     }
     let decoded = |index, chunk| Decoder::default().decode(&mut encoded([Frame::Stub(Stub::of(index, &chunk))]));
     assert!(decoded(0, chunk(5)).is_ok());

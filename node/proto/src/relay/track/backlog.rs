@@ -8,7 +8,7 @@
 //! | *late* | the lag exceeds the limit, while acknowledgements keep coming | a window keeps the backlog in the ring, out of the buffers |
 //! | *slow* | the lag also exceeds twice the limit, and is not shrinking | the child skips the backlog |
 //!
-//! So a stalled process, which sends no acknowledgements, does not skip. Nor does an orphan that catches up.
+//! So a stalled process does not skip, because it sends no acknowledgements. An orphan that is catching up does not skip either.
 
 use std::{
     collections::VecDeque,
@@ -20,13 +20,14 @@ pub const LIVE_ACK_BYTES: usize = 4 * 1024;
 /// The minimum interval between two such acknowledgements.
 pub const LIVE_ACK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A child's window is the data that its link carries in this time: enough to keep it busy between acknowledgements.
+/// A child's window is the data that its link carries in this time. That keeps the link busy between acknowledgements.
 const WINDOW_TIME: Duration = Duration::from_millis(600);
 /// The smallest window, in bytes. A full window must always provoke an acknowledgement.
 const WINDOW_BYTES_MIN: u64 = 2 * LIVE_ACK_BYTES as u64;
-/// A child is slow at this multiple of the limit. Up to there it may be waiting for the tree to fit the uplinks.
+/// A child counts as slow once its lag exceeds this multiple of the lag limit. A smaller lag may only mean that the tree is
+/// still adapting to the uplinks.
 const SLOW_FACTOR: u32 = 2;
-/// A child stays slow for this many times the limit after its last skip.
+/// After its last skip, a child counts as slow for this multiple of `silence_max`.
 const SLOW_MEMORY_FACTOR: u32 = 5;
 /// Minimum bytes between checkpoints, and the maximum number of checkpoints per child (32 bytes each).
 const CHECKPOINT_BYTES: u64 = 1024;
@@ -40,8 +41,8 @@ pub(super) struct Backlog {
     sent_bytes: u64,
     acked_bytes: u64,
     acked_at: Option<Instant>,
-    /// For a late child: the time and the lag from which its trend is judged.
-    late: Option<(Instant, Duration)>,
+    /// For a late child: an earlier time and the lag at that time, to tell whether the lag is shrinking.
+    late_baseline: Option<(Instant, Duration)>,
     /// For a slow child: when it last skipped, or was classified as slow.
     slow_since: Option<Instant>,
     window_bytes: u64,
@@ -49,8 +50,9 @@ pub(super) struct Backlog {
 
 #[derive(Debug)]
 struct Checkpoint {
-    /// The id after the newest object sent, and all bytes sent up to there.
+    /// The id after the newest object sent.
     end: u64,
+    /// The total bytes sent up to `end`.
     sent_bytes: u64,
     /// The time at which that object arrived at this node.
     arrived: Instant,
@@ -63,7 +65,7 @@ impl Backlog {
 
     /// Whether the child is late or slow, so that the window applies.
     pub(super) const fn has_window(&self) -> bool {
-        self.late.is_some() || self.is_slow()
+        self.late_baseline.is_some() || self.is_slow()
     }
 
     /// Whether the child is late or slow, and must acknowledge before it gets more.
@@ -71,7 +73,7 @@ impl Backlog {
         self.has_window() && self.sent_bytes - self.acked_bytes >= self.window_bytes
     }
 
-    /// Records a chunk of `bytes` that came at `arrived` and belongs to the objects before `end`.
+    /// Records that a chunk of `bytes` was sent. `end` is the id after its last object; `arrived` is when this node got it.
     pub(super) fn on_sent(&mut self, end: u64, bytes: usize, arrived: Instant) {
         if self.acked_at.is_none() {
             return;
@@ -98,9 +100,9 @@ impl Backlog {
 
         let oldest = self.checkpoints.front().map(|checkpoint| checkpoint.arrived).or(unsent);
         let lag = oldest.map_or(Duration::ZERO, |oldest| now.saturating_duration_since(oldest));
-        self.late = match self.late {
+        self.late_baseline = match self.late_baseline {
             _ if lag <= limit || interval > silence_max(limit) => None,
-            Some((since, _)) if now.saturating_duration_since(since) < limit => self.late,
+            Some((since, _)) if now.saturating_duration_since(since) < limit => self.late_baseline,
             Some((_, before)) if lag >= before && lag > limit.saturating_mul(SLOW_FACTOR) => {
                 self.slow_since = Some(now);
                 None
@@ -114,13 +116,13 @@ impl Backlog {
         self.slow_since = Some(now);
     }
 
-    /// Clears the slow state of a child that has kept up for a while, and both states of one that stopped acknowledging with a
-    /// full window. Returns whether that unblocks the child.
+    /// Clears the slow state if the child has kept up for a while. Clears both the late and the slow state if the child has
+    /// stopped acknowledging while its window is full. Returns whether the child is unblocked by that.
     pub(super) fn expire(&mut self, now: Instant, limit: Duration) -> bool {
         let was_full = self.is_full();
         let older = |time: Instant, age| now.saturating_duration_since(time) > age;
         let is_silent = was_full && self.acked_at.is_some_and(|at| older(at, silence_max(limit)));
-        self.late.take_if(|_| is_silent);
+        self.late_baseline.take_if(|_| is_silent);
         self.slow_since
             .take_if(|since| is_silent || older(*since, silence_max(limit).saturating_mul(SLOW_MEMORY_FACTOR)));
         was_full && !self.is_full()

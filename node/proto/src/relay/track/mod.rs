@@ -7,15 +7,15 @@
 //! for [`TrackConfig::hold`], so that it can reattach elsewhere. The origin waits longer for a child whose row says that it is
 //! still seeking a parent ([`Track::set_orphans`]).
 //!
-//! A live track waits for nobody: rings keep the recent past, and a reader that falls behind it gets a gap. So does a
-//! child whose link is slower than the track.
+//! A live track waits for no reader. Rings keep only recent objects, and a reader gets a gap for objects that were evicted.
+//! A child whose link is slower than the track also gets gaps.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
 
-use self::readers::{Hold, Reader};
+use self::readers::{LostClaim, Reader};
 pub use super::assembler::Assembler;
 use super::{
     Integrity, Mode,
@@ -43,8 +43,8 @@ pub struct TrackConfig {
     pub hold: Duration,
     /// A reader of a reliable track is cut off if it consumes nothing for this long although objects are available.
     pub laggard: Duration,
-    /// The lag at which a reader of a live track skips to the newest start point. On a track without start points, a
-    /// child that keeps lagging by more skips to the newest object.
+    /// The lag at which a reader of a live track skips to the newest start point. If the track has no start points, a child
+    /// that stays above this lag skips to the newest object.
     pub behind_max: Duration,
 }
 
@@ -65,7 +65,7 @@ impl Default for TrackConfig {
 pub struct Switch {
     /// The ticket of the new parent.
     pub ticket: u64,
-    /// From the last chunk of the former parent to the first of this one.
+    /// The time from the former parent's last chunk to the new parent's first chunk.
     pub gap: Duration,
 }
 
@@ -88,7 +88,7 @@ pub struct Track {
     config: TrackConfig,
     mode: Mode,
     integrity: Integrity,
-    /// Whether this node publishes it.
+    /// Whether this node publishes the track.
     origin: bool,
     ring: Ring,
     marks: Marks,
@@ -102,20 +102,22 @@ pub struct Track {
     awaited: bool,
     /// Whether some node has lost its parent and seeks another; the stable mark is then frozen.
     orphans: bool,
-    /// The tree is being built.
+    /// Whether the tree is still being built.
     forming: bool,
     /// End of the origin's wait for its first child.
-    expects_child: Option<Instant>,
+    first_child_deadline: Option<Instant>,
     readers: BTreeMap<ReaderId, Reader>,
     next_reader: u64,
     /// Claims of lost readers.
-    holds: Vec<Hold>,
+    lost_claims: Vec<LostClaim>,
     stable: u64,
     /// Bytes that the origin has published below `stable`, headers included.
     stable_bytes: u64,
     window: Window,
+    /// Whether the publisher sends at full speed, and so waits for acknowledgements.
     hurried: bool,
     counters: Counters,
+    /// The arrival time of the last stored chunk, and the ticket of the stream that delivered it.
     last_stored: Option<(Instant, u64)>,
     /// For each recent parent's stream: its ticket, and the id after its newest object.
     brought: VecDeque<(u64, u64)>,
@@ -124,9 +126,9 @@ pub struct Track {
 
 /// Number of parent streams that are tracked: the current one, one on trial, and former ones with data still in flight.
 const PARENTS_MAX: usize = 4;
-/// Factor on [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects, but a node that was frozen
-/// until its links timed out needs all of them, and takes another second to connect.
-const RELIABLE_AGES: u32 = 2;
+/// Multiplies [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects. On a reliable track,
+/// a node that was frozen until its links timed out needs every object, and takes another second to reconnect.
+const RELIABLE_AGE_FACTOR: u32 = 2;
 
 impl Track {
     /// A track that comes from a parent, and whose first object is to be `from`.
@@ -155,7 +157,7 @@ impl Track {
     }
 
     fn with_role(config: TrackConfig, mode: Mode, integrity: Integrity, from: u64, origin: bool) -> Self {
-        let age_min = config.ring.age_min.saturating_mul(if mode == Mode::Reliable { RELIABLE_AGES } else { 1 });
+        let age_min = config.ring.age_min.saturating_mul(if mode == Mode::Reliable { RELIABLE_AGE_FACTOR } else { 1 });
         let ring = RingConfig { age_min, ..config.ring };
         let ring = match integrity {
             Integrity::Signed => Ring::new_signed(ring, from),
@@ -174,10 +176,10 @@ impl Track {
             awaited: false,
             orphans: false,
             forming: false,
-            expects_child: None,
+            first_child_deadline: None,
             readers: BTreeMap::new(),
             next_reader: 0,
-            holds: Vec::new(),
+            lost_claims: Vec::new(),
             stable: from,
             stable_bytes: 0,
             window: Window::new(config.window_bytes),
@@ -187,17 +189,17 @@ impl Track {
             brought: VecDeque::new(),
             switch: None,
         };
-        track.keep(from);
+        track.update_retention(from);
         track
     }
 
-    /// The treatment of readers that cannot keep up.
+    /// How readers that cannot keep up are handled.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Whether its origin signs it.
+    /// Whether the origin signs the track's objects.
     #[must_use]
     pub const fn integrity(&self) -> Integrity {
         self.integrity
@@ -215,14 +217,14 @@ impl Track {
         self.end
     }
 
-    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object, so that even nodes
-    /// that do not know of interruptions forward it, and their subscribers see that something is missing.
+    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object. Even nodes that do
+    /// not support interruptions forward that gap, so their subscribers see that something is missing.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.end.is_some() && self.end == self.gap_end
     }
 
-    /// Whether the source has stopped and may come back. Everything up to the end was published.
+    /// Whether the publisher has paused and may resume. All objects before the end were published.
     #[must_use]
     pub const fn is_paused(&self) -> bool {
         self.paused && self.end.is_some()
@@ -279,7 +281,7 @@ impl Track {
         let appended = self.ring.appended();
         let pushed = self.ring.push(now, position, chunk);
         if pushed != Push::Skipped {
-            self.note_brought(ticket, end);
+            self.record_stream_end(ticket, end);
         }
         match pushed {
             Push::Stored => {
@@ -298,7 +300,7 @@ impl Track {
         pushed
     }
 
-    fn note_brought(&mut self, ticket: u64, next: u64) {
+    fn record_stream_end(&mut self, ticket: u64, next: u64) {
         match self.brought.iter_mut().find(|(known, _)| *known == ticket) {
             Some((_, brought)) => *brought = (*brought).max(next),
             None => {
@@ -333,7 +335,7 @@ impl Track {
     /// Records a start point from the parent.
     pub fn take_start(&mut self, start: StartPoint) {
         self.marks.take_start(start, &self.ring);
-        self.keep(self.acked());
+        self.update_retention(self.acked());
     }
 
     /// Records that the track's end is only a pause.
@@ -347,7 +349,7 @@ impl Track {
     /// [`Push::Skipped`] if the gap does not follow what is here.
     pub fn push_gap(&mut self, now: Instant, from: u64, to: u64) -> Result<Option<(u64, u64)>, Push> {
         let missing = self.ring.push_gap(now, from, to)?;
-        self.after_cut();
+        self.schedule_retractions();
         if let Some((from, to)) = missing {
             self.gap_end = Some(to);
             self.counters.missing += to - from;
@@ -355,7 +357,7 @@ impl Track {
         Ok(missing)
     }
 
-    /// Takes a seal that was verified for these chunks, or that this node has made.
+    /// Stores the `seal` of `chunks`. The caller must have verified or created the seal.
     ///
     /// # Errors
     /// [`Push::Skipped`] if the group does not follow what is here.
@@ -366,7 +368,7 @@ impl Track {
         if seal.last {
             self.end = Some(seal.upto.id);
         }
-        self.after_cut();
+        self.schedule_retractions();
         self.follow_acks();
         Ok(())
     }
@@ -374,17 +376,17 @@ impl Track {
     /// Drops the unsealed chunks from `place` on.
     pub fn drop_from(&mut self, place: Position) {
         self.ring.drop_from(place);
-        self.after_cut();
+        self.schedule_retractions();
     }
 
-    /// Drops the unsealed tail, because its sender has lied.
+    /// Drops all unsealed chunks, for example because their sender forged data.
     pub fn drop_tail(&mut self) {
         self.ring.drop_tail();
-        self.after_cut();
+        self.schedule_retractions();
     }
 
     /// Schedules a retraction for each reader that has read dropped chunks.
-    fn after_cut(&mut self) {
+    fn schedule_retractions(&mut self) {
         let Some(cut) = self.ring.take_cut() else {
             return;
         };
@@ -403,12 +405,12 @@ impl Track {
     /// Records the parent's stable mark: all subscribers have consumed the objects below `id`.
     pub fn set_stable(&mut self, id: u64) {
         self.stable = self.stable.max(id);
-        self.keep(self.acked());
+        self.update_retention(self.acked());
     }
 
-    /// Tells the ring which objects to keep. That includes those from `acked` on even if they are stable: a subtree that moved
-    /// here may lag behind the stable mark, and no other node may still have them.
-    fn keep(&mut self, acked: u64) {
+    /// Tells the ring which objects to keep. Objects from `acked` on are kept even if they are stable. A subtree that moved
+    /// here may lag behind the stable mark, and this node may hold the last copy of those objects.
+    fn update_retention(&mut self, acked: u64) {
         let from = match self.mode {
             _ if self.awaited => 0,
             Mode::Reliable => self.stable.min(acked),

@@ -34,8 +34,8 @@ impl Track {
         }
         let fits = |bytes, most| bytes == 0 || bytes + length <= most;
         let kept = if self.awaited { self.ring.bytes() } else { 0 };
-        let kept_max = if self.expects_child.is_some() { FIRST_BYTES } else { self.config.window_bytes };
-        self.mode == Mode::Live || fits(self.owed_bytes(), window.min(self.ring.share())) && fits(kept, kept_max)
+        let kept_max = if self.first_child_deadline.is_some() { FIRST_BYTES } else { self.config.window_bytes };
+        self.mode == Mode::Live || fits(self.unstable_bytes(), window.min(self.ring.share())) && fits(kept, kept_max)
     }
 
     /// Publishes the next object. Returns its id.
@@ -52,21 +52,22 @@ impl Track {
         self.counters.objects += 1;
         self.follow_acks();
         if self.mode == Mode::Reliable {
-            let under_way = self.owed_bytes();
+            let under_way = self.unstable_bytes();
             self.window.on_published(now, id, payload.len(), under_way);
         }
         id
     }
 
-    /// Describes the track's path to the window: whether it crosses `links` between machines, and its `levels` of relays.
-    /// While the claim of a lost child is kept, the path counts as unchanged: the child's subtree will come back.
+    /// Tells the window about the track's path: whether it crosses `links` between machines, and its number of relay
+    /// `levels`. While a lost child's claim is kept, `links == false` is ignored, because the child's subtree will come
+    /// back.
     pub fn set_way(&mut self, links: bool, levels: u8) {
-        if links || self.holds.is_empty() {
+        if links || self.lost_claims.is_empty() {
             self.window.set_way(links, levels);
         }
     }
 
-    /// Sets whether the publisher waits for acknowledgements, which are then sent sooner.
+    /// Sets whether the publisher sends at full speed, and so waits for acknowledgements. If so, they are sent sooner.
     pub const fn set_hurried(&mut self, hurried: bool) {
         self.hurried = hurried;
     }
@@ -103,21 +104,22 @@ impl Track {
         self.follow_acks();
     }
 
-    /// Sets whether a node that subscribed before the publication began has not joined the tree yet. While so, the first object
-    /// is kept, and a reliable track publishes no more than fits into the ring with it.
+    /// Sets whether the origin awaits a node that subscribed before the publication began and has not joined the tree yet.
+    /// During that wait the first object is kept, and a reliable track publishes only as much as fits into the ring.
     pub fn set_awaited(&mut self, awaited: bool) {
         self.awaited = awaited;
-        self.keep(self.acked());
+        self.update_retention(self.acked());
     }
 
-    /// Limits an awaited reliable track to the initial window until the first child arrives, at most until `until`. Without
-    /// readers nothing else slows the publisher, and all children would then be sent megabytes at once.
+    /// Limits a reliable track that awaits subscribers to the initial window. The limit ends when the first child arrives,
+    /// or at `until`. Without readers nothing else slows the publisher, and all children would then be sent megabytes at
+    /// once.
     pub const fn expect_child(&mut self, until: Instant) {
-        self.expects_child = Some(until);
+        self.first_child_deadline = Some(until);
     }
 
-    /// Sets whether the tree is being built; returns whether that changed. Meanwhile a publisher that would fill all links
-    /// waits, or the control messages would queue behind its objects.
+    /// Sets whether the tree is being built; returns whether the value changed. During that time a full-speed publisher
+    /// must wait. Otherwise control messages would queue behind its objects.
     pub const fn set_forming(&mut self, forming: bool) -> bool {
         std::mem::replace(&mut self.forming, forming) != forming
     }
@@ -156,11 +158,11 @@ impl Track {
             self.stable = acked;
             self.stable_bytes = self.ring.appended() - self.ring.bytes_from(acked) as u64;
         }
-        self.keep(acked);
+        self.update_retention(acked);
     }
 
     /// Bytes in the origin's ring that are not stable yet.
-    fn owed_bytes(&self) -> usize {
+    fn unstable_bytes(&self) -> usize {
         usize::try_from(self.ring.appended() - self.stable_bytes).unwrap_or(usize::MAX)
     }
 }

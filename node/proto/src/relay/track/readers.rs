@@ -1,4 +1,4 @@
-//! The readers of a track, children and subscribers: their positions, their claims, and the treatment of slow ones.
+//! The readers of a track (children and local subscribers): their positions, their claims, and how slow readers are handled.
 
 use std::{
     collections::VecDeque,
@@ -15,9 +15,9 @@ use crate::relay::{
 };
 
 /// Maximum number of claims kept for lost readers; the oldest is evicted.
-const HOLDS_MAX: usize = 64;
+const LOST_CLAIMS_MAX: usize = 64;
 
-/// Time after the loss of a child in which its row may still show the old place.
+/// After a child is lost, its row may show its old place in the tree for this long.
 const ROW_UPDATE_DELAY: Duration = Duration::from_millis(300);
 
 /// Deferred children are paused while any other child lags behind the newest object by more than this.
@@ -81,11 +81,11 @@ pub(super) struct Reader {
     acked: u64,
     /// The highest acknowledgement received. A child that moves here may acknowledge objects from its former parent that this
     /// node has not sent yet; those count once the cursor has passed them.
-    claimed: u64,
+    highest_ack: u64,
     /// Whether `acked` grew during a read since the last timeout check.
-    caught_up: bool,
+    advanced_in_read: bool,
     /// Time at which `acked` last grew, or the reader had nothing left to consume.
-    moved: Instant,
+    progress_at: Instant,
     cut_off: bool,
     /// The reader's claim is suspended.
     lapsed: bool,
@@ -95,11 +95,12 @@ pub(super) struct Reader {
     pub(super) retract: Option<Position>,
     /// The reader gets the header before its next object.
     wants_header: bool,
-    /// The reader's first object id, and the id after the last header that it received.
-    began: u64,
+    /// The id of the reader's first object, or of the target of its last skip.
+    first_id: u64,
+    /// The id after the last header that the reader received.
     header_end: u64,
     /// Chunks to deliver before reading on: the header, and the chunk that follows it.
-    before: VecDeque<Chunk>,
+    queued_chunks: VecDeque<Chunk>,
     /// The object to which the reader must skip.
     skip_to: Option<u64>,
     /// Whether the reader has got only a part of its last object.
@@ -109,7 +110,7 @@ pub(super) struct Reader {
 
 /// The claim of a lost reader.
 #[derive(Debug)]
-pub(super) struct Hold {
+pub(super) struct LostClaim {
     owner: Option<Owner>,
     /// The id below which the lost reader had consumed everything.
     acked: u64,
@@ -121,9 +122,9 @@ impl Reader {
         !self.cut_off && !self.lapsed
     }
 
-    /// Raises `acked` to the lower of `claimed` and the cursor. Returns whether it grew.
-    fn follow_claim(&mut self) -> bool {
-        let acked = self.claimed.min(self.cursor.id());
+    /// Raises `acked` to the lower of `highest_ack` and the cursor. Returns whether it grew.
+    fn advance_acked(&mut self) -> bool {
+        let acked = self.highest_ack.min(self.cursor.id());
         let grew = acked > self.acked;
         self.acked = self.acked.max(acked);
         grew
@@ -135,12 +136,12 @@ impl Reader {
     }
 
     /// Whether the reader is a lagging child that must acknowledge before it gets more.
-    const fn is_held(&self) -> bool {
+    const fn must_ack_first(&self) -> bool {
         self.backlog.is_full() && self.is_at_boundary()
     }
 
-    /// Carries out a pending skip, and returns the gap. Without start points the current object is finished first, or
-    /// a slow link might never complete one.
+    /// Carries out a pending skip, and returns the gap. On a track without start points, the current object is finished
+    /// first. Otherwise a slow link might never deliver a complete object.
     fn skip(&mut self, ring: &Ring, marks: &Marks) -> Option<Frame> {
         let is_verifying = self.cursor.is_verifying();
         let may_skip = self.is_at_boundary() || !marks.is_empty() && !is_verifying;
@@ -151,12 +152,12 @@ impl Reader {
             return None;
         }
         if let Some((first, end)) = marks.header_at(to).map(|header| header.ids())
-            && self.began <= first
+            && self.first_id <= first
             && end <= from
         {
             self.header_end = end;
         }
-        (self.cursor, self.began, self.wants_header) = (cursor, to, self.kind == ReaderKind::Local);
+        (self.cursor, self.first_id, self.wants_header) = (cursor, to, self.kind == ReaderKind::Local);
         Some(Frame::Gap { from, to })
     }
 
@@ -168,10 +169,10 @@ impl Reader {
         self.wants_header = false;
         if let Some(header) = marks.header_at(chunk.id).filter(|header| header.ids().1 != self.header_end) {
             self.header_end = header.ids().1;
-            self.before.extend(header.chunks().iter().cloned());
+            self.queued_chunks.extend(header.chunks().iter().cloned());
         }
-        self.before.push_back(chunk);
-        self.before.pop_front().map(Frame::Chunk)
+        self.queued_chunks.push_back(chunk);
+        self.queued_chunks.pop_front().map(Frame::Chunk)
     }
 }
 
@@ -180,7 +181,7 @@ impl Track {
     pub fn open_reader(&mut self, now: Instant, kind: ReaderKind, start: Start) -> (ReaderId, u64) {
         // Every reader must see the gap at the end of an interrupted track.
         let newest = self.newest() - u64::from(self.is_interrupted());
-        let start_point = self.marks.for_newcomer(&self.ring);
+        let start_point = self.marks.start_for_new_reader(&self.ring);
         let id = match start {
             Start::Latest => start_point.unwrap_or(newest),
             Start::Newest => start_point.unwrap_or_else(|| self.newest_whole()),
@@ -209,24 +210,24 @@ impl Track {
             cursor,
             opened: now,
             acked,
-            claimed: acked,
-            caught_up: false,
-            moved: now,
+            highest_ack: acked,
+            advanced_in_read: false,
+            progress_at: now,
             cut_off: false,
             lapsed: false,
             deferred: false,
             retract: None,
             wants_header: kind == ReaderKind::Local && !matches!(start, Start::Id(_)),
-            began: id,
+            first_id: id,
             header_end: 0,
-            before: VecDeque::new(),
+            queued_chunks: VecDeque::new(),
             skip_to: None,
             is_in_object: false,
             backlog: Backlog::default(),
         };
         self.readers.insert(name, reader);
-        self.expects_child.take_if(|_| kind == ReaderKind::Child);
-        self.keep(self.acked());
+        self.first_child_deadline.take_if(|_| kind == ReaderKind::Child);
+        self.update_retention(self.acked());
         (name, id)
     }
 
@@ -244,12 +245,12 @@ impl Track {
         next.saturating_sub(1).max(self.ring.oldest()).min(next)
     }
 
-    /// The start of a child that knows start points, and the first object for late readers at that child: the newest
-    /// start point or the newest object.
+    /// Resolves `start` for a child that supports start points. Also returns the first object for that child's late
+    /// readers: the newest start point, or else the next new object.
     #[must_use]
     pub fn late_start(&self, start: Start) -> (Start, u64) {
         let newest = self.newest();
-        let point = self.marks.for_newcomer(&self.ring).filter(|point| *point <= newest);
+        let point = self.marks.start_for_new_reader(&self.ring).filter(|point| *point <= newest);
         let late = point.unwrap_or(newest);
         let begin = point.unwrap_or_else(|| self.newest_whole());
         let start = match (start, self.mode) {
@@ -260,7 +261,7 @@ impl Track {
         (start, late)
     }
 
-    /// The newest start point after `told` whose object the reader has already read.
+    /// The newest start point that the reader has already read. `None` unless it is newer than `told`, the last one announced.
     #[must_use]
     pub fn start_to_tell(&self, name: ReaderId, told: Option<u64>) -> Option<StartPoint> {
         if self.marks.is_empty() {
@@ -271,16 +272,17 @@ impl Track {
         (self.integrity == Integrity::None || start.header.0 == start.header.1).then_some(start)
     }
 
-    /// Sets the owner of a reader's claim. The new claim replaces any that the same process left behind.
+    /// Sets the owner of a reader's claim. Drops any claim that is still kept for a lost reader of the same owner.
     pub fn set_owner(&mut self, name: ReaderId, owner: Owner) {
         if let Some(reader) = self.readers.get_mut(&name) {
             reader.owner = Some(owner);
-            self.holds.retain(|hold| hold.owner != Some(owner));
+            self.lost_claims.retain(|hold| hold.owner != Some(owner));
             self.follow_acks();
         }
     }
 
-    /// Removes a reader. A lost one (`hold`) keeps its claim for a while, unless its owner is back already.
+    /// Removes a reader. Set `hold` if the reader was lost: its claim is then kept for a while, unless its owner has
+    /// reconnected.
     pub fn close_reader(&mut self, now: Instant, name: ReaderId, hold: bool) {
         let Some(reader) = self.readers.remove(&name) else {
             return;
@@ -288,19 +290,19 @@ impl Track {
         // Keep the claim even if the reader had consumed everything: it needs the objects published until it is back.
         let mut later = self.readers.range(name..).map(|(_, other)| other);
         let is_back = reader.owner.is_some() && later.any(|other| other.owner == reader.owner && other.has_claim());
-        // Keep the claim of the origin's last child, which may have moved into a loop: an unchecked publisher outruns every
-        // ring.
+        // Keep the claim of the origin's last child, which may have moved into a loop. Without any claim, the publisher
+        // would overrun every ring.
         let was_last = reader.kind == ReaderKind::Child && self.is_origin_alone();
         if (hold || was_last && self.hurried) && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
-            if self.holds.len() == HOLDS_MAX {
-                self.holds.remove(0);
+            if self.lost_claims.len() == LOST_CLAIMS_MAX {
+                self.lost_claims.remove(0);
             }
-            self.holds.push(Hold { owner: reader.owner, acked: reader.acked, since: now });
+            self.lost_claims.push(LostClaim { owner: reader.owner, acked: reader.acked, since: now });
         }
         self.follow_acks();
     }
 
-    /// Whether this is the origin, and no child holds it back.
+    /// Whether this node is the origin, and no connected child has a claim.
     fn is_origin_alone(&self) -> bool {
         self.origin && !self.readers.values().any(|reader| reader.kind == ReaderKind::Child && reader.has_claim())
     }
@@ -315,29 +317,29 @@ impl Track {
         if !self.hurried || self.is_origin_alone() {
             return false;
         }
-        let before = self.holds.len();
-        self.holds.retain(|hold| !hold.owner.is_some_and(|(peer, _)| is_over(&peer, hold.since)));
+        let before = self.lost_claims.len();
+        self.lost_claims.retain(|hold| !hold.owner.is_some_and(|(peer, _)| is_over(&peer, hold.since)));
         self.follow_acks();
-        self.holds.len() < before
+        self.lost_claims.len() < before
     }
 
-    /// Ends the claims of former children that are now among this node's `ancestors`. They would deadlock: such a child waits
-    /// for its subtree, which includes this node. Returns whether the acknowledgement advanced.
+    /// Ends the claims of former children that are now among this node's `ancestors`. Such a claim would deadlock: the
+    /// child waits for its subtree, which includes this node. Returns whether the acknowledgement advanced.
     pub(crate) fn release_ancestors(&mut self, now: Instant, ancestors: &[PeerId]) -> bool {
         let is_above = |owner: &Option<Owner>| owner.is_some_and(|(peer, _)| ancestors.contains(&peer));
         let above = self.readers.iter().filter(|(_, reader)| is_above(&reader.owner));
         let sent: Vec<(ReaderId, u64)> = above.map(|(name, reader)| (*name, reader.cursor.id())).collect();
-        if sent.is_empty() && !self.holds.iter().any(|hold| is_above(&hold.owner)) {
+        if sent.is_empty() && !self.lost_claims.iter().any(|hold| is_above(&hold.owner)) {
             return false;
         }
         let before = self.acked();
         sent.into_iter().for_each(|(name, id)| self.ack(now, name, id));
-        self.holds.retain(|hold| !is_above(&hold.owner));
+        self.lost_claims.retain(|hold| !is_above(&hold.owner));
         self.follow_acks();
         self.acked() > before
     }
 
-    /// Sets whether a child is deferred. On a live track it then gets nothing while another child lags.
+    /// Sets whether a child is deferred (has low priority). On a live track, such a child gets nothing while another child lags.
     pub fn set_deferred(&mut self, name: ReaderId, deferred: bool) {
         if let Some(reader) = self.readers.get_mut(&name) {
             reader.deferred = deferred;
@@ -357,8 +359,8 @@ impl Track {
         deferred && self.readers.values().filter(first).any(|reader| self.ring.lags(&reader.cursor) > DEFER_LAG)
     }
 
-    /// A reader's next frame, in whole runs. A live subscriber gets single objects, since it may still have to skip the
-    /// rest of a run. An unknown `name` reads [`Read::CutOff`].
+    /// Returns a reader's next frame. Runs are returned whole, but a live subscriber gets single objects, since it may have
+    /// to skip the rest of a run. For an unknown `name` the result is [`Read::CutOff`].
     pub fn read(&mut self, name: ReaderId) -> Read {
         if self.waits_for_others(name) {
             return Read::Wait;
@@ -369,10 +371,10 @@ impl Track {
         if let Some(place) = reader.retract.take() {
             return Read::Frame(Frame::Retract(place));
         }
-        if let Some(chunk) = reader.before.pop_front() {
+        if let Some(chunk) = reader.queued_chunks.pop_front() {
             return Read::Frame(Frame::Chunk(chunk));
         }
-        if reader.is_held() {
+        if reader.must_ack_first() {
             return Read::Wait;
         }
         if self.mode == Mode::Live && !self.marks.is_empty() && self.ring.has_lost(&reader.cursor) {
@@ -401,8 +403,8 @@ impl Track {
                     Frame::Gap { .. } => reader.is_in_object = false,
                     _ => {}
                 }
-                if reader.follow_claim() {
-                    reader.caught_up = true;
+                if reader.advance_acked() {
+                    reader.advanced_in_read = true;
                     self.follow_acks();
                 }
                 Read::Frame(frame)
@@ -421,31 +423,31 @@ impl Track {
         if (reader.kind, self.mode) == (ReaderKind::Child, Mode::Live) {
             reader.backlog.on_ack(now, id, self.ring.waits_since(&reader.cursor), self.config.behind_max);
         }
-        reader.claimed = reader.claimed.max(id);
-        if reader.follow_claim() {
-            reader.moved = now;
+        reader.highest_ack = reader.highest_ack.max(id);
+        if reader.advance_acked() {
+            reader.progress_at = now;
             self.follow_acks();
-            self.follow_delay(now);
+            self.update_window(now);
         }
     }
 
-    /// Whether a reader is a child of a live track that gets nothing until it acknowledges, since its link is slow.
+    /// Whether the reader is a child on a slow link that must acknowledge before it gets more. Only on a live track.
     #[doc(hidden)]
     #[must_use]
     pub fn waits_for_ack(&self, name: ReaderId) -> bool {
-        self.readers.get(&name).is_some_and(Reader::is_held)
+        self.readers.get(&name).is_some_and(Reader::must_ack_first)
     }
 
     /// Reports the stable mark to the window, which measures the delay.
-    fn follow_delay(&mut self, now: Instant) {
+    fn update_window(&mut self, now: Instant) {
         if self.origin && self.mode == Mode::Reliable {
             self.window.on_stable(now, self.stable);
         }
     }
 
-    /// Suspends or restores a child's claim. Suspend it once the child has been silent for
-    /// [`TrackConfig::hold`](super::TrackConfig::hold): its subtree has had time to reattach, and it blocks all other readers.
-    /// If the child returns, it gets the objects still in the ring, and a gap for the rest.
+    /// Suspends or restores a child's claim. Suspend the claim once the child has been silent for
+    /// [`TrackConfig::hold`](super::TrackConfig::hold). By then the child's subtree has had time to reattach, and the claim
+    /// only blocks the other readers. If the child returns, it gets the objects still in the ring, and a gap for the rest.
     pub fn set_lapsed(&mut self, name: ReaderId, lapsed: bool) {
         if let Some(reader) = self.readers.get_mut(&name)
             && std::mem::replace(&mut reader.lapsed, lapsed) != lapsed
@@ -464,7 +466,7 @@ impl Track {
     #[must_use]
     pub fn acked(&self) -> u64 {
         let readers = self.readers.values().filter(|reader| reader.has_claim()).map(|reader| reader.acked);
-        let held = self.holds.iter().map(|hold| hold.acked);
+        let held = self.lost_claims.iter().map(|hold| hold.acked);
         readers.chain(held).min().unwrap_or(u64::MAX).min(self.ring.verified().id)
     }
 
@@ -475,8 +477,8 @@ impl Track {
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// The age of a live ring's oldest object, which bounds a reader's lag; `None` on a reliable track, which keeps
-    /// the objects that readers still need.
+    /// The age of the oldest stored object, which bounds a reader's lag on a live track. `None` on a reliable track,
+    /// because its ring keeps the objects that readers still need.
     #[must_use]
     pub fn reach(&self, now: Instant) -> Option<Duration> {
         let since = self.ring.holds_since().filter(|_| self.mode == Mode::Live)?;
@@ -489,14 +491,14 @@ impl Track {
         self.mode == Mode::Live || self.acked() >= id
     }
 
-    /// Makes lagging readers skip: any reader to the newest start point, and without start points a slow child to the
-    /// newest object. A lag counts from the reader's opening at the earliest: an orphan is behind by the length of its
-    /// repair, and catches up. Returns whether a child may get more now.
+    /// Makes lagging readers skip to the newest start point. Without start points, only slow children skip, to the newest
+    /// object. Time before a reader was opened does not count as lag: an orphan starts behind after its repair, and then
+    /// catches up. Returns whether a blocked child may receive data again.
     fn skip_behind(&mut self, now: Instant) -> bool {
         let (start, newest, limit) = (self.marks.newest(&self.ring), self.newest_whole(), self.config.behind_max);
-        // A run has the arrival time of its newest object, so one that kept growing would hide the lag.
+        // A run has the arrival time of its newest object, so a growing run would hide the lag.
         if self.readers.values().any(|reader| reader.backlog.has_window()) {
-            self.ring.close_open();
+            self.ring.close_open_run();
         }
         let mut is_released = false;
         for reader in self.readers.values_mut() {
@@ -521,24 +523,24 @@ impl Track {
     /// Expires claims, cuts off stalled readers, and evicts old objects. Call it often: the publisher may be waiting for a
     /// claim. Returns whether readers or the parent must be notified.
     pub fn handle_timeout(&mut self, now: Instant) -> bool {
-        let before = (self.holds.len(), self.readers.values().filter(|reader| reader.cut_off).count());
-        self.holds.retain(|hold| now < hold.since + self.config.hold);
+        let before = (self.lost_claims.len(), self.readers.values().filter(|reader| reader.cut_off).count());
+        self.lost_claims.retain(|hold| now < hold.since + self.config.hold);
         self.ring.evict(now);
         if self.mode == Mode::Live {
             return self.skip_behind(now);
         }
         let (newest, laggard) = (self.newest(), self.config.laggard);
         for reader in self.readers.values_mut() {
-            if reader.acked >= newest || std::mem::take(&mut reader.caught_up) {
-                reader.moved = now;
+            if reader.acked >= newest || std::mem::take(&mut reader.advanced_in_read) {
+                reader.progress_at = now;
             }
             // A child may be waiting for its own stalled readers, so it gets twice the timeout.
             let patience = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
-            reader.cut_off |= now.saturating_duration_since(reader.moved) > patience;
+            reader.cut_off |= now.saturating_duration_since(reader.progress_at) > patience;
         }
         self.follow_acks();
-        self.follow_delay(now);
-        self.expects_child.take_if(|until| *until <= now).is_some()
-            || before != (self.holds.len(), self.readers.values().filter(|reader| reader.cut_off).count())
+        self.update_window(now);
+        self.first_child_deadline.take_if(|until| *until <= now).is_some()
+            || before != (self.lost_claims.len(), self.readers.values().filter(|reader| reader.cut_off).count())
     }
 }
