@@ -8,21 +8,21 @@
 //! | none | the state machines alone, which simulators drive |
 //! | `embed` | `Node`, with sockets and files |
 //! | `net` (default) | the local HTTP API and the command line |
-//! | `video` (default) | what players and cameras talk to |
+//! | `video` (default) | the servers for video players and cameras |
 //! | `mqtt` (default) | the MQTT server |
 //!
 //! A program that embeds a node needs the names at the root of this crate, and these modules:
 //!
 //! | module | for |
 //! |---|---|
-//! | [`views`] | the results of `Node::status` and its like, and events |
+//! | [`views`] | the results of `Node::status` and similar calls, and events |
 //! | [`streams`] | the settings and errors of typed streams |
 //! | `topics` | topics and questions |
 //! | [`admission`] | mesh keys and invitations |
 //! | `api` | serving the local API from an embedded node |
 //!
-//! The other modules are the node's inner parts, for simulators and fuzzers. Their released items keep compiling too, but
-//! new features may not show in them.
+//! The other modules are internals, for simulators and fuzzers. Code that uses their released items will keep compiling,
+//! but new features may be missing from these modules.
 #![cfg_attr(feature = "embed", doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/clock.rs"), "```"))]
 // Some items are used only by the API and the command line.
 #![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]

@@ -11,6 +11,7 @@ pub(crate) struct Activity {
     base: Instant,
     /// Microseconds from `base` to the last sign of life.
     last: AtomicU64,
+    /// The number of arrivals that have not been reported yet.
     times: AtomicU32,
 }
 
@@ -80,7 +81,7 @@ impl Stopwatch {
     }
 
     /// The duration of the current run.
-    pub(crate) fn runs_for(&self, now: Instant) -> Duration {
+    pub(crate) fn current_run(&self, now: Instant) -> Duration {
         match self.started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             started => Duration::from_micros(self.micros(now).saturating_sub(started - 1)),
@@ -89,6 +90,6 @@ impl Stopwatch {
 
     /// The total duration of all runs.
     pub(crate) fn total(&self, now: Instant) -> Duration {
-        Duration::from_micros(self.total.load(Ordering::Relaxed)) + self.runs_for(now)
+        Duration::from_micros(self.total.load(Ordering::Relaxed)) + self.current_run(now)
     }
 }

@@ -1,6 +1,6 @@
 //! A notifier for tasks that wait for a change. It costs almost nothing while no task waits.
 //!
-//! It is rung for every object and every acknowledgement, mostly while the interested tasks are busy anyway.
+//! It rings (notifies) for every object and every acknowledgement, mostly while the interested tasks are busy anyway.
 //! `tokio::sync::watch` would take nine locks and counters each time.
 
 use std::{
@@ -28,12 +28,12 @@ impl Bell {
         }
     }
 
-    /// The number of rings so far.
+    /// The number of notifications so far.
     pub(crate) fn times(&self) -> u64 {
         self.times.load(Ordering::SeqCst)
     }
 
-    /// Waits until the number of rings exceeds `times`. Cancel-safe.
+    /// Waits until the number of notifications exceeds `times`. Cancel-safe.
     pub(crate) async fn rung_since(&self, times: u64) {
         if self.times() != times {
             return;

@@ -1,5 +1,5 @@
-//! The borrower's side of loans: a parent's frames, with the chunks that it leaves out fetched from lenders (see
-//! [`crate::relay::stripes`]).
+//! The borrower's side of loans. On a striped track the parent sends *stubs* (placeholders) for some chunks. A *loan* is
+//! a stream on which this node fetches those chunks from a lender (see [`crate::relay::stripes`]).
 
 use std::{
     collections::BTreeMap,
@@ -52,6 +52,7 @@ pub(crate) struct Answers {
 enum Answer {
     /// The stream to a lender is open. Stubs sent to this queue are requested from that lender.
     Opened(PeerId, mpsc::Sender<Stub>),
+    /// A lender's response to a request for a chunk.
     Lent(PeerId, Bytes),
 }
 
@@ -85,6 +86,7 @@ impl Loans {
     }
 }
 
+/// Runs one loan until it fails: sends requests for chunks to `peer`, and forwards its responses to `answers`.
 async fn borrow(
     peer: PeerId,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -121,12 +123,13 @@ pub(super) struct Merged<S> {
     frames: Frames<S>,
     merger: Merger,
     answers: mpsc::Receiver<Answer>,
+    /// The queue of requests to each lender.
     asks: BTreeMap<PeerId, mpsc::Sender<Stub>>,
     lenders: watch::Sender<u8>,
 }
 
 impl<S: AsyncRead + Unpin> Merged<S> {
-    /// Creates the merger of a parent's frames. Also returns the number of lenders, which the parent must be told.
+    /// Creates the merger of a parent's frames. Also returns a watch of the number of lenders, to report to the parent.
     pub(super) fn new(frames: Frames<S>, terms: Terms, answers: Answers) -> (Self, watch::Receiver<u8>) {
         let (Answers { parent, answers }, (lenders, told)) = (answers, watch::channel(0));
         (Self { frames, merger: Merger::new(parent, terms), answers, asks: BTreeMap::new(), lenders }, told)

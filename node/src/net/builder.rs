@@ -123,15 +123,16 @@ impl Builder {
     }
 
     /// A multiaddr to listen on; may be given several times. Default: port 22692 of all interfaces, TCP and QUIC, or the
-    /// next one that is free.
+    /// next free port.
     #[must_use]
     pub fn listen(mut self, multiaddr: impl Into<String>) -> Self {
         self.listen.push(multiaddr.into());
         self
     }
 
-    /// An address at which others reach this node, in the forms of [`Builder::bootstrap`], for example the outer one of a port
-    /// mapping; may be given up to eight times. Default: the addresses that the node listens on, and those at which peers see it.
+    /// An address at which others reach this node, in the forms of [`Builder::bootstrap`], such as the external address
+    /// of a port mapping. May be given up to eight times. Default: the listen addresses, and the addresses at which peers
+    /// see the node.
     #[must_use]
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.advertise.push(address.into());
@@ -175,7 +176,7 @@ impl Builder {
         self
     }
 
-    /// The lag after which a reader of a live track with start points skips to the newest one. Default: 2 s.
+    /// The lag after which a reader of a live track with start points skips to the newest start point. Default: 2 s.
     ///
     /// Without start points, a child skips to the newest object if its link is too slow to keep the lag below this.
     #[must_use]
@@ -213,8 +214,8 @@ impl Builder {
         self
     }
 
-    /// The file of the mesh keys, one a line, of which the first is used and all are accepted. Default: `mesh.key`
-    /// in the data directory; if that is not there, the mesh is open.
+    /// The file of mesh keys, one key per line. The first is the active key, and all are accepted. Default: `mesh.key`
+    /// in the data directory. If that file does not exist, the mesh is open.
     #[must_use]
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_file = Some(path.into());
@@ -393,6 +394,7 @@ impl Builder {
         })
     }
 
+    /// Loads the mesh keys and invitations with which the host admits peers.
     fn door(&self) -> Result<Door, KeyFileError> {
         let in_data_dir = |name: &dyn Fn(&Path) -> PathBuf| self.data_dir.as_deref().map(name);
         let mut store = KeyStore {

@@ -13,7 +13,7 @@ use super::{
     types::NodeError,
 };
 
-/// The timeout of a join, longer than any dial and greeting.
+/// The timeout of a join, longer than any dial and handshake.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// Maximum number of bootstrap addresses.
 const BOOTSTRAPS_MAX: usize = 64;
@@ -57,8 +57,8 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Site(name, reply))).await
     }
 
-    /// Replaces the access rules. Children that may not follow a track are dropped, and origins that may not publish
-    /// one are left. This node's own publications and subscriptions continue.
+    /// Replaces the access rules. The node drops children that may not follow a track, and stops following origins
+    /// that may not publish it. This node's own publications and subscriptions continue.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].

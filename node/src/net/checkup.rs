@@ -22,7 +22,7 @@ use crate::{
 /// Maximum number of linked peers that are probed for their clock and version.
 const PROBED_PEERS_MAX: usize = 8;
 
-/// The number of those peers that are asked to dial back.
+/// Maximum number of probed peers that are asked to dial this node back.
 const DIALLING_BACK_MAX: usize = 2;
 
 /// Clock offset above which the check warns, in milliseconds.
@@ -201,7 +201,7 @@ fn version(answers: &[Answer]) -> Finding {
 fn reachable(answers: &[Answer]) -> Finding {
     let mut dialled: Vec<(&PeerName, &(String, bool))> =
         answers.iter().flat_map(|answer| answer.reached.iter().map(move |reached| (&answer.peer, reached))).collect();
-    // On a bare cable a node advertises its loopback addresses beside the link-local one, for peers on the same machine.
+    // A node with only link-local addresses also advertises its loopback addresses, for peers on the same machine.
     let is_loopback = |address: &str| address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/");
     if dialled.iter().any(|(_, (address, _))| !is_loopback(address)) {
         dialled.retain(|(_, (address, _))| !is_loopback(address));
@@ -258,13 +258,13 @@ fn identity(facts: &Facts) -> Finding {
 }
 
 fn tracks(facts: &Facts) -> Vec<Finding> {
-    if facts.hungry.is_empty() {
+    if facts.parentless.is_empty() {
         return vec![Finding::ok("tracks", "every track that this node follows comes in")];
     }
     let finding = |(track, state): &(String, String)| {
         Finding::new("tracks", Level::Warn, format!("{track}: {state}"), format!("see banyan why {track}"))
     };
-    facts.hungry.iter().take(8).map(finding).collect()
+    facts.parentless.iter().take(8).map(finding).collect()
 }
 
 fn open_files() -> Finding {

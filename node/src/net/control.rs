@@ -1,8 +1,8 @@
-//! The control stream of a link: the greeting, then messages both ways.
+//! The control stream of a link: the greeting (handshake), then messages in both directions.
 //!
 //! A greeting is a 2-byte big-endian length and a [`Hello`] as CBOR; messages follow, each a 4-byte
-//! big-endian length and a [`Control`] as CBOR. Nothing but the greeting is answered before both
-//! greetings are in: this is the place where a peer is admitted or not.
+//! big-endian length and a [`Control`] as CBOR. No message is handled until both greetings have been exchanged.
+//! The greeting decides whether a peer is admitted.
 
 use std::{
     io,
@@ -29,7 +29,7 @@ use crate::mesh::{Control, message::CONTROL_BYTES_MAX, unstable::Extension};
 pub(crate) const PROTOCOL_VERSION: u16 = 2;
 /// Longest greeting, in bytes.
 const HELLO_BYTES_MAX: usize = 1024;
-/// How long a greeting may take.
+/// The timeout for the exchange of greetings.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The capacity of one peer's outgoing queue. A child may request hundreds of tracks at once, each with its own
 /// heartbeat.

@@ -48,7 +48,7 @@ impl Identity {
 }
 
 impl DataDir {
-    /// Opens or makes a data directory, and reads or makes the identity in it.
+    /// Opens or creates a data directory, and loads or generates the identity in it.
     pub(crate) fn open(path: &Path) -> Result<(Self, Identity), BuildError> {
         let failed = |path: &Path| {
             let path = path.to_owned();
@@ -85,7 +85,7 @@ impl DataDir {
         self.path.join("peers")
     }
 
-    /// The address book of a mesh; empty if there is none that can be read.
+    /// The address book of a mesh; empty if the file is missing or unreadable.
     pub(crate) fn address_book(&self, mesh: &MeshName) -> AddressBook {
         let path = self.address_book_path();
         let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! The node's events: a bounded ring of past ones, and the followers of new ones.
+//! The node's events: a bounded queue of past events, and a broadcast channel for new ones.
 
 use std::{
     collections::VecDeque,
@@ -26,8 +26,8 @@ pub enum Since {
     /// Start with the next event.
     #[default]
     Now,
-    /// Start after the event with this number. A number that the node has not reached is from before a restart, so all
-    /// kept events are sent.
+    /// Start after the event with this number. If the node has not reached this number, the number dates from before a
+    /// restart, and all kept events are sent.
     After(u64),
     /// Start with the events of the given recent period.
     Ago(Duration),
@@ -35,7 +35,7 @@ pub enum Since {
     Oldest,
 }
 
-/// The recent events of a node, and their followers.
+/// The recent events of a node, and the channel to their readers.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     started: Instant,
@@ -58,7 +58,7 @@ impl EventLog {
         Self { started, live: broadcast::Sender::new(LAG_MAX), past: Mutex::default() }
     }
 
-    /// Records an event, and sends it to the followers.
+    /// Records an event, and sends it to the readers.
     pub(crate) fn push(&self, now: Instant, event: Event) {
         let mut past = self.lock();
         let view = EventView { seq: past.next, at_ms: self.ms(now), event };
@@ -67,8 +67,8 @@ impl EventLog {
         let _ = self.live.send(view);
     }
 
-    /// The kept events from `since` on, preceded by [`Event::Missed`] if some were evicted, and a receiver of future
-    /// ones.
+    /// Returns the kept events from `since` on, and a receiver of future events. If some requested events were evicted,
+    /// [`Event::Missed`] comes first.
     pub(crate) fn since(&self, now: Instant, since: Since) -> (VecDeque<EventView>, broadcast::Receiver<EventView>) {
         let past = self.lock();
         let events = match since {
@@ -97,7 +97,7 @@ impl EventLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Past> {
-        // Nothing panics while it is held.
+        // Nothing panics while the lock is held.
         lock(&self.past)
     }
 }
@@ -120,11 +120,11 @@ impl Past {
         self.events.front().map_or(self.next, |(view, _)| view.seq)
     }
 
-    /// The kept events that are `wanted`. Evicted events from number `whole_from` on are reported as missing.
-    fn from(&self, wanted: impl Fn(&EventView) -> bool, whole_from: Option<u64>) -> VecDeque<EventView> {
+    /// The kept events that are `wanted`. Evicted events from number `expected_from` on are reported as missing.
+    fn from(&self, wanted: impl Fn(&EventView) -> bool, expected_from: Option<u64>) -> VecDeque<EventView> {
         let mut events: VecDeque<EventView> =
             self.events.iter().map(|(view, _)| view).filter(|view| wanted(view)).cloned().collect();
-        if let Some(from) = whole_from.filter(|from| *from < self.first()) {
+        if let Some(from) = expected_from.filter(|from| *from < self.first()) {
             let (seq, at_ms) = (self.first() - 1, self.last_evicted_ms.unwrap_or_default());
             events.push_front(EventView { seq, at_ms, event: Event::Missed { events: self.first() - from } });
         }

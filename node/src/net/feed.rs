@@ -85,6 +85,7 @@ pub(crate) async fn feed(
 struct Reader {
     line: Arc<Line>,
     name: ReaderId,
+    /// Whether the child's claim is kept for a while after the drop.
     hold: bool,
 }
 

@@ -2,7 +2,7 @@
 //! under load.
 //!
 //! Under load the child's task is busy anyway, and writes large batches. On a quiet track, waking it would cost as much
-//! as the write, so the task that brought the object writes it to all idle children itself.
+//! as the write, so the task that appended the object writes it to all idle children itself.
 
 use std::{
     fmt,
@@ -36,7 +36,7 @@ use crate::{
 pub(super) enum Fill {
     /// This many bytes are ready to send.
     Some(usize),
-    /// Nothing for now.
+    /// There is nothing to send now.
     None,
     /// The child was cut off, and nothing more will come.
     CutOff,
@@ -80,7 +80,7 @@ impl Sent {
 
     /// How long the current batch has been waiting for the connection.
     pub(crate) fn unsent_for(&self, now: Instant) -> Duration {
-        self.unsent.runs_for(now)
+        self.unsent.current_run(now)
     }
 }
 
@@ -88,7 +88,7 @@ impl Sent {
 const DIRECT_WRITE_GAP: Duration = Duration::from_millis(1);
 /// Maximum bytes written directly, outside of the child's task.
 const DIRECT_WRITE_BYTES: usize = 64 * 1024;
-/// The allowance from which the wait of a live batch is reported in full.
+/// If the batch size limit is below this, the reported wait of a live batch is scaled down in proportion.
 const FULL_WAIT_BYTES: usize = 128 * 1024;
 
 /// After a batch larger than this, the next batch's buffer is allocated at full size in advance.
@@ -108,12 +108,13 @@ struct Sending<S> {
     /// The unsent rest of the batch.
     parts: Parts,
     flushed: bool,
+    /// When the last batch was built.
     filled: Instant,
     /// The size of the last batch. 0 before the first one.
     filled_bytes: usize,
     /// The size limit of a batch, which adapts to the connection's throughput.
     allowance: Allowance,
-    /// The time since which each batch has left more to send.
+    /// When the current backlog began. Every batch since then has reached the size limit.
     behind_since: Option<Instant>,
     sent: Arc<Sent>,
     /// Receives the time that each batch of a live track takes to write.
@@ -223,7 +224,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
-        // Send the start frame alone. On a full link it would be lost with the objects in its record, causing a timeout.
+        // Send the start frame alone. On a full link, a record that also held objects could be lost, causing a timeout.
         let budget_bytes = if self.filled_bytes == 0 { 0 } else { budget_bytes };
         let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
             sent.count(&frame);
@@ -238,7 +239,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
             line.acks.ring();
         }
         let bytes = batch.len();
-        // For the uplink's estimate, a full window is the same as a full socket.
+        // For the estimate of the uplink, waiting for an acknowledgement counts as being blocked, like a full socket.
         if bytes == 0 && line.lock().waits_for_ack(feed.reader()) {
             sent.blocked.start(now);
         }
@@ -263,7 +264,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         Poll::Ready(Ok(self.is_idle()))
     }
 
-    /// Reports the time that the batch has taken to the allowance, and to the rate limiters if the track is live.
+    /// Adapts the batch size limit to the batch's write time. On a live track, also reports that time to the rate limiters.
     fn on_flushed(&mut self, now: Instant) {
         self.sent.unsent.stop(now);
         let took = now.saturating_duration_since(self.filled);
@@ -273,7 +274,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
             self.allowance.on_full(took);
         }
         if let Some(pace) = &self.pace {
-            // A small buffer makes its writer wait on a link that merely is slow, so such a wait counts for less.
+            // With a small buffer the writer waits even on a link that is slow but not congested, so such a wait counts less.
             let weight = (self.allowance.bytes() as f64 / FULL_WAIT_BYTES as f64).min(1.0);
             pace.note_live(now, took.mul_f64(weight), now.saturating_duration_since(behind_since));
         }

@@ -53,6 +53,7 @@ pub(super) struct Frames<S> {
     buffer: BytesMut,
     /// The size of the next block, in bytes.
     block: usize,
+    /// When the current block was started.
     begun: Instant,
     /// Whether the block is of the largest size.
     is_largest: bool,
@@ -82,7 +83,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
 
     /// Announces a pause in reading, so that the connection's other streams do not wait for this one.
     pub(super) async fn pause(&mut self) {
-        // An error shows at the next read.
+        // The next read reports any error.
         let _ = futures::poll!(self.stream.read(&mut []));
     }
 
@@ -100,7 +101,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
             return Err(ReadError::Closed);
         }
         self.activity.note();
-        // The track has slowed down, so the next block will be smaller and cannot reuse these.
+        // The track has slowed down, so the next block will be smaller, and the kept blocks are of no use.
         if !self.full.is_empty() && self.begun.elapsed() > BLOCK_TIME_SLOW {
             self.full.clear();
         }

@@ -1,7 +1,7 @@
 //! The files that hold mesh keys, invitations, and the addresses from a redeemed invitation.
 //!
-//! A key file holds one key a line, the one in use first; `#` begins a comment. Other users of the machine must not be
-//! able to read it.
+//! A key file holds one key per line, the active key first; `#` begins a comment. Other users of the machine must not be
+//! able to read the file.
 
 use std::{
     io::{self, Read},
@@ -30,8 +30,8 @@ pub struct KeyStore {
 }
 
 impl KeyStore {
-    /// Loads the keyring. A missing key file means an open mesh only if it is the node's `own` file rather than one
-    /// that the user named.
+    /// Loads the keyring. If the node's `own` key file is missing, the mesh is open. If the user named the file, a
+    /// missing file is an error.
     pub(crate) fn load(&self, own: bool) -> Result<Keyring, KeyFileError> {
         let mut keyring = match &self.keys {
             Some(path) => match read(path, own)? {
@@ -52,8 +52,8 @@ impl KeyStore {
         Ok(keyring)
     }
 
-    /// Treats a key file that cannot be replaced, as in secret volumes and systemd credentials, as read-only. Changes
-    /// of keys then last until the node ends.
+    /// Marks the key file as read-only if it cannot be replaced, as in secret volumes and systemd credentials. Changes
+    /// of keys then last only until the node stops.
     pub(crate) fn writable(mut self) -> Self {
         self.read_only_keys = self.keys.take_if(|path| !can_replace(path));
         self
@@ -81,7 +81,7 @@ impl KeyStore {
     }
 }
 
-/// Writes a file of keys, the first of which is used.
+/// Writes a key file, with the active key first.
 pub(crate) fn save_keys(path: &Path, keys: &Keyring) -> Result<(), KeyFileError> {
     write_private(path, keys.to_text().as_bytes()).map_err(|error| file_error(path, &error))
 }
@@ -91,7 +91,7 @@ pub(crate) fn bootstrap_file(data_dir: &Path) -> PathBuf {
     data_dir.join("bootstrap")
 }
 
-/// The file of keys of a data directory.
+/// The path of the key file in `data_dir`.
 pub(crate) fn key_file(data_dir: &Path) -> PathBuf {
     data_dir.join("mesh.key")
 }
@@ -107,7 +107,7 @@ pub(crate) fn file_error(path: &Path, error: &io::Error) -> KeyFileError {
     KeyFileError::new(path, error.to_string())
 }
 
-/// Reads a file that other users must not be able to read. `own`: the node writes it itself, and it may be missing.
+/// Reads a file that other users must not be able to read. If `own`, the node writes the file itself, and it may be missing.
 fn read(path: &Path, own: bool) -> Result<Option<String>, KeyFileError> {
     let bad = |reason: String| KeyFileError::new(path, reason);
     open_secret(path, own).and_then(|file| file.map(read_text).transpose()).map_err(bad)

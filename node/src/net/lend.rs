@@ -1,4 +1,4 @@
-//! The lender's side of a loan: answers the stubs that a node further down sends (see [`crate::relay::stripes`]).
+//! The lender's side of a loan: responds to a descendant's requests for chunks (see [`crate::relay::stripes`]).
 
 use std::{convert::Infallible, sync::Arc};
 

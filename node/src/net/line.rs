@@ -47,11 +47,11 @@ pub(crate) struct Line {
     /// In tests: whether the data sent to children is falsified.
     #[cfg(test)]
     pub(crate) lies: AtomicBool,
-    /// Rings for local subscribers when there is something new to read.
+    /// Notifies local subscribers when there is something new to read.
     pub(crate) data: Bell,
-    /// The children.
+    /// The writers to the children, which are notified of new frames.
     feeders: Mutex<Vec<Arc<dyn Offer>>>,
-    /// Rings when readers have consumed something.
+    /// Notifies when readers have consumed something.
     pub(crate) acks: Bell,
     /// Runs while the publisher is blocked by its readers.
     pub(crate) held: Stopwatch,
@@ -79,7 +79,7 @@ impl Line {
         lock(&self.track)
     }
 
-    /// Calls `act` on the track, and notifies if that advanced the acknowledged position.
+    /// Calls `act` on the track, and notifies `acks` if the acknowledged position has moved.
     pub(crate) fn acking<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T {
         let mut track = self.lock();
         let before = track.acked();
@@ -104,7 +104,7 @@ impl Line {
         lock(&self.feeders)
     }
 
-    /// Registers a child for notices of new objects, until the result is dropped.
+    /// Registers a child to be notified of new objects, until the returned guard is dropped.
     pub(crate) fn offer_to(&self, feeder: Arc<dyn Offer>) -> Offered<'_> {
         self.feeders().push(Arc::clone(&feeder));
         Offered { line: self, feeder }
@@ -140,7 +140,7 @@ impl Line {
     }
 }
 
-/// See [`Line::offer_to`].
+/// A guard that unregisters a child when dropped; see [`Line::offer_to`].
 #[derive(Debug)]
 pub(crate) struct Offered<'a> {
     line: &'a Line,
@@ -183,7 +183,7 @@ pub(crate) struct TrackState {
 pub(crate) struct SharedTrack {
     pub(crate) name: TrackName,
     state: Mutex<TrackState>,
-    /// Rings when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
+    /// Notifies when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
     pub(crate) changed: Bell,
 }
 
@@ -211,7 +211,7 @@ impl SharedTrack {
         self.lock().epochs.join(now, wants, published)
     }
 
-    /// See [`Epochs::line_of`].
+    /// Returns the line of `epoch`, creating it with `track` if needed. See [`Epochs::line_of`].
     pub(crate) fn line_of(
         &self,
         now: Instant,
@@ -235,7 +235,7 @@ impl SharedTrack {
         line
     }
 
-    /// See [`Epochs::begin`].
+    /// Makes `line` the track's current epoch, and notifies the subscribers. See [`Epochs::begin`].
     pub(crate) fn begin(&self, now: Instant, line: &Arc<Line>) {
         let mut state = self.lock();
         state.epochs.begin(now, Arc::clone(line));
@@ -243,7 +243,7 @@ impl SharedTrack {
     }
 
     /// Restores an ended publication of this node that began `age` ago.
-    pub(crate) fn hold_again(&self, now: Instant, line: &Arc<Line>, age: Duration) {
+    pub(crate) fn restore_ended(&self, now: Instant, line: &Arc<Line>, age: Duration) {
         let end = line.lock().newest();
         let mut state = self.lock();
         state.epochs.follow(now, Publication { epoch: line.epoch, age: Some(age), ended: true });

@@ -42,8 +42,8 @@ pub(crate) struct Meters {
     bytes: Family<Message, Counter>,
     queue: Gauge,
     /// Bytes of tracks, and of packages, that were sent to other sites.
-    pub(crate) tracks_away: Counter,
-    pub(crate) packages_away: Counter,
+    pub(crate) track_egress: Counter,
+    pub(crate) package_egress: Counter,
 }
 
 impl Meters {
@@ -71,7 +71,7 @@ impl Meters {
         let help = "Bytes of control messages that wait to be written";
         registry.register_with_unit("control_queue", help, Unit::Bytes, queue.clone());
         let away = Family::<Label, Counter>::default();
-        let [tracks_away, packages_away] =
+        let [track_egress, package_egress] =
             ["tracks", "packages"].map(|kind| away.get_or_create(&[("kind", kind)]).clone());
         registry.register_with_unit("site_egress", "Bytes sent to nodes in other sites, by kind", Unit::Bytes, away);
         let started = SystemTime::now();
@@ -87,8 +87,8 @@ impl Meters {
             messages,
             bytes,
             queue,
-            tracks_away,
-            packages_away,
+            track_egress,
+            package_egress,
         }
     }
 

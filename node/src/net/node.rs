@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     admission::Admission,
-    core::{Answer, Request, Subject, THROUGH_MAX, figures::Figures, insight::Facts},
+    core::{Answer, REPUBLISH_WAIT_MAX, Request, Subject, figures::Figures, insight::Facts},
     event_log::{EventLog, Since},
     library::{Library, LibraryError},
     meters::Meters,
@@ -83,6 +83,7 @@ impl Node {
         self.me
     }
 
+    /// Sends a request to the core task, and waits for the response.
     pub(super) async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, NodeError> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_| NodeError::Shutdown)?;
@@ -124,8 +125,8 @@ impl Node {
         self.ask(|reply| Request::Census(subject, reply)).await
     }
 
-    /// Asks peers for a track that no row lists and this node does not follow. [`Node::tracks`] and the other views
-    /// show it a moment later, for a while.
+    /// Asks peers about a track that no row lists and this node does not follow. Shortly afterwards, [`Node::tracks`] and
+    /// the other views show the track for a limited time.
     pub(crate) async fn look_for(&self, track: &TrackName) -> Result<(), NodeError> {
         self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
     }
@@ -242,8 +243,8 @@ impl Node {
     /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],
     /// [`NodeError::Shutdown`].
     pub async fn publish(&self, track: TrackName, options: PublishOptions) -> Result<Publisher, NodeError> {
-        let deadline = Instant::now() + THROUGH_MAX;
-        while !self.ask(|reply| Request::IsThrough(track.clone(), reply)).await? && Instant::now() < deadline {
+        let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
+        while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {
             sleep(REPUBLISH_POLL_INTERVAL).await;
         }
         self.ask(|reply| Request::Publish(track, options.terms(), reply)).await?
@@ -299,7 +300,7 @@ impl Node {
         Peer::new(self.clone(), id)
     }
 
-    /// Waits for the next stream that a peer has opened and that this node has not yet opened or accepted. Cancel-safe.
+    /// Waits for the next stream that a peer opens. Skips streams that this node has already opened or accepted. Cancel-safe.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -317,9 +318,9 @@ impl Node {
         self.requests.closed().await;
     }
 
-    /// Leaves the mesh: hands over what was published, says goodbye, hands the children over, closes everything and unlocks the
-    /// data directory. That takes 3 s at most, up to 3 s more for readers of topics, and up to 20 s more while receivers are still
-    /// getting a publication.
+    /// Leaves the mesh: delivers the published objects, notifies the peers, moves the children to other parents, closes
+    /// everything and unlocks the data directory. That takes at most 3 s. Readers of topics can add up to 3 s, and receivers
+    /// that are still getting a publication up to 20 s.
     pub async fn shutdown(&self) {
         let _ = self.ask(Request::Shutdown).await;
     }

@@ -1,4 +1,4 @@
-//! Rate limit for packages and reliable tracks beside live tracks.
+//! Rate limits for packages and reliable tracks, so that they do not delay live tracks.
 
 use std::{
     sync::{

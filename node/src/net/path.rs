@@ -8,7 +8,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use tokio::{net::UdpSocket, time::timeout};
 
-/// UDP payload sizes: one that any usable network carries, and those that fill packets of 1,500 and 9,000 bytes.
+/// UDP payload sizes. Any usable network carries the first; the others fill packets of 1,500 and 9,000 bytes.
 const SMALL: usize = 1_200;
 const FULL: usize = 1_500 - 28;
 const JUMBO: usize = 9_000 - 28;

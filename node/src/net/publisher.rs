@@ -24,7 +24,7 @@ use crate::{
 
 /// The interval at which a blocked publisher checks again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long [`Publisher::deliver`] waits while no receiver makes progress: as long as a reliable track waits for a subscriber.
+/// How long [`Publisher::deliver`] waits while no receiver makes progress. Equals a reliable track's subscriber timeout.
 pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
 /// After this time, gossip would have reported any other node that publishes the same track.
 const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
@@ -55,10 +55,10 @@ enum Ending {
     Interrupted,
 }
 
-/// A guard for the time during which the publisher may be blocked.
-struct Held<'a>(&'a Line);
+/// A guard that stops the stopwatch of the publisher's wait when dropped.
+struct WaitGuard<'a>(&'a Line);
 
-impl Drop for Held<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         if self.0.held.is_running() {
             self.0.held.stop(Instant::now());
@@ -94,7 +94,7 @@ impl Publisher {
         self.line.epoch
     }
 
-    /// Publishes an object; waits while a reliable track is held up. Returns the object's id.
+    /// Publishes an object; waits while a reliable track applies backpressure. Returns the object's id.
     /// Cancel-safe: a cancelled call has published nothing.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl Publisher {
         if payload.len() > OBJECT_BYTES_MAX {
             return Err(NodeError::ObjectTooLarge(payload.len()));
         }
-        let _held = Held(&self.line);
+        let _held = WaitGuard(&self.line);
         loop {
             let times = self.line.acks.times();
             self.check()?;
@@ -214,8 +214,8 @@ impl Publisher {
     }
 
     /// Ends the publication as [`Publisher::finish`] does, and says that the source may come back: subscribers get
-    /// [`Item::OriginLost`](crate::Item::OriginLost), and go on if the track is published anew within a minute; otherwise they get
-    /// the end.
+    /// [`Item::OriginLost`](crate::Item::OriginLost), and continue if the track is published again within a minute.
+    /// Otherwise their subscription ends.
     ///
     /// # Errors
     /// As [`Publisher::send`].
@@ -226,8 +226,8 @@ impl Publisher {
     }
 
     /// Ends the publication before the track is complete. Subscribers still get what was sent; then they get an
-    /// [`Item::Gap`](crate::Item::Gap) of one object and [`Item::OriginLost`](crate::Item::OriginLost), and go on when the track is
-    /// published anew.
+    /// [`Item::Gap`](crate::Item::Gap) of one object and [`Item::OriginLost`](crate::Item::OriginLost), and continue when
+    /// the track is published again.
     pub fn interrupt(mut self) {
         self.end(Ending::Interrupted);
     }

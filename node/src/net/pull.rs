@@ -31,10 +31,9 @@ use crate::relay::{
     seal::Scope,
 };
 
-/// How long a silent parent may withhold the seal of the objects it has sent, and the extra time for each level of
-/// depth. So the child of the faulty node gives up first, and tells those below it in time. The cause may be a lie, or
-/// repeated packet loss.
+/// The timeout for a missing seal while the parent sends nothing. The cause may be a dishonest node, or repeated packet loss.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
+/// Extra timeout for each level of depth. So the faulty node's child times out first, and tells its descendants in time.
 const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
 
 /// The callbacks of a pull task.
@@ -57,7 +56,7 @@ pub(crate) struct Wanted {
 
 /// The channels from the rest of the node to a pull task.
 pub(crate) struct Inputs {
-    /// See [`pull`].
+    /// The request to leave the parent; see [`pull`].
     pub(crate) leave: oneshot::Receiver<Option<u64>>,
     pub(crate) answers: Answers,
 }
@@ -147,7 +146,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
                 next = Err(DataError::Closed);
                 break;
             }
-            next = take_frames(&mut source, wanted, frame, &mut frames, &mut events);
+            next = apply_frames(&mut source, wanted, frame, &mut frames, &mut events);
         }
         line.announce(Instant::now());
         if source.unacked_bytes >= LIVE_ACK_BYTES && wanted.terms.mode == Mode::Live {
@@ -176,10 +175,10 @@ impl Drop for Source<'_> {
     }
 }
 
-/// Applies a frame, and under the same lock all that arrived with it. Stops at a seal, which is verified without the
-/// lock, or at a gap, which must be checked. Children are notified only afterwards, so that objects are forwarded
-/// together with their seal.
-fn take_frames<S: AsyncRead + Unpin>(
+/// Applies `first` and the frames that arrived with it, under one lock. Stops at the next seal or gap, and returns that
+/// frame: a seal is verified without the lock, and a gap must be checked. Children are notified only afterwards, so that
+/// objects are forwarded together with their seal.
+fn apply_frames<S: AsyncRead + Unpin>(
     Source { line, pull, unacked_bytes }: &mut Source<'_>,
     wanted: &Wanted,
     first: Frame,

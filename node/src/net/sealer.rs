@@ -24,7 +24,7 @@ pub(crate) struct Sealer {
     closed: AtomicBool,
     /// Whether the publication was interrupted rather than finished.
     interrupted: AtomicBool,
-    /// Rings when objects are waiting to be sealed, or the sealer is closed.
+    /// Notifies when objects are waiting to be sealed, or the sealer is closed.
     published: Bell,
 }
 
@@ -57,7 +57,7 @@ impl Sealer {
         self.published.ring();
     }
 
-    /// Seals the objects that are due. Returns the time at which the rest is due.
+    /// Seals the objects that are due. Returns when the remaining objects are due; `None` if none remain.
     fn seal_due(&self, now: Instant) -> Option<Instant> {
         let mut pace = match self.pace.try_lock() {
             Ok(pace) => pace,

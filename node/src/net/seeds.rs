@@ -1,9 +1,9 @@
-//! Makes one mesh of all nodes that share a bootstrap name or address.
+//! Merges all nodes that share a bootstrap name or address into one mesh.
 //!
 //! The mesh joins through the first node that answers at a bootstrap address. Nodes that start together, or during a
 //! partition, can therefore end up in separate meshes. This task resolves the bootstrap addresses periodically. Each *seed*,
 //! a resolved address, should be in the row of a member. If it is not, the task identifies the node there, and joins it
-//! unless it is a member. A load balancer's address is in no row, so it is probed repeatedly, and in time reaches every part.
+//! unless it is a member. A load balancer's address is in no row, so it is probed repeatedly, and in time leads to each mesh.
 //!
 //! A mesh that is not split costs one name lookup per round and no connection.
 
@@ -40,7 +40,7 @@ const SETTLED_PAUSE: Duration = Duration::from_secs(30);
 /// Pauses are multiplied by the mesh size in units of this many members, so that the load on a seed stays constant.
 const MEMBERS_PER_PAUSE: usize = 24;
 
-/// The mesh as this node knows it: itself, and the members that have not said goodbye.
+/// The mesh as this node knows it: itself, and the members that have not left.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     pub(crate) peers: BTreeSet<PeerId>,
@@ -51,7 +51,7 @@ pub(crate) struct Members {
 /// The kind of node that answered at a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answer {
-    /// A node that belongs to this mesh, and is no member yet.
+    /// A node with this mesh's name that is not a known member yet.
     Stranger,
     /// A member, this node itself, or a node of another mesh.
     Settled,

@@ -36,8 +36,9 @@ const PAUSED_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Subscriber {
     account: Account,
     place: Place,
-    /// Whether an epoch was read before.
+    /// Whether the subscriber has begun to read its first epoch.
     started: bool,
+    /// Whether the subscriber was last told that the origin is lost.
     reported_lost: bool,
     /// The node's runtime, which provides timers even if the subscriber is polled elsewhere.
     runtime: Handle,
@@ -48,7 +49,7 @@ pub struct Subscriber {
     /// Objects prefetched from the ring of the current line.
     ahead: VecDeque<Item>,
     /// The id of the last object returned. It counts as consumed when the next item is requested.
-    handed_out: Option<u64>,
+    last_returned: Option<u64>,
     /// A pending acknowledgement: all objects below this id are consumed.
     consumed: Option<u64>,
     /// The time of the last acknowledgement of a partly consumed prefetch.
@@ -76,7 +77,7 @@ impl Subscriber {
             current: None,
             assembler: Assembler::default(),
             ahead: VecDeque::new(),
-            handed_out: None,
+            last_returned: None,
             consumed: None,
             last_ack: Instant::now(),
             ended: None,
@@ -101,7 +102,7 @@ impl Subscriber {
         self.ended = None;
     }
 
-    /// See [`Account::need_confirmation`].
+    /// Makes the delivery count as failed unless it is confirmed; see [`Account::need_confirmation`].
     pub(crate) const fn need_confirmation(&mut self) {
         self.account.need_confirmation();
     }
@@ -113,7 +114,7 @@ impl Subscriber {
         self.account
     }
 
-    /// See [`Account::skipped`].
+    /// The number of objects missed because the subscriber started after them; see [`Account::skipped`].
     pub(crate) const fn skipped(&self) -> u64 {
         self.account.skipped()
     }
@@ -144,7 +145,7 @@ impl Subscriber {
     pub async fn next(&mut self) -> Item {
         self.consume();
         loop {
-            if let Some(item) = self.hand_out() {
+            if let Some(item) = self.pop_prefetched() {
                 return item;
             }
             if let Some(end) = self.ended {
@@ -178,8 +179,9 @@ impl Subscriber {
         sleep.await;
     }
 
+    /// Marks the last returned item as consumed.
     fn consume(&mut self) {
-        let Some(id) = self.handed_out.take() else {
+        let Some(id) = self.last_returned.take() else {
             return;
         };
         self.consumed = Some(id + 1);
@@ -192,9 +194,9 @@ impl Subscriber {
         }
     }
 
-    fn hand_out(&mut self) -> Option<Item> {
+    fn pop_prefetched(&mut self) -> Option<Item> {
         let item = self.ahead.pop_front()?;
-        self.handed_out = match &item {
+        self.last_returned = match &item {
             Item::Object { id, .. } => {
                 self.account.take(*id);
                 Some(*id)
@@ -216,7 +218,7 @@ impl Subscriber {
             return Some(item);
         }
         match self.read() {
-            None => self.hand_out(),
+            None => self.pop_prefetched(),
             Some(Read::CutOff) => Some(self.end(End::TooSlow)),
             Some(Read::Frame(_)) => None,
             // A newer epoch has begun, and the current one has nothing more to read.
@@ -233,7 +235,7 @@ impl Subscriber {
         }
     }
 
-    /// Acknowledges the consumed objects and prefetches more. If there are none, returns the reason.
+    /// Acknowledges the consumed objects and prefetches more. If nothing was prefetched, returns the reason.
     fn read(&mut self) -> Option<Read> {
         let Some((line, reader)) = &self.current else {
             return Some(Read::Wait);

@@ -29,7 +29,7 @@ pub use Start as From;
 /// How to publish a track.
 #[derive(Debug, Clone, Default)]
 pub struct PublishOptions {
-    /// The treatment of subscribers that cannot keep up.
+    /// Whether subscribers that cannot keep up skip objects, or the publisher waits for them.
     pub mode: Mode,
     /// Whether the objects are signed, so that no relay can change them.
     pub integrity: Integrity,
@@ -56,7 +56,7 @@ pub enum Item {
     Object {
         /// The object's id; ids are consecutive.
         id: u64,
-        /// The object's bytes. They share a read buffer of up to 1 MiB, so copy them to keep them for long.
+        /// The object's bytes. They share a read buffer of up to 1 MiB, so copy them for long-term storage.
         payload: Bytes,
     },
     /// The objects `from..to` are missing and will not come.

@@ -16,7 +16,7 @@ use crate::mesh::unstable::Tally;
 /// The interval between checks of the condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What [`Node::wait`] waits for.
+/// A condition that [`Node::wait`] waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Condition {
@@ -67,7 +67,7 @@ impl Node {
     async fn receivers(&self, track: &TrackName) -> Result<(usize, Tally, Duration), NodeError> {
         let watch = Watch::new(track.clone(), None, None, true);
         let watches = vec![Arc::clone(&watch)];
-        let pause = self.ask(|reply| Request::Canvass(Round { watches, spares_crowd: false, reply })).await?;
+        let pause = self.ask(|reply| Request::Canvass(Round { watches, skip_if_large: false, reply })).await?;
         let mut tally = watch.tally().clone();
         Ok((tally.keep_waiting(), tally, pause.unwrap_or(POLL_INTERVAL)))
     }

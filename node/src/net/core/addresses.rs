@@ -1,9 +1,9 @@
 //! Choosing the addresses that a node advertises. A row has room for a few, and a machine may have dozens.
 //!
 //! Behind a port mapping, the useful address is not one of the machine's own. The user can configure it; otherwise
-//! peers report where they see this node. Such an *observed* address is advertised on trial, and withdrawn if a peer
-//! cannot dial it back. An address that peers have only dialled may belong to a load balancer, so its trials are
-//! repeated at growing intervals.
+//! peers report where they see this node. Such an *observed* address is advertised provisionally, and withdrawn if a
+//! peer cannot dial it back. That test is called a *trial* here. If no outgoing connection has come from the address, it may
+//! belong to a load balancer, so its trials are repeated at growing intervals.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,7 @@ use banyan_gossip::row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 use crate::net::host::{Multiaddr, Protocol};
 
 /// Maximum number of own addresses remembered as having been dialled by peers.
-const USED_MAX: usize = 16;
+const DIALLED_IPS_MAX: usize = 16;
 /// Maximum numbers of observed addresses that are remembered, and that are advertised at the same time.
 const OBSERVED_MAX: usize = 8;
 const OBSERVED_ADVERTISED_MAX: usize = 2;
@@ -32,6 +32,7 @@ struct Observed {
     address: Multiaddr,
     /// Whether this node's own connections have come from the address, which rules out a load balancer.
     is_source: bool,
+    /// The number of successful dial-backs.
     passes: u32,
     failed_last: bool,
     /// The time of the next dial-back, if there is to be one.
@@ -56,8 +57,9 @@ impl Observed {
 #[derive(Debug, Default)]
 pub(super) struct OwnAddresses {
     listening: Vec<Multiaddr>,
+    /// This node's IP addresses that peers have dialled.
     used: BTreeSet<IpAddr>,
-    /// Addresses that the user named. They replace all others.
+    /// Addresses that the user configured. They replace all others.
     named: Vec<Multiaddr>,
     /// The addresses that peers have observed, newest first.
     observed: Vec<Observed>,
@@ -131,7 +133,7 @@ impl OwnAddresses {
 
     /// Records that a peer has dialled `address`. Returns whether its IP address was newly recorded.
     pub(super) fn used(&mut self, address: &Multiaddr) -> bool {
-        self.used.len() < USED_MAX && ip(address).is_some_and(|ip| !ip.is_unspecified() && self.used.insert(ip))
+        self.used.len() < DIALLED_IPS_MAX && ip(address).is_some_and(|ip| !ip.is_unspecified() && self.used.insert(ip))
     }
 
     /// The port of this node's first TCP listener, if it has one.
@@ -139,8 +141,8 @@ impl OwnAddresses {
         self.listening.iter().find_map(tcp_port)
     }
 
-    /// The addresses to advertise, best first: observed ones, those of the best interface (the first two of
-    /// `likeliest`), those that peers have dialled, those of other network cards (the rest of `likeliest`), then any.
+    /// The addresses to advertise. In order of preference: observed addresses, those of the best interface (the first two of
+    /// `likeliest`), those that peers have dialled, those of other interfaces (the rest of `likeliest`), and all others.
     /// Loopback and link-local addresses are used only if there are no others.
     pub(super) fn advertised(&self, likeliest: &[IpAddr]) -> Vec<String> {
         if !self.named.is_empty() {

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::Core;
 use crate::{mesh::AddressBook, platform::files::write_private};
 
-/// Minimum and maximum interval between saves; within these, the interval equals the node's uptime. So the addresses of
+/// The interval between saves is the node's uptime, clamped to this minimum and maximum. So the addresses of
 /// a new mesh survive a power cut, and a long-running node writes rarely.
 const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
@@ -19,17 +19,17 @@ const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::f
 pub(crate) struct BookKeeper {
     book: AddressBook,
     path: PathBuf,
-    due: Instant,
+    next_save: Instant,
     writing: Option<JoinHandle<()>>,
 }
 
 impl BookKeeper {
     pub(crate) fn new(book: AddressBook, path: PathBuf, now: Instant) -> Self {
-        Self { book, path, due: now + SAVE_INTERVAL.0, writing: None }
+        Self { book, path, next_save: now + SAVE_INTERVAL.0, writing: None }
     }
 
-    pub(super) const fn due(&self) -> Instant {
-        self.due
+    pub(super) const fn next_save(&self) -> Instant {
+        self.next_save
     }
 }
 
@@ -37,7 +37,7 @@ impl Core {
     /// Writes the book if it has changed.
     pub(super) fn save_book(&mut self, now: Instant) {
         let Some(keeper) = &mut self.book_keeper else { return };
-        keeper.due = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
+        keeper.next_save = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
         if keeper.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return; // a slow disk
         }

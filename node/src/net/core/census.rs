@@ -1,4 +1,4 @@
-//! Requests for views that wait for a census: in a large mesh the peer table lacks some nodes' positions in the trees.
+//! Delays requests for views until a census is complete. In a large mesh the peer table lacks some positions in the trees.
 
 use std::time::Instant;
 

@@ -73,7 +73,7 @@ impl Core {
                 let _ = reply.send(self.mesh.tell(now, name, payload).map(|event| event_id(&event.id)));
             }
             ControlRequest::Join(address, reply) => {
-                let dial = self.number_dial(DialFor::Join);
+                let dial = self.register_dial(DialFor::Join);
                 self.joining.retain(|_, waiting| !waiting.is_closed());
                 self.joining.insert(dial, reply);
                 self.try_dial(dial, None, vec![address]);

@@ -14,10 +14,10 @@ use crate::{
 impl Core {
     pub(super) fn on_mesh_event(&mut self, event: mesh::Event) {
         match event {
-            mesh::Event::Gossip(banyan_gossip::Event::Doubled) => self.on_doubled(),
+            mesh::Event::Gossip(banyan_gossip::Event::Doubled) => self.on_duplicate_identity(),
             mesh::Event::Gossip(event) => {
                 if let banyan_gossip::Event::Joined { peer, .. } = event {
-                    self.on_returned(peer);
+                    self.on_peer_returned(peer);
                 }
                 if let Some(event) = self.gossip_event(&event) {
                     self.emit(event);
@@ -52,8 +52,8 @@ impl Core {
         }
     }
 
-    /// Records, and logs if it is new, that another node uses this node's identity key.
-    pub(super) fn on_doubled(&mut self) {
+    /// Records that another node uses this node's identity key. Logs an error unless that is already known.
+    pub(super) fn on_duplicate_identity(&mut self) {
         if self.mismatches.doubled(Instant::now()) {
             let identity = self.data_dir.as_ref().map(|dir| dir.identity_path().display().to_string());
             tracing::error!(

@@ -17,7 +17,7 @@ pub(crate) struct Figures {
     pub(crate) status: Status,
     /// The number of other peers in each state.
     pub(crate) peers: [(&'static str, usize); 4],
-    /// Tracks in which the node has a part, at most 64.
+    /// The tracks that this node publishes, follows or relays; at most 64.
     pub(crate) tracks: Vec<TrackFigures>,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct Figures {
 #[derive(Debug)]
 pub(crate) struct TrackFigures {
     pub(crate) track: Track,
-    /// The intended and the measured share, 0 to 1, that relays forward. Known only at the origin.
+    /// The intended and the measured share of the traffic that relays forward, from 0 to 1. Known only at the origin.
     pub(crate) offload: [Option<f64>; 2],
 }
 

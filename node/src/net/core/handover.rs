@@ -17,6 +17,7 @@ use crate::{
     text::some_of,
 };
 
+/// The handover waits until the receivers hold all objects. It gives up after 3 s without progress, or after 20 s in total.
 const HANDOVER: Wait = Wait { goal: Goal::Held, patience: Duration::from_secs(3), limit: Duration::from_secs(20) };
 /// The interval between checks of whether an origin has yet to collect a receipt from this node.
 const RECEIPT_POLL: Duration = Duration::from_millis(25);
@@ -40,7 +41,7 @@ impl Core {
             // The wait fails only if the core task has ended, so its result is ignored.
             let canvasser = Canvasser(tasks.clone());
             let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), topics.hand_over());
-            if let Some(error) = shortfall(&watches) {
+            if let Some(error) = undelivered_error(&watches) {
                 tracing::warn!("{error}");
                 outcome.get_or_init(|| error);
             }
@@ -57,7 +58,8 @@ impl Core {
     }
 }
 
-fn shortfall(watches: &[Arc<Watch>]) -> Option<NodeError> {
+/// The error that lists the receivers that still lack objects; `None` if there are no such receivers.
+fn undelivered_error(watches: &[Arc<Watch>]) -> Option<NodeError> {
     let mut names = Vec::new();
     for watch in watches {
         let short = watch.tally().short_of(Instant::now(), HANDOVER.goal);

@@ -10,7 +10,7 @@ use std::{
 #[derive(Clone)]
 pub(crate) struct Heartbeat {
     interval: Duration,
-    due: Instant,
+    next_beat: Instant,
     beat: Arc<dyn Fn() + Send + Sync>,
 }
 
@@ -23,16 +23,16 @@ impl fmt::Debug for Heartbeat {
 impl Heartbeat {
     /// The first beat is due at once.
     pub(crate) fn new(interval: Duration, beat: Arc<dyn Fn() + Send + Sync>) -> Self {
-        Self { interval, due: Instant::now(), beat }
+        Self { interval, next_beat: Instant::now(), beat }
     }
 
-    pub(super) const fn due(&self) -> Instant {
-        self.due
+    pub(super) const fn next_beat(&self) -> Instant {
+        self.next_beat
     }
 
     pub(super) fn beat_if_due(&mut self, now: Instant) {
-        if self.due <= now {
-            self.due = now + self.interval;
+        if self.next_beat <= now {
+            self.next_beat = now + self.interval;
             (self.beat)();
         }
     }

@@ -10,9 +10,9 @@ use crate::{
     net::delivery::{age_ms, canvass::Round},
 };
 
-/// The longest pause between two rounds of a canvass is this duration times the number of live peers, clamped to
-/// [`PAUSE`].
-const PAUSE_FOR_PEER: Duration = Duration::from_millis(10);
+/// The longest pause between two rounds of collecting receipts is this duration times the number of live peers,
+/// clamped to [`PAUSE`].
+const PAUSE_PER_PEER: Duration = Duration::from_millis(10);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// Maximum number of unresponsive receivers of a publication to dial after a round. Nodes of version 0.1.0 do not
 /// forward inquiries.
@@ -21,7 +21,9 @@ const DIALS_MAX: usize = 4;
 /// The purpose of an inquiry that this node started.
 #[derive(Debug)]
 pub(super) enum Purpose {
+    /// To collect the receipts for these publications.
     Canvass(Round, Vec<Subject>),
+    /// To find the nodes that hold the newest object of each of these tracks.
     Newest(Vec<TrackName>),
 }
 
@@ -35,6 +37,7 @@ impl Core {
         self.mesh.answer_inquiry(now, from, message, own.unwrap_or_default());
     }
 
+    /// This node's own response to `inquiry`.
     fn answer(&mut self, now: Instant, inquiry: &Inquiry) -> Statement {
         let mut statement = Statement::default();
         match inquiry {
@@ -70,10 +73,11 @@ impl Core {
         self.inquiries.extend(purpose.map(|purpose| (id, purpose)));
     }
 
+    /// Starts one round of collecting receipts. In a large mesh the round may use only the peer table.
     pub(super) fn canvass(&mut self, round: Round) {
         let now = Instant::now();
         let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();
-        if round.spares_crowd && self.mesh.is_crowd() {
+        if round.skip_if_large && self.mesh.is_crowd() {
             self.tally(now, &round, &subjects, &Statements::new());
             let _ = round.reply.send(None);
         } else {
@@ -81,6 +85,7 @@ impl Core {
         }
     }
 
+    /// Updates each publication's list of receivers with the responses in `statements`.
     fn tally(&self, now: Instant, round: &Round, subjects: &[Subject], statements: &Statements) {
         for (watch, subject) in round.watches.iter().zip((0..).zip(subjects)) {
             watch.tally().update(now, &self.mesh, subject, statements);
@@ -88,7 +93,7 @@ impl Core {
     }
 
     /// Handles the answers to one of this node's finished inquiries. Returns `false` if none has finished.
-    pub(super) fn take_statements(&mut self) -> bool {
+    pub(super) fn handle_finished_inquiry(&mut self) -> bool {
         let Some((id, statements)) = self.mesh.poll_statements() else { return false };
         let now = Instant::now();
         if statements.len() >= crate::mesh::unstable::RECEIVERS_MAX {
@@ -104,7 +109,7 @@ impl Core {
                     unlinked.take(DIALS_MAX).for_each(|peer| self.mesh.reach_for(now, peer));
                 }
                 let peers = u32::try_from(self.mesh.table().live_len()).unwrap_or(u32::MAX);
-                let _ = round.reply.send(Some(PAUSE_FOR_PEER.saturating_mul(peers).clamp(PAUSE.0, PAUSE.1)));
+                let _ = round.reply.send(Some(PAUSE_PER_PEER.saturating_mul(peers).clamp(PAUSE.0, PAUSE.1)));
             }
             Some(Purpose::Newest(tracks)) => self.on_newest_found(now, tracks, &statements),
             Some(Purpose::Canvass(..)) | None => {}

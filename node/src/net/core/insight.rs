@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Instant};
 
 use banyan_gossip::{MeshName, PeerId};
 
-use super::{Core, unreached::Failing};
+use super::{Core, unreached::FailedDials};
 use crate::{
     mesh::{
         inspect,
@@ -25,6 +25,7 @@ const EVENTS_SHOWN: usize = 16;
 /// The core task's input to a checkup.
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
+    /// The number of addresses that this node advertises.
     pub(crate) listens: usize,
     pub(crate) capacity: u16,
     pub(crate) peers: usize,
@@ -37,8 +38,8 @@ pub(crate) struct Facts {
     pub(crate) refusals: Vec<(String, u64)>,
     /// Peers that were seen running as two processes at once.
     pub(crate) twins: Vec<PeerName>,
-    /// The tracks on which this node has no parent, each with the reason.
-    pub(crate) hungry: Vec<(String, String)>,
+    /// The tracks on which this node lacks a parent, each with its state.
+    pub(crate) parentless: Vec<(String, String)>,
     /// Live peers that this node cannot connect to.
     pub(crate) unreachable: Vec<Unreachable>,
     /// The port on which this node listens.
@@ -52,7 +53,7 @@ impl Core {
     pub(super) fn why(&self, what: &str) -> Result<Why, NodeError> {
         let mut why = why::why(&self.mesh, Instant::now(), what).map_err(|error| match error {
             NotOne::Unknown => NodeError::UnknownName(what.to_owned()),
-            error => not_one(what, error),
+            error => peer_lookup_error(what, error),
         })?;
         if let Why::Peer(peer) = &mut why {
             self.add_events(peer);
@@ -63,7 +64,7 @@ impl Core {
 
     pub(super) fn peer_detail(&self, text: &str) -> Result<PeerDetail, NodeError> {
         let detail = select::peer(&self.mesh, text).and_then(|peer| why::detail(&self.mesh, Instant::now(), &peer));
-        let mut detail = detail.map_err(|error| not_one(text, error))?;
+        let mut detail = detail.map_err(|error| peer_lookup_error(text, error))?;
         self.add_events(&mut detail);
         self.add_cause(&mut detail);
         Ok(detail)
@@ -75,7 +76,7 @@ impl Core {
 
     fn unreachable(&self) -> Vec<Unreachable> {
         let (now, table) = (Instant::now(), self.mesh.table());
-        let view = |(peer, failing): (PeerId, &Failing)| {
+        let view = |(peer, failing): (PeerId, &FailedDials)| {
             let PeerName { peer_id, label } = inspect::name(&self.mesh, &peer);
             let since_s = now.saturating_duration_since(failing.since).as_secs();
             Unreachable {
@@ -89,6 +90,7 @@ impl Core {
         self.unreached.peers(now, |peer| table.live(peer).is_some()).map(view).collect()
     }
 
+    /// If `peer` has no link, adds the error of the last dial to its details.
     fn add_cause(&self, peer: &mut PeerDetail) {
         if let Some(no_link) = &mut peer.no_link {
             let failing = peer.peer_id.parse().ok().and_then(|peer| self.unreached.get(&peer));
@@ -99,7 +101,7 @@ impl Core {
     /// Collects the facts for a checkup.
     pub(super) fn facts(&self) -> Facts {
         let status = self.status();
-        let hungry = inspect::tracks(&self.mesh).tracks.into_iter().filter_map(|track| {
+        let parentless = inspect::tracks(&self.mesh).tracks.into_iter().filter_map(|track| {
             let here = track.here.filter(|here| here.state != "attached" && here.state != "origin")?;
             Some((track.track, here.state))
         });
@@ -113,7 +115,7 @@ impl Core {
             mesh: self.mesh.config().mesh.clone(),
             refusals: self.mismatches.refusals(),
             twins: self.mismatches.twins(Instant::now()).map(|peer| inspect::name(&self.mesh, &peer)).collect(),
-            hungry: hungry.collect(),
+            parentless: parentless.collect(),
             unreachable: self.unreachable(),
             port: self.own_addresses.port(),
             doubled: self.mismatches.is_doubled(Instant::now()),
@@ -126,7 +128,7 @@ impl Core {
     }
 }
 
-pub(super) fn not_one(text: &str, error: NotOne) -> NodeError {
+pub(super) fn peer_lookup_error(text: &str, error: NotOne) -> NodeError {
     match error {
         NotOne::Unknown => NodeError::UnknownPeer(text.to_owned()),
         NotOne::Ambiguous(peers) => {

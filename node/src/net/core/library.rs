@@ -18,11 +18,11 @@ use crate::net::{
     pace::SharedPace,
 };
 
-/// The links that the library holds.
+/// The links that are kept open for the library.
 #[derive(Debug)]
 pub(super) struct LibraryLinks {
     inbox: Option<Inbox>,
-    /// The peers whose links the library holds, each with its [`LinkInfo::moved`] flag.
+    /// The peers whose links are kept open, each with its [`LinkInfo::moved`] flag.
     held: BTreeMap<PeerId, Arc<AtomicBool>>,
     /// The replies to link requests, pending until the link to the peer is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,
@@ -38,7 +38,7 @@ impl LibraryLinks {
         self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), Inbox::pace)
     }
 
-    /// The peers whose links the library holds.
+    /// The peers whose links are kept open for the library.
     pub(super) fn held(&self) -> impl Iterator<Item = PeerId> {
         self.held.keys().copied()
     }
@@ -69,7 +69,7 @@ impl Core {
             }
             LibraryRequest::Served(served) => {
                 let away = served.iter().filter(|(peer, _)| self.is_far(peer));
-                self.meters.packages_away.inc_by(away.map(|(_, bytes)| bytes).sum());
+                self.meters.package_egress.inc_by(away.map(|(_, bytes)| bytes).sum());
             }
             LibraryRequest::Offer(library) => self.mesh.set_library(now, library),
             LibraryRequest::Tell(event) => self.emit(event),

@@ -19,7 +19,7 @@ use crate::{
     views::Event,
 };
 
-/// A link that breaks sooner than this counts as dropped by the peer.
+/// A link that breaks within this time of coming up counts as dropped by the peer.
 const EARLY_CLOSE: Duration = Duration::from_secs(1);
 
 /// A link in use.
@@ -87,13 +87,13 @@ impl Core {
             }
             HostEvent::LinkClosed { peer, connection } => self.on_link_closed(peer, connection),
             HostEvent::Data { peer, stream } => self.read_opening(peer, stream),
-            HostEvent::Streams { peer, stream } => self.on_streams_stream(peer, stream),
+            HostEvent::Streams { peer, stream } => self.on_incoming_session(peer, stream),
             HostEvent::Library { peer, stream } => self.on_library_stream(peer, stream),
             HostEvent::Topics { peer, stream } => self.on_topics_stream(peer, stream),
             HostEvent::DialFailed { dial, reason, addresses, peer } => {
                 self.on_dial_failed(dial, &reason);
                 if let Some(peer) = peer {
-                    self.note_failure(now, peer, &addresses, &reason);
+                    self.note_failed_dial(now, peer, &addresses, &reason);
                 }
                 // After a router has reassigned addresses, one member may answer at another member's former address.
                 if let DialFailure::WrongPeer { found } = reason {
@@ -116,7 +116,7 @@ impl Core {
         self.mesh.handle_input(Instant::now(), mesh::Input::Discovered { peer, addresses });
     }
 
-    fn note_failure(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr], reason: &DialFailure) {
+    fn note_failed_dial(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr], reason: &DialFailure) {
         if is_no_response(reason) && !self.links.contains_key(&peer) {
             let addresses = addresses.iter().map(ToString::to_string).collect();
             self.unreached.failed(now, peer, addresses, reason.to_string());
@@ -160,11 +160,12 @@ impl Core {
     }
 
     fn dial(&mut self, purpose: DialFor, peer: Option<PeerId>, addresses: Vec<Multiaddr>) {
-        let dial = self.number_dial(purpose);
+        let dial = self.register_dial(purpose);
         self.try_dial(dial, peer, addresses);
     }
 
-    pub(super) fn number_dial(&mut self, purpose: DialFor) -> u64 {
+    /// Records the `purpose` of a new dial, and returns the dial's number.
+    pub(super) fn register_dial(&mut self, purpose: DialFor) -> u64 {
         let dial = self.next_dial;
         self.next_dial += 1;
         self.dials.insert(dial, purpose);
@@ -359,7 +360,7 @@ impl Core {
             self.note_silence(&peer);
             let at_once = |link: &mesh::Link| !link.graceful && link.since.elapsed() < EARLY_CLOSE;
             if self.mismatches.link_ended(&peer, self.mesh.links().link(&peer).is_some_and(at_once)) {
-                self.on_doubled();
+                self.on_duplicate_identity();
             }
             self.links.remove(&peer);
             self.on_bulk_link_down(&peer);
@@ -367,6 +368,7 @@ impl Core {
         }
     }
 
+    /// Tells the mesh which peers have sent data since the last call.
     pub(super) fn note_activity(&mut self, now: Instant) {
         let heard = self.links.iter().filter_map(|(peer, link)| Some((*peer, link.activity.take()?)));
         for (peer, (at, times)) in heard.collect::<Vec<_>>() {
@@ -378,11 +380,11 @@ impl Core {
         if !self.links.contains_key(&peer) {
             return;
         }
-        let (tasks, unopened) = (self.tasks.clone(), Arc::clone(&self.unopened));
-        let patient = Arc::strong_count(&unopened) <= SPARES_SERVED_MAX;
+        let (tasks, pending_openings) = (self.tasks.clone(), Arc::clone(&self.pending_openings));
+        let patient = Arc::strong_count(&pending_openings) <= SPARES_SERVED_MAX;
         tokio::spawn(async move {
             let opening = data::read_opening(&mut stream, patient).await;
-            drop(unopened);
+            drop(pending_openings);
             match opening {
                 Ok(opening) => drop(tasks.send(FromTask::ChildOpening { peer, stream, opening }).await),
                 Err(error) => tracing::debug!(%peer, %error, "refused a data stream"),

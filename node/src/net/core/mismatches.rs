@@ -16,7 +16,7 @@ const REASON_CHARS_MAX: usize = 120;
 /// Maximum number of peers whose process instances are remembered.
 const PEERS_MAX: usize = 1_024;
 
-/// After this many links in a row that a peer drops at once, assume that another node has this node's identity.
+/// If a peer drops this many consecutive links immediately, assume that another node has this node's identity.
 const EARLY_CLOSES_MIN: u32 = 3;
 
 /// How long a duplicate identity stays reported.
@@ -36,7 +36,7 @@ pub(super) struct Mismatches {
 struct Instances {
     current: u64,
     before: Option<u64>,
-    /// The time at which a replaced instance greeted again, which shows two processes with one identity.
+    /// When the previous instance greeted again after the current one. That shows two processes with one identity.
     twin: Option<Instant>,
     /// The number of consecutive links that the peer dropped at once, without a reason.
     closed_early: u32,
@@ -71,8 +71,8 @@ impl Mismatches {
         }
     }
 
-    /// Records that the link to a live peer broke; `closed_early` means at once and without a reason. Returns whether
-    /// another node must have this node's key, since the peer keeps preferring its link to that other node.
+    /// Records that the link to a live peer broke; `closed_early` means at once and without a reason. Returns `true` if
+    /// the peer keeps doing that. It then prefers a link to another node that has this node's key.
     pub(super) fn link_ended(&mut self, peer: &PeerId, closed_early: bool) -> bool {
         let Some(instances) = self.instances.get_mut(peer) else {
             return false;

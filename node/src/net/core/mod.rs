@@ -81,7 +81,7 @@ pub(crate) use sites::check_site;
 use spares::Spares;
 use streams::{SessionReply, Sessions};
 use topics::TopicLinks;
-pub(super) use tracks::THROUGH_MAX;
+pub(super) use tracks::REPUBLISH_WAIT_MAX;
 use tracks::{LocalTrack, Publication, Retained};
 use unreached::Unreached;
 use user_events::UserEvents;
@@ -90,17 +90,18 @@ use user_events::UserEvents;
 #[derive(Debug)]
 pub(crate) enum Request {
     Publish(TrackName, Terms, oneshot::Sender<Result<Publisher, NodeError>>),
-    /// Asks whether a track may be published now: its previous publication here has reached its subscribers, and no
-    /// rival publisher's answer is pending.
-    IsThrough(TrackName, oneshot::Sender<bool>),
+    /// Asks whether a track may be published now. This node's previous publication must have reached its subscribers,
+    /// and no query to another possible publisher may be pending.
+    MayPublish(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
     Status(oneshot::Sender<Status>),
     Peers(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
+    /// Asks peers about a track that no row lists.
     LookFor(TrackName),
     /// Asks the mesh for receipts.
     Canvass(Round),
-    /// Answered when the views of the subject are complete.
+    /// Starts a census about the subject. The reply is sent when the census is complete.
     Census(Subject, oneshot::Sender<()>),
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
     Offload(TrackName, oneshot::Sender<Result<OffloadView, NodeError>>),
@@ -142,15 +143,15 @@ pub(crate) enum FromTask {
     ParentLied { track: TrackName, peer: PeerId },
     /// The result of this node's attempt to open a session for typed streams.
     SessionOpened { peer: PeerId, id: SessionId, stream: Result<Stream, String> },
-    /// A peer opened a session for streams.
-    SessionCame { peer: PeerId, id: SessionId, stream: Stream },
-    /// A session for streams has ended.
+    /// A peer has opened a session for typed streams.
+    SessionAccepted { peer: PeerId, id: SessionId, stream: Stream },
+    /// A session for typed streams has ended.
     SessionEnded { peer: PeerId, id: SessionId, reason: String },
     /// This node has finished dialling back a peer's addresses.
     DialledBack { peer: PeerId, probed: Probed },
     /// A dial-back is due, and the peer has had time to receive this node's row with the addresses.
     DialBackDue(PeerId),
-    /// Objects are missing.
+    /// The objects `from..to` of a track are missing.
     Gap { track: TrackName, from: u64, to: u64 },
     /// A publisher or the handover asks the mesh for receipts.
     Canvass(Round),
@@ -191,16 +192,15 @@ pub(crate) struct Parts {
 
 /// The capacity of the queue of messages from links. A full queue blocks the link readers, and so slows the peers.
 const INBOX_MESSAGES: usize = 1024;
-/// Limits on the number of link messages, and on the time spent on them, before timers and other inputs get a turn.
+/// Maximum number of link messages handled in a row, before timers and other inputs get a turn.
 const BURST: usize = 256;
-/// See [`BURST`].
+/// Maximum time spent on one [`BURST`] of link messages.
 const BURST_TIME: Duration = Duration::from_millis(5);
 /// Maximum number of requests taken from each queue in one turn of the loop.
 const REQUESTS_MAX: usize = 16;
-/// The interval between track ticks while any track is active, and while all are idle. An idle node wakes for little
-/// else.
+/// The interval of the periodic work on tracks while any track is active.
 const TRACK_TICK: Duration = Duration::from_millis(50);
-/// See [`TRACK_TICK`].
+/// Replaces [`TRACK_TICK`] while all tracks are idle. An idle node has few other reasons to wake up.
 const QUIET_TICK: Duration = Duration::from_millis(200);
 /// Time allowed for the links to flush their queues after [`Mesh`] has reported that the node has left.
 const FLUSH_AT_SHUTDOWN: Duration = Duration::from_millis(300);
@@ -219,7 +219,7 @@ pub(crate) struct Core {
     started: Instant,
     meters: Arc<Meters>,
     /// The start time of the current turn of the loop.
-    woke: Instant,
+    turn_start: Instant,
     links: BTreeMap<PeerId, LinkHandle>,
     /// The purpose of each pending dial, by its number.
     dials: BTreeMap<u64, links::DialFor>,
@@ -228,7 +228,7 @@ pub(crate) struct Core {
     joining: BTreeMap<u64, oneshot::Sender<Result<PeerId, NodeError>>>,
     own_addresses: OwnAddresses,
     site: OwnSite,
-    ways_reviewed: Instant,
+    paths_reviewed: Instant,
     tracks: BTreeMap<TrackName, LocalTrack>,
     /// The memory that each track's ring may use.
     shares: Shares,
@@ -236,7 +236,7 @@ pub(crate) struct Core {
     traffic_sampled: Instant,
     spares: Spares,
     /// Counts the children's streams whose opening message is pending: each such stream holds one clone.
-    unopened: Arc<()>,
+    pending_openings: Arc<()>,
     sessions: Sessions,
     library: LibraryLinks,
     topics: TopicLinks,
@@ -245,7 +245,7 @@ pub(crate) struct Core {
     /// How long each closing link had been silent.
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
-    /// Views that wait for a census.
+    /// The requests for views that wait for a census.
     pending_censuses: Vec<(Question, oneshot::Sender<()>)>,
     /// This node's pending inquiries, by id.
     inquiries: BTreeMap<u64, inquiries::Purpose>,
@@ -258,10 +258,12 @@ pub(crate) struct Core {
     book_keeper: Option<BookKeeper>,
     inbox: mpsc::Sender<FromLink>,
     tasks: mpsc::Sender<FromTask>,
+    /// The callers that wait for the shutdown to finish.
     shutdown: Vec<oneshot::Sender<()>>,
     /// Whether the handover has begun.
     stopping: bool,
     undelivered: Arc<OnceLock<NodeError>>,
+    /// Whether the node has left the mesh, which ends the loop.
     left: bool,
 }
 
@@ -306,20 +308,20 @@ pub(crate) async fn run(parts: Parts) {
         keys,
         started,
         meters,
-        woke: Instant::now(),
+        turn_start: Instant::now(),
         links: BTreeMap::new(),
         dials: BTreeMap::new(),
         next_dial: 0,
         joining: BTreeMap::new(),
         own_addresses: OwnAddresses::new(advertise),
         site: OwnSite::new(site),
-        ways_reviewed: started,
+        paths_reviewed: started,
         tracks: BTreeMap::new(),
         shares: Shares::default(),
         next_tick: None,
         traffic_sampled: started,
         spares: Spares::default(),
-        unopened: Arc::new(()),
+        pending_openings: Arc::new(()),
         sessions: Sessions::new(incoming),
         library: LibraryLinks::new(library),
         topics: TopicLinks::new(topics),
@@ -346,8 +348,8 @@ pub(crate) async fn run(parts: Parts) {
     core.declare_site(Instant::now());
     let mut requests_open = true;
     loop {
-        core.carry_out();
-        core.meters.on_turn(core.woke.elapsed());
+        core.apply_outputs();
+        core.meters.on_turn(core.turn_start.elapsed());
         if core.left {
             break;
         }
@@ -357,12 +359,12 @@ pub(crate) async fn run(parts: Parts) {
         tokio::select! {
             biased;
             Some(message) = from_links.recv() => {
-                core.woke = Instant::now();
+                core.turn_start = Instant::now();
                 core.on_link_message(message);
                 for _ in 0..BURST {
                     let Ok(message) = from_links.try_recv() else { break };
                     core.on_link_message(message);
-                    if core.woke.elapsed() >= BURST_TIME {
+                    if core.turn_start.elapsed() >= BURST_TIME {
                         break;
                     }
                 }
@@ -387,15 +389,15 @@ pub(crate) async fn run(parts: Parts) {
                 }
             }
             Some(event) = host_events.recv() => {
-                core.woke = Instant::now();
+                core.turn_start = Instant::now();
                 core.on_host_event(event);
             }
             Some(event) = from_tasks.recv() => {
-                core.woke = Instant::now();
+                core.turn_start = Instant::now();
                 core.on_task(event);
             }
             request = requests.recv(), if requests_open => {
-                core.woke = Instant::now();
+                core.turn_start = Instant::now();
                 match request {
                     Some(request) => core.on_request(request),
                     None => {
@@ -406,14 +408,14 @@ pub(crate) async fn run(parts: Parts) {
                 }
             }
             Some(request) = library_requests.recv() => {
-                core.woke = Instant::now();
+                core.turn_start = Instant::now();
                 core.on_library_request(request);
             }
             Some(request) = topics_requests.recv() => {
-                core.woke = Instant::now();
+                core.turn_start = Instant::now();
                 core.on_topics_request(request);
             }
-            () = sleep_until(timer.into()) => core.woke = Instant::now(),
+            () = sleep_until(timer.into()) => core.turn_start = Instant::now(),
         }
         core.on_time();
     }
@@ -424,13 +426,14 @@ pub(crate) async fn run(parts: Parts) {
 impl Core {
     fn deadline(&self) -> Instant {
         let far = Instant::now() + Duration::from_secs(3600);
-        let beat = self.heartbeat.as_ref().map(Heartbeat::due);
-        let book = self.book_keeper.as_ref().map(BookKeeper::due);
+        let beat = self.heartbeat.as_ref().map(Heartbeat::next_beat);
+        let book = self.book_keeper.as_ref().map(BookKeeper::next_save);
         let timers =
-            [self.mesh.poll_timeout(), self.next_tick, self.sessions.next_tick, beat, book, self.user_events.due];
+            [self.mesh.poll_timeout(), self.next_tick, self.sessions.next_tick, beat, book, self.user_events.deadline];
         timers.into_iter().flatten().chain(self.topics_due()).min().unwrap_or(far)
     }
 
+    /// Handles all timers that are due.
     fn on_time(&mut self) {
         let now = Instant::now();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -443,20 +446,20 @@ impl Core {
         if is_due(self.next_tick) {
             self.tend_tracks(now);
         }
-        self.review_ways(now);
+        self.review_paths(now);
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }
         if self.sessions.next_tick.is_some_and(|at| at <= now) {
             self.tend_sessions(now);
         }
-        if self.book_keeper.as_ref().is_some_and(|keeper| keeper.due() <= now) {
+        if self.book_keeper.as_ref().is_some_and(|keeper| keeper.next_save() <= now) {
             self.save_book(now);
         }
         if is_due(self.topics_due()) {
             self.update_topics_peers(now);
         }
-        if is_due(self.user_events.due) {
+        if is_due(self.user_events.deadline) {
             self.report_missed_events();
         }
     }
@@ -466,9 +469,9 @@ impl Core {
         // with the reply, which undoes its registration.
         match request {
             Request::Publish(track, terms, reply) => drop(reply.send(self.publish(track, terms))),
-            Request::IsThrough(track, reply) => {
+            Request::MayPublish(track, reply) => {
                 let has_rivals = self.mesh.checks_rivals(Instant::now(), &track);
-                let _ = reply.send(self.is_through(&track) && !has_rivals);
+                let _ = reply.send(self.may_republish(&track) && !has_rivals);
             }
             Request::Subscribe(track, from, reply) => drop(reply.send(self.subscribe(track, from))),
             Request::Status(reply) => drop(reply.send(self.status())),
@@ -527,7 +530,7 @@ impl Core {
                 self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
             }
             FromTask::SessionOpened { peer, id, stream } => self.on_session_opened(peer, id, stream),
-            FromTask::SessionCame { peer, id, stream } => self.on_session_came(peer, id, stream),
+            FromTask::SessionAccepted { peer, id, stream } => self.on_session_accepted(peer, id, stream),
             FromTask::SessionEnded { peer, id, reason } => self.on_session_ended(peer, id, &reason),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.ping(&peer.to_string(), true, oneshot::channel().0),
@@ -541,9 +544,9 @@ impl Core {
     }
 
     /// Carries out all pending outputs of the mesh.
-    fn carry_out(&mut self) {
+    fn apply_outputs(&mut self) {
         self.apply_mesh_outputs();
-        while self.take_statements() {
+        while self.handle_finished_inquiry() {
             self.apply_mesh_outputs();
         }
     }

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Core, insight::not_one};
+use super::{Core, insight::peer_lookup_error};
 use crate::{
     mesh::{
         Control, inspect,
@@ -47,11 +47,13 @@ const ROW_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) peer: PeerName,
+    /// The time taken to establish the link, if it had to be dialled.
     pub(crate) connect: Option<Duration>,
     pub(crate) rtt: Duration,
     /// How far the peer's clock is ahead, in milliseconds.
     pub(crate) clock_ahead_ms: f64,
     pub(crate) version: String,
+    /// Each address that the peer dialled back, and whether it reached this node there.
     pub(crate) reached: Vec<(String, bool)>,
 }
 
@@ -60,7 +62,7 @@ pub(crate) type Reply = oneshot::Sender<Result<Answer, NodeError>>;
 /// The pending probes and dial-backs.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingProbe>,
     next: u64,
     /// The peers that this node is dialling back, each with the start time.
     dialling_back: BTreeMap<PeerId, Instant>,
@@ -69,10 +71,11 @@ pub(super) struct Probes {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingProbe {
     peer: PeerId,
+    /// Whether the peer is asked to dial this node back.
     reach: bool,
-    asked: Instant,
+    requested_at: Instant,
     /// When the link came up, if it had to be dialled for this probe.
     connected: Option<Instant>,
     sent: Option<Instant>,
@@ -84,7 +87,7 @@ impl Core {
     pub(super) fn ping(&mut self, text: &str, reach: bool, reply: Reply) {
         let peer = match select::peer(&self.mesh, text) {
             Ok(peer) => peer,
-            Err(error) => return drop(reply.send(Err(not_one(text, error)))),
+            Err(error) => return drop(reply.send(Err(peer_lookup_error(text, error)))),
         };
         self.remove_abandoned_probes();
         let now = Instant::now();
@@ -98,14 +101,14 @@ impl Core {
         }
         let nonce = self.probes.next;
         self.probes.next += 1;
-        let waiting = Waiting { peer, reach, asked: now, connected: None, sent: None, reply };
+        let waiting = PendingProbe { peer, reach, requested_at: now, connected: None, sent: None, reply };
         self.probes.waiting.insert(nonce, waiting);
         if linked {
             self.send_probe(now, nonce);
         }
     }
 
-    /// Sends the pending probes to `peer` over its new link. One that was sent before may have gone with a replaced connection.
+    /// Sends the pending probes to `peer` over its new link. An earlier probe may have been lost with the old connection.
     pub(super) fn on_probe_link_up(&mut self, peer: PeerId) {
         let now = Instant::now();
         let (due, others): (BTreeMap<_, _>, _) =
@@ -116,14 +119,14 @@ impl Core {
             let nonce = self.probes.next;
             self.probes.next += 1;
             let connected = if waiting.sent.is_none() { Some(now) } else { waiting.connected };
-            self.probes.waiting.insert(nonce, Waiting { connected, ..waiting });
+            self.probes.waiting.insert(nonce, PendingProbe { connected, ..waiting });
             self.send_probe(now, nonce);
         }
     }
 
     /// Fails the probes that were waiting for the link to `peer`.
     pub(super) fn on_probe_dial_failed(&mut self, peer: PeerId) {
-        let waits = |waiting: &Waiting| waiting.peer == peer && waiting.sent.is_none();
+        let waits = |waiting: &PendingProbe| waiting.peer == peer && waiting.sent.is_none();
         let failed = self.probes.waiting.iter().filter(|(_, waiting)| waits(waiting)).map(|(nonce, _)| *nonce);
         for nonce in failed.collect::<Vec<_>>() {
             if let Some(waiting) = self.probes.waiting.remove(&nonce) {
@@ -162,7 +165,7 @@ impl Core {
         let Some(waiting) = self.probes.waiting.remove(&probed.nonce).filter(|_| asked) else {
             return;
         };
-        // A peer of version 0.1.0 does not verify who answers, so at an address that both nodes have it reaches itself.
+        // A peer of version 0.1.0 does not verify who answers. If both nodes have the same address, it reaches itself.
         let its_own = self.addresses_of(&from);
         for (address, reached) in &mut probed.reached {
             *reached &= !its_own.iter().any(|own| own.to_string() == *address);
@@ -179,7 +182,7 @@ impl Core {
         let then = unix_ms() - if waiting.reach { rtt.as_secs_f64() } else { rtt.as_secs_f64() / 2.0 } * 1e3;
         let answer = Answer {
             peer: inspect::name(&self.mesh, &from),
-            connect: waiting.connected.map(|at| at.saturating_duration_since(waiting.asked)),
+            connect: waiting.connected.map(|at| at.saturating_duration_since(waiting.requested_at)),
             rtt,
             clock_ahead_ms: ((probed.unix_ms as f64 - then) * 1e3).round() / 1e3,
             version: probed.version,

@@ -40,7 +40,7 @@ impl Core {
         self.repairs.attached(Instant::now(), track, found);
     }
 
-    /// How long `peer` has been silent, if it is linked or was until a moment ago.
+    /// How long `peer` has been silent, if its link is open or has just closed.
     fn silence(&self, peer: &PeerId) -> Option<Duration> {
         let link = || Some((self.mesh.links().link(peer)?.heard(), self.links.get(peer)?.activity.last()));
         let open = link().map(|(control, data)| control.max(data).elapsed());

@@ -18,10 +18,10 @@ use crate::{
     },
 };
 
-/// Longest name of a site, in bytes. A row's site also has room for the tag of a learned site.
+/// Longest name of a site, in bytes. The site field of a row has extra room for the suffix of a learned site.
 const NAME_BYTES_MAX: usize = 48;
 /// How long a link stays listed as narrow, and the maximum number of listed links.
-const NARROW_FOR: Duration = Duration::from_secs(60);
+const NARROW_LIFETIME: Duration = Duration::from_secs(60);
 const NARROW_MAX: usize = 64;
 
 /// This node's site name and subnet, and the recent reports of narrow links between sites.
@@ -80,7 +80,7 @@ impl Core {
 
     pub(super) fn site_views(&self, only: Option<&TrackName>) -> Sites {
         let is_wanted = |link: &NarrowLink| only.is_none_or(|track| track.as_str() == link.track);
-        let narrow = self.site.narrow.iter().filter(|(at, link)| at.elapsed() < NARROW_FOR && is_wanted(link));
+        let narrow = self.site.narrow.iter().filter(|(at, link)| at.elapsed() < NARROW_LIFETIME && is_wanted(link));
         let mut sites = inspect::sites(&self.mesh, only);
         sites.narrow = narrow.map(|(_, link)| link.clone()).collect();
         sites

@@ -2,7 +2,7 @@
 //!
 //! Without a connection, opening a stream costs a dial, a handshake and two negotiations: 10 to 50 ms on a busy
 //! machine, just when a parent is lost. So a node keeps an unused stream open to each backup, and sends the opening
-//! when it needs the stream.
+//! message when it needs the stream.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,9 +20,9 @@ const SPARES_MAX: usize = 8;
 /// The interval between checks of the spare streams.
 const SPARES_TICK: Duration = Duration::from_millis(500);
 /// The pause before retrying a peer that closed or refused a spare stream.
-const SPARES_PAUSE: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of children's spare streams kept open; further ones time out after 5 s. A node near the origin is the
-/// backup of many.
+/// backup parent of many peers.
 pub(super) const SPARES_SERVED_MAX: usize = 64;
 
 /// The spare streams.
@@ -32,7 +32,8 @@ pub(super) struct Spares {
     streams: BTreeMap<PeerId, Option<Stream>>,
     /// The earliest retry time for each peer that failed.
     paused: BTreeMap<PeerId, Instant>,
-    due: Option<Instant>,
+    /// The time of the next periodic check.
+    next_check: Option<Instant>,
 }
 
 impl Spares {
@@ -48,7 +49,7 @@ impl Spares {
             *waiting = stream;
             if waiting.is_none() {
                 self.streams.remove(&peer);
-                self.paused.insert(peer, now + SPARES_PAUSE);
+                self.paused.insert(peer, now + RETRY_DELAY);
             }
         }
     }
@@ -59,7 +60,7 @@ impl Spares {
         self.streams.retain(|peer, stream| {
             let open = stream.as_mut().is_none_or(is_open);
             if !open {
-                self.paused.insert(*peer, now + SPARES_PAUSE);
+                self.paused.insert(*peer, now + RETRY_DELAY);
             }
             open && wanted.contains(peer)
         });
@@ -70,7 +71,7 @@ impl Spares {
     }
 }
 
-/// Whether a spare stream is still open. The peer sends nothing before the opening, so a readable stream has ended.
+/// Whether a spare stream is still open. The peer sends nothing before the opening message, so readable means closed.
 fn is_open(stream: &mut Stream) -> bool {
     stream.read(&mut [0]).now_or_never().is_none()
 }
@@ -81,10 +82,10 @@ impl Core {
         if self.tracks.is_empty() {
             self.spares = Spares::default();
         }
-        if self.spares.due.is_some_and(|due| now < due) {
+        if self.spares.next_check.is_some_and(|due| now < due) {
             return;
         }
-        self.spares.due = Some(now + SPARES_TICK);
+        self.spares.next_check = Some(now + SPARES_TICK);
         // A light track in a large mesh needs no spare: it opens its stream on the link, which takes one round trip.
         let dialling =
             self.mesh.trees().filter(|(track, tree)| !tree.backups().is_empty() && !self.mesh.is_light_in_crowd(track));

@@ -53,7 +53,7 @@ impl Sessions {
 
 #[derive(Debug, Default)]
 struct PeerStreams {
-    live: Option<Live>,
+    live: Option<RunningSession>,
     opening: Option<AbortHandle>,
     waiting: Vec<SessionReply>,
     /// A session that arrived before the link to its peer was up.
@@ -65,7 +65,7 @@ struct PeerStreams {
 }
 
 #[derive(Debug)]
-struct Live {
+struct RunningSession {
     id: SessionId,
     session: Arc<Session>,
     task: AbortHandle,
@@ -76,19 +76,19 @@ impl Drop for PeerStreams {
         if let Some(opening) = &self.opening {
             opening.abort();
         }
-        self.fail();
-        self.end();
+        self.fail_requests();
+        self.end_session();
     }
 }
 
 impl PeerStreams {
-    fn fail(&mut self) {
+    fn fail_requests(&mut self) {
         for reply in self.waiting.drain(..) {
             let _ = reply.send(Err(OpenError::NotConnected));
         }
     }
 
-    fn end(&mut self) {
+    fn end_session(&mut self) {
         if let Some(live) = self.live.take() {
             live.task.abort();
             live.session.disconnect();
@@ -159,7 +159,7 @@ impl Core {
             Ok(stream) => self.run_session(peer, id, stream),
             Err(reason) => {
                 tracing::debug!(%peer, reason, "cannot open streams");
-                streams.fail();
+                streams.fail_requests();
             }
         }
     }
@@ -172,7 +172,8 @@ impl Core {
         }
     }
 
-    pub(super) fn on_streams_stream(&self, peer: PeerId, mut stream: Stream) {
+    /// Handles the transport stream that `peer` has opened to carry its typed streams, by reading the session's id.
+    pub(super) fn on_incoming_session(&self, peer: PeerId, mut stream: Stream) {
         if self.mesh.me() < peer {
             tracing::debug!(%peer, "refused streams: it is this end that opens them");
             return;
@@ -180,13 +181,14 @@ impl Core {
         let tasks = self.tasks.clone();
         tokio::spawn(async move {
             match task::read_opening(&mut stream).await {
-                Ok(id) => drop(tasks.send(FromTask::SessionCame { peer, id, stream }).await),
+                Ok(id) => drop(tasks.send(FromTask::SessionAccepted { peer, id, stream }).await),
                 Err(error) => tracing::debug!(%peer, %error, "refused streams"),
             }
         });
     }
 
-    pub(super) fn on_session_came(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
+    /// Runs the session that `peer` has opened, or stores it until the link is up. Ignores an outdated session.
+    pub(super) fn on_session_accepted(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
         let linked = self.links.contains_key(&peer);
         let streams = self.peer_streams(peer);
         if id <= streams.last {
@@ -202,7 +204,7 @@ impl Core {
 
     fn run_session(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
         let Some(link) = self.links.get(&peer) else {
-            self.peer_streams(peer).fail();
+            self.peer_streams(peer).fail_requests();
             return;
         };
         let (activity, tasks) = (Arc::clone(&link.activity), self.tasks.clone());
@@ -214,12 +216,12 @@ impl Core {
             let _ = tasks.send(FromTask::SessionEnded { peer, id, reason }).await;
         });
         let streams = self.peer_streams(peer);
-        streams.end();
+        streams.end_session();
         for reply in streams.waiting.drain(..) {
             let _ = reply.send(Ok(Arc::clone(&session)));
         }
         streams.peer_requested = false;
-        streams.live = Some(Live { id, session, task: task.abort_handle() });
+        streams.live = Some(RunningSession { id, session, task: task.abort_handle() });
     }
 
     pub(super) fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {

@@ -22,7 +22,7 @@ const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
 #[derive(Debug)]
 pub(super) struct TopicLinks {
     pub(super) hub: Arc<Hub>,
-    /// The streams for which a link is held.
+    /// For each peer, the topic streams that keep its link open.
     held: BTreeMap<PeerId, BTreeSet<Handle>>,
     /// The replies to link requests, pending until the link to the peer is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,

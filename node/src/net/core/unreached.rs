@@ -1,4 +1,5 @@
-//! Live peers that cannot be reached from here. They are heard by multicast or linked to others, yet every dial fails.
+//! Live peers that cannot be reached from here. They announce themselves by multicast or have links to other nodes,
+//! yet every dial fails.
 //! The cause lies between the two machines: a firewall, or client isolation in a wireless network.
 
 use std::{
@@ -21,11 +22,11 @@ const WARN_PAUSE: Duration = Duration::from_secs(3600);
 
 /// The failed dials, by peer.
 #[derive(Debug, Default)]
-pub(super) struct Unreached(BTreeMap<PeerId, Failing>);
+pub(super) struct Unreached(BTreeMap<PeerId, FailedDials>);
 
 /// A series of failed dials to one peer.
 #[derive(Debug, Clone)]
-pub(super) struct Failing {
+pub(super) struct FailedDials {
     /// The addresses that were dialled.
     pub(super) addresses: Vec<String>,
     /// The error of the last dial.
@@ -34,6 +35,7 @@ pub(super) struct Failing {
     pub(super) since: Instant,
     dials: u32,
     last: Instant,
+    /// When the peer's last multicast announcement arrived.
     heard: Option<Instant>,
     warned: Option<Instant>,
 }
@@ -47,7 +49,7 @@ impl Unreached {
                 return;
             }
         }
-        let new = || Failing {
+        let new = || FailedDials {
             addresses: Vec::new(),
             reason: String::new(),
             since: now,
@@ -58,9 +60,9 @@ impl Unreached {
         };
         let failing = self.0.entry(peer).or_insert_with(new);
         if now.saturating_duration_since(failing.last) >= FAILURE_LIFETIME {
-            *failing = Failing { warned: failing.warned, ..new() };
+            *failing = FailedDials { warned: failing.warned, ..new() };
         }
-        *failing = Failing { addresses, reason, dials: failing.dials + 1, last: now, ..failing.clone() };
+        *failing = FailedDials { addresses, reason, dials: failing.dials + 1, last: now, ..failing.clone() };
     }
 
     /// Records that `peer` was heard by multicast.
@@ -76,7 +78,7 @@ impl Unreached {
     }
 
     /// The failed dials to `peer`, if any.
-    pub(super) fn get(&self, peer: &PeerId) -> Option<&Failing> {
+    pub(super) fn get(&self, peer: &PeerId) -> Option<&FailedDials> {
         self.0.get(peer)
     }
 
@@ -85,7 +87,7 @@ impl Unreached {
         &self,
         now: Instant,
         is_live: impl Fn(&PeerId) -> bool,
-    ) -> impl Iterator<Item = (PeerId, &Failing)> {
+    ) -> impl Iterator<Item = (PeerId, &FailedDials)> {
         self.0
             .iter()
             .filter(move |(peer, failing)| failing.is_alive_but_unreachable(now, is_live(peer)))
@@ -94,7 +96,7 @@ impl Unreached {
 
     /// Returns the failed dials if `peer` is alive but unreachable and a warning is due, and records the time of the
     /// warning.
-    pub(super) fn take_due_warning(&mut self, now: Instant, peer: &PeerId, is_live: bool) -> Option<&Failing> {
+    pub(super) fn take_due_warning(&mut self, now: Instant, peer: &PeerId, is_live: bool) -> Option<&FailedDials> {
         let failing = self.0.get_mut(peer).filter(|failing| failing.is_alive_but_unreachable(now, is_live))?;
         if failing.warned.is_some_and(|at| now.saturating_duration_since(at) < WARN_PAUSE) {
             return None;
@@ -104,7 +106,7 @@ impl Unreached {
     }
 }
 
-impl Failing {
+impl FailedDials {
     fn is_alive_but_unreachable(&self, now: Instant, is_live: bool) -> bool {
         let heard = self.heard.is_some_and(|at| at > self.since);
         let known = is_live && now.saturating_duration_since(self.since) >= DEATH_DETECTION;

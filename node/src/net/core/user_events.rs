@@ -20,7 +20,7 @@ use crate::{
     views::Event,
 };
 
-/// A peer that has come back gets the history if a link to it comes up within this time.
+/// The history is sent to a peer that has joined or come back, if its link comes up within this time.
 const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 
 /// The history of user events, and its file.
@@ -28,7 +28,7 @@ const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 pub(super) struct UserEvents {
     history: History,
     /// The deadline after which events that have not arrived count as missed.
-    pub(super) due: Option<Instant>,
+    pub(super) deadline: Option<Instant>,
     /// Peers that have joined or come back, and when.
     returned: BTreeMap<PeerId, Instant>,
     writer: Option<(watch::Sender<String>, JoinHandle<()>)>,
@@ -41,7 +41,8 @@ impl UserEvents {
             let (texts, latest) = watch::channel(text.clone());
             (texts, tokio::spawn(write(dir.event_history_path(), latest)))
         });
-        let events = Self { history: History::parse(&text, now_ms()), due: None, returned: BTreeMap::new(), writer };
+        let events =
+            Self { history: History::parse(&text, now_ms()), deadline: None, returned: BTreeMap::new(), writer };
         events.store();
         events
     }
@@ -55,8 +56,8 @@ impl UserEvents {
         }
     }
 
-    fn plan(&mut self) {
-        self.due =
+    fn update_deadline(&mut self) {
+        self.deadline =
             self.history.due_ms().map(|due| Instant::now() + Duration::from_millis(due.saturating_sub(now_ms())));
     }
 
@@ -89,7 +90,7 @@ impl Core {
     }
 
     /// Handles a peer that has joined or is alive again, by offering it the history.
-    pub(super) fn on_returned(&mut self, peer: PeerId) {
+    pub(super) fn on_peer_returned(&mut self, peer: PeerId) {
         let now = Instant::now();
         if !self.user_events.history.is_empty() {
             self.user_events.returned.retain(|_, since| now < *since + HISTORY_WINDOW);
@@ -115,13 +116,13 @@ impl Core {
 
     pub(super) fn compare_history(&mut self, ages: &Ages) {
         self.user_events.history.compare(now_ms(), ages);
-        self.user_events.plan();
+        self.user_events.update_deadline();
     }
 
-    /// Reports the number of missed events, and sends their ids to the linked peers, which may have been cut off too.
+    /// Reports the number of missed events, and sends their ids to the linked peers, which may also have missed them.
     pub(super) fn report_missed_events(&mut self) {
         let missed = self.user_events.history.take_missed(now_ms());
-        self.user_events.plan();
+        self.user_events.update_deadline();
         if !missed.is_empty() {
             self.user_events.store();
             tracing::warn!(events = missed.len(), "user events were sent while this node was away");

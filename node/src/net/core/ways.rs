@@ -14,11 +14,11 @@ const REVIEW_EVERY: Duration = Duration::from_secs(1);
 
 impl Core {
     /// If a review is due, asks the host to look for better paths to the peers that this node receives data from.
-    pub(super) fn review_ways(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.ways_reviewed) < REVIEW_EVERY {
+    pub(super) fn review_paths(&mut self, now: Instant) {
+        if now.saturating_duration_since(self.paths_reviewed) < REVIEW_EVERY {
             return;
         }
-        self.ways_reviewed = now;
+        self.paths_reviewed = now;
         self.move_pulls();
         let peers: BTreeSet<PeerId> = self.parents().chain(self.library.held()).collect();
         for peer in peers {

@@ -1,4 +1,4 @@
-//! Real nodes, of which one changes what it passes on.
+//! A test with real nodes, in which one relay falsifies the objects that it forwards.
 
 use std::sync::atomic::Ordering;
 
@@ -26,7 +26,7 @@ pub(crate) fn change(line: &Line, frame: Frame) -> Frame {
 
 const NODES: usize = 7;
 const OBJECTS: u64 = 400;
-/// How long anything may take on a busy machine.
+/// The timeout of each step, long enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn payload(id: u64) -> Bytes {
@@ -114,7 +114,7 @@ async fn a_relay_that_changes_objects_is_named_and_left_and_everyone_gets_everyt
         let got = timeout(DEADLINE, reader).await.expect("the end comes").expect("nothing was changed");
         assert_eq!(got, OBJECTS);
     }
-    // Whoever was fed by the liar has named it, and nobody has named anybody else.
+    // Each child of the liar has reported it, and no other node was reported.
     let mut named = 0;
     for (number, stream) in events.iter_mut().enumerate() {
         while let Ok(Some(view)) = timeout(Duration::ZERO, stream.next()).await {

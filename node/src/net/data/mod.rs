@@ -1,7 +1,7 @@
 //! Data streams: a child pulls a track ([`super::pull`]), its parent feeds it ([`super::feed`]).
 //!
-//! The child opens the stream and says which track, which ticket and from where; the parent
-//! answers with frames (see [`crate::relay::frame`]). Acknowledgements go the other way.
+//! The child opens the stream and sends the *opening*: a message with the track, its ticket and the start position. The
+//! parent responds with frames (see [`crate::relay::frame`]), which the child acknowledges.
 
 use std::{io, time::Duration};
 
@@ -101,7 +101,7 @@ pub(crate) async fn write_opening(stream: &mut (impl AsyncWrite + Unpin), openin
     Ok(stream.flush().await?)
 }
 
-/// Reads a child's opening. A `patient` reader has no timeout for the first byte, since a child may open a spare stream
+/// Reads a child's opening. With `patient`, there is no timeout for the first byte, since a child may open a spare stream
 /// long before using it.
 pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient: bool) -> Result<Opening, DataError> {
     let mut length = [0; 2];

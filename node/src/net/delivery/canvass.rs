@@ -1,4 +1,5 @@
-//! The origin's side: rounds of inquiries, until the receivers of a publication have reached a goal or stopped making progress.
+//! The origin's side of delivery receipts. A *canvass* repeats inquiries until the receivers of a publication have reached
+//! a goal or stopped making progress.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -21,9 +22,9 @@ use crate::{
 
 /// The pause before the second round for a running publication. It doubles after each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// Maximum wait for receivers that prefer a rival origin's publication.
+/// Maximum wait for receivers that follow another origin's publication of the same track.
 pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
-/// The longest pause between two rounds, divided by this number, gives the first pause.
+/// The first pause between two rounds is the longest pause divided by this number.
 const PAUSE_STEPS: u32 = 16;
 
 /// A publication of this node, with the list of its receivers.
@@ -44,7 +45,7 @@ pub(crate) struct Round {
     /// At most [`SUBJECTS_MAX`].
     pub(crate) watches: Vec<Arc<Watch>>,
     /// Whether to skip the inquiry in a large mesh, where it would cost too much, and rely on the peer table alone.
-    pub(crate) spares_crowd: bool,
+    pub(crate) skip_if_large: bool,
     pub(crate) reply: oneshot::Sender<Option<Duration>>,
 }
 
@@ -54,6 +55,7 @@ pub(crate) struct Wait {
     pub(crate) goal: Goal,
     /// Time without progress at any receiver after which the wait ends.
     pub(crate) patience: Duration,
+    /// The maximum duration of the whole wait.
     pub(crate) limit: Duration,
 }
 
@@ -100,14 +102,14 @@ impl Watch {
 }
 
 impl Canvasser {
-    async fn round(&self, watches: &[Arc<Watch>], spares_crowd: bool) -> Result<Option<Duration>, NodeError> {
+    async fn round(&self, watches: &[Arc<Watch>], skip_if_large: bool) -> Result<Option<Duration>, NodeError> {
         let (reply, answer) = oneshot::channel();
-        let round = Round { watches: watches.to_vec(), spares_crowd, reply };
+        let round = Round { watches: watches.to_vec(), skip_if_large, reply };
         self.0.send(FromTask::Canvass(round)).await.map_err(|_| NodeError::Shutdown)?;
         answer.await.map_err(|_| NodeError::Shutdown)
     }
 
-    /// Records the receivers of a running publication, so that any that are gone at its end can be named.
+    /// Records the receivers of a running publication, so that receivers that die before its end can be reported.
     pub(crate) async fn observe(self, watch: Arc<Watch>) {
         let mut pause = FIRST_PAUSE;
         while self.round(std::slice::from_ref(&watch), pause == FIRST_PAUSE).await.is_ok() {

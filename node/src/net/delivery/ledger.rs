@@ -1,4 +1,5 @@
-//! The receiver's side: how much of each publication each local subscriber has consumed, kept after the subscriber is gone.
+//! The receiver's side of delivery receipts. The *ledger* records how much of each publication each local subscriber has
+//! consumed. The records outlive the subscribers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,24 +21,24 @@ use crate::{
     relay::epochs::PlaceId,
 };
 
-/// Maximum number of records of finished readings, about 100 bytes each. Beyond it, the oldest is evicted.
+/// Maximum number of records of finished subscriptions, about 100 bytes each. Beyond it, the oldest is evicted.
 const RECORDS_MAX: usize = 4_096;
-/// Maximum number of yielded publications that are remembered. The rival asks about one within seconds.
+/// Maximum number of remembered publications that another origin took over. That origin asks about them within seconds.
 const YIELDED_MAX: usize = 256;
 /// How long a stopping node waits for an origin to ask for its receipt, and then for the answer to be sent.
 const INQUIRY_WAIT: Duration = Duration::from_secs(3);
 const ANSWER_WAIT: Duration = Duration::from_millis(400);
 
-/// The accounts of all subscribers of a node.
+/// The progress of all subscribers of a node. Each subscriber has one entry, its *account*.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger(Mutex<Books>);
+pub(crate) struct Ledger(Mutex<LedgerState>);
 
 #[derive(Debug, Default)]
-struct Books {
+struct LedgerState {
     next_id: u64,
     open: BTreeMap<u64, Reading>,
     records: VecDeque<Record>,
-    /// When this node's publications ended that have since yielded to a rival; the newest [`YIELDED_MAX`].
+    /// This node's publications that another origin took over, each with its end time. At most [`YIELDED_MAX`], newest first.
     yielded: VecDeque<(TrackName, Instant)>,
 }
 
@@ -63,7 +64,7 @@ struct Counts {
     next: AtomicU64,
 }
 
-/// The record of a finished reading.
+/// The record of a subscriber that has finished reading a publication.
 #[derive(Debug)]
 struct Record {
     account: u64,
@@ -125,8 +126,8 @@ impl Ledger {
         })
     }
 
-    /// The latest time at which a subscriber ended with another publication of the track, without having read `subject`.
-    /// A subscriber that is still reading such a publication counts as ending `now`.
+    /// The last time that a subscriber finished another publication of the track instead of `subject`. A subscriber that
+    /// is still reading such a publication counts as finishing `now`.
     pub(crate) fn last_diverted(&self, now: Instant, subject: &Subject) -> Option<Instant> {
         let books = lock(&self.0);
         let records = || books.records.iter().filter(|it| it.track == subject.track);
@@ -143,14 +144,14 @@ impl Ledger {
             .max()
     }
 
-    /// Records that a publication of this node, which ended at `ended`, has yielded to a rival.
+    /// Records that another origin has taken over `track` from this node. This node's publication had ended at `ended`.
     pub(crate) fn note_yielded(&self, track: &TrackName, ended: Instant) {
         let yielded = &mut lock(&self.0).yielded;
         yielded.push_front((track.clone(), ended));
         yielded.truncate(YIELDED_MAX);
     }
 
-    /// The end of this node's last publication of `track` that has yielded to a rival.
+    /// The end time of this node's last publication of `track` that another origin took over.
     pub(crate) fn yielded_end(&self, track: &TrackName) -> Option<Instant> {
         lock(&self.0).yielded.iter().find(|(of, _)| of == track).map(|(_, ended)| *ended)
     }
@@ -231,8 +232,8 @@ impl Account {
         self.pass(id, id.saturating_add(1));
     }
 
-    /// Records that the objects `from..to` were delivered or reported as a gap. Earlier objects that were neither count
-    /// as skipped.
+    /// Records that the objects `from..to` were delivered or reported as a gap. Any objects between the previous
+    /// position and `from` count as skipped.
     pub(crate) fn pass(&mut self, from: u64, to: u64) {
         let next = self.counts.next.load(Relaxed);
         self.skipped = self.skipped.saturating_add(from.saturating_sub(next));
@@ -265,7 +266,7 @@ impl Account {
         lock(&self.ledger.0).open.entry(self.id).and_modify(|it| (it.joined, it.is_ending) = (joined, false));
     }
 
-    fn record(&self, books: &mut Books, is_confirmed: bool) {
+    fn record(&self, books: &mut LedgerState, is_confirmed: bool) {
         let Some(reading) = books.open.get_mut(&self.id) else { return };
         let Some(epoch) = reading.epoch.take() else { return };
         let closed = Instant::now();

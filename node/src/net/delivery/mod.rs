@@ -1,5 +1,5 @@
 //! Delivery receipts: receivers keep a [`ledger`] of what their subscribers have consumed, and the origin collects the
-//! receipts in the rounds of a [`canvass`].
+//! receipts by repeated inquiries ([`canvass`]).
 
 pub(crate) mod canvass;
 pub(crate) mod ledger;

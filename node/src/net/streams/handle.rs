@@ -85,7 +85,7 @@ impl StreamHandle {
         }
     }
 
-    /// The next message; `None`, once, when the other end has closed the stream and everything was read.
+    /// The next message; returns `None` once, when the other end has closed the stream and all messages were read.
     /// Cancel-safe.
     ///
     /// # Errors
@@ -96,8 +96,8 @@ impl StreamHandle {
         Ok(messages.pop())
     }
 
-    /// Waits for a message, then appends up to `limit` available ones to `messages`. Returns their number: 0 where
-    /// [`recv`](Self::recv) returns `None`, or if `limit` is 0. Cancel-safe.
+    /// Waits for a message, then appends up to `limit` available ones to `messages`. Returns the number appended.
+    /// That is 0 if [`recv`](Self::recv) would return `None`, or if `limit` is 0. Cancel-safe.
     ///
     /// # Errors
     /// As [`recv`](Self::recv).
@@ -141,7 +141,7 @@ impl StreamHandle {
         self.session.close(self.key, behavior).await
     }
 
-    /// The stream's statistics; `None` once this incarnation of the stream has ended.
+    /// The stream's statistics; `None` once the stream has ended, even if its id was opened again.
     #[must_use]
     pub fn stats(&self) -> Option<StreamStats> {
         self.session.act(|link| link.stats(self.key))

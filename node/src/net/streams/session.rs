@@ -22,7 +22,7 @@ use crate::{
 /// Timeout for opening a stream, connecting included.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The notifiers of a stream's slot, shared with later streams in that slot.
+/// The notifiers of a stream. Later streams with the same index reuse them.
 #[derive(Debug, Default)]
 pub(crate) struct Notifiers {
     pub(super) readable: Notify,

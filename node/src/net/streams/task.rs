@@ -48,8 +48,8 @@ impl From<WriteError> for SessionError {
     }
 }
 
-/// The opener's first message: its incarnation, and a number that is new in that incarnation. The greater pair is the
-/// later session.
+/// A session's id, sent as its first message: the opener's incarnation, and a counter within that incarnation. A later
+/// session has a greater id.
 pub(crate) type SessionId = (u64, u64);
 
 pub(crate) async fn write_opening(
@@ -83,7 +83,7 @@ pub(crate) async fn run(
     tokio::select! {
         Err(error) = write_frames(session, to_peer) => error,
         Err(error) = read_frames(session, from_peer, activity) => error,
-        () = watch(session) => SessionError::Closed,
+        () = run_timers(session) => SessionError::Closed,
         else => SessionError::Closed,
     }
 }
@@ -125,7 +125,8 @@ async fn read_frames(
     }
 }
 
-async fn watch(session: &Arc<Session>) {
+/// Handles the session's timeouts. Never returns.
+async fn run_timers(session: &Arc<Session>) {
     loop {
         let soon = Instant::now() + SWEEP_INTERVAL;
         let due = session.act(|link| link.poll_timeout()).map_or(soon, |at| at.min(soon));

@@ -33,7 +33,7 @@ pub struct ListenOptions {
 }
 
 impl ListenOptions {
-    /// Begins with the messages that were written this long ago, as far as logs still hold them.
+    /// Begins with the messages written up to `ago` before now, if the logs still hold them.
     #[must_use]
     pub const fn since(mut self, ago: Duration) -> Self {
         self.since = ago;
@@ -73,7 +73,7 @@ impl Node {
         self.saved(mark).await.map(|()| receipts)
     }
 
-    /// Writes a message. Returns its id and, for a retained value, the mark with which to wait until it is saved.
+    /// Writes a message. Returns its id and, for a retained value, a mark. Pass the mark to `saved` to wait for the save.
     fn write(
         &self,
         topic: &str,

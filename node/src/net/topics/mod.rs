@@ -1,6 +1,6 @@
 //! Topics and questions on a real network and disk.
 //!
-//! The state machine is behind one lock, which programs and stream tasks take directly: no message passes through the
+//! The state machine is behind one lock. Programs and stream tasks take that lock directly, so no message passes through the
 //! core task. The core only supplies rows and links (`net/core/topics.rs`).
 
 mod handles;
@@ -44,7 +44,7 @@ pub(crate) type LinkReply = oneshot::Sender<Arc<Activity>>;
 /// A request from a topics task to the core task.
 #[derive(Debug)]
 pub(crate) enum TopicsRequest {
-    /// Holds the link to a peer for a stream.
+    /// Keeps the link to a peer open for a stream.
     Link(StreamId, LinkReply),
     /// Releases the link of a stream that has ended.
     LetGo(StreamId),

@@ -100,9 +100,9 @@ struct Candidate {
 }
 
 impl Node {
-    /// Sends a question to nodes. [`Target::All`] includes this node only if it has a responder. A dead node is
-    /// included unless a live node has its label; a node that has left gracefully is included only if selected by its
-    /// id.
+    /// Sends a question to the nodes that `options` selects. [`Target::All`] includes this node only if it has a responder.
+    /// A dead node is included unless a live node has its label. A node that has left gracefully is included only if it is
+    /// selected by its id.
     ///
     /// # Errors
     /// [`TopicError`]: nobody was asked.
@@ -158,7 +158,7 @@ impl Node {
         Ok(Responder(Waiter::new(&self.topics, handle)))
     }
 
-    /// The peer table as it is, without asking the mesh.
+    /// The peers in the local peer table, without a census.
     pub(crate) async fn known_peers(&self) -> Option<Vec<Peer>> {
         Some(self.ask(Request::Peers).await.ok()?.peers)
     }

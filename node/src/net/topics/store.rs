@@ -24,7 +24,7 @@ use crate::{
     platform::files::{private, write_private},
 };
 
-/// The file is rewritten when it has grown to twice its size after the last rewrite, and by this many bytes more.
+/// The file is rewritten when its size exceeds twice the size after the last rewrite, plus this many bytes.
 const SLACK_BYTES: u64 = 1 << 20;
 /// Maximum size of the file, in bytes. A valid file stays below 200 MiB even with every limit reached.
 const FILE_BYTES_MAX: u64 = 512 << 20;
@@ -134,7 +134,7 @@ impl Store {
 }
 
 impl Hub {
-    /// Waits until the last values up to `mark` are in the file, if there is one.
+    /// Waits until the last values up to `mark` are in the file. Returns at once without a data directory.
     pub(crate) async fn saved(&self, mark: u64) -> Result<(), TopicError> {
         let Some(mut saved) = self.saved.clone() else { return Ok(()) };
         self.unsaved.notify_one();

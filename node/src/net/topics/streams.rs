@@ -39,7 +39,7 @@ impl Hub {
         });
         let hub = Arc::clone(self);
         self.spawn(async move {
-            let ended = end.closed.run_until_cancelled(carry(&hub, id, stream, &end.wake, &activity)).await;
+            let ended = end.closed.run_until_cancelled(transfer(&hub, id, stream, &end.wake, &activity)).await;
             finish(&hub, id, ended);
         });
     }
@@ -65,7 +65,7 @@ pub(super) async fn open(hub: Arc<Hub>, id: StreamId, end: End) {
     };
     let run = async {
         let (stream, activity) = timeout(OPEN_TIMEOUT, connect).await??;
-        carry(&hub, id, stream, &end.wake, &activity).await
+        transfer(&hub, id, stream, &end.wake, &activity).await
     };
     finish(&hub, id, end.closed.run_until_cancelled(run).await);
     let _ = hub.requests.send(TopicsRequest::LetGo(id)).await;
@@ -78,7 +78,7 @@ fn finish(hub: &Arc<Hub>, id: StreamId, ended: Option<io::Result<()>>) {
     hub.with(|topics, now| topics.handle_closed(now, id));
 }
 
-async fn carry(hub: &Arc<Hub>, id: StreamId, stream: Stream, wake: &Notify, activity: &Activity) -> io::Result<()> {
+async fn transfer(hub: &Arc<Hub>, id: StreamId, stream: Stream, wake: &Notify, activity: &Activity) -> io::Result<()> {
     let ((reader, writer), heard) = (stream.split(), Notify::new());
     tokio::select! {
         ended = read(hub, id, reader, activity, &heard) => ended,

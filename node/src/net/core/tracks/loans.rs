@@ -44,7 +44,7 @@ impl Core {
         let Some((parent, source)) = tree.parent().zip(tree.source()) else { return };
         let Some((_, pulling)) = local.pulls.iter_mut().find(|((peer, _), _)| *peer == parent) else { return };
         let lenders = self.mesh.lenders(track);
-        // Keep the loan from the parent: it answers for the stubs that are still in flight when the last lender leaves.
+        // Keep the loan from the parent: when the last lender leaves, the parent supplies the chunks for stubs in flight.
         pulling.loans.keep(|peer| *peer == parent || lenders.contains(peer));
         for peer in lenders {
             let way =

@@ -17,7 +17,7 @@ use banyan_gossip::{PeerId, TrackName};
 use tokio::task::AbortHandle;
 
 use self::{
-    rest::Rest,
+    rest::IdleState,
     routes::{Feeding, Pulling},
 };
 pub(super) use self::{retained::Retained, routes::Publication};
@@ -42,7 +42,7 @@ use crate::{
 const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 
 /// Maximum time for which an ended publication may delay the next publication of the track.
-pub(in crate::net) const THROUGH_MAX: Duration = Duration::from_secs(2);
+pub(in crate::net) const REPUBLISH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long an ended track is still served to late subscribers.
 const ENDED_LINGER: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ const ENDED_LINGER: Duration = Duration::from_secs(60);
 /// Identifies a data stream: the peer at the other end, and the ticket that the parent issued.
 pub(super) type StreamKey = (PeerId, u64);
 
-/// A track in which this node has a part.
+/// A track that this node publishes, follows or relays.
 #[derive(Debug)]
 pub(super) struct LocalTrack {
     shared: Arc<SharedTrack>,
@@ -60,19 +60,22 @@ pub(super) struct LocalTrack {
     ended: Option<Instant>,
     /// How long the publication is served after its end.
     served_for: Duration,
-    /// While a subscriber waits for the newest object: the time of the next search for a node that has the object, and
-    /// the backoff after that search.
-    seeks_newest: Option<(Instant, Duration)>,
-    whereabouts: Whereabouts,
+    /// The time of the next search for a node that has the newest object, and the backoff after that search. Set only
+    /// while a subscriber waits for that object.
+    newest_search: Option<(Instant, Duration)>,
+    /// Which followers have lost their parent, and how long the origin waits for them.
+    orphan_watch: Whereabouts,
     pulls: BTreeMap<StreamKey, Pulling>,
     feeds: BTreeMap<StreamKey, Feeding>,
     /// The amounts sent to each child.
     sent: BTreeMap<PeerId, Arc<Sent>>,
     /// The total sent to former children.
     sent_before: Volume,
-    /// The current borrowers, the total lent so far, and the total in bytes at the last traffic sample.
+    /// The current borrowers, each with the task that serves it.
     borrowers: Vec<(PeerId, AbortHandle)>,
+    /// The total sent to borrowers.
     lent: Arc<Sent>,
+    /// The bytes sent to borrowers, as of the last traffic sample.
     lent_sampled: u64,
     /// The time at which the amounts sent were last reported to the tree.
     reported: Instant,
@@ -83,16 +86,17 @@ pub(super) struct LocalTrack {
     /// The epoch and the ring's bounds, as last reported to the tree.
     reported_bounds: (u64, u64, u64),
     /// When the last local subscriber left.
-    unused: Option<Instant>,
+    unused_since: Option<Instant>,
     leaving: bool,
     /// The time of the last Kademlia lookup for the track, and the number of lookups so far.
-    sought: (Instant, u32),
-    /// Whether Kademlia names this node as a provider.
+    lookups: (Instant, u32),
+    /// Whether this node has announced itself in Kademlia as a provider of the track.
     provided: bool,
     pub(super) repair: Option<Repair>,
+    /// The latest change of the stream from which objects arrive, with the gap in delivery.
     switch: Option<Switch>,
     /// Set while the track is idle.
-    rest: Option<Rest>,
+    rest: Option<IdleState>,
     /// The time of the last activity, and the total bytes received by then.
     active: (Instant, u64),
 }
@@ -112,8 +116,8 @@ impl LocalTrack {
             published: None,
             ended: None,
             served_for: ENDED_LINGER,
-            seeks_newest: None,
-            whereabouts: Whereabouts::default(),
+            newest_search: None,
+            orphan_watch: Whereabouts::default(),
             pulls: BTreeMap::new(),
             feeds: BTreeMap::new(),
             sent: BTreeMap::new(),
@@ -125,10 +129,10 @@ impl LocalTrack {
             sampled: (0, 0, Duration::ZERO),
             waiting: BTreeMap::new(),
             reported_bounds: (0, 0, 0),
-            unused: None,
+            unused_since: None,
             leaving: false,
             // Delay the first lookup, since gossip may still bring the origin into the peer table.
-            sought: (now, 0),
+            lookups: (now, 0),
             provided: false,
             repair: None,
             switch: None,
@@ -187,7 +191,7 @@ impl Core {
         local
     }
 
-    /// Schedules a visit to `track` at the next tick, even if it is idle.
+    /// Includes `track` in the periodic work of the next tick, even if the track is idle.
     pub(super) fn wake_track(&mut self, track: &TrackName) {
         if let Some(local) = self.tracks.get_mut(track) {
             local.rest = None;
@@ -201,7 +205,7 @@ impl Core {
         let now = Instant::now();
         let former = self.tracks.get(&track).and_then(|local| local.published.as_ref());
         if former.is_some_and(|line| line.lock().end().is_some()) {
-            // The track may not have been visited since that publication ended, so end it in the mesh now.
+            // The periodic work may not have noticed yet that the previous publication has ended, so tell the mesh now.
             self.mesh.end_publish(now, &track);
         }
         let epoch = self.mesh.publish(now, &track, terms).map_err(|error| node_error(error, &track))?;
@@ -250,13 +254,13 @@ impl Core {
         self.tracks.iter().filter_map(in_transit).collect()
     }
 
-    /// Whether the publication that just ended here has reached all waiting subscribers. If the next publication began
-    /// earlier, they would follow it and miss the ended one.
-    pub(super) fn is_through(&self, track: &TrackName) -> bool {
+    /// Whether the publication that just ended here has reached all waiting subscribers. The next publication must wait
+    /// for that, or the subscribers would follow it and miss the ended one.
+    pub(super) fn may_republish(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };
         let is_heard = local.shared.lock().epochs.age(Instant::now()).is_none_or(|age| age >= self.mesh.crowd_delay());
-        local.ended.is_some_and(|at| at.elapsed() >= THROUGH_MAX)
+        local.ended.is_some_and(|at| at.elapsed() >= REPUBLISH_WAIT_MAX)
             || !self.mesh.is_awaited(track, line.epoch) && is_heard && line.lock().is_read()
     }
 
@@ -283,9 +287,9 @@ impl Core {
             return Err(node_error(error, &track));
         }
         let local = self.local_track(&track);
-        (local.unused, local.leaving) = (None, false);
+        (local.unused_since, local.leaving) = (None, false);
         if from == From::Newest {
-            local.seeks_newest = Some((now, retained::SEARCH_PAUSE));
+            local.newest_search = Some((now, retained::SEARCH_PAUSE));
         }
         Ok(Subscriber::new(shared, place, &self.ledger))
     }

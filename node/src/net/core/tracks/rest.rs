@@ -7,20 +7,20 @@ use std::{
 
 use crate::net::line::{Line, SharedTrack};
 
-/// Minimum and maximum interval between visits to an idle track; a visit ages its ring and detects its end. Within
-/// these bounds, the interval equals the time for which the track has been idle.
+/// Minimum and maximum interval between visits to an idle track. A *visit* is the periodic work that evicts old objects
+/// and detects the track's end. Within these bounds, the interval equals the time for which the track has been idle.
 const IDLE_VISIT_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 /// A snapshot of an idle track, used to detect when the track needs a visit again.
 #[derive(Debug)]
-pub(super) struct Rest {
+pub(super) struct IdleState {
     until: Instant,
     line: Option<Arc<Line>>,
     signals: u64,
     table_revision: u64,
 }
 
-impl Rest {
+impl IdleState {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack, table_revision: u64) -> Self {
         // Read the counter before the line, so that a line that begins in between shows up as a change.
@@ -32,7 +32,7 @@ impl Rest {
     }
 
     /// Whether the track is still idle: no visit is due, and neither the track nor the peer table has changed.
-    pub(super) fn lasts(&self, now: Instant, shared: &SharedTrack, table_revision: u64) -> bool {
+    pub(super) fn is_still_idle(&self, now: Instant, shared: &SharedTrack, table_revision: u64) -> bool {
         now < self.until
             && table_revision == self.table_revision
             && shared.changed.times() + signals(self.line.as_deref()) == self.signals

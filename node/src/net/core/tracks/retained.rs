@@ -1,8 +1,8 @@
 //! The newest object of a track outlasts its publication, as a retained message of MQTT does.
 //!
 //! An ended publication is withdrawn after a minute, so that it costs the mesh nothing and later subscribers wait for
-//! the next one. Its origin keeps the newest object. A subscriber that wants that object uses an inquiry to find the
-//! node with the most recent one, and asks that node to serve the publication again briefly.
+//! the next one. Its origin keeps the newest object. A subscriber that wants this object uses an inquiry to find the
+//! node whose publication ended last. It then asks that node to serve the publication again briefly.
 
 use std::{
     collections::BTreeMap,
@@ -30,16 +30,16 @@ const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Extra bytes kept in addition to the newest object, because a ring evicts whole runs.
 const RUN_BYTES: usize = 128 * 1024;
 /// How long a retained publication is served for each request.
-const SERVED_FOR: Duration = Duration::from_secs(10);
-/// Pause before the second search for a holder. Each further pause is twice as long.
+const SERVE_DURATION: Duration = Duration::from_secs(10);
+/// Pause before the second search for a node that retains the object. Each further pause is twice as long.
 pub(super) const SEARCH_PAUSE: Duration = Duration::from_millis(500);
 
 /// The withdrawn publications of this node.
 #[derive(Debug, Default)]
-pub(in crate::net::core) struct Retained(BTreeMap<TrackName, Kept>);
+pub(in crate::net::core) struct Retained(BTreeMap<TrackName, RetainedPublication>);
 
 #[derive(Debug)]
-struct Kept {
+struct RetainedPublication {
     line: Arc<Line>,
     /// The age of the publication at `ended`.
     lasted: Duration,
@@ -65,7 +65,7 @@ impl Retained {
         }
         let bytes = state.ring().bytes();
         drop(state);
-        self.0.entry(track.clone()).or_insert(Kept { line, lasted, ended, bytes });
+        self.0.entry(track.clone()).or_insert(RetainedPublication { line, lasted, ended, bytes });
         while self.0.len() > TRACKS_MAX || self.0.values().map(|kept| kept.bytes).sum::<usize>() > BYTES_MAX {
             let oldest = self.0.iter().min_by_key(|(_, kept)| kept.ended).map(|(track, _)| track.clone());
             self.0.retain(|track, _| Some(track) != oldest.as_ref());
@@ -84,8 +84,9 @@ impl Core {
         }
     }
 
+    /// The time since this node's retained publication of `track` ended; 0 if a publication is still being served.
     pub(in crate::net::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
-        let age = |kept: &Kept| crate::net::delivery::age_ms(now, kept.ended);
+        let age = |kept: &RetainedPublication| crate::net::delivery::age_ms(now, kept.ended);
         self.published(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
 
@@ -96,10 +97,10 @@ impl Core {
         }
         let mut sought = Vec::new();
         for (track, local) in &mut self.tracks {
-            local.seeks_newest.take_if(|_| local.shared.line().is_some());
-            let Some((_, pause)) = local.seeks_newest.filter(|(due, _)| *due <= now) else { continue };
+            local.newest_search.take_if(|_| local.shared.line().is_some());
+            let Some((_, pause)) = local.newest_search.filter(|(due, _)| *due <= now) else { continue };
             if sought.len() < SUBJECTS_MAX && !inspect::has_origin(&self.mesh, track) {
-                local.seeks_newest = Some((now + pause, 2 * pause));
+                local.newest_search = Some((now + pause, 2 * pause));
                 sought.extend((!self.mesh.is_newest_sought(track)).then(|| track.clone()));
             }
         }
@@ -134,9 +135,9 @@ impl Core {
         if self.mesh.serve_again(now, track, line.epoch, terms, age) {
             line.set_delivered();
             let local = self.local_track(track);
-            local.shared.hold_again(now, &line, age);
+            local.shared.restore_ended(now, &line, age);
             (local.published, local.ended, local.leaving) = (Some(line), Some(now), false);
-            local.served_for = SERVED_FOR;
+            local.served_for = SERVE_DURATION;
         }
     }
 }

@@ -53,19 +53,19 @@ pub(super) struct Feeding {
     pub(super) written: u64,
     /// The total time for which those connections had been blocked at the last traffic sample.
     pub(super) blocked: Duration,
-    /// Whether the child gets only the bandwidth that the others leave.
+    /// Whether the child gets only the bandwidth that the other children do not use.
     pub(super) deferred: bool,
 }
 
 impl Feeding {
-    /// The age of the next object not yet taken for the child, and the maximum possible age.
+    /// The child's lag (the age of the next object to send to it), and the maximum possible lag.
     pub(super) fn behind(&self, now: Instant) -> (Duration, Option<Duration>) {
         let track = self.line.lock();
         (track.behind(now, self.reader), track.reach(now))
     }
 
-    /// Sets whether the child's claim has lapsed. An unresponsive child then delays others no longer than a lost child.
-    pub(super) fn tend(&self, lapsed: bool) {
+    /// Sets whether the child's claim has lapsed. Thus an unresponsive child delays the others no longer than a lost one.
+    pub(super) fn set_lapsed(&self, lapsed: bool) {
         self.line.acking(|track| track.set_lapsed(self.reader, lapsed));
     }
 }
@@ -117,7 +117,7 @@ impl Core {
     }
 
     /// Moves the streams of a heavy `track` from links to data connections, where they cannot delay heartbeats.
-    pub(super) fn leave_links(&mut self, track: &TrackName) {
+    pub(super) fn move_pulls_off_links(&mut self, track: &TrackName) {
         let pulls = self.tracks.get(track).into_iter().flat_map(|local| &local.pulls);
         let open = pulls.filter(|(_, pulling)| pulling.on_link && pulling.begin.is_some());
         for (key, publication) in open.map(|(key, pulling)| (*key, pulling.publication)).collect::<Vec<_>>() {
@@ -197,12 +197,13 @@ impl Core {
         addresses_of(&self.mesh, peer)
     }
 
+    /// Ends the stream from `parent`. If `owed`, the parent keeps this node's claim; otherwise the claim is released.
     pub(in crate::net::core) fn close_pull(&mut self, track: &TrackName, parent: PeerId, ticket: u64, owed: bool) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         match local.pulls.remove(&(parent, ticket)) {
             Some(pulling) if owed => pulling.abort(),
-            // The new parent may have dropped objects from before this node joined it, so hold the old claim until they
-            // are consumed.
+            // The new parent may have dropped objects from before this node joined it, so keep the claim at the old
+            // parent until those objects are consumed.
             Some(pulling) => {
                 let begun = local.pulls.values().filter_map(|other| other.begin);
                 // An error means that the pull task has already ended.
@@ -250,6 +251,7 @@ impl Core {
         self.mesh.handle_input(Instant::now(), mesh::Input::ChildOpened { track, peer, ticket });
     }
 
+    /// Starts feeding `child` on the stream that it has opened with `ticket`.
     pub(in crate::net::core) fn serve(&mut self, track: TrackName, child: PeerId, ticket: u64) {
         let link = self.links.get(&child);
         let activity = link.map(|link| Arc::clone(&link.activity)).unwrap_or_default();
@@ -284,7 +286,7 @@ impl Core {
         line.lock().set_deferred(reader, deferred);
         let feeding = Feeding { task, line: Arc::clone(&line), reader, remote, written, blocked, deferred };
         local.feeds.insert((child, ticket), feeding);
-        line.lock().set_way(local.crosses_links(), levels);
+        line.lock().set_way(local.has_remote_child(), levels);
         // The publisher may have waited for its first child.
         line.acks.ring();
     }

@@ -1,4 +1,4 @@
-//! Periodic work on tracks: ageing rings, telling trees the rings' bounds, and closing unused tracks.
+//! Periodic work on tracks: evicting old objects, reporting each ring's bounds to its tree, and closing unused tracks.
 
 use std::{
     sync::Arc,
@@ -9,7 +9,7 @@ use banyan_gossip::TrackName;
 use banyan_proto::unstable::ms;
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{GOSSIP_DELAY, LocalTrack, Repair, Rest};
+use super::{GOSSIP_DELAY, IdleState, LocalTrack, Repair};
 use crate::{
     mesh::{self, inspect},
     net::{
@@ -39,49 +39,51 @@ const REPORT_INTERVAL_LIGHT: Duration = Duration::from_secs(10);
 /// A track that receives this many bytes between two ticks counts as heavy, regardless of the origin's measurement.
 const BURST_BYTES: u64 = 128 * 1024;
 
-/// How soon a track needs the next visit.
+/// How soon a track needs its next visit (its periodic work).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::net::core) enum Need {
+pub(in crate::net::core) enum Urgency {
     /// No data has moved, and nothing is pending.
     Quiet,
     /// A few bytes have arrived on a low-rate track in a large mesh.
     Slow,
+    /// The track is active, or something is pending.
     Soon,
 }
 
 impl Core {
-    /// Visits every track that is not idle: reports the rings' bounds to the trees, ages the rings, and detects dropped
-    /// publishers and subscribers.
+    /// Visits every track that is not idle: reports the rings' bounds to the trees, evicts old objects, and detects
+    /// dropped publishers and subscribers.
     pub(in crate::net::core) fn tend_tracks(&mut self, now: Instant) {
         let revision = self.mesh.table().revision();
-        let rests =
-            |local: &LocalTrack| local.rest.as_ref().is_some_and(|rest| rest.lasts(now, &local.shared, revision));
+        let rests = |local: &LocalTrack| {
+            local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared, revision))
+        };
         let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
         // An ended publication closes after a timeout, so it keeps the shortest visit interval.
         let silent_since = |local: &LocalTrack| if local.ended.is_some() { now } else { local.active.0 };
         let awake: Vec<_> = awake
-            .map(|(track, local)| (track.clone(), Rest::begin(now, silent_since(local), &local.shared, revision)))
+            .map(|(track, local)| (track.clone(), IdleState::begin(now, silent_since(local), &local.shared, revision)))
             .collect();
-        self.provide_next();
+        self.announce_next_track();
         if !awake.is_empty() {
             self.share_memory();
         }
-        let (mut most, mut all_slow) = (Need::Quiet, self.mesh.table().is_sparse(&self.mesh.me()));
+        let (mut most, mut all_slow) = (Urgency::Quiet, self.mesh.table().is_sparse(&self.mesh.me()));
         for (track, rest) in awake {
             let need = self.tend_track(now, &track);
             most = most.max(need);
-            all_slow &= need < Need::Soon && self.mesh.is_slow_in_crowd(&track);
-            // The traffic of a heavy track is sampled, and its loans are kept, also while it pauses.
+            all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_crowd(&track);
+            // A heavy track never counts as idle: even during a pause its traffic is sampled and its loans are kept.
             let is_light = self.mesh.tree(&track).is_none_or(|tree| tree.load().is_light());
             if let Some(local) = self.tracks.get_mut(&track) {
-                local.rest = (need == Need::Quiet && is_light && local.unused.is_none()).then_some(rest);
+                local.rest = (need == Urgency::Quiet && is_light && local.unused_since.is_none()).then_some(rest);
             }
         }
         self.sample_traffic(now, all_slow);
         self.seek_newest(now);
         self.tend_spares(now);
         self.next_tick =
-            (!self.tracks.is_empty()).then(|| now + if most < Need::Soon { QUIET_TICK } else { TRACK_TICK });
+            (!self.tracks.is_empty()).then(|| now + if most < Urgency::Soon { QUIET_TICK } else { TRACK_TICK });
     }
 
     /// Divides the memory budget for rings among all tracks.
@@ -107,7 +109,7 @@ impl Core {
     }
 
     /// Announces one of this node's tracks in Kademlia, if any is due. Hundreds at once would flood the peers.
-    fn provide_next(&mut self) {
+    fn announce_next_track(&mut self) {
         if self.needs_kademlia()
             && let Some((track, local)) =
                 self.tracks.iter_mut().find(|(_, local)| local.published.is_some() && !local.provided)
@@ -123,13 +125,13 @@ impl Core {
     }
 
     /// Does the periodic work for `track`. Returns how soon the track needs the next visit.
-    pub(in crate::net::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Need {
+    pub(in crate::net::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Urgency {
         let Some(local) = self.tracks.get_mut(track) else {
-            return Need::Quiet;
+            return Urgency::Quiet;
         };
         for ((child, _), feeding) in &local.feeds {
             let silence = self.mesh.links().link(child).and_then(|link| link.unanswered_for(now));
-            feeding.tend(silence.is_some_and(|silence| silence >= self.track_config.hold));
+            feeding.set_lapsed(silence.is_some_and(|silence| silence >= self.track_config.hold));
         }
         let (mut finished, mut quiet, mut arrived) = (false, local.repair.is_none(), 0);
         let mut is_urgent = !quiet;
@@ -140,7 +142,7 @@ impl Core {
             local.switch = state.take_switch().or(local.switch);
             let share = self.shares.of(state.mode() == Mode::Live);
             state.set_share(share);
-            let mut news = local.whereabouts.tend(now, &self.mesh, track, line.epoch, &mut state);
+            let mut news = local.orphan_watch.tend(now, &self.mesh, track, line.epoch, &mut state);
             news |= state.handle_timeout(now);
             if state.is_awaited() {
                 let awaited = match age {
@@ -178,7 +180,7 @@ impl Core {
             }
         }
         if arrived >= BURST_BYTES || self.mesh.tree(track).is_some_and(|tree| !tree.load().is_light()) {
-            self.leave_links(track);
+            self.move_pulls_off_links(track);
         }
         self.tend_loans(track);
         self.report_forwarded(now, track);
@@ -187,20 +189,20 @@ impl Core {
         self.close_if_done(now, track, finished);
         let (lost, wide) = (!inspect::has_origin(&self.mesh, track), self.needs_kademlia());
         if let Some(local) = self.tracks.get_mut(track) {
-            let (last, times) = local.sought;
+            let (last, times) = local.lookups;
             if !lost {
-                local.sought.1 = 0;
+                local.lookups.1 = 0;
             } else if wide && now.saturating_duration_since(last) >= SEEK_INTERVAL * (1 << times.min(6)) {
-                local.sought = (now, times + 1);
+                local.lookups = (now, times + 1);
                 self.host.find_providers(track_key(track));
             }
             let known = local.shared.line().is_some();
             local.shared.set_origin_lost(lost && known && local.published.is_none() && !finished);
         }
         match quiet {
-            true => Need::Quiet,
-            false if !is_urgent && self.mesh.is_slow_in_crowd(track) => Need::Slow,
-            false => Need::Soon,
+            true => Urgency::Quiet,
+            false if !is_urgent && self.mesh.is_slow_in_crowd(track) => Urgency::Slow,
+            false => Urgency::Soon,
         }
     }
 
@@ -236,8 +238,8 @@ impl Core {
         }
     }
 
-    /// Ends this node's publication if a rival origin has won. The publisher is told, and the node becomes an ordinary
-    /// member of the tree.
+    /// Ends this node's publication if another origin has taken over the track. The publisher is told, and the node
+    /// becomes an ordinary member of the tree.
     fn yield_if_overtaken(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track).filter(|local| local.published.is_some()) else {
             return;
@@ -273,11 +275,11 @@ impl Core {
             // The tree itself decides when a volunteer is no longer needed.
             false
         } else if local.shared.lock().epochs.subscribers() == 0 {
-            let since = *local.unused.get_or_insert(now);
+            let since = *local.unused_since.get_or_insert(now);
             // On an ended track the leaves unsubscribe first, so that no child has to find a new parent.
             !(finished && fed && now.saturating_duration_since(since) < LINGER)
         } else {
-            local.unused = None;
+            local.unused_since = None;
             false
         };
         if done && let Some(local) = self.tracks.get_mut(track) {

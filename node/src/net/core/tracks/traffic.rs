@@ -1,4 +1,4 @@
-//! Samples of outgoing traffic to other machines, from which the mesh fits its trees to the uplink.
+//! Samples of outgoing traffic to other machines, with which the mesh adapts its trees to the uplink.
 
 use std::time::{Duration, Instant};
 
@@ -12,32 +12,33 @@ use crate::mesh::{
 };
 
 /// A light track is omitted from the samples once it has been idle for this long.
-const SAMPLED_FOR: Duration = Duration::from_millis(2_500);
+const IDLE_SAMPLE_TIME: Duration = Duration::from_millis(2_500);
 /// Interval between samples while the mesh is large, all tracks have a low rate, and no connection is blocked.
-const SAMPLE_SLOW: Duration = Duration::from_secs(1);
+const SLOW_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Core {
     /// Takes a sample if one is due.
     pub(super) fn sample_traffic(&mut self, now: Instant, all_slow: bool) {
         let is_blocked =
             |local: &LocalTrack| local.rest.is_none() && local.sent.values().any(|sent| sent.blocked.is_running());
-        let interval = if all_slow && !self.tracks.values().any(is_blocked) { SAMPLE_SLOW } else { SAMPLE_EVERY };
+        let interval =
+            if all_slow && !self.tracks.values().any(is_blocked) { SLOW_SAMPLE_INTERVAL } else { SAMPLE_EVERY };
         if now.saturating_duration_since(self.traffic_sampled) < interval {
             return;
         }
         let period = now.saturating_duration_since(std::mem::replace(&mut self.traffic_sampled, now));
         let mesh = &self.mesh;
         let busy =
-            self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + SAMPLED_FOR);
+            self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
         let tracks: Vec<Carried> =
             busy.map(|(track, local)| local.sample(now, period, track, mesh.tree(track))).collect();
-        self.meters.tracks_away.inc_by(tracks.iter().map(|carried| self.bytes_away(carried)).sum());
+        self.meters.track_egress.inc_by(tracks.iter().map(|carried| self.bytes_to_other_sites(carried)).sum());
         let packages = self.library.pace().take_sent();
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));
     }
 
     /// The bytes of a sample that went to other sites. All borrowers are assumed to get equal shares.
-    fn bytes_away(&self, carried: &Carried) -> u64 {
+    fn bytes_to_other_sites(&self, carried: &Carried) -> u64 {
         let fed: u64 = carried.flows.iter().filter(|flow| self.is_far(&flow.child)).map(|flow| flow.bytes).sum();
         let borrowers = self.tracks.get(&carried.track).map_or(&[][..], |local| &local.borrowers);
         let far = borrowers.iter().filter(|(peer, _)| self.is_far(peer)).count();
@@ -47,7 +48,7 @@ impl Core {
 
 impl LocalTrack {
     /// Whether any child is on another machine.
-    pub(super) fn crosses_links(&self) -> bool {
+    pub(super) fn has_remote_child(&self) -> bool {
         self.feeds.values().any(|feeding| feeding.remote)
     }
 
@@ -57,7 +58,7 @@ impl LocalTrack {
             let (epoch, bytes, waited) = self.sampled;
             let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
             let mut state = line.lock();
-            state.set_way(self.crosses_links(), tree.map_or(0, Tree::delay_levels));
+            state.set_way(self.has_remote_child(), tree.map_or(0, Tree::delay_levels));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
             self.sampled = (line.epoch, state.counters().bytes, line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
