@@ -29,7 +29,7 @@ pub use windows::{FsFile, FsStore};
 /// Maximum number of files that are synced concurrently.
 const SYNC_THREADS: usize = 16;
 
-/// Sets the modification time of a file, in nanoseconds since 1970. A disk that refuses it keeps the time of the write.
+/// Sets the modification time of a file, in nanoseconds since 1970. On failure, the file keeps the time of its last write.
 fn set_modified(file: &File, modified_ns: i64) {
     let distance = Duration::from_nanos(modified_ns.unsigned_abs());
     let time = if modified_ns < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) };

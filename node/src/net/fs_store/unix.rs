@@ -19,7 +19,7 @@ use rustix::{
 use super::sync_together;
 use crate::library::store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, parts};
 
-/// A store in a folder on disk. This process locks the folder exclusively, unless it is read-only.
+/// A store in a folder on disk. A writable folder is locked exclusively by this process.
 #[derive(Debug)]
 pub struct FsStore {
     root: OwnedFd,
@@ -70,17 +70,17 @@ impl FsStore {
         (own.st_dev, own.st_ino) != (there.st_dev, there.st_ino)
     }
 
-    /// Opens a folder.
+    /// Opens the folder with the path components `parts`. `path` is used in errors.
     fn dir(&self, path: &str, parts: &[&str]) -> Result<OwnedFd, StoreError> {
-        let mut dir = fs::openat(&self.root, ".", DIR_FLAGS, Mode::empty()).map_err(failed(path))?;
+        let mut dir = fs::openat(&self.root, ".", DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;
         for part in parts {
-            dir = fs::openat(&dir, *part, DIR_FLAGS, Mode::empty()).map_err(failed(path))?;
+            dir = fs::openat(&dir, *part, DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;
         }
         Ok(dir)
     }
 
     /// Opens the parent folder of `path`, and returns it with the last component.
-    fn place<'a>(&self, path: &'a str) -> Result<(OwnedFd, &'a str), StoreError> {
+    fn open_parent<'a>(&self, path: &'a str) -> Result<(OwnedFd, &'a str), StoreError> {
         let parts = parts(path)?;
         let (name, above) = parts.split_last().ok_or_else(|| StoreError::BadPath(path.to_owned()))?;
         Ok((self.dir(path, above)?, name))
@@ -88,7 +88,7 @@ impl FsStore {
 }
 
 /// Returns a function that converts an OS error on `path` into a `StoreError`.
-fn failed(path: &str) -> impl FnOnce(Errno) -> StoreError {
+fn to_store_error(path: &str) -> impl FnOnce(Errno) -> StoreError {
     move |error| match error {
         // `O_NOFOLLOW` reports a symbolic link as `ELOOP`.
         Errno::LOOP => StoreError::WrongKind(path.to_owned(), "folder"),
@@ -125,10 +125,10 @@ const fn is_refused_name(error: Errno) -> bool {
 
 /// Changes the mode of an open file or folder, unless the disk has no modes.
 fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(RawMode) -> RawMode) -> Result<(), StoreError> {
-    let mode = fs::fstat(file).map_err(failed(path))?.st_mode & 0o7777;
+    let mode = fs::fstat(file).map_err(to_store_error(path))?.st_mode & 0o7777;
     match fs::fchmod(file, Mode::from_raw_mode(change(mode))) {
         Err(error) if error == Errno::PERM || is_unsupported(error) => Ok(()),
-        set => set.map_err(failed(path)),
+        set => set.map_err(to_store_error(path)),
     }
 }
 
@@ -148,10 +148,10 @@ impl Store for FsStore {
     }
 
     fn lock(&self, path: &str) -> Result<(), StoreError> {
-        let (dir, name) = self.place(path)?;
+        let (dir, name) = self.open_parent(path)?;
         // NFS supports exclusive locks only on files that are open for writing, and not on folders.
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = fs::openat(&dir, name, flags, Mode::from_raw_mode(0o644)).map_err(failed(path))?;
+        let file = fs::openat(&dir, name, flags, Mode::from_raw_mode(0o644)).map_err(to_store_error(path))?;
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {
                 let _ = self.lock.set(file);
@@ -166,7 +166,7 @@ impl Store for FsStore {
     }
 
     fn open(&self, path: &str, access: Access) -> Result<FsFile, StoreError> {
-        let (dir, name) = self.place(path)?;
+        let (dir, name) = self.open_parent(path)?;
         // Without NONBLOCK a named pipe would wait for its other end.
         let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let flags = flags
@@ -181,9 +181,9 @@ impl Store for FsStore {
                 return Err(StoreError::Name(path.to_owned()));
             }
             Err(Errno::LOOP | Errno::ISDIR | Errno::NXIO) => return Err(not_a_file()),
-            file => file.map_err(failed(path))?,
+            file => file.map_err(to_store_error(path))?,
         };
-        let mode = fs::fstat(&file).map_err(failed(path))?.st_mode;
+        let mode = fs::fstat(&file).map_err(to_store_error(path))?.st_mode;
         if kind(mode) != Kind::File {
             return Err(not_a_file());
         }
@@ -216,8 +216,8 @@ impl Store for FsStore {
 
     fn mode(&self, path: &str) -> Result<Option<u32>, StoreError> {
         let stat = self
-            .place(path)
-            .and_then(|(dir, name)| fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(failed(path)));
+            .open_parent(path)
+            .and_then(|(dir, name)| fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(to_store_error(path)));
         match stat {
             Err(error) if error.is_not_found() => Ok(None),
             // Modes have only 16 bits on macOS and the BSDs.
@@ -227,9 +227,9 @@ impl Store for FsStore {
     }
 
     fn restrict(&self, path: &str, allowed: u32) -> Result<(), StoreError> {
-        let (dir, name) = self.place(path)?;
+        let (dir, name) = self.open_parent(path)?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-        let file = fs::openat(&dir, name, flags, Mode::empty()).map_err(failed(path))?;
+        let file = fs::openat(&dir, name, flags, Mode::empty()).map_err(to_store_error(path))?;
         change_mode(&file, path, |mode| mode & ((allowed & 0o077) as RawMode | !0o077))
     }
 
@@ -245,7 +245,7 @@ impl Store for FsStore {
         let stat = if path.is_empty() {
             fs::fstat(&self.root)
         } else {
-            let (dir, name) = match self.place(path) {
+            let (dir, name) = match self.open_parent(path) {
                 Err(error) if error.is_not_found() => return Ok(None),
                 place => place?,
             };
@@ -253,7 +253,7 @@ impl Store for FsStore {
         };
         let stat = match stat {
             Err(Errno::NOENT) => return Ok(None),
-            stat => stat.map_err(failed(path))?,
+            stat => stat.map_err(to_store_error(path))?,
         };
         Ok(Some(Metadata {
             kind: kind(stat.st_mode),
@@ -265,10 +265,10 @@ impl Store for FsStore {
     }
 
     fn read_link(&self, path: &str) -> Result<Option<String>, StoreError> {
-        let (dir, name) = self.place(path)?;
+        let (dir, name) = self.open_parent(path)?;
         let to = match fs::readlinkat(&dir, name, Vec::new()) {
             Err(Errno::INVAL) => return Err(StoreError::WrongKind(path.to_owned(), "link")),
-            to => to.map_err(failed(path))?,
+            to => to.map_err(to_store_error(path))?,
         };
         let Ok(to) = to.into_string() else { return Ok(None) };
         if !to.starts_with('/') {
@@ -281,8 +281,8 @@ impl Store for FsStore {
     fn list(&self, dir: &str) -> Result<Vec<DirEntry>, StoreError> {
         let open = self.dir(dir, &parts(dir)?)?;
         let mut entries = Vec::new();
-        for entry in Dir::read_from(&open).map_err(failed(dir))? {
-            let entry = entry.map_err(failed(dir))?;
+        for entry in Dir::read_from(&open).map_err(to_store_error(dir))? {
+            let entry = entry.map_err(to_store_error(dir))?;
             let name = entry.file_name();
             if name == c"." || name == c".." {
                 continue;
@@ -297,10 +297,10 @@ impl Store for FsStore {
     }
 
     fn create_dir(&self, path: &str) -> Result<(), StoreError> {
-        let (dir, name) = self.place(path)?;
+        let (dir, name) = self.open_parent(path)?;
         match fs::mkdirat(&dir, name, Mode::from_raw_mode(0o755)) {
             Err(error) if is_refused_name(error) => Err(StoreError::Name(path.to_owned())),
-            made => made.map_err(failed(path)),
+            made => made.map_err(to_store_error(path)),
         }
     }
 
@@ -308,7 +308,7 @@ impl Store for FsStore {
         match fs::fsync(self.dir(path, &parts(path)?)?) {
             // This file system cannot sync folders; it writes their entries on its own schedule.
             Err(error) if is_unsupported(error) => Ok(()),
-            synced => synced.map_err(failed(path)),
+            synced => synced.map_err(to_store_error(path)),
         }
     }
 
@@ -321,30 +321,30 @@ impl Store for FsStore {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
-        let ((old_dir, old_name), (new_dir, new_name)) = (self.place(from)?, self.place(to)?);
+        let ((old_dir, old_name), (new_dir, new_name)) = (self.open_parent(from)?, self.open_parent(to)?);
         let moved = self.metadata(from)?.ok_or_else(|| StoreError::NotFound(from.to_owned()))?;
         if let Some(taken) = self.metadata(to)?
             && (moved.kind == Kind::Dir || taken.kind == Kind::Dir)
         {
             return Err(StoreError::Exists(to.to_owned()));
         }
-        fs::renameat(&old_dir, old_name, &new_dir, new_name).map_err(failed(to))
+        fs::renameat(&old_dir, old_name, &new_dir, new_name).map_err(to_store_error(to))
     }
 
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {
-        let (dir, name) = self.place(path)?;
+        let (dir, name) = self.open_parent(path)?;
         match fs::unlinkat(&dir, name, AtFlags::empty()) {
             // Unlinking a folder fails with `EISDIR` on Linux, and with `EPERM` under POSIX.
             Err(Errno::ISDIR) => Err(StoreError::WrongKind(path.to_owned(), "file")),
             Err(Errno::PERM) if self.metadata(path)?.is_some_and(|metadata| metadata.kind == Kind::Dir) => {
                 Err(StoreError::WrongKind(path.to_owned(), "file"))
             }
-            removed => removed.map_err(failed(path)),
+            removed => removed.map_err(to_store_error(path)),
         }
     }
 
     fn remove_dir(&self, path: &str) -> Result<(), StoreError> {
-        let (dir, name) = self.place(path)?;
-        fs::unlinkat(&dir, name, AtFlags::REMOVEDIR).map_err(failed(path))
+        let (dir, name) = self.open_parent(path)?;
+        fs::unlinkat(&dir, name, AtFlags::REMOVEDIR).map_err(to_store_error(path))
     }
 }

@@ -91,9 +91,9 @@ impl FsStore {
     fn dir(&self, path: &str, parts: &[&str]) -> Result<Place, StoreError> {
         let (mut at, mut above) = (self.root.clone(), Vec::with_capacity(parts.len()));
         for part in parts {
-            at.push(checked(path, part)?);
-            let dir = open_dir(&at, false).map_err(failed(path))?;
-            if !is_dir(&dir.metadata().map_err(failed(path))?) {
+            at.push(check_name(path, part)?);
+            let dir = open_dir(&at, false).map_err(to_store_error(path))?;
+            if !is_dir(&dir.metadata().map_err(to_store_error(path))?) {
                 return Err(StoreError::WrongKind(path.to_owned(), "folder"));
             }
             above.push(dir);
@@ -106,7 +106,7 @@ impl FsStore {
         let parts = parts(path)?;
         let (name, above) = parts.split_last().ok_or_else(|| StoreError::BadPath(path.to_owned()))?;
         let mut place = self.dir(path, above)?;
-        place.at.push(checked(path, name)?);
+        place.at.push(check_name(path, name)?);
         Ok(place)
     }
 }
@@ -118,7 +118,7 @@ fn open_dir(at: &Path, write: bool) -> io::Result<File> {
     retry_while_shared(|| options.custom_flags(BACKUP_SEMANTICS | OPEN_REPARSE_POINT).open(at))
 }
 
-/// Retries `open` while another process renames or removes the file, but not if access is denied for good.
+/// Retries `open` while another process renames or removes the file, but not after an "access denied" error.
 fn retry_while_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     const ACCESS_DENIED: i32 = 5;
     let opened = retry_while_in_use(|| match open() {
@@ -130,7 +130,7 @@ fn retry_while_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<
 
 /// Rejects components that Windows would reinterpret: `a:b` is a stream of `a`, `a.` is `a`, `BANYAN~1` may be
 /// `.banyan`.
-fn checked<'a>(path: &str, part: &'a str) -> Result<&'a str, StoreError> {
+fn check_name<'a>(path: &str, part: &'a str) -> Result<&'a str, StoreError> {
     match PackagePath::new(part) {
         Ok(name) if !name.is_foreign_to_windows() => Ok(part),
         _ => Err(StoreError::Name(path.to_owned())),
@@ -138,7 +138,7 @@ fn checked<'a>(path: &str, part: &'a str) -> Result<&'a str, StoreError> {
 }
 
 /// Returns a function that converts an OS error on `path` into a `StoreError`.
-fn failed(path: &str) -> impl FnOnce(io::Error) -> StoreError {
+fn to_store_error(path: &str) -> impl FnOnce(io::Error) -> StoreError {
     move |error| StoreError::from_io(path, error)
 }
 
@@ -167,7 +167,7 @@ impl Store for FsStore {
     fn lock(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path)?;
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).to_owned();
-        let file = retry_while_shared(|| options.open(&place.at)).map_err(failed(path))?;
+        let file = retry_while_shared(|| options.open(&place.at)).map_err(to_store_error(path))?;
         match file.try_lock() {
             Ok(()) => {
                 let _ = self.lock.set(file);
@@ -198,26 +198,26 @@ impl Store for FsStore {
             {
                 return Err(not_a_file());
             }
-            file => file.map_err(failed(path))?,
+            file => file.map_err(to_store_error(path))?,
         };
-        let metadata = file.metadata().map_err(failed(path))?;
+        let metadata = file.metadata().map_err(to_store_error(path))?;
         if kind(&metadata) != Kind::File {
             return Err(not_a_file());
         }
         if metadata.file_attributes() & REPARSE_POINT != 0 {
             // A compressed or offloaded file, not a link: reopen it normally so that Windows supplies its content.
-            file = open(0, SHARE_DELETE).map_err(failed(path))?;
+            file = open(0, SHARE_DELETE).map_err(to_store_error(path))?;
         }
         Ok(FsFile { file, path: path.to_owned(), at: place.at, can_write })
     }
 
     fn read_at(&self, file: &FsFile, offset: u64, buffer: &mut [u8]) -> Result<usize, StoreError> {
-        file.file.seek_read(buffer, offset).map_err(failed(&file.path))
+        file.file.seek_read(buffer, offset).map_err(to_store_error(&file.path))
     }
 
     fn write_at(&self, file: &FsFile, mut offset: u64, mut bytes: &[u8]) -> Result<(), StoreError> {
         while !bytes.is_empty() {
-            let written = file.file.seek_write(bytes, offset).map_err(failed(&file.path))?;
+            let written = file.file.seek_write(bytes, offset).map_err(to_store_error(&file.path))?;
             if written == 0 {
                 return Err(StoreError::from_io(&file.path, io::ErrorKind::WriteZero.into()));
             }
@@ -228,7 +228,7 @@ impl Store for FsStore {
     }
 
     fn set_len(&self, file: &FsFile, len: u64) -> Result<(), StoreError> {
-        file.file.set_len(len).map_err(failed(&file.path))
+        file.file.set_len(len).map_err(to_store_error(&file.path))
     }
 
     /// Does nothing: Windows has no execute bit.
@@ -242,11 +242,11 @@ impl Store for FsStore {
 
     fn sync(&self, file: &FsFile) -> Result<(), StoreError> {
         if file.can_write {
-            return file.file.sync_all().map_err(failed(&file.path));
+            return file.file.sync_all().map_err(to_store_error(&file.path));
         }
         // Syncing requires a handle with write access.
         let writer = retry_while_shared(|| File::options().write(true).open(&file.at));
-        writer.and_then(|writer| writer.sync_all()).map_err(failed(&file.path))
+        writer.and_then(|writer| writer.sync_all()).map_err(to_store_error(&file.path))
     }
 
     fn metadata(&self, path: &str) -> Result<Option<Metadata>, StoreError> {
@@ -260,7 +260,7 @@ impl Store for FsStore {
         };
         let metadata = match metadata {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            metadata => metadata.map_err(failed(path))?,
+            metadata => metadata.map_err(to_store_error(path))?,
         };
         Ok(Some(Metadata {
             kind: kind(&metadata),
@@ -273,10 +273,10 @@ impl Store for FsStore {
 
     fn read_link(&self, path: &str) -> Result<Option<String>, StoreError> {
         let place = self.place(path)?;
-        if !place.at.symlink_metadata().map_err(failed(path))?.is_symlink() {
+        if !place.at.symlink_metadata().map_err(to_store_error(path))?.is_symlink() {
             return Err(StoreError::WrongKind(path.to_owned(), "link"));
         }
-        let to = fs::read_link(&place.at).map_err(failed(path))?;
+        let to = fs::read_link(&place.at).map_err(to_store_error(path))?;
         let (start, rest) = if to.has_root() {
             let inside = [&self.root, &self.path].into_iter().find_map(|root| to.strip_prefix(root).ok());
             let Some(inside) = inside else { return Ok(None) };
@@ -294,8 +294,8 @@ impl Store for FsStore {
     fn list(&self, dir: &str) -> Result<Vec<DirEntry>, StoreError> {
         let place = self.dir(dir, &parts(dir)?)?;
         let mut entries = Vec::new();
-        for entry in fs::read_dir(&place.at).map_err(failed(dir))? {
-            let name = entry.map_err(failed(dir))?.file_name();
+        for entry in fs::read_dir(&place.at).map_err(to_store_error(dir))? {
+            let name = entry.map_err(to_store_error(dir))?.file_name();
             if entries.len() == DIR_ENTRIES_MAX {
                 return Err(StoreError::TooMuch(dir.to_owned(), DIR_ENTRIES_MAX as u64, "entries"));
             }
@@ -307,7 +307,7 @@ impl Store for FsStore {
 
     fn create_dir(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path)?;
-        retry_while_shared(|| fs::create_dir(&place.at)).map_err(failed(path))
+        retry_while_shared(|| fs::create_dir(&place.at)).map_err(to_store_error(path))
     }
 
     /// Syncs a folder if the system supports it. NTFS journals names in order, so an earlier name is never lost while a
@@ -316,7 +316,7 @@ impl Store for FsStore {
         let place = self.dir(path, &parts(path)?)?;
         match open_dir(&place.at, true).and_then(|dir| dir.sync_all()) {
             Err(error) if error.raw_os_error().is_some_and(|code| UNSUPPORTED.contains(&code)) => Ok(()),
-            synced => synced.map_err(failed(path)),
+            synced => synced.map_err(to_store_error(path)),
         }
     }
 
@@ -339,26 +339,26 @@ impl Store for FsStore {
             return Err(StoreError::Exists(to.to_owned()));
         }
         // A folder cannot be moved while anything in it is open.
-        retry_while_in_use(|| fs::rename(&old.at, &new.at)).map_err(failed(to))
+        retry_while_in_use(|| fs::rename(&old.at, &new.at)).map_err(to_store_error(to))
     }
 
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path)?;
-        let metadata = place.at.symlink_metadata().map_err(failed(path))?;
+        let metadata = place.at.symlink_metadata().map_err(to_store_error(path))?;
         if is_dir(&metadata) {
             return Err(StoreError::WrongKind(path.to_owned(), "file"));
         }
         // A link to a folder must be removed like a folder.
         let is_dir_link = metadata.is_symlink() && metadata.file_attributes() & 0x10 != 0;
         retry_while_in_use(|| if is_dir_link { fs::remove_dir(&place.at) } else { fs::remove_file(&place.at) })
-            .map_err(failed(path))
+            .map_err(to_store_error(path))
     }
 
     fn remove_dir(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path)?;
-        if !is_dir(&place.at.symlink_metadata().map_err(failed(path))?) {
+        if !is_dir(&place.at.symlink_metadata().map_err(to_store_error(path))?) {
             return Err(StoreError::WrongKind(path.to_owned(), "folder"));
         }
-        retry_while_in_use(|| fs::remove_dir(&place.at)).map_err(failed(path))
+        retry_while_in_use(|| fs::remove_dir(&place.at)).map_err(to_store_error(path))
     }
 }

@@ -27,7 +27,7 @@ use super::{
     ids::Libp2pId,
 };
 
-/// Everything that runs on the swarm.
+/// The combined behaviour of the swarm.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     limits: connection_limits::Behaviour,
@@ -87,7 +87,7 @@ fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
     })
 }
 
-/// Our control and data streams on all connections.
+/// The behaviour that opens and accepts Banyan's control and data streams on all connections.
 #[derive(Debug)]
 pub(super) struct Streams {
     protocols: Protocols,

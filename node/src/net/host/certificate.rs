@@ -1,9 +1,9 @@
 //! Verifying the certificate that proves a peer's id.
 //!
-//! `libp2p-tls` refuses certificates that are not valid yet, and its own begin in 1975. A board without a battery
-//! believes it is 1970 until it finds a time server, and on an isolated network for good. Each node makes a new
-//! certificate at every start, so the dates mean nothing, and they are ignored while the clock is clearly wrong.
-//! Everything else is verified as the specification requires.
+//! `libp2p-tls` refuses certificates that are not valid yet, and its own are valid from 1975. A computer without a
+//! clock battery starts in 1970, and stays there until it finds a time server. An isolated network has none. Each node
+//! makes a new certificate at every start, so the dates mean nothing. They are ignored while the clock is clearly
+//! wrong. Everything else is verified as the specification requires.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -41,9 +41,9 @@ pub(super) enum Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Verifies a certificate; `now` is what the clock shows.
+    /// Verifies the certificate `der`. `now` is the system time, which may be wrong.
     pub(super) fn verify(der: &'a CertificateDer<'a>, now: SystemTime) -> Result<Self, Refused> {
-        if now >= UNIX_EPOCH + VALIDITY_START { Ok(Self::Dated(certificate::parse(der)?)) } else { undated(der) }
+        if now >= UNIX_EPOCH + VALIDITY_START { Ok(Self::Dated(certificate::parse(der)?)) } else { verify_undated(der) }
     }
 
     /// The peer that the certificate belongs to.
@@ -55,20 +55,26 @@ impl<'a> Certificate<'a> {
     }
 
     /// Verifies that `signature` over `message` was made with the certificate's key.
-    pub(super) fn signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> Result<(), Refused> {
+    pub(super) fn verify_signature(
+        &self,
+        scheme: SignatureScheme,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), Refused> {
         match self {
             Self::Dated(certificate) => {
                 certificate.verify_signature(scheme, message, signature).map_err(|_| Refused::Signature)
             }
             Self::Undated { key, .. } if scheme == SignatureScheme::ECDSA_NISTP256_SHA256 => {
-                check(key, message, signature)
+                verify_ecdsa(key, message, signature)
             }
             Self::Undated { .. } => Err(Refused::Signature),
         }
     }
 }
 
-fn undated<'a>(der: &CertificateDer<'_>) -> Result<Certificate<'a>, Refused> {
+/// Verifies the structure and the signatures of a certificate, but not its dates.
+fn verify_undated<'a>(der: &CertificateDer<'_>) -> Result<Certificate<'a>, Refused> {
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| Refused::Malformed)?;
     let oid = Oid::from(&EXTENSION).expect("it is an object identifier");
     let (ours, others): (Vec<_>, Vec<_>) = certificate.extensions().iter().partition(|extension| extension.oid == oid);
@@ -97,7 +103,7 @@ fn undated<'a>(der: &CertificateDer<'_>) -> Result<Certificate<'a>, Refused> {
         return Err(Refused::Signature);
     }
     let key = key.subject_public_key.as_ref().to_vec();
-    check(&key, certificate.tbs_certificate.as_ref(), certificate.signature_value.as_ref())?;
+    verify_ecdsa(&key, certificate.tbs_certificate.as_ref(), certificate.signature_value.as_ref())?;
     Ok(Certificate::Undated { key, peer: host_key.to_peer_id() })
 }
 
@@ -113,7 +119,7 @@ fn field(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
 }
 
 /// Verifies an ECDSA P-256 signature with SHA-256, the scheme of `libp2p-tls` certificates.
-fn check(key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), Refused> {
+fn verify_ecdsa(key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), Refused> {
     let known = ring::default_provider().signature_verification_algorithms.mapping;
     let ours = known.iter().find(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
     let algorithm = ours.and_then(|(_, algorithms)| algorithms.first()).ok_or(Refused::Signature)?;
@@ -133,7 +139,7 @@ mod tests {
         for now in [UNIX_EPOCH, UNIX_EPOCH + Duration::from_secs(86_400), SystemTime::now()] {
             let verified = Certificate::verify(&der, now).expect("it is right");
             assert_eq!(verified.peer(), alice.public().to_peer_id());
-            assert!(verified.signed(SignatureScheme::ECDSA_NISTP256_SHA256, b"hello", &[0x30, 0]).is_err());
+            assert!(verified.verify_signature(SignatureScheme::ECDSA_NISTP256_SHA256, b"hello", &[0x30, 0]).is_err());
         }
     }
 

@@ -16,9 +16,9 @@ use super::{DialFailure, OpenError, handler::Reply};
 
 /// After this time, streams stop waiting for the data connection and use the link's, if there is one.
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
-/// After a failed dial the link's connection is used at once, for this long.
+/// For this long after a failed dial, streams use the link's connection without a new dial.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// A connection that closes sooner than this counts as refused by the remote, since the idle timeout is longer.
+/// A connection that closes within this time counts as refused. The idle timeout is longer, so it is not the cause.
 const EARLY_CLOSE: Duration = Duration::from_secs(5);
 /// Maximum number of stream requests that wait for one peer's data connection.
 const WAITING_MAX: usize = super::DATA_STREAMS;
@@ -158,7 +158,7 @@ impl DataConnections {
         waiting.min()
     }
 
-    /// The streams that have waited too long, and can be opened on their peer's link instead.
+    /// Removes and returns the stream requests that have waited too long and can use their peer's link instead.
     pub(super) fn overdue(
         &mut self,
         now: Instant,

@@ -1,4 +1,4 @@
-//! Dials: in which order addresses are tried, and what a failure means.
+//! Dials: the order in which addresses are tried, and the classification of failures.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,7 +25,7 @@ use banyan_gossip::PeerId;
 
 /// Maximum number of pending dials, including those that are resolving names.
 pub(super) const DIALS_MAX: usize = 64;
-/// How long an address that led to this host itself is not dialled again.
+/// After an address has led to this host itself, it is not dialled for this long.
 const OWN_ADDRESS_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of remembered addresses that led to this host itself.
 const OWN_ADDRESSES_MAX: usize = 64;
@@ -56,7 +56,7 @@ pub(super) struct Dial {
     pub(super) attempts: VecDeque<Attempt>,
     /// The most informative failure so far.
     pub(super) failure: Option<DialFailure>,
-    /// The time at which the next attempt begins although the first is still under way.
+    /// The end of the first attempt's head start. The next attempt then begins in parallel.
     pub(super) head_start: Option<Instant>,
 }
 
@@ -80,7 +80,7 @@ impl Dial {
         }
     }
 
-    /// Gives the first address of the first attempt a head start, as an attempt of its own.
+    /// Splits the best address off into an attempt of its own, which gets a head start.
     pub(super) fn give_head_start(&mut self, now: Instant) {
         let Some(all) = self.attempts.front_mut().filter(|attempt| attempt.addresses.len() > 1) else { return };
         let first = Attempt { peer: all.peer, addresses: vec![all.addresses.remove(0)] };
@@ -89,7 +89,7 @@ impl Dial {
     }
 
     /// Records `failure` if it is more informative than the one recorded so far.
-    pub(super) fn note(&mut self, failure: DialFailure) {
+    pub(super) fn record_failure(&mut self, failure: DialFailure) {
         let knows_peer = self.peer().is_some();
         let failures = self.failure.take().into_iter().chain([failure]);
         self.failure = most_informative(failures, knows_peer);
@@ -182,7 +182,7 @@ impl OwnAddresses {
         }
     }
 
-    /// Lets an address be dialled again: behind a load balancer it leads here only sometimes.
+    /// Allows `address` to be dialled again. A load balancer's address leads to this host only some of the time.
     pub(super) fn forget(&mut self, address: &Multiaddr) {
         self.learnt.remove(&resolve::unzoned(address));
     }
@@ -193,9 +193,8 @@ impl OwnAddresses {
         learnt || self.listening.contains(bare)
     }
 
-    /// Orders resolved addresses into attempts: TCP before QUIC. Addresses of a known peer are dialled
-    /// at once; addresses of unknown ones one after another, because they may all lead to
-    /// the same node and only one link is wanted.
+    /// Orders resolved addresses into attempts: TCP before QUIC. The addresses of a known peer are dialled in parallel.
+    /// If the peer is unknown, they are dialled in turn: all may lead to the same node, and only one link is wanted.
     ///
     /// # Errors
     /// [`DialFailure::SelfDial`] if only own addresses are left, [`DialFailure::BadAddress`] if none
@@ -274,7 +273,7 @@ fn classify_transport(address: &Multiaddr, error: &TransportError<io::Error>) ->
         TransportError::Other(error) => error,
     };
     let address = resolve::bare(address);
-    // Boxed transports wrap errors into `io::Error`s, whose `source` skips what they hold.
+    // Boxed transports wrap errors into `io::Error`s, whose `source` skips the wrapped error.
     let mut next: Option<&(dyn Error + 'static)> = Some(error);
     let mut deepest = error.to_string();
     while let Some(error) = next {
@@ -310,8 +309,8 @@ fn classify_transport(address: &Multiaddr, error: &TransportError<io::Error>) ->
     DialFailure::Handshake(format!("{address}: {line}"))
 }
 
-/// The most informative of `failures`. Reaching this host itself ranks low for a known peer, whose loopback address
-/// always leads here, and high for an unknown one.
+/// The most informative of `failures`. `SelfDial` ranks high if the peer is unknown. For a known peer it ranks low,
+/// since that peer's loopback address always leads to this host.
 fn most_informative(failures: impl IntoIterator<Item = DialFailure>, knows_peer: bool) -> Option<DialFailure> {
     failures.into_iter().min_by_key(|failure| match failure {
         DialFailure::NotThisMesh => 0,

@@ -54,7 +54,7 @@ impl Driver {
     pub(super) fn on_resolved(&mut self, id: DialId, resolved: &[Multiaddr], reason: Option<String>) {
         let Some(dial) = self.dials.get_mut(id) else { return };
         if let Some(reason) = reason {
-            dial.note(DialFailure::BadAddress(reason));
+            dial.record_failure(DialFailure::BadAddress(reason));
         }
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
         // Add the addresses from mDNS: the peer's row may omit its address on a network that it shares only with this host.
@@ -67,7 +67,7 @@ impl Driver {
                 if resolved.is_empty() && dial.failure.is_some() {
                     // Keep the resolver's error, which is more informative.
                 } else {
-                    dial.note(failure);
+                    dial.record_failure(failure);
                 }
             }
         }
@@ -125,7 +125,7 @@ impl Driver {
             self.own.learn(Instant::now(), address);
         }
         if let Some(dial) = self.dials.get_mut(id) {
-            dial.note(failure);
+            dial.record_failure(failure);
         }
     }
 
@@ -202,7 +202,7 @@ impl Driver {
     pub(super) fn fail_link(&mut self, connection: ConnectionId, failure: DialFailure) {
         let Some(id) = self.dials.detach(connection) else { return };
         if let Some(dial) = self.dials.get_mut(id) {
-            dial.note(failure);
+            dial.record_failure(failure);
         }
         self.next_attempt(id);
     }

@@ -2,10 +2,10 @@
 //!
 //! [`mdns`](super::mdns) discovers peers, and [`Neighbours`] decides when to report them.
 //!
-//! Kademlia runs in server mode without periodic bootstraps, each of which would connect to every peer of a small mesh.
+//! Kademlia runs in server mode. It has no periodic bootstraps, since each would connect to every peer of a small mesh.
 //! Peers enter the routing table in batches, because each insertion into a small table starts a bootstrap. A batch is
-//! inserted before a lookup, when another node asks, or periodically if the mesh has outgrown the gossiped tables. In a
-//! smaller mesh, each node would dial dozens of others for nothing.
+//! inserted before a lookup, and periodically once the mesh is too large for gossip to spread every row. A provider
+//! query from another node is a sign of that. In a smaller mesh, each node would dial dozens of others for nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,7 +78,7 @@ pub(super) struct Discovery {
     kad_protocol: StreamProtocol,
     queued: BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
     insert_at: Instant,
-    /// Whether the mesh has outgrown the gossiped tables.
+    /// Whether the mesh is too large for gossip to spread every row.
     is_large_mesh: bool,
     lookups: Vec<(kad::QueryId, [u8; 32])>,
 }
@@ -143,7 +143,7 @@ impl Discovery {
     }
 
     /// Waits for the next peer that mDNS discovers. Cancel-safe.
-    pub(super) async fn heard(&mut self) -> Found {
+    pub(super) async fn next_found(&mut self) -> Found {
         match &mut self.mdns {
             Some(mdns) => match mdns.found().await {
                 Some(found) => found,
@@ -175,9 +175,9 @@ impl Discovery {
         }
     }
 
-    /// Starts filling the routing table, since other nodes will ask this one for peers that gossip has not told them
-    /// of.
-    pub(super) const fn widen(&mut self) {
+    /// Marks the mesh as large, which starts filling the routing table. Other nodes will query it for peers that gossip
+    /// has not reported.
+    pub(super) const fn mark_large_mesh(&mut self) {
         self.is_large_mesh = true;
     }
 
@@ -244,7 +244,7 @@ impl Discovery {
                 let Ok(kad::GetProvidersOk::FoundProviders { providers, .. }) = result else { return Vec::new() };
                 let me = *swarm.local_peer_id();
                 let others = providers.into_iter().filter(|provider| *provider != me);
-                others.filter_map(|provider| found(swarm, key, provider)).collect()
+                others.filter_map(|provider| provider_event(swarm, key, provider)).collect()
             }
             _ => Vec::new(),
         }
@@ -265,8 +265,8 @@ fn add_within_limits(
     addresses.len() < ADDRESSES_MAX && addresses.insert(address)
 }
 
-/// Adds addresses to a provider. Kademlia reports providers without them, but keeps them in its query and its store.
-fn found(swarm: &mut Swarm<Behaviour>, key: [u8; 32], provider: Libp2pId) -> Option<HostEvent> {
+/// Builds the `Found` event for `provider`. Kademlia reports no addresses, so they are read from its query and its store.
+fn provider_event(swarm: &mut Swarm<Behaviour>, key: [u8; 32], provider: Libp2pId) -> Option<HostEvent> {
     let peer = ids::from_libp2p(&provider)?;
     let kad = &mut swarm.behaviour_mut().kad;
     let no_connection = ConnectionId::new_unchecked(0);

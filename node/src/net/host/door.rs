@@ -1,5 +1,5 @@
-//! The door: the admission handshake on the first stream of each connection, and the rate limit on failing hosts. The
-//! rules are in [`crate::admission`].
+//! Admission control (the *door*): the handshake on the first stream of each connection, and the rate limit on hosts
+//! that fail it. The rules are in [`crate::admission`].
 
 use std::{
     future::{Future, poll_fn},
@@ -48,7 +48,7 @@ struct Shared {
     ignored: AtomicU64,
 }
 
-/// Counts of the connections not admitted since the start.
+/// Counts of the connections that were not admitted since this host started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Refusals {
     /// Incoming and outgoing connections refused because the remote has another mesh, another key, or no key.
@@ -58,7 +58,7 @@ pub struct Refusals {
 }
 
 impl Door {
-    /// A door that admits the holders of `keyring`, and saves changes to `store`.
+    /// Creates a door that admits peers with a key or an invitation from `keyring`. Changes are saved to `store`.
     #[must_use]
     pub fn new(keyring: Keyring, store: KeyStore) -> Self {
         let keys_on_disk = Mutex::new(keyring.keys().to_vec());
@@ -136,23 +136,23 @@ impl Door {
         Refusals { refused: read(&self.0.refused), ignored: read(&self.0.ignored) }
     }
 
-    /// The handshake of a connection that this host dialled.
+    /// Runs the admission handshake on an outgoing connection.
     pub(super) async fn dial(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         let done = self.try_dial(muxer, binding).await;
-        self.settle(muxer, done).await
+        self.finish_handshake(muxer, done).await
     }
 
-    /// The handshake of a connection that was accepted.
+    /// Runs the admission handshake on an incoming connection.
     pub(super) async fn listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         let done = self.try_listen(muxer, binding).await;
-        self.settle(muxer, done).await
+        self.finish_handshake(muxer, done).await
     }
 
     /// Finishes a handshake. A refusing end closes the connection cleanly, which distinguishes a refusal from a broken
     /// connection.
-    async fn settle(&self, muxer: &mut StreamMuxerBox, done: io::Result<()>) -> io::Result<()> {
+    async fn finish_handshake(&self, muxer: &mut StreamMuxerBox, done: io::Result<()>) -> io::Result<()> {
         let Err(error) = done else { return Ok(()) };
-        let refused = closed(&error);
+        let refused = is_closed_by_remote(&error);
         let refuses = error.get_ref().is_some_and(|error| error.is::<NotAdmitted>());
         if refuses || refused {
             self.0.refused.fetch_add(1, Ordering::Relaxed);
@@ -165,7 +165,7 @@ impl Door {
 
     async fn try_dial(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
-        driven(muxer, async {
+        drive_until(muxer, async {
             let (dialing, hello) = Dialing::new(binding, hinting_nonce(random()?, &self.keyring()), None);
             let answer = exchange_hello(&mut stream, &hello).await?;
             let proof = dialing.answered(&answer, &self.keyring()).map_err(io::Error::other)?;
@@ -180,7 +180,7 @@ impl Door {
         let stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_inbound_unpin(cx))).await;
         let mut stream =
             stream.map_err(|error| io::Error::other(format!("the remote left before its hello: {error}")))?;
-        driven(muxer, async {
+        drive_until(muxer, async {
             let mut hello = [0; HELLO_BYTES];
             stream.read_exact(&mut hello).await?;
             let heard = Listening::heard(binding, &hello, random()?, &self.keyring(), now_ms());
@@ -198,7 +198,7 @@ impl Door {
                 let grant = grant(&self.keyring());
                 stream.write_all(&grant).await?;
                 stream.close().await?;
-                // The guest closes once it has the key, and comes back as a member.
+                // The invited node closes the connection once it has the key, and then reconnects with that key.
                 let _ = stream.read(&mut [0]).await;
                 return Err(io::Error::other(Refused::Granted));
             }
@@ -216,7 +216,7 @@ pub(super) async fn redeem(
     secret: &[u8; 32],
 ) -> io::Result<Option<MeshKey>> {
     let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
-    let granted = driven(muxer, async {
+    let granted = drive_until(muxer, async {
         let (dialing, hello) = Dialing::new(binding, random()?, Some((id, secret)));
         let answer = exchange_hello(&mut stream, &hello).await?;
         let proof = dialing.answered(&answer, &Keyring::default()).map_err(io::Error::other)?;
@@ -226,13 +226,14 @@ pub(super) async fn redeem(
         stream.read_exact(&mut grant).await?;
         Ok(read_grant(&grant))
     });
-    let granted = granted.await.map_err(|error| if closed(&error) { io::Error::other(NotAdmitted) } else { error });
+    let granted =
+        granted.await.map_err(|error| if is_closed_by_remote(&error) { io::Error::other(NotAdmitted) } else { error });
     let _ = poll_fn(|cx| muxer.poll_close_unpin(cx)).await; // at most a second; there is nothing more to say
     granted
 }
 
 /// Whether `error` means that the remote closed the connection.
-fn closed(error: &io::Error) -> bool {
+fn is_closed_by_remote(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     // A boxed muxer wraps the errors of its connection.
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<io::Error>()).unwrap_or(error);
@@ -276,7 +277,7 @@ fn with_muxer<T>(
 }
 
 /// Drives the connection until `work` on one of its streams completes.
-async fn driven<T>(muxer: &mut StreamMuxerBox, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn drive_until<T>(muxer: &mut StreamMuxerBox, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut work = std::pin::pin!(work);
     poll_fn(|cx| with_muxer(muxer, cx, |_, cx| work.as_mut().poll(cx))).await
 }

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::{DialFailure, OpenError, stream::Stream};
 
-/// Which bulk protocol a stream is to speak.
+/// The protocol of a *bulk* stream, which is any of Banyan's streams except the control stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bulk {
     /// Objects of a track, from a parent to a child.
@@ -34,7 +34,8 @@ pub(super) enum Bulk {
 }
 
 impl Bulk {
-    /// The index of the connection that carries this protocol. Large, non-urgent package transfers get their own.
+    /// The index of this protocol's *carrier*, the connection for its streams. Package transfers are large and not
+    /// urgent, so they have a separate carrier.
     pub(super) const fn carrier(self) -> usize {
         match self {
             Self::Data | Self::Streams => 0,
@@ -98,8 +99,8 @@ pub(super) enum Event {
 
 /// The streams of one connection.
 ///
-/// Keep-alive: libp2p keeps a connection while a negotiated [`Stream`] of it lives, and for the idle
-/// timeout after that, which is what links and data connections need; nothing is added here.
+/// The handler needs no keep-alive of its own. libp2p keeps a connection open while it has a negotiated [`Stream`], and
+/// for the idle timeout after that.
 #[derive(Debug)]
 pub(super) struct Handler {
     protocols: Protocols,
@@ -109,10 +110,11 @@ pub(super) struct Handler {
     same_machine: bool,
     /// Whether the control stream is open or has been requested.
     has_control: bool,
-    /// Stream counters: each inbound data stream, and each outbound one or its request, holds a clone.
+    /// Stream counters, by reference count. Each data stream holds a clone, and so does each pending request to open one.
     inbound: Arc<()>,
     outbound: Arc<()>,
-    /// At most 1 + 2 · `streams_max` entries: all but the control stream's hold a slot of `inbound` or `outbound`.
+    /// Pending events, at most 1 + 2 · `streams_max`. Each counts towards `inbound` or `outbound`, except the control
+    /// stream's.
     queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>>,
 }
 

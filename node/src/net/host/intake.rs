@@ -27,7 +27,7 @@ pub(super) struct Intake<S> {
     /// The offset in `buffer` of the first unconsumed byte.
     start: usize,
     end: usize,
-    /// The deadline for the first byte, until that has come.
+    /// The timeout for the first byte; `None` once a byte has arrived.
     silence: Option<Pin<Box<Sleep>>>,
 }
 
@@ -43,7 +43,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Intake<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, target: &mut [u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         if this.start == this.end {
-            // The last read filled the buffer, so there may be more than that.
+            // The last read filled the buffer, so more data may be waiting: grow the buffer.
             if this.end == this.buffer.len() && this.end < BYTES_MAX {
                 let length = (2 * this.end).clamp(BYTES_MIN, BYTES_MAX);
                 this.buffer = vec![0; length];

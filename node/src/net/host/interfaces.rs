@@ -89,7 +89,7 @@ pub(super) fn index_of(zone: &str) -> Option<u32> {
     zone.parse().ok().or_else(named)
 }
 
-/// The interfaces with an IPv6 link-local address, on which an address without a zone is tried.
+/// The names of the interfaces with an IPv6 link-local address. An address without a zone is tried on each of them.
 pub(super) fn link_zones() -> Vec<String> {
     let interfaces = interfaces().into_iter().filter(|interface| interface.ips().any(is_link_local_v6));
     interfaces.map(|interface| interface.name).collect()

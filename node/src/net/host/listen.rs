@@ -24,12 +24,12 @@ pub(super) fn open(
 ) -> Result<Vec<ListenerId>, HostError> {
     for offset in 0..if next_ports > 0 { next_ports + 1 } else { 0 } {
         let there = addresses.iter().map(|address| with_port(address, |port| port.saturating_add(offset)));
-        if let Some(listeners) = all(swarm, &there.collect::<Vec<_>>()) {
+        if let Some(listeners) = listen_on_all(swarm, &there.collect::<Vec<_>>()) {
             return Ok(listeners);
         }
     }
     let any = addresses.iter().map(|address| with_port(address, |port| if next_ports > 0 { 0 } else { port }));
-    each(swarm, any.collect())
+    listen_where_possible(swarm, any.collect())
 }
 
 fn with_port(address: &Multiaddr, change: impl Fn(u16) -> u16) -> Multiaddr {
@@ -42,7 +42,7 @@ fn with_port(address: &Multiaddr, change: impl Fn(u16) -> u16) -> Multiaddr {
 }
 
 /// Opens all listeners. `None` if a port is taken. Address families that this machine lacks are skipped.
-fn all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Option<Vec<ListenerId>> {
+fn listen_on_all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Option<Vec<ListenerId>> {
     let mut usable = Vec::new();
     for address in addresses {
         match test_bind(address) {
@@ -69,7 +69,11 @@ fn all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Option<Vec<List
     (!listeners.is_empty()).then_some(listeners)
 }
 
-fn each(swarm: &mut Swarm<Behaviour>, addresses: Vec<Multiaddr>) -> Result<Vec<ListenerId>, HostError> {
+/// Opens a listener on each address that allows it. Fails only if all addresses fail.
+fn listen_where_possible(
+    swarm: &mut Swarm<Behaviour>,
+    addresses: Vec<Multiaddr>,
+) -> Result<Vec<ListenerId>, HostError> {
     let (mut listeners, mut failure) = (Vec::new(), None);
     for address in addresses {
         match listen(swarm, &address) {
@@ -86,8 +90,8 @@ fn each(swarm: &mut Swarm<Behaviour>, addresses: Vec<Multiaddr>) -> Result<Vec<L
     }
 }
 
-/// Starts one listener. libp2p lets two processes of a user listen on the same TCP port and share its
-/// connections at random, so a fixed port is tried first without that.
+/// Starts one listener. libp2p sets `SO_REUSEPORT`, so two processes could share a TCP port and each get random
+/// connections. To prevent that, a fixed port is first tested with an exclusive bind.
 fn listen(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<ListenerId, String> {
     let shape = Shape::of(address)?;
     if !shape.quic && shape.port > 0 {

@@ -1,8 +1,8 @@
 //! The libp2p host: connections, control and data streams, discovery.
 //!
-//! The only place that knows libp2p. Everything above sees [`PeerId`]s, [`Multiaddr`]s and
-//! negotiated [`Stream`]s. One task owns the swarm; a [`Host`] sends it commands through a bounded
-//! channel, and it answers with [`HostEvent`]s through another.
+//! The only place that knows libp2p. Everything above sees [`PeerId`]s, [`Multiaddr`]s and negotiated [`Stream`]s. One
+//! task owns the swarm; a [`Host`] sends it commands through a bounded channel, and the task sends [`HostEvent`]s
+//! through a second one.
 
 mod behaviour;
 mod certificate;
@@ -91,10 +91,11 @@ impl fmt::Debug for HostConfig {
 /// The limits of a host. The defaults suit a LAN node.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Established connections to one peer: a link, two for data in each direction, and their replacements on a better path.
+    /// Maximum connections to one peer. It must cover a link, two data connections in each direction, and their
+    /// replacements on a better network path.
     pub connections_per_peer: u32,
-    /// Established connections in all; one costs a file descriptor and about 100 KiB, plus at most
-    /// 256 KiB of receive window a stream.
+    /// Maximum established connections in total. Each costs a file descriptor and about 100 KiB, plus at most 256 KiB
+    /// of receive window per stream.
     pub connections: u32,
     /// Incoming connections whose handshake is not finished.
     pub pending_incoming: u32,
@@ -102,7 +103,8 @@ pub struct Limits {
     pub data_streams: usize,
 }
 
-/// Data streams of a connection: one for each track that a node may follow, and some for trials, loans and typed streams.
+/// Default limit on a connection's data streams: one for each track that a node may follow, and some more for trials,
+/// stripes and typed streams.
 const DATA_STREAMS: usize = crate::mesh::TRACKS_MAX + 32;
 
 impl Default for Limits {
@@ -188,7 +190,7 @@ pub enum OpenError {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum HostEvent {
-    /// A real, bound address: never unspecified, never that of an outgoing connection.
+    /// The host listens on a new address. It is never a wildcard, nor the address of an outgoing connection.
     Listening {
         /// The address, without `/p2p/…`.
         address: Multiaddr,
@@ -198,7 +200,7 @@ pub enum HostEvent {
         /// The address, as it was reported earlier.
         address: Multiaddr,
     },
-    /// A control stream is negotiated: a link.
+    /// A link is established: its control stream was negotiated.
     Link {
         /// The remote peer, authenticated.
         peer: PeerId,
@@ -326,9 +328,9 @@ pub struct Host {
 
 /// Starts a host on the current tokio runtime.
 ///
-/// The receiver must be read: when 512 events wait, the host reads no commands, and accepts and
-/// negotiates nothing, until some are read; nothing is lost. So the task that reads the events
-/// must not await [`Host::open_data`]. When the receiver is dropped, the host stops.
+/// The caller must keep reading the returned events. While 512 events are queued, the host pauses: it reads no
+/// commands, accepts no connections and negotiates no streams. No event is lost. So the task that reads the events must
+/// not await [`Host::open_data`]. When the receiver is dropped, the host stops.
 ///
 /// # Errors
 /// [`HostError::Listen`] if addresses were given and none can be listened on.
@@ -336,8 +338,8 @@ pub async fn start(config: HostConfig) -> Result<(Host, mpsc::Receiver<HostEvent
     start_near(config, 0).await
 }
 
-/// As [`start`]; but if one of the ports is taken, all addresses move on to the next, at most `next_ports` times, and then
-/// to any port.
+/// Like [`start`], but if a port is taken, all addresses try the next port. After `next_ports` such retries, any free
+/// port is used.
 pub(crate) async fn start_near(
     config: HostConfig,
     next_ports: u16,
@@ -363,12 +365,12 @@ impl Host {
         Arc::clone(&self.metrics)
     }
 
-    /// Dials a link; answered by exactly one [`HostEvent::Link`] (with `dialer`) or
-    /// [`HostEvent::DialFailed`], which carry the number `dial`.
+    /// Dials a link. The result is exactly one event with the number `dial`: [`HostEvent::Link`] (with `dialer` set) or
+    /// [`HostEvent::DialFailed`].
     ///
-    /// Addresses may hold DNS names, resolved anew each time, and `/p2p/…`; at most 16 are used. TCP is tried
-    /// before QUIC; addresses of a known peer at once, of an unknown one in turn. `false`: the
-    /// command queue is full, nothing was done and nothing will be answered.
+    /// At most 16 addresses are used. They may contain `/p2p/…` and DNS names, which are resolved for each dial. TCP is
+    /// tried before QUIC. The addresses are dialled in parallel if `peer` is known, otherwise in turn. Returns `false`
+    /// if the command queue is full; no event follows then.
     #[must_use]
     pub fn try_dial(&self, dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr>) -> bool {
         self.commands.try_send(Command::Dial { dial, peer, addresses }).is_ok()
@@ -410,7 +412,8 @@ impl Host {
         self.open(peer, addresses, Bulk::Library).await
     }
 
-    /// Opens a stream for topics on the connection of the link: a node may read hundreds of peers, mostly for a few bytes.
+    /// Opens a stream for topics on the link's connection. A separate connection would be wasteful: a node may read
+    /// from hundreds of peers, mostly only a few bytes.
     pub(crate) async fn open_topics(&self, peer: PeerId) -> Result<Stream, OpenError> {
         self.open(peer, Vec::new(), Bulk::Topics).await
     }
@@ -434,8 +437,8 @@ impl Host {
         answer.await.unwrap_or(Err(OpenError::Closed))
     }
 
-    /// Moves the data connections to a peer if one of its `addresses` is a better way; see [`HostEvent::Moved`]. Does
-    /// nothing while the command queue is full.
+    /// Replaces the data connections to `peer` if one of its `addresses` offers a better network path; see
+    /// [`HostEvent::Moved`]. Does nothing while the command queue is full.
     pub(crate) fn seek_better_way(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
         let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
     }
@@ -466,8 +469,8 @@ impl Host {
         self.commands.try_send(Command::FindProviders { key }).is_ok()
     }
 
-    /// Adds a peer to Kademlia's routing table, and from then on every peer that connects. For meshes too large for
-    /// gossip to spread every row. `false`: the command queue is full.
+    /// Adds a peer to Kademlia's routing table, and from then on also adds every peer that connects. Meant for meshes
+    /// too large for gossip to spread every row. `false`: the command queue is full.
     pub fn add_known(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> bool {
         self.commands.try_send(Command::AddKnown { peer, addresses }).is_ok()
     }

@@ -1,7 +1,8 @@
 //! Moving data connections to a better [way](super::ways) when one appears.
 //!
-//! The better address is dialled beside the connection in use. Once the peer has accepted it, new streams take it, and the users of the
-//! old connection are told to open theirs again. The old connection closes after its last stream.
+//! The better address is dialled while the old connection stays in use. Once the peer has accepted the new connection,
+//! new streams use it. The users of the old connection are told to reopen their streams. The old connection closes
+//! after its last stream.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use libp2p::{Multiaddr, swarm::ConnectionId};
 use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
 
 /// Initial and maximum backoff before the same better addresses are dialled again.
-const RETRY: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// How often a machine with several interfaces rereads them, since routes and link states change without a new address.
 const INTERFACE_SCAN_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -34,21 +35,21 @@ pub(super) struct Successor {
 impl Driver {
     /// Reads the interfaces again if that is due.
     pub(super) fn read_ways_if_due(&mut self, now: Instant) {
-        if self.ways.has_choice() && now.saturating_duration_since(self.ways_read) >= INTERFACE_SCAN_INTERVAL {
+        if self.ways.has_choice() && now.saturating_duration_since(self.ways_read_at) >= INTERFACE_SCAN_INTERVAL {
             self.read_ways(now);
         }
     }
 
     pub(super) fn read_ways(&mut self, now: Instant) {
         let ways = Ways::read();
-        self.ways_read = now;
+        self.ways_read_at = now;
         if ways != self.ways {
             self.ways = ways;
             self.outbox.push_back(HostEvent::InterfacesChanged);
         }
     }
 
-    /// Dials those `addresses` of a peer that are better than the ones of its data connections.
+    /// Dials those `addresses` of `peer` that offer a better network path than its current data connections.
     pub(super) fn seek_better_way(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr]) {
         for carrier in 0..Bulk::CARRIERS {
             let Some(connection) = self.data[carrier].open(&peer) else { continue };
@@ -57,8 +58,8 @@ impl Driver {
             let pause = match self.moves.get(&connection).filter(|attempts| attempts.better == better) {
                 _ if better.is_empty() => continue,
                 Some(attempts) if now < attempts.next => continue,
-                Some(attempts) => (2 * attempts.pause).min(RETRY.1),
-                None => RETRY.0,
+                Some(attempts) => (2 * attempts.pause).min(BACKOFF.1),
+                None => BACKOFF.0,
             };
             self.moves.insert(connection, Attempts { better: better.clone(), next: now + pause, pause });
             if let Some(id) = self.dials.start(Purpose::Move(Successor { peer, carrier, from: connection })) {

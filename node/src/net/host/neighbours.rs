@@ -22,10 +22,11 @@ use super::{
 const PEERS_MAX: usize = 4096;
 /// Interval between reports of the peers without a connection.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of peers of other meshes or programs in each report. Dialling one wastes a handshake at both ends.
+/// Maximum number of *strangers* (peers of other meshes or programs) in each report. Dialling one wastes a handshake at
+/// both ends.
 const STRANGERS_PER_REPORT: usize = 2;
-/// About this many hosts dial a newcomer at once, however many hear it. The others learn of it by gossip.
-const GREETERS: usize = 8;
+/// The approximate number of hosts that dial a newly announced peer at once. The others learn of it by gossip.
+const NEWCOMER_DIALERS: usize = 8;
 /// Minimum interval between two mDNS queries that reconfirm an unreachable peer.
 const RECONFIRM_GAP: Duration = Duration::from_secs(5);
 
@@ -70,7 +71,7 @@ impl Neighbours {
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&peer) {
             return None;
         }
-        let is_greeter = self.links == 0 || fastrand::usize(..=self.peers.len()) < GREETERS;
+        let should_dial = self.links == 0 || fastrand::usize(..=self.peers.len()) < NEWCOMER_DIALERS;
         let new =
             || Neighbour { instance: Name::default(), heard: now, addresses: BTreeMap::new(), is_stranger: false };
         let neighbour = self.peers.entry(peer).or_insert_with(new);
@@ -84,7 +85,7 @@ impl Neighbours {
             }
         }
         neighbour.instance = instance;
-        report(&peer, neighbour).filter(|_| is_news && is_greeter)
+        report(&peer, neighbour).filter(|_| is_news && should_dial)
     }
 
     /// To be called about every second. Returns the reports that are due.
@@ -104,8 +105,8 @@ impl Neighbours {
         due.filter_map(|(peer, neighbour)| report(peer, neighbour)).collect()
     }
 
-    /// Notes a failed dial. Returns the peer's instance if mDNS should ask for it: an answer shows that the peer lives, and
-    /// that something in between blocks connections.
+    /// Records a failed dial. Returns the peer's instance name if mDNS should query it. A response would show that the
+    /// peer is alive, and that the network blocks connections to it.
     pub(super) fn on_dial_failed(&mut self, now: Instant, peer: &Libp2pId, failure: &DialFailure) -> Option<Name> {
         let neighbour = self.peers.get_mut(peer)?;
         neighbour.is_stranger = matches!(failure, DialFailure::NotThisMesh | DialFailure::Handshake(_));

@@ -1,4 +1,5 @@
-//! A TCP socket that holds few unsent bytes in the kernel. More would queue ahead of urgent data, unseen by this node.
+//! A TCP socket that limits its unsent bytes in the kernel. A long queue there would delay urgent data, and this node
+//! could not see it.
 
 use std::{
     io::{self, IoSlice},
@@ -20,7 +21,7 @@ const UNSENT_BYTES_MAX: usize = 128 * 1024;
 #[derive(Debug)]
 pub(super) struct Outflow {
     socket: TcpStream,
-    /// `None` for a loopback socket, which is not limited.
+    /// The current limit on unsent bytes; `None` for a loopback socket, which is not limited.
     allowance: Option<Allowance>,
     /// The time at which the socket became full, if it is full.
     full_since: Option<Instant>,

@@ -27,7 +27,7 @@ pub(crate) enum RedeemError {
     Unreachable(String),
 }
 
-/// Asks the node that invited for the mesh key; `None` in an open mesh. Addresses are tried in turn.
+/// Requests the mesh key from the inviting node. Returns `None` in an open mesh. Addresses are tried in turn.
 pub(crate) async fn redeem(token: &Token, addresses: &[Multiaddr]) -> Result<Option<MeshKey>, RedeemError> {
     let guest = Keypair::generate_ed25519();
     let unreachable = |error: &dyn std::fmt::Display| RedeemError::Unreachable(error.to_string());

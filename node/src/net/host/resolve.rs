@@ -36,18 +36,18 @@ pub struct AddressError {
 /// interface, as in `[fe80::1%eth0]:4001`; otherwise it is tried on all interfaces.
 ///
 /// # Errors
-/// [`AddressError`], one line; also for `0.0.0.0` and port 0, which cannot be dialled.
+/// [`AddressError`] with a one-line message. `0.0.0.0` and port 0 are errors, since they cannot be dialled.
 pub fn parse_address(text: &str) -> Result<Multiaddr, AddressError> {
     let address = read(text).map_err(|reason| quote(text, reason))?;
     dialable(&address).map_err(|reason| quote(text, reason))?;
     Ok(address)
 }
 
-/// Reads an address to listen on: like [`parse_address`], but with an IP address, which may be
-/// `0.0.0.0` or `::`, without `/p2p/…`, and port 0 lets the system choose.
+/// Parses an address to listen on, in the formats of [`parse_address`]. The host must be an IP address, and may be
+/// `0.0.0.0` or `::`. `/p2p/…` is not allowed. Port 0 lets the system choose.
 ///
 /// # Errors
-/// [`AddressError`], one line.
+/// [`AddressError`] with a one-line message.
 pub fn parse_listen_address(text: &str) -> Result<Multiaddr, AddressError> {
     let address = read(text).map_err(|reason| quote(text, reason))?;
     match Shape::of(&address).map_err(|reason| quote(text, reason))? {
@@ -109,7 +109,7 @@ fn is_name(text: &str) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) host: Name,
-    /// The interface on which a link-local address is meant, by its name or index.
+    /// The name or index of the interface that a link-local address belongs to.
     pub(super) zone: Option<String>,
     pub(super) quic: bool,
     pub(super) port: u16,
@@ -212,7 +212,7 @@ pub(super) fn is_loopback(address: &Multiaddr) -> bool {
 }
 
 /// Resolves names to IP addresses, and expands a link-local address without a zone to one for each interface. Unusable
-/// addresses are dropped, and the last reason is returned.
+/// addresses are dropped. Also returns the error for the last dropped address.
 pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Option<String>) {
     resolve_at_most(addresses, IPS_PER_NAME_MAX).await
 }

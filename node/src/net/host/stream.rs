@@ -14,8 +14,8 @@ use super::yamux::driving;
 
 /// A negotiated stream to an authenticated peer.
 ///
-/// Dropping it without [`AsyncWrite::poll_close`] resets it. While it lives, its connection is
-/// kept and it counts towards [`Limits::data_streams`](super::Limits::data_streams).
+/// Dropping it without [`AsyncWrite::poll_close`] resets it. While the stream exists, it keeps its connection open and
+/// counts towards [`Limits::data_streams`](super::Limits::data_streams).
 pub struct Stream {
     inner: libp2p::Stream,
     drives: bool,
@@ -36,9 +36,10 @@ impl Stream {
         self.same_machine
     }
 
-    /// Makes this stream's reader drive the connection, which saves a task switch for incoming data. Until the stream
-    /// is dropped, the reader must read promptly when woken, or announce a pause by reading into an empty buffer. A
-    /// link's connection is never driven this way, since control messages must not depend on a data reader.
+    /// Makes this stream's reader *drive* the connection, that is, read the socket itself. This saves a task switch for
+    /// incoming data. Until the stream is dropped, the reader must read promptly when woken, or announce a pause by
+    /// reading into an empty buffer. A link's connection is never driven this way, since control messages must not
+    /// depend on a data reader.
     pub(crate) const fn drive(&mut self) {
         self.drives = !self.on_link;
     }

@@ -1,8 +1,7 @@
 //! The task that owns the swarm: commands in, events out.
 //!
-//! The task never blocks on the reader of its events. They are queued here, and when [`OUTBOX_MAX`] are pending, it stops
-//! reading commands and polling the swarm until some are read. Established connections run in their own tasks, and
-//! continue meanwhile.
+//! The task never blocks on the reader of its events. It queues the events. While [`OUTBOX_MAX`] are pending, the task
+//! neither reads commands nor polls the swarm. Established connections run in their own tasks, and continue meanwhile.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -73,15 +72,16 @@ pub(super) struct Driver {
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections that carry bulk streams and no control stream.
     carriers: BTreeMap<ConnectionId, PeerId>,
-    /// Connections of [`Purpose::Identify`] whose peer is known. They are closed when its identify message arrives.
+    /// Connections of [`Purpose::Identify`] whose peer is known. Each closes when the peer's identify message arrives.
     identified: BTreeSet<ConnectionId>,
     /// The remote address of each connection. For an outgoing one, the address dialled.
     pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) ways: Ways,
-    pub(super) ways_read: Instant,
-    /// The data connections for which a better way was dialled.
+    /// When the interfaces in `ways` were last read.
+    pub(super) ways_read_at: Instant,
+    /// The backoff state of each data connection for which a better network path was dialled.
     pub(super) moves: BTreeMap<ConnectionId, Attempts>,
-    /// The connections on a better way that their peer has not accepted yet.
+    /// Replacement connections on a better network path. Each stays here until the peer has accepted it.
     pub(super) successors: BTreeMap<ConnectionId, Successor>,
     /// The local address of each incoming connection.
     reached: BTreeMap<ConnectionId, Multiaddr>,
@@ -90,7 +90,7 @@ pub(super) struct Driver {
     failed_incoming: u64,
     door: Door,
     /// The time of the last warning about refused connections, and the counts at that time.
-    strangers: (Option<Instant>, Refusals),
+    last_refusal_warning: (Option<Instant>, Refusals),
     metrics: Metrics,
 }
 
@@ -132,14 +132,14 @@ impl Driver {
             identified: BTreeSet::new(),
             remotes: BTreeMap::new(),
             ways: Ways::read(),
-            ways_read: now,
+            ways_read_at: now,
             moves: BTreeMap::new(),
             successors: BTreeMap::new(),
             reached: BTreeMap::new(),
             discovery,
             failed_incoming: 0,
             door: config.door.clone(),
-            strangers: Default::default(),
+            last_refusal_warning: Default::default(),
             metrics: Metrics::new(registry),
         };
         Ok((driver, ids::from_libp2p(&me).expect("the key was made from an Ed25519 seed")))
@@ -169,7 +169,7 @@ impl Driver {
                     None => break None,
                 },
                 event = self.swarm.select_next_some(), if room => self.on_swarm_event(event),
-                found = self.discovery.heard(), if room => {
+                found = self.discovery.next_found(), if room => {
                     let event = self.discovery.neighbours.on_heard(Instant::now(), found);
                     self.outbox.extend(event);
                 }
@@ -201,11 +201,11 @@ impl Driver {
     /// Warns, at most once a minute, that connections were refused.
     fn warn_of_refusals(&mut self) {
         let (now, refusals) = (Instant::now(), self.door.refusals());
-        let (told, before) = self.strangers;
+        let (told, before) = self.last_refusal_warning;
         if refusals == before || told.is_some_and(|told| now < told + REFUSAL_WARNING_INTERVAL) {
             return;
         }
-        self.strangers = (Some(now), refusals);
+        self.last_refusal_warning = (Some(now), refusals);
         tracing::warn!(
             refused = refusals.refused - before.refused,
             ignored = refusals.ignored - before.ignored,
@@ -250,7 +250,7 @@ impl Driver {
             Command::StopProviding { key } => self.swarm.behaviour_mut().kad.stop_providing(&key.to_vec().into()),
             Command::FindProviders { key } => self.discovery.find_providers(now, &mut self.swarm, key),
             Command::AddKnown { peer, addresses } => {
-                self.discovery.widen();
+                self.discovery.mark_large_mesh();
                 self.discovery.add_known(ids::to_libp2p(&peer), addresses);
             }
         }
@@ -429,7 +429,7 @@ impl Driver {
         self.fail_link(connection, DialFailure::Denied(format!("closed before the link was up: {cause}")));
     }
 
-    /// Closes the bulk connections to `peer` when its link ends. After a network failure they would swallow new streams
+    /// Closes the bulk connections to `peer` when its link ends. After a network failure new streams on them would hang
     /// until TCP's next retransmission, long after the peer is back.
     fn close_carriers(&mut self, peer: PeerId) {
         self.data.iter_mut().for_each(|data| data.forget(&peer));

@@ -3,8 +3,8 @@
 //! It dials IPv6 link-local addresses with a zone, such as `/ip6zone/eth0/ip6/fe80::1/tcp/4001`, which libp2p does not
 //! accept.
 //!
-//! It also works around lost SYN packets, which systems retransmit only after a second and which a full link often
-//! drops. A second connection is started sooner, and the first to succeed is used.
+//! It also works around lost SYN packets. A saturated network often drops them, and systems retransmit only after a
+//! second. A second connection is started sooner, and the first to succeed is used.
 
 use std::{
     io,
@@ -43,8 +43,8 @@ impl Tcp {
     }
 }
 
-/// The first of two connections to be established. The second is not started if the first succeeds or is refused in
-/// time.
+/// Races two connection attempts, and returns the first to succeed. `second` starts only if `first` is still pending
+/// after `SECOND_CONNECT_DELAY`.
 async fn first_established<T>(
     mut first: BoxFuture<'static, io::Result<T>>,
     second: BoxFuture<'static, io::Result<T>>,

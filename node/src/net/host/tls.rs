@@ -1,13 +1,12 @@
 //! The TLS 1.3 handshake of libp2p (`/tls/1.0.0`), with AES-GCM preferred.
 //!
-//! Wire-compatible with `libp2p-tls`, whose certificates it uses. It differs in three ways:
-//! the order of ciphers (`libp2p-tls` puts ChaCha20 first and has no setting, which halves the
-//! throughput of a hop between machines with AES instructions), no session resumption (each
-//! connection shows its certificate), and `SSLKEYLOGFILE` is not honoured. (QUIC's handshake is
-//! libp2p's own, with its own order and that variable.)
+//! Wire-compatible with `libp2p-tls`, whose certificates it uses. It differs in three ways. First, the order of
+//! ciphers: `libp2p-tls` always prefers ChaCha20, which halves the throughput between machines with AES instructions.
+//! Second, sessions are never resumed, so each connection presents its certificate. Third, `SSLKEYLOGFILE` is ignored.
+//! QUIC uses libp2p's own handshake, which keeps libp2p's cipher order and honours that variable.
 //!
-//! The cryptography is `ring`'s: as fast as `aws-lc-rs` here, whose generator of randomness costs
-//! each thread about 35 ms, and the process 100 ms, at its first handshake; a repair cannot wait for that.
+//! The crypto library is `ring`, which is as fast as `aws-lc-rs` here. The random generator of `aws-lc-rs` delays the
+//! first handshake by about 35 ms per thread and 100 ms per process. That is too slow for the repair of a tree.
 //!
 //! Specification: <https://github.com/libp2p/specs/blob/master/tls/tls.md>.
 
@@ -112,8 +111,8 @@ impl Tls {
     }
 }
 
-/// AES-GCM first where the processor has instructions for it, else ChaCha20 first. A server takes
-/// the first choice of its client.
+/// The cipher suites in order of preference: AES-GCM first if the processor has AES instructions, otherwise ChaCha20. A
+/// server uses the client's first choice.
 fn cipher_suites() -> Vec<SupportedCipherSuite> {
     let mut suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -166,7 +165,7 @@ where
     type Future = BoxFuture<'static, Result<Self::Output, TlsError>>;
 
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
-        // An address as server name switches the name extension off, as the specification asks.
+        // An IP address as the server name disables SNI, as the specification requires.
         let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
         async move { finish(TlsConnector::from(self.client).connect(name, socket).await?.into()) }.boxed()
     }
@@ -220,7 +219,7 @@ fn verify_signature(
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, rustls::Error> {
     let certificate = Certificate::verify(certificate, SystemTime::now()).map_err(refused)?;
-    certificate.signed(signature.scheme, message, signature.signature()).map_err(refused)?;
+    certificate.verify_signature(signature.scheme, message, signature.signature()).map_err(refused)?;
     Ok(HandshakeSignatureValid::assertion())
 }
 

@@ -1,9 +1,8 @@
 //! The transport: TCP + our TLS + our Yamux, and QUIC.
 //!
-//! Around both, [`Checked`] refuses what must never become a connection, within the handshake of
-//! one address, so that a dial of several addresses goes on with the others: another peer
-//! than the expected one, this host itself, a peer without an Ed25519 key, one that is not
-//! [admitted](crate::admission). Everything up to the end of that takes at most [`HANDSHAKE_TIMEOUT`].
+//! [`Checked`] wraps both. It refuses an unexpected peer, this host itself, a peer without an Ed25519 key, and a peer
+//! that is not [admitted](crate::admission). The checks are part of each address's handshake, so after a refusal a dial
+//! continues with its other addresses. The handshake and the checks together take at most [`HANDSHAKE_TIMEOUT`].
 
 use std::{
     future::Future,
@@ -43,9 +42,9 @@ use super::{
 /// Longest time from the first packet to an authenticated, multiplexed connection. Ends slow-loris
 /// clients.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for a silent dialled host: for the TCP connect, then for its first byte, or for a QUIC handshake. It is short
-/// because TCP retransmits a SYN only at 1, 3 and 7 s, so a new dial notices sooner that a host is back. A host that has
-/// answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
+/// The timeout for a dialled host that does not respond. It applies to the TCP connect, to the first byte after that,
+/// and to a QUIC handshake. TCP retransmits a SYN only at 1, 3 and 7 s, so a short timeout and a new dial notice sooner
+/// that a host is back. A host that has answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// QUIC: the idle timeout. It exceeds the scheduling gaps of a busy machine (measured: 0.4 s). The control stream's
@@ -60,7 +59,7 @@ const QUIC_CONNECTION_BYTES: u32 = 64 * 1024 * 1024;
 /// QUIC: streams that the remote may have open.
 const QUIC_STREAMS_MAX: u32 = 2112;
 
-/// Why an established transport is not used.
+/// Why a connection is refused during its handshake.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refused {
     #[error("another peer answered: {0}")]
@@ -84,7 +83,7 @@ pub(super) enum Refused {
 /// Wraps an I/O error so that it stays visible as a `source`. The `Either`s of libp2p would skip it otherwise.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Carrier(#[source] io::Error);
+struct SourceError(#[source] io::Error);
 
 /// Builds the transport of a host.
 pub(super) fn build(identity: &Keypair, config: &HostConfig) -> Result<Boxed<Output>, HostError> {
@@ -92,11 +91,11 @@ pub(super) fn build(identity: &Keypair, config: &HostConfig) -> Result<Boxed<Out
     Ok(Checked { inner: authenticated(identity)?, me: identity.public().to_peer_id(), mesh, door }.boxed())
 }
 
-/// The transport without the checks.
+/// Builds the authenticated transport, without the peer checks and the admission handshake.
 pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostError> {
     let tls = Tls::new(identity).map_err(|error| HostError::Transport(error.to_string()))?;
     let tcp = Tcp::new()
-        .map_err(Carrier)
+        .map_err(SourceError)
         .map(|socket, endpoint| Intake::new(Outflow::new(socket), endpoint.is_dialer().then_some(DIAL_TIMEOUT)))
         .upgrade(Version::V1)
         .authenticate(tls)
@@ -112,10 +111,10 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
     let quic = quic::tokio::Transport::new(config)
         .map_err(|error| match error {
-            quic::Error::HandshakeTimedOut => Carrier(io::ErrorKind::TimedOut.into()),
+            quic::Error::HandshakeTimedOut => SourceError(io::ErrorKind::TimedOut.into()),
             // libp2p reports the idle timeout only in the error's text.
-            error if error.to_string().ends_with("timed out") => Carrier(io::ErrorKind::TimedOut.into()),
-            error => Carrier(io::Error::other(error)),
+            error if error.to_string().ends_with("timed out") => SourceError(io::ErrorKind::TimedOut.into()),
+            error => SourceError(io::Error::other(error)),
         })
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
 

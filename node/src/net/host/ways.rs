@@ -1,8 +1,8 @@
 //! Ranking the network paths (*ways*) to a peer with several addresses, and finding the subnet that is a node's site.
 //!
-//! A way is judged by the local interface that it leaves through: wired before wireless before a tunnel, then the faster,
-//! then that of the default route. Each node advertises its addresses in this order, so among equal ways the peer's own
-//! order decides.
+//! A way is judged by the local interface that it leaves through. Wired ranks before wireless, and wireless before a
+//! tunnel. Ties go to the faster interface, then to the one with the default route. Each node advertises its addresses
+//! in this order, so the peer's order breaks any remaining tie.
 
 use std::{
     cmp::Reverse,
@@ -53,7 +53,7 @@ impl Ways {
     }
 
     fn of(mut interfaces: Vec<(Quality, Interface)>, is_card: impl Fn(&str) -> bool) -> Self {
-        // An unknown speed, as of a bridge or a virtual machine's card, must not lose against any known one.
+        // Bridges and virtual machines' cards report no speed. They must not rank lower for that, so ignore all speeds then.
         let is_unknown = |(quality, interface): &(Quality, Interface)| {
             quality.medium == Medium::Wired
                 && quality.speed_mbit.0.is_none()
@@ -87,11 +87,11 @@ impl Ways {
 
     /// The subnet used as the site of a node whose first advertised address is `address`, such as `10.1.2.0/24`.
     ///
-    /// Only a wired interface gives one: a wireless station should not relay for its neighbours over the air. Its IPv4
+    /// `None` unless the interface is wired: a wireless node should not relay for its neighbours over the air. The IPv4
     /// subnet is preferred, so that machines with and without IPv6 agree.
     pub(crate) fn subnet_of(&self, address: &Multiaddr) -> Option<String> {
         let ip = ip_of(address)?;
-        let (_, interface) = self.holding(ip).filter(|(quality, _)| quality.medium == Medium::Wired)?;
+        let (_, interface) = self.interface_with(ip).filter(|(quality, _)| quality.medium == Medium::Wired)?;
         let routable = interface.subnets.iter().filter(|subnet| match subnet.ip {
             IpAddr::V4(ip) => !ip.is_link_local() && (1..32).contains(&subnet.prefix_bits),
             IpAddr::V6(ip) => !ip.is_unicast_link_local() && (1..128).contains(&subnet.prefix_bits),
@@ -105,7 +105,8 @@ impl Ways {
         Some(format!("{network}/{bits}"))
     }
 
-    fn holding(&self, ip: IpAddr) -> Option<&(Quality, Interface)> {
+    /// The interface that has the local address `ip`.
+    fn interface_with(&self, ip: IpAddr) -> Option<&(Quality, Interface)> {
         self.interfaces.iter().find(|(_, interface)| interface.ips().any(|own| own == ip))
     }
 
@@ -126,7 +127,7 @@ impl Ways {
         route: impl Fn(IpAddr) -> Option<IpAddr>,
     ) -> Vec<Multiaddr> {
         let (Some(used_ip), Some(used_rank)) = (ip_of(used), self.rank(used, &route)) else { return Vec::new() };
-        if self.holding(used_ip).is_some() {
+        if self.interface_with(used_ip).is_some() {
             // The peer runs on this machine.
             return Vec::new();
         }
@@ -134,7 +135,7 @@ impl Ways {
         let tcp: Vec<(IpAddr, &Multiaddr)> = tcp.filter_map(|address| Some((ip_of(address)?, address))).collect();
         let used_place = tcp.iter().position(|(ip, _)| *ip == used_ip);
         let ranked = tcp.iter().enumerate().filter_map(|(place, (ip, address))| {
-            let rank = self.rank(address, &route).filter(|_| self.holding(*ip).is_none())?;
+            let rank = self.rank(address, &route).filter(|_| self.interface_with(*ip).is_none())?;
             // The peer's address order ranks its interfaces only within one address family.
             let is_preferred = ip.is_ipv4() == used_ip.is_ipv4() && used_place.is_some_and(|used| place < used);
             (rank < used_rank || (rank == used_rank && is_preferred)).then_some((rank, place, *address))
@@ -148,7 +149,7 @@ impl Ways {
     /// address for a remote one.
     fn rank(&self, address: &Multiaddr, route: impl Fn(IpAddr) -> Option<IpAddr>) -> Option<(Quality, bool)> {
         let ip = ip_of(address)?;
-        let (quality, interface) = self.holding(route(ip)?)?;
+        let (quality, interface) = self.interface_with(route(ip)?)?;
         Some((*quality, !interface.is_on_link(ip)))
     }
 }

@@ -1,11 +1,12 @@
-//! The attributes of a package's files (dates and private modes): requests them from peers, and answers such requests.
+//! The attributes of a package's files (modification times and restricted permissions): requests them from peers, and
+//! answers such requests.
 
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use tokio::time::timeout;
 
-use super::{Job, LibraryError, Shared, held::Held, root::Content, source::What};
+use super::{Job, LibraryError, Shared, held::Held, root::Content, source::BlobKind};
 use crate::library::{
     attributes::{Attributes, request_id},
     author::Author,
@@ -18,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPTS_MAX: usize = 3;
 
 impl Shared {
-    /// The encoded attributes, if the manifest request with the id `request` asks for attributes and they are known.
+    /// The response to a request for attributes, which is a manifest request with a derived package id. `None` if
+    /// `request` is no such id, or the attributes are unknown.
     pub(super) async fn attributes_blob(&self, request: PackageId) -> Option<Vec<u8>> {
         let held = self.held(request_id(request))?;
         let encode = move || match &held {
@@ -46,7 +48,7 @@ impl Shared {
             // Ask authors first, since they have the latest attributes.
             informed.sort_by_key(|peer| !authors.iter().any(|author| author.peer == *peer));
             for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
-                let asked = timeout(TIMEOUT, self.question(peer, What::Manifest(request_id(job.package))));
+                let asked = timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(request_id(job.package))));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
                     return (authors, Some(attributes));

@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use super::lock;
 
 /// Smaller buffers are not pooled: many small pieces would then take as much memory as whole pieces.
-const KEPT_BYTES_MIN: usize = 256 * 1024;
+const POOLED_BYTES_MIN: usize = 256 * 1024;
 /// Maximum number of pooled buffers, each of at most about 1 MiB.
-const KEPT_MAX: usize = 16;
+const POOLED_MAX: usize = 16;
 
 /// The pool of unused buffers.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct Buffers(Mutex<Vec<Vec<u8>>>);
 impl Buffers {
     /// Returns a buffer of `length` bytes with arbitrary content.
     pub(super) fn take(&self, length: usize) -> Vec<u8> {
-        let kept = if length >= KEPT_BYTES_MIN { lock(&self.0).pop() } else { None };
+        let kept = if length >= POOLED_BYTES_MIN { lock(&self.0).pop() } else { None };
         let mut buffer = kept.unwrap_or_default();
         buffer.resize(length, 0);
         buffer
@@ -25,7 +25,7 @@ impl Buffers {
     /// Returns a buffer to the pool. The buffer is dropped if it is too small or the pool is full.
     pub(super) fn give(&self, buffer: Vec<u8>) {
         let mut kept = lock(&self.0);
-        if buffer.capacity() >= KEPT_BYTES_MIN && kept.len() < KEPT_MAX {
+        if buffer.capacity() >= POOLED_BYTES_MIN && kept.len() < POOLED_MAX {
             kept.push(buffer);
         }
     }
@@ -43,9 +43,9 @@ mod tests {
         buffers.give(first);
         let again = buffers.take(1 << 19);
         assert_eq!((again.len(), again[0], again.capacity()), (1 << 19, 7, 1 << 20));
-        (0..2 * KEPT_MAX).for_each(|_| buffers.give(vec![0; 1 << 20]));
+        (0..2 * POOLED_MAX).for_each(|_| buffers.give(vec![0; 1 << 20]));
         buffers.give(vec![0; 100]);
-        assert_eq!(lock(&buffers.0).len(), KEPT_MAX);
-        assert!(buffers.take(100).capacity() < KEPT_BYTES_MIN);
+        assert_eq!(lock(&buffers.0).len(), POOLED_MAX);
+        assert!(buffers.take(100).capacity() < POOLED_BYTES_MIN);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Job, LibraryError, Root, Shared,
-    root::{Content, Local, differences, named, now_ns},
+    root::{Content, Local, differences, list_paths, now_ns},
 };
 use crate::library::{
     manifest::Manifest,
@@ -32,12 +32,12 @@ impl Shared {
     pub(super) async fn fetch_or_repair(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
         self.check_folders(true).await;
         // The folder may have been deleted a moment ago.
-        let here = self.here(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
+        let here = self.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
         let Some((root, folder, local)) = here else { return self.fetch(job, install, None).await };
-        job.phase("running", "checking");
+        job.set_phase("running", "checking");
         let bytes = local.entry().bytes;
-        job.bytes(bytes, bytes);
-        // For a held push, the pushing peer decides when to install.
+        job.set_bytes(bytes, bytes);
+        // If the push has `hold` set, the pushing peer decides when to install.
         let install_now = install && job.pushed.as_ref().is_none_or(|pushed| !pushed.hold);
         let checked = (Arc::clone(&root), folder.clone(), Arc::clone(job));
         let finding = self.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
@@ -51,11 +51,11 @@ impl Shared {
             }
             Finding::Damaged(local) => self.fetch(job, install, Some(local)).await,
             Finding::Install(damage) => {
-                job.phase("running", "unpacking");
+                job.set_phase("running", "unpacking");
                 let running = Arc::clone(job);
                 let install = move |root: &Root| {
                     let done = root.library.install_reporting(&folder, running.package, unpacker(), &running.cancel);
-                    root.changed(&folder);
+                    root.refresh_record(&folder);
                     done
                 };
                 let report = root.operate(self, install).await;
@@ -72,7 +72,7 @@ impl Job {
     /// Sets the job's note from `report`, if there is anything to report. `lead` replaces the default first clause.
     pub(super) fn note_outcome(&self, lead: Option<String>, report: &Report) {
         if lead.is_some() || *report != Report::default() {
-            let lead = lead.unwrap_or_else(|| format!("{} {} {}", self.kind.done(), self.name, self.version));
+            let lead = lead.unwrap_or_else(|| format!("{} {} {}", self.kind.past_tense(), self.name, self.version));
             self.note([lead].into_iter().chain(report.clauses()));
         }
     }
@@ -83,14 +83,14 @@ fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> R
     let mut keep_going = |_| !job.cancel.is_cancelled();
     let is_copy = !matches!(local.content, Content::Made(..));
     let local = if is_copy { root.audit(folder, job.package, Depth::Times, &mut keep_going)? } else { local };
-    if local.whole().is_none() {
+    if local.intact_manifest().is_none() {
         return Ok(Finding::Damaged(local));
     }
     let damage = match root.library.installed(folder)? {
         Some(installed) if installed == job.package => {
             match audit_installed(root, folder, job, Depth::Times, &mut keep_going)? {
                 Some(audit) if audit.is_damaged() => differences(&audit.missing, &audit.changed, "local/"),
-                audit => return Ok(Finding::Fine(audit.as_ref().and_then(edited))),
+                audit => return Ok(Finding::Fine(audit.as_ref().and_then(edited_note))),
             }
         }
         _ if install => None,
@@ -98,7 +98,7 @@ fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> R
     };
     // Silent corruption must not spread to `local/`.
     let local = if is_copy { root.audit(folder, job.package, Depth::Content, &mut keep_going)? } else { local };
-    Ok(if local.whole().is_some() { Finding::Install(damage) } else { Finding::Damaged(local) })
+    Ok(if local.intact_manifest().is_some() { Finding::Install(damage) } else { Finding::Damaged(local) })
 }
 
 /// Compares `local/` with the record of the installed files; `None` if there is no such record. Blocks.
@@ -109,7 +109,7 @@ fn audit_installed(
     depth: Depth,
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<Audit>, LibraryError> {
-    let is_whole = root.packages().get(folder).is_some_and(|local| local.whole().is_some());
+    let is_whole = root.packages().get(folder).is_some_and(|local| local.intact_manifest().is_some());
     if is_whole && root.library.installed(folder)? == Some(job.package) {
         // Only the first release wrote no inventory, so rebuild a missing one with that release's unpacker.
         root.library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
@@ -117,8 +117,9 @@ fn audit_installed(
     Ok(root.library.audit_installed(folder, depth, now_ns(), progress)?)
 }
 
-fn edited(installed: &Audit) -> Option<String> {
-    named("you have changed the settings", &installed.edited, "local/")
+/// A note that lists the installed settings files that the user has edited, if any.
+fn edited_note(installed: &Audit) -> Option<String> {
+    list_paths("you have changed the settings", &installed.edited, "local/")
 }
 
 /// Rereads a package and its installed files. The error lists the files that differ. Blocks.
@@ -127,7 +128,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     let mut progress = |more| {
         if more > 0 {
             bytes += more;
-            job.bytes(bytes.min(total), total);
+            job.set_bytes(bytes.min(total), total);
         }
         !job.cancel.is_cancelled()
     };
@@ -142,7 +143,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     let installed =
         if local.installed { audit_installed(root, folder, job, Depth::Content, &mut progress)? } else { None };
     let in_local = installed.as_ref().and_then(|audit| differences(&audit.missing, &audit.changed, "local/"));
-    let edited = installed.as_ref().and_then(edited);
+    let edited = installed.as_ref().and_then(edited_note);
     if in_package.is_none() && in_local.is_none() {
         let unknown =
             (local.installed && installed.is_none()).then(|| "local/ has no record to compare it with".to_owned());
@@ -157,14 +158,14 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })
 }
 
-/// Names the files in which `found` differs from `known`; `None`: they are the same package.
+/// Lists the files in which `found` differs from `known`; `None` if none differs.
 fn compare(known: &Manifest, found: &Manifest) -> Option<String> {
     let only_in = |one: &Manifest, other: &Manifest| -> Vec<String> {
         one.files().iter().filter(|file| other.file(&file.path).is_none()).map(|file| file.path.to_string()).collect()
     };
     let changed = known.files().iter().filter(|file| found.file(&file.path).is_some_and(|now| now != *file));
     let changed: Vec<String> = changed.map(|file| file.path.to_string()).collect();
-    let clauses = [differences(&only_in(known, found), &changed, ""), named("new", &only_in(found, known), "")];
+    let clauses = [differences(&only_in(known, found), &changed, ""), list_paths("new", &only_in(found, known), "")];
     let clauses: Vec<String> = clauses.into_iter().flatten().collect();
     (!clauses.is_empty()).then(|| clauses.join("; "))
 }

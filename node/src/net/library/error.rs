@@ -26,7 +26,7 @@ pub enum LibraryError {
     /// No holder of the package can be reached.
     #[error("no peer that has {0} can be reached")]
     NoSource(String),
-    /// The package's holders have replaced it by another. The fetched pieces stay.
+    /// The peers that had the package have replaced it with another. The fetched pieces are kept.
     #[error("{0}")]
     Changed(String),
     /// The disk is full. The fetched pieces are kept.

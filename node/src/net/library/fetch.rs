@@ -21,7 +21,7 @@ use super::{
     jobs::{HOLDING, Job},
     lock, reuse,
     root::{Local, Purpose, Root},
-    source::{Attached, Command, FromSource, INBOX_MESSAGES},
+    source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
 };
 use crate::{
     library::{
@@ -42,10 +42,10 @@ use crate::{
 const SOURCES_ASKED_MAX: usize = 32;
 /// The interval between searches for sources, and between progress reports.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// A pushed package that waits for the other targets fails once the pushing peer has been absent for this long.
+/// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
 const PUSHER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of queued events that are handled before the planner runs again.
-const BURST: usize = 64;
+const EVENT_BATCH_MAX: usize = 64;
 
 impl Shared {
     /// Fetches the job's package and puts it in place, replacing any other version or the `damaged` copy.
@@ -76,12 +76,12 @@ impl Shared {
             version: title.version.clone(),
             install,
             held_by: job.pushed.as_ref().filter(|pushed| pushed.hold).map(|pushed| pushed.by),
-            had_by: lock(&job.had).iter().copied().collect(),
+            had_by: lock(&job.past_holders).iter().copied().collect(),
             authors,
         };
         let (folder, Purpose { had_by, authors, .. }, opened) =
             self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
-        lock(&job.had).extend(had_by);
+        lock(&job.past_holders).extend(had_by);
         let Some((opened, attributes)) = opened else {
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.refresh();
@@ -105,7 +105,7 @@ impl Shared {
         self.refresh();
         let result = async {
             let download = self.fetch_pieces(job, opened, &partial, liars).await?;
-            self.hold(job).await?;
+            self.wait_for_pusher(job).await?;
             self.put_in_place(job, &root, &folder, Some(download), authors, install).await
         };
         let result = result.await;
@@ -125,7 +125,7 @@ impl Shared {
     }
 
     /// Reserves a folder, starts or resumes the download there, and copies the pieces that exist locally. Returns the
-    /// folder, the purpose and the download; no download if an earlier one was committed and is in place now.
+    /// folder, the purpose and the download. The download is `None` if an earlier attempt has already been committed.
     async fn open_download(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -133,14 +133,14 @@ impl Shared {
         purpose: Purpose,
         (manifest, attributes): (&Arc<Manifest>, Option<Attributes>),
     ) -> Result<(String, Purpose, Option<(DiskDownload, Option<Attributes>)>), LibraryError> {
-        job.phase("running", "checking");
+        job.set_phase("running", "checking");
         let (shared, job, root, manifest) = (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
         self.blocking(move || {
             let (folder, purpose) = root.reserve(purpose)?;
             let opened = begin(&root, &folder, &manifest);
             if opened.is_err() && root.library.paused(&folder)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
-                root.want(&folder, None)?;
+                root.save_purpose(&folder, None)?;
             }
             let Some(mut download) = opened? else { return Ok((folder, purpose, None)) };
             let attributes = match attributes {
@@ -156,7 +156,7 @@ impl Shared {
 
     async fn abandon(&self, root: &Arc<Root>, folder: String) -> Result<(), LibraryError> {
         let abandon = move |root: &Root| {
-            root.want(&folder, None)?;
+            root.save_purpose(&folder, None)?;
             Ok(root.library.abandon(&folder)?)
         };
         root.operate(self, abandon).await
@@ -215,13 +215,13 @@ impl Shared {
         partial: &Arc<Partial>,
         liars: BTreeSet<PeerId>,
     ) -> Result<DiskDownload, LibraryError> {
-        job.phase("running", "fetching");
+        job.set_phase("running", "fetching");
         let manifest = Arc::clone(download.manifest());
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let (disk, mut written) = Disk::start(self, download, Arc::clone(partial));
-        let (events, mut inbox) = mpsc::channel(INBOX_MESSAGES);
+        let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let mut fetch = Fetch {
             shared: Arc::clone(self),
             job: Arc::clone(job),
@@ -248,10 +248,10 @@ impl Shared {
         download
     }
 
-    /// If the push is held, waits until the pushing peer allows the installation.
-    async fn hold(&self, job: &Job) -> Result<(), LibraryError> {
+    /// If the job is a push with `hold` set, waits until the pushing peer allows the installation.
+    async fn wait_for_pusher(&self, job: &Job) -> Result<(), LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|pushed| pushed.hold) else { return Ok(()) };
-        job.phase("waiting", HOLDING);
+        job.set_phase("waiting", HOLDING);
         loop {
             tokio::select! {
                 () = pushed.proceed.cancelled() => return Ok(()),
@@ -259,7 +259,7 @@ impl Shared {
                 () = self.stop.cancelled() => return Err(LibraryError::Unavailable),
                 () = sleep(TICK_INTERVAL) => {}
             }
-            if lock(&pushed.heard).elapsed() > PUSHER_TIMEOUT {
+            if lock(&pushed.last_heard).elapsed() > PUSHER_TIMEOUT {
                 return Err(LibraryError::PusherGone(job.name.clone()));
             }
         }
@@ -275,7 +275,7 @@ impl Shared {
         mut authors: Vec<Author>,
         install: bool,
     ) -> Result<(), LibraryError> {
-        job.phase("running", if install { "unpacking" } else { "committing" });
+        job.set_phase("running", if install { "unpacking" } else { "committing" });
         let (job, folder) = (Arc::clone(job), folder.to_owned());
         let holders = |state: &State| -> Vec<PeerId> {
             let all = state.merged.holders(job.package).filter(|(_, holding)| *holding > Holding::Partial);
@@ -299,20 +299,20 @@ impl Shared {
                 }
                 None => Report::default(),
             };
-            root.want(&folder, None)?;
-            if let Err(error) = root.fetched_from(&folder, job.package, sources) {
+            root.save_purpose(&folder, None)?;
+            if let Err(error) = root.save_sources(&folder, job.package, sources) {
                 tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
             }
-            job.note_outcome(before.and_then(|before| replacement(&job, &before)), &report);
-            root.arrived(&folder, job.package)
+            job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
+            root.record_arrival(&folder, job.package)
         })
         .await
     }
 }
 
 /// A note on what the job's package has replaced; `None` if the default note for the job's kind is enough.
-fn replacement(job: &Job, before: &Local) -> Option<String> {
-    let (done, name, version) = (job.kind.done(), &job.name, &job.version);
+fn replacement_note(job: &Job, before: &Local) -> Option<String> {
+    let (done, name, version) = (job.kind.past_tense(), &job.name, &job.version);
     if before.package() == job.package {
         let named = before.damage().filter(|_| before.manifest().is_some());
         return Some(format!(
@@ -350,8 +350,8 @@ fn begin(root: &Root, folder: &str, manifest: &Arc<Manifest>) -> Result<Option<D
     }
 }
 
-/// Fails if the disk seems too small for the package. Sparse files may need less space, so a repeated request for the
-/// same package passes this check.
+/// Fails if the disk seems too small for the package. Sparse files may need less space, so the user can override the
+/// check by requesting the same package again.
 fn check_room(root: &Root, manifest: &Manifest) -> Result<(), LibraryError> {
     let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
     if lock(&root.too_large).replace(manifest.id()) == Some(manifest.id()) {
@@ -368,7 +368,7 @@ struct Fetch {
     manifest: Arc<Manifest>,
     planner: Download,
     disk: Disk,
-    events: mpsc::Sender<(PeerId, FromSource)>,
+    events: mpsc::Sender<(PeerId, SourceEvent)>,
     sources: BTreeMap<PeerId, mpsc::Sender<Command>>,
     /// The sources that misbehaved; they are not used again.
     left_out: BTreeSet<PeerId>,
@@ -379,7 +379,7 @@ struct Fetch {
 impl Fetch {
     async fn run(
         &mut self,
-        inbox: &mut mpsc::Receiver<(PeerId, FromSource)>,
+        inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
         written: &mut mpsc::Receiver<Written>,
     ) -> Result<(), LibraryError> {
         let mut look = interval(TICK_INTERVAL);
@@ -411,7 +411,7 @@ impl Fetch {
                 Some((peer, event)) = inbox.recv() => {
                     now = Instant::now();
                     self.on_event(now, peer, event);
-                    for _ in 0..BURST {
+                    for _ in 0..EVENT_BATCH_MAX {
                         let Ok((peer, event)) = inbox.try_recv() else { break };
                         self.on_event(now, peer, event);
                     }
@@ -434,7 +434,7 @@ impl Fetch {
 
     fn report_progress(&self) {
         let labels = |peer: &str| lock(&self.shared.state).labels.get(peer).cloned();
-        self.job.progress(self.planner.progress(), self.planner.explain(), labels);
+        self.job.set_fetch_progress(self.planner.progress(), self.planner.explain(), labels);
     }
 
     /// Carries out the planner's pending outputs.
@@ -486,23 +486,23 @@ impl Fetch {
         Ok(())
     }
 
-    fn on_event(&mut self, now: Instant, source: PeerId, event: FromSource) {
+    fn on_event(&mut self, now: Instant, source: PeerId, event: SourceEvent) {
         if !self.sources.contains_key(&source) {
             return;
         }
         match event {
-            FromSource::Up(have) => self.planner.handle_input(now, Input::SourceUp { source, have }),
-            FromSource::Has(ranges) => {
+            SourceEvent::Up(have) => self.planner.handle_input(now, Input::SourceUp { source, have }),
+            SourceEvent::Has(ranges) => {
                 for (first, end) in ranges {
                     self.planner.handle_input(now, Input::SourceHas { source, pieces: first..end });
                 }
             }
-            // The source is attached again if it still advertises the package: it may just be committing its own download.
-            FromSource::Down => {
+            // The source may only be committing its own download. It is attached again if it still advertises the package.
+            SourceEvent::Down => {
                 self.planner.handle_input(now, Input::SourceDown { source });
                 self.detach(&source, Command::Detach(self.job.id));
             }
-            FromSource::Block { request, piece, bytes, whole } => {
+            SourceEvent::Block { request, piece, bytes, whole } => {
                 let is_whole = whole.is_some();
                 if let Some(whole) = whole {
                     self.pieces.insert((source, request, piece), whole);
@@ -514,17 +514,17 @@ impl Fetch {
                     self.pieces.remove(&(source, request, piece));
                 }
             }
-            FromSource::Ended(request, end) => self.planner.handle_input(now, Input::Ended { source, request, end }),
+            SourceEvent::Ended(request, end) => self.planner.handle_input(now, Input::Ended { source, request, end }),
             // A fetch pushes nothing, so it ignores push states.
-            FromSource::Push(_) => {}
-            FromSource::Misbehaved(reason) => {
+            SourceEvent::Push(_) => {}
+            SourceEvent::Misbehaved(reason) => {
                 tracing::debug!(peer = %source, reason, "a source broke the protocol");
                 self.planner.handle_input(now, Input::Misbehaved { source });
             }
         }
     }
 
-    /// Chooses the peers to fetch from. Current sources are kept, unless the choice by site needs their slots.
+    /// Chooses the peers to fetch from. Current sources are kept, unless the selection by site prefers other peers.
     fn choose_sources(&self, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
         let mut holders: Vec<PeerId> = self.shared.holders(&self.job).difference(&self.left_out).copied().collect();
         fastrand::shuffle(&mut holders);
@@ -552,7 +552,7 @@ impl Fetch {
         let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
         for peer in new {
             let commands = self.shared.source(peer);
-            let attach = Command::Attach(self.job.id, Attached::new(Arc::clone(&self.manifest), self.events.clone()));
+            let attach = Command::Attach(self.job.id, Attachment::new(Arc::clone(&self.manifest), self.events.clone()));
             if commands.try_send(attach).is_ok() {
                 self.sources.insert(peer, commands);
             }

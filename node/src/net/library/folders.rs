@@ -1,5 +1,5 @@
-//! The shared folders. Each is open as a root while it exists; it may appear late, disappear, or be replaced by another
-//! disk. Folders that were added at run time are remembered in the node's data directory.
+//! The shared folders. While one exists, it is open as a *root*. A folder may appear late, disappear, or be replaced by
+//! another disk. Folders that were added at run time are remembered in the node's data directory.
 
 use std::{
     fs,
@@ -84,7 +84,8 @@ impl State {
     }
 }
 
-/// The lists of folders saved in the data directory. Its lock is held while a folder is opened or closed.
+/// The lists of folders that are saved in the data directory. The lock around them is held while a folder is opened or
+/// closed.
 #[derive(Debug, Default)]
 pub(in crate::net) struct Memory {
     /// `None`: the node has no data directory.
@@ -123,8 +124,8 @@ impl Memory {
 }
 
 impl Shared {
-    /// Shares the configured folders, then the remembered ones. Fails with the path of a configured folder that cannot
-    /// be opened, or that is missing and has never existed.
+    /// Shares the configured folders, then the remembered ones. Fails if a configured folder cannot be opened, unless
+    /// it is missing and has existed before. The error includes the folder's path.
     pub(super) async fn share_at_start(self: &Arc<Self>, named: &[PathBuf]) -> Result<(), (PathBuf, LibraryError)> {
         let mut memory = self.memory.lock().await;
         let mut lists = memory.lists.clone();
@@ -141,7 +142,7 @@ impl Shared {
         for path in &lists.added {
             self.add(path, true).await.map_err(|error| (path.clone(), error))?;
         }
-        if let Err(error) = self.remember(&mut memory, lists).await {
+        if let Err(error) = self.save_lists(&mut memory, lists).await {
             tracing::warn!(%error, "cannot note which folders are shared");
         }
         Ok(())
@@ -160,7 +161,7 @@ impl Shared {
             )));
         }
         self.add(&path, false).await?;
-        if let Err(error) = self.remember(&mut memory, lists).await {
+        if let Err(error) = self.save_lists(&mut memory, lists).await {
             tracing::warn!(%error, path = %path.display(), "the folder is shared only until the node stops");
         }
         Ok(())
@@ -185,10 +186,10 @@ impl Shared {
         self.refresh();
         let mut lists = memory.lists.clone();
         lists.added.retain(|added| *added != path && !folder.is_at(added, canonical(added).ok().as_deref()));
-        self.remember(&mut memory, lists).await
+        self.save_lists(&mut memory, lists).await
     }
 
-    async fn remember(&self, memory: &mut Memory, lists: Lists) -> Result<(), LibraryError> {
+    async fn save_lists(&self, memory: &mut Memory, lists: Lists) -> Result<(), LibraryError> {
         if let Some(file) = memory.file.clone().filter(|_| lists != memory.lists) {
             let bytes = serde_json::to_vec_pretty(&lists).map_err(io::Error::from);
             let write = move || {
@@ -201,8 +202,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Adds `path` to the shared folders if it is new. Returns whether it is open; unless `may_wait`, failing to open
-    /// is an error.
+    /// Adds `path` to the shared folders if it is new. Returns whether it is open. A failure to open it is an error
+    /// unless `may_wait` is set.
     async fn add(self: &Arc<Self>, path: &Path, may_wait: bool) -> Result<bool, LibraryError> {
         let resolved = canonical(path).ok();
         let is_it = |folder: &&Folder| folder.is_at(path, resolved.as_deref());
@@ -217,7 +218,7 @@ impl Shared {
         }
         if !self.used.swap(true, Ordering::Relaxed) {
             self.spawn(Arc::clone(self).follow_catalogs());
-            self.spawn(Arc::clone(self).identify_folders());
+            self.spawn(Arc::clone(self).restore_receipts());
             self.spawn(Arc::clone(self).follow_folders());
         }
         Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
@@ -258,9 +259,9 @@ impl Shared {
         self.stop.run_until_cancelled(follow).await;
     }
 
-    /// Closes the roots that were removed or replaced, and opens the folders that have appeared. A root whose metadata
-    /// was deleted is recreated only once it is quiet, since the user may be deleting all of it; or at once if
-    /// `is_needed`.
+    /// Closes the roots that were removed or replaced, and opens the folders that have appeared. If a root's metadata
+    /// was deleted, the user may be deleting the whole folder. So the root is recreated only when its files have
+    /// stopped changing, or at once if `is_needed` is set.
     pub(super) async fn check_folders(self: &Arc<Self>, is_needed: bool) {
         let _alone = self.memory.lock().await;
         let copy = |folder: &Folder| (folder.path.clone(), folder.root.clone().ok(), folder.id);
@@ -277,7 +278,7 @@ impl Shared {
                     lock(&self.state).folders.retain(|folder| folder.path != path);
                     continue;
                 }
-                root.released().await;
+                root.wait_until_released().await;
             }
             if self.open(&path, id, true).await.is_ok() {
                 tracing::info!(path = %path.display(), "opened a library folder");

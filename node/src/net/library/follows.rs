@@ -48,8 +48,8 @@ impl Shared {
                         Answer::Gone(*id).put(&mut out);
                         return false;
                     };
-                    if !follow.told.is_full() {
-                        put_new_pieces(*id, &mut follow.told, self.told(&peer, &held), &mut out);
+                    if !follow.announced.is_full() {
+                        put_new_pieces(*id, &mut follow.announced, self.advertised_pieces(&peer, &held), &mut out);
                     }
                     true
                 });
@@ -61,11 +61,12 @@ impl Shared {
     }
 }
 
-/// A package that a peer follows.
+/// A peer's subscription to the new pieces of a package.
 #[derive(Debug)]
 pub(super) struct Follow {
     pub(super) package: PackageId,
-    pub(super) told: PieceSet,
+    /// The pieces that were already announced to the peer.
+    pub(super) announced: PieceSet,
 }
 
 /// The packages whose changes are reported to one peer, by request id.
@@ -82,13 +83,13 @@ impl Follows {
     }
 }
 
-/// Appends to `out` the `Has` messages for the pieces in `have` that are not in `told`, and updates `told`.
-pub(super) fn put_new_pieces(id: u64, told: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
-    if have.len() != told.len() || have.count() == told.count() {
+/// Appends to `out` the `Has` messages for the pieces in `have` that are not in `announced`, and updates `announced`.
+pub(super) fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
+    if have.len() != announced.len() || have.count() == announced.count() {
         return;
     }
     let mut ranges: Vec<(u32, u32)> = Vec::new();
-    for Piece(piece) in have.iter().filter(|piece| !told.contains(*piece)) {
+    for Piece(piece) in have.iter().filter(|piece| !announced.contains(*piece)) {
         match ranges.last_mut() {
             Some((_, end)) if *end == piece => *end += 1,
             _ => ranges.push((piece, piece + 1)),
@@ -97,7 +98,7 @@ pub(super) fn put_new_pieces(id: u64, told: &mut PieceSet, have: PieceSet, out: 
     for ranges in ranges.chunks(RANGES_MAX) {
         Answer::Has(id, ranges.to_vec()).put(out);
     }
-    *told = have;
+    *announced = have;
 }
 
 pub(super) async fn send_blob(id: u64, bytes: &[u8], answers: &mpsc::Sender<Vec<u8>>) {

@@ -57,8 +57,8 @@ impl Kind {
         }
     }
 
-    /// The past-tense verb that precedes the package's title in a job's note.
-    pub(super) const fn done(self) -> &'static str {
+    /// The verb that precedes the package's title in a job's note.
+    pub(super) const fn past_tense(self) -> &'static str {
         match self {
             Self::Get => "fetched",
             Self::Install => "installed",
@@ -82,12 +82,12 @@ pub(super) struct Pushed {
     /// Triggered when the pushing peer allows the package to be put in place.
     pub(super) proceed: CancellationToken,
     /// When the pushing peer was last connected.
-    pub(super) heard: Mutex<Instant>,
+    pub(super) last_heard: Mutex<Instant>,
 }
 
 impl Pushed {
     pub(super) fn new(by: PeerId, peers: Vec<PeerId>, hold: bool) -> Self {
-        Self { by, peers, hold, proceed: CancellationToken::new(), heard: Mutex::new(Instant::now()) }
+        Self { by, peers, hold, proceed: CancellationToken::new(), last_heard: Mutex::new(Instant::now()) }
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) struct Job {
     /// Set if a peer pushes the package to this node.
     pub(super) pushed: Option<Pushed>,
     /// The peers that have had the complete package at any time since the job began.
-    pub(super) had: Mutex<BTreeSet<PeerId>>,
+    pub(super) past_holders: Mutex<BTreeSet<PeerId>>,
     started: Instant,
     port: Port,
     status: Mutex<Status>,
@@ -126,7 +126,7 @@ struct Status {
     sources: Vec<SourceView>,
     why: Why,
     ended: Option<Instant>,
-    told: Option<Instant>,
+    last_event_at: Option<Instant>,
 }
 
 impl Job {
@@ -168,7 +168,7 @@ impl Job {
     }
 
     /// Updates the progress of a push: the total `bytes` that the targets have, and the state of each target.
-    pub(super) fn pushed(&self, bytes: u64, targets: Vec<SourceView>) {
+    pub(super) fn set_push_progress(&self, bytes: u64, targets: Vec<SourceView>) {
         let seconds = self.started.elapsed().as_secs_f64();
         self.change(true, |status| {
             status.bytes = bytes;
@@ -185,14 +185,15 @@ impl Job {
         self.cancelled.cancel();
     }
 
+    /// Applies `change` and emits a job event. If `progress` is set, the event is rate-limited.
     fn change(&self, progress: bool, change: impl FnOnce(&mut Status)) {
         let mut status = lock(&self.status);
         change(&mut status);
         let now = Instant::now();
-        if progress && status.told.is_some_and(|told| now < told + PROGRESS_INTERVAL) {
+        if progress && status.last_event_at.is_some_and(|last_event_at| now < last_event_at + PROGRESS_INTERVAL) {
             return;
         }
-        status.told = Some(now);
+        status.last_event_at = Some(now);
         let event = Event::LibraryJob {
             id: self.id,
             kind: self.kind.word().to_owned(),
@@ -206,7 +207,7 @@ impl Job {
         self.port.tell(event);
     }
 
-    pub(super) fn phase(&self, state: &'static str, phase: &'static str) {
+    pub(super) fn set_phase(&self, state: &'static str, phase: &'static str) {
         let before = {
             let status = lock(&self.status);
             (status.state, status.phase)
@@ -226,12 +227,12 @@ impl Job {
         lock(&self.status).note = Some(note);
     }
 
-    pub(super) fn bytes(&self, bytes: u64, bytes_total: u64) {
+    pub(super) fn set_bytes(&self, bytes: u64, bytes_total: u64) {
         self.change(true, |status| (status.bytes, status.bytes_total) = (bytes, bytes_total));
     }
 
     /// Updates the progress of a download.
-    pub(super) fn progress(&self, progress: Progress, why: Why, label: impl Fn(&str) -> Option<String>) {
+    pub(super) fn set_fetch_progress(&self, progress: Progress, why: Why, label: impl Fn(&str) -> Option<String>) {
         let source = |source: crate::library::download::SourceProgress| {
             let peer_id = source.peer.to_string();
             SourceView {
@@ -347,7 +348,7 @@ impl Jobs {
             sources: Vec::new(),
             why: Why::NoSource,
             ended: None,
-            told: None,
+            last_event_at: None,
         };
         let job = Arc::new(Job {
             id: self.next,
@@ -358,7 +359,7 @@ impl Jobs {
             cancel: Cancel::default(),
             cancelled: CancellationToken::new(),
             pushed,
-            had: Mutex::default(),
+            past_holders: Mutex::default(),
             started: Instant::now(),
             port: port.clone(),
             status: Mutex::new(status),
@@ -376,7 +377,7 @@ impl Jobs {
         self.jobs.values().find(|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
     }
 
-    /// Whether a job runs on a title.
+    /// Whether a job is running on a package called `name`.
     pub(super) fn is_busy(&self, name: &str) -> bool {
         self.jobs.values().any(|job| job.name == name && !job.is_over())
     }

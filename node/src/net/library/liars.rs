@@ -448,7 +448,7 @@ async fn who_lies_about_a_manifest_or_a_size_is_left_out_and_the_others_bring_al
         state.announced = Catalog::new(state.announced.revision() + 1, entries).expect("valid");
         state.announced.entries()[0].package
     };
-    liar.offer.notify_one();
+    liar.catalog_changed.notify_one();
     let manifest = Arc::clone(liar.held(package).expect("it is there").manifest());
     until("the wrong size is known", async || lock(&target.shared().state).merged.misstating(&manifest).next()).await;
     let outcome = world.fetch(&target, Lie::Flips, Lie::WaitsWithPieces, |state, _| is_left_out(state)).await;

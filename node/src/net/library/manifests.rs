@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
-use super::{LibraryError, Shared, jobs::Job, lock, source::What};
+use super::{LibraryError, Shared, jobs::Job, lock, source::BlobKind};
 use crate::library::{
     catalog::Holding,
     manifest::{Manifest, PackageId},
@@ -20,7 +20,7 @@ const NEXT_PEER_DELAY: Duration = Duration::from_secs(2);
 /// [`MANIFEST_BYTES_MAX`](crate::library::manifest::MANIFEST_BYTES_MAX) of memory.
 const PARALLEL_REQUESTS_MAX: usize = 4;
 /// Delay before a retry, after no peer has supplied the manifest.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// One peer's response: `None` if it lacks the manifest or is unreachable; an error if the response is invalid.
 type Answer = Result<Option<Arc<Manifest>>, String>;
@@ -30,7 +30,7 @@ impl Shared {
     pub(super) fn holders(&self, job: &Job) -> BTreeSet<PeerId> {
         let found: Vec<(PeerId, Holding)> = lock(&self.state).merged.holders(job.package).collect();
         let whole = found.iter().filter(|(_, holding)| *holding > Holding::Partial);
-        lock(&job.had).extend(whole.map(|(peer, _)| *peer));
+        lock(&job.past_holders).extend(whole.map(|(peer, _)| *peer));
         let mut holders: BTreeSet<PeerId> = found.into_iter().map(|(peer, _)| peer).collect();
         if let Some(pushed) = &job.pushed {
             holders.insert(pushed.by);
@@ -40,10 +40,10 @@ impl Shared {
         holders
     }
 
-    /// Fails if the former holders have replaced the job's package with another, so that waiting for a source is pointless.
+    /// Fails if the former holders have replaced the job's package with another. Waiting for a source is then pointless.
     pub(super) fn check_unchanged(&self, job: &Job) -> Result<(), LibraryError> {
         let state = lock(&self.state);
-        let Some(peer) = state.merged.replaced(job.package, &job.name, &lock(&job.had)) else { return Ok(()) };
+        let Some(peer) = state.merged.replaced(job.package, &job.name, &lock(&job.past_holders)) else { return Ok(()) };
         let peer = peer.to_string();
         let who = state.labels.get(&peer).unwrap_or(&peer);
         Err(LibraryError::Changed(format!("{who} has changed {} meanwhile", job.name)))
@@ -64,8 +64,8 @@ impl Shared {
             let ask = async {
                 let found = self.manifest_of_any(holders, job.package, &mut liars).await;
                 if found.is_none() {
-                    job.phase("waiting", "manifest");
-                    sleep(RETRY).await;
+                    job.set_phase("waiting", "manifest");
+                    sleep(RETRY_DELAY).await;
                 }
                 found
             };
@@ -105,7 +105,7 @@ impl Shared {
     }
 
     async fn manifest_of(self: &Arc<Self>, peer: PeerId, package: PackageId) -> (PeerId, Answer) {
-        let answer = match timeout(TIMEOUT, self.question(peer, What::Manifest(package))).await {
+        let answer = match timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(package))).await {
             Ok(Some(Ok(bytes))) => match self.spawn_blocking(move || Manifest::decode(&bytes)).await {
                 Ok(Ok(manifest)) if manifest.id() == package => Ok(Some(Arc::new(manifest))),
                 Ok(Ok(_)) => Err("it is the manifest of another package".to_owned()),

@@ -1,8 +1,8 @@
 //! The library's I/O layer: carries out the decisions of [`crate::library`] with real links, disks and clocks.
 //!
-//! All tasks of a node's library share one `Shared`. There is one task for the peers' catalogs (`service`), one that
-//! checks which shared folders exist (`folders`), and one for each watched folder (`watching`), each peer that is
-//! fetched from (`source`), each peer that is served (`serving`), and each job (`fetch`, `operations`).
+//! All tasks of a node's library share one `Shared`. One task fetches the peers' catalogs (`service`), and one checks
+//! which shared folders exist (`folders`). There is also a task for each watched folder (`watching`), each peer that
+//! this node fetches from (`source`), each peer that it serves (`serving`), and each job (`fetch`, `operations`).
 
 mod attributes;
 mod batch;
@@ -98,7 +98,7 @@ struct Shared {
     #[cfg(test)]
     liar: liars::Liar,
     /// Notified when this node's catalog has changed.
-    offer: Notify,
+    catalog_changed: Notify,
     /// Whether a folder has ever been shared. From then on, the catalogs of peers are fetched.
     used: AtomicBool,
 }
@@ -115,12 +115,12 @@ struct State {
     /// The packages of `own` whose folders differ from what was fetched.
     damaged: BTreeSet<PackageId>,
     /// Whether `announced` has been built from the local packages at least once.
-    offered: bool,
+    has_announced: bool,
     merged: MergedCatalog,
     /// The locations of the packages that can be served.
     held: BTreeMap<PackageId, Held>,
     /// Whether a change has yet to be reported to the node's user.
-    changed: bool,
+    has_unreported_change: bool,
     /// The packages that this node is pushing, each with the pieces offered to each target.
     pushes: BTreeMap<PackageId, Offers>,
     /// Peers that share folders.
@@ -172,10 +172,10 @@ impl Library {
             own: empty.clone(),
             announced: empty,
             damaged: BTreeSet::new(),
-            offered: false,
+            has_announced: false,
             merged: MergedCatalog::new(me),
             held: BTreeMap::new(),
-            changed: false,
+            has_unreported_change: false,
             pushes: BTreeMap::new(),
             members: BTreeSet::new(),
             labels: BTreeMap::new(),
@@ -201,7 +201,7 @@ impl Library {
             pace,
             #[cfg(test)]
             liar: liars::Liar::default(),
-            offer: Notify::new(),
+            catalog_changed: Notify::new(),
             used: AtomicBool::new(false),
         });
         if let Err((path, error)) = shared.share_at_start(folders).await {
@@ -213,7 +213,7 @@ impl Library {
             loop {
                 tokio::select! {
                     () = serving.stop.cancelled() => break,
-                    Some(asking) = asked.recv() => serving.answer(asking),
+                    Some(asking) = asked.recv() => serving.serve_peer(asking),
                 }
             }
             // Drop the roots, so that remaining handles do not keep the folders locked.
@@ -269,7 +269,7 @@ impl Library {
         self.shared.get(Kind::Install, package, true)
     }
 
-    /// Fetches the newest version, by the same author, of the local package `name`. Installs it if the old one is installed.
+    /// Updates the local package `name` to the newest version by the same author. An installed package is reinstalled.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -305,8 +305,8 @@ impl Library {
         self.shared.operate(Kind::Verify, package)
     }
 
-    /// Pushes a local package to other nodes, which fetch it from this node and from each other. With `activate_when`
-    /// they also install it, once that percentage of them has the complete package.
+    /// Pushes a local package to other nodes, which fetch it from this node and from each other. If `activate_when` is
+    /// set, the nodes install the package once that percentage of them has all of it.
     ///
     /// # Errors
     /// As [`get`](Self::get); [`LibraryError::NotFound`] if no node matches.
@@ -368,7 +368,7 @@ impl Library {
         self.shared.share(path).await
     }
 
-    /// Turns `path`, a folder within a shared folder, into a package of version 1 by writing its sentinel file. Returns
+    /// Turns `path`, a folder within a shared folder, into a package of version 1 by writing its `version.ini`. Returns
     /// when the package is listed, or after 20 seconds if it is still being scanned.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use super::{
     folders::Folder,
     jobs::Pushed,
     lock,
-    root::{Due, Local},
+    root::{Local, ScanReason},
     selector::compare_versions,
 };
 use crate::{
@@ -106,15 +106,15 @@ impl Shared {
         if kind == Kind::Uninstall && found.version.here != Some(Holding::Installed) {
             return Err(LibraryError::NotInstalled(found.name));
         }
-        let (root, folder, local) = self.here(found.version.package)?;
+        let (root, folder, local) = self.find_local(found.version.package)?;
         let title = (&*local.title.name, &*local.title.version);
         let job = lock(&self.state).jobs.begin(kind, found.version.package, title, &self.port, None)?;
-        job.bytes(0, found.version.bytes);
+        job.set_bytes(0, found.version.bytes);
         let (shared, running) = (Arc::clone(self), Arc::clone(&job));
         self.spawn(async move {
             let job = Arc::clone(&running);
             let result = if kind == Kind::Verify {
-                shared.identify(job.package).await;
+                shared.restore_receipt(job.package).await;
                 shared.blocking(move || verify(&root, &folder, &local, &job)).await
             } else {
                 root.operate(&shared, move |root| remove(root, &folder, &job)).await
@@ -126,7 +126,7 @@ impl Shared {
     }
 
     /// The location of a local package, whole or damaged.
-    pub(super) fn here(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
+    pub(super) fn find_local(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
         let state = lock(&self.state);
         let found = state.roots().find_map(|root| {
             let (folder, local) = root.folder_of(package)?;
@@ -150,7 +150,9 @@ impl Shared {
             let stop = shared.stop.clone();
             // The scan is interrupted only when the node stops.
             let _ = root
-                .operate(&shared, move |root| root.read_folder(&folder, Due::Asked, &|| !stop.is_cancelled()))
+                .operate(&shared, move |root| {
+                    root.read_folder(&folder, ScanReason::Requested, &|| !stop.is_cancelled())
+                })
                 .await;
             shared.refresh();
             drop(done);
@@ -233,10 +235,10 @@ pub(super) fn short_id(package: PackageId) -> String {
 fn remove(root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
     let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
     let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };
-    root.changed(folder);
+    root.refresh_record(folder);
     done?;
     if let Some(users) = users.after("with your") {
-        job.note([format!("{} {} {} {users}", job.kind.done(), job.name, job.version)]);
+        job.note([format!("{} {} {} {users}", job.kind.past_tense(), job.name, job.version)]);
     }
     Ok(())
 }

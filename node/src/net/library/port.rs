@@ -64,16 +64,16 @@ pub(crate) struct PeerRow {
 pub(crate) enum LibraryRequest {
     /// The rows, if they have changed since this revision of the table.
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
-    /// Returns the peers' positions if there are several sites. If a transfer `is_flowing`, also checks for saturated links.
-    /// A check before that would find nothing, and delay the next one.
+    /// Returns the peers' positions if there are several sites. If `is_flowing` is set, also checks for saturated
+    /// links. A check before data flows would find nothing, and would delay the next check.
     Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
-    /// The bytes of packages that each peer was sent since the last report.
+    /// Reports the package bytes sent to each peer since the last report.
     Served(BTreeMap<PeerId, u64>),
     /// Sets the library digest in this node's row.
     Offer(Option<LibraryDigest>),
     /// An event for the node's user.
     Tell(Event),
-    /// Holds the link to a peer.
+    /// Establishes the link to a peer, and keeps it open.
     Link(PeerId, LinkReply),
     /// Releases the link to a peer.
     LetGo(PeerId),
@@ -198,7 +198,7 @@ impl Port {
         timeout(LINK_TIMEOUT, answer).await.ok()?.ok()
     }
 
-    pub(super) async fn let_go(&self, peer: PeerId) {
+    pub(super) async fn release_link(&self, peer: PeerId) {
         self.send(LibraryRequest::LetGo(peer)).await;
     }
 

@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     Job, Kind, LibraryError, Selector, Shared, lock,
     operations::find,
-    source::{Attached, Command, FromSource, INBOX_MESSAGES, What},
+    source::{Attachment, BlobKind, Command, EVENT_QUEUE_MAX, SourceEvent},
     targets::{self, Absence, Absent},
 };
 use crate::{
@@ -39,11 +39,11 @@ const LOST_AFTER: Duration = Duration::from_secs(20);
 /// The interval between progress reports.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a target to report the path at which it stored the package.
-const PLACE_TIMEOUT: Duration = Duration::from_secs(2);
+const PATH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes listed in a message; `banyan library jobs ID` shows all targets.
 const NAMED_MAX: usize = 20;
 /// Maximum number of queued events that are handled before more pieces are offered.
-const BURST: usize = 64;
+const EVENT_BATCH_MAX: usize = 64;
 
 impl Shared {
     pub(super) async fn push(
@@ -57,8 +57,8 @@ impl Shared {
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
         let found = find(&lock(&self.state), selector, |version| complete.contains(&version.here))?;
         let package = found.version.package;
-        let (root, _, local) = self.here(package)?;
-        // `all` means every node for `banyan send`, and otherwise those that share a folder.
+        let (root, _, local) = self.find_local(package)?;
+        // For `banyan send`, the target `all` means every node. Otherwise it means only the nodes that share a folder.
         let is_strict = *to != Targets::All || root.is_outbox;
         absent.retain(|absent| is_strict || absent.why != Absence::NoLibrary);
         let mut state = lock(&self.state);
@@ -73,7 +73,7 @@ impl Shared {
             )));
         }
         if peers.is_empty() && !(root.is_outbox && absent.iter().any(|absent| absent.why != Absence::Left)) {
-            let why = listed(absent.iter().map(Absent::describe));
+            let why = join_clauses(absent.iter().map(Absent::describe));
             return Err(LibraryError::NotFound(format!("no other node that shares a folder is meant{why}")));
         }
         let (missed, excused): (Vec<Absent>, _) =
@@ -85,13 +85,13 @@ impl Shared {
         let title = (&*local.title.name, &*local.title.version);
         let job = state.jobs.begin(Kind::Push, package, title, &self.port, None)?;
         let bytes = manifest.bytes();
-        job.bytes(0, bytes * peers.len() as u64);
+        job.set_bytes(0, bytes * peers.len() as u64);
         let ahead = ahead_bytes(bytes, peers.len());
         state.pushes.insert(package, Offers::new(manifest.piece_sizes(), ahead, peers.iter().copied()));
         drop(state);
         let missed = missed.into_iter().map(|absent| (absent.peer, Target::absent(absent)));
         let targets = peers.into_iter().map(|peer| (peer, Target::new())).chain(missed).collect();
-        let (events, inbox) = mpsc::channel(INBOX_MESSAGES);
+        let (events, inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
         let push = Push {
             shared,
@@ -100,15 +100,15 @@ impl Shared {
             activate_when,
             targets,
             excused,
-            asks_places: root.is_outbox,
+            asks_for_paths: root.is_outbox,
             barrier_open: false,
         };
         self.spawn(push.run(events, inbox));
         Ok(job.view())
     }
 
-    /// The pieces of `held` to advertise to `peer`: those offered to it if it is the target of a push, otherwise all.
-    pub(super) fn told(&self, peer: &PeerId, held: &super::Held) -> PieceSet {
+    /// The pieces of `held` to advertise to `peer`: normally all. The target of a push sees only the pieces offered to it.
+    pub(super) fn advertised_pieces(&self, peer: &PeerId, held: &super::Held) -> PieceSet {
         let state = lock(&self.state);
         let offers = state.pushes.get(&held.manifest().id());
         let known = offers.and_then(|offers| offers.known(peer)).cloned();
@@ -118,7 +118,7 @@ impl Shared {
 }
 
 /// Joins the first `NAMED_MAX` clauses, each preceded by a semicolon, and adds the number of omitted ones.
-fn listed(clauses: impl Iterator<Item = String>) -> String {
+fn join_clauses(clauses: impl Iterator<Item = String>) -> String {
     let clauses: Vec<String> = clauses.collect();
     let more = (clauses.len() > NAMED_MAX).then(|| format!("and {} more", clauses.len() - NAMED_MAX));
     clauses.into_iter().take(NAMED_MAX).chain(more).flat_map(|clause| ["; ".to_owned(), clause]).collect()
@@ -134,7 +134,7 @@ struct Push {
     /// Selected nodes that cannot receive the package. They are reported, but do not count as failures.
     excused: Vec<Absent>,
     /// Whether to ask each target at the end for the path at which it stored the package.
-    asks_places: bool,
+    asks_for_paths: bool,
     /// Whether enough targets have the package; from then on each target installs it as soon as it is ready.
     barrier_open: bool,
 }
@@ -153,45 +153,45 @@ struct Target {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
-    Asked,
-    Said(PushState),
+    Offered,
+    Reported(PushState),
     Lost,
     Misbehaved(String),
 }
 
 impl Target {
     fn new() -> Self {
-        Self { commands: None, state: State::Asked, away_since: Some(Instant::now()), label: None, place: None }
+        Self { commands: None, state: State::Offered, away_since: Some(Instant::now()), label: None, place: None }
     }
 
     fn absent(Absent { label, why, .. }: Absent) -> Self {
-        let refused = State::Said(PushState::Refused("it has no library".to_owned()));
+        let refused = State::Reported(PushState::Refused("it has no library".to_owned()));
         Self { state: if why == Absence::NoLibrary { refused } else { State::Lost }, label, ..Self::new() }
     }
 
     /// Whether the target has the package or is still expected to get it.
     const fn can_succeed(&self) -> bool {
-        matches!(self.state, State::Asked | State::Said(PushState::Fetching | PushState::Ready | PushState::Done))
+        matches!(self.state, State::Offered | State::Reported(PushState::Fetching | PushState::Ready | PushState::Done))
     }
 
     const fn is_done(&self) -> bool {
-        matches!(self.state, State::Said(PushState::Done))
+        matches!(self.state, State::Reported(PushState::Done))
     }
 
     const fn is_ready(&self) -> bool {
-        matches!(self.state, State::Said(PushState::Ready | PushState::Done))
+        matches!(self.state, State::Reported(PushState::Ready | PushState::Done))
     }
 
-    fn word(&self) -> String {
+    fn state_text(&self) -> String {
         match &self.state {
-            State::Asked => "asked".to_owned(),
-            State::Said(PushState::Fetching) => "fetching".to_owned(),
-            State::Said(PushState::Ready) => "ready".to_owned(),
-            State::Said(PushState::Done) => {
+            State::Offered => "asked".to_owned(),
+            State::Reported(PushState::Fetching) => "fetching".to_owned(),
+            State::Reported(PushState::Ready) => "ready".to_owned(),
+            State::Reported(PushState::Done) => {
                 self.place.as_ref().map_or("done".to_owned(), |place| format!("done: {place}"))
             }
-            State::Said(PushState::Refused(reason)) => format!("refused: {reason}"),
-            State::Said(PushState::Failed(reason)) => format!("failed: {reason}"),
+            State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
+            State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
             State::Lost => "lost".to_owned(),
             State::Misbehaved(reason) => format!("quarantined: {reason}"),
         }
@@ -201,8 +201,8 @@ impl Target {
 impl Push {
     async fn run(
         mut self,
-        events: mpsc::Sender<(PeerId, FromSource)>,
-        mut inbox: mpsc::Receiver<(PeerId, FromSource)>,
+        events: mpsc::Sender<(PeerId, SourceEvent)>,
+        mut inbox: mpsc::Receiver<(PeerId, SourceEvent)>,
     ) {
         self.attach(&events);
         let result = self.follow(&mut inbox).await;
@@ -212,8 +212,8 @@ impl Push {
         }
         self.targets.values().for_each(|target| target.send_command(Command::Detach(self.job.id)));
         lock(&self.shared.state).pushes.remove(&self.job.package);
-        if self.asks_places {
-            self.ask_places().await;
+        if self.asks_for_paths {
+            self.ask_for_paths().await;
         }
         self.report_progress();
         if result.is_ok() {
@@ -222,12 +222,12 @@ impl Push {
         self.job.end(result);
     }
 
-    async fn ask_places(&mut self) {
+    async fn ask_for_paths(&mut self) {
         let (shared, package) = (&self.shared, self.job.package);
         let done: Vec<PeerId> =
             self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer).collect();
         let ask =
-            |peer| async move { (peer, timeout(PLACE_TIMEOUT, shared.question(peer, What::Place(package))).await) };
+            |peer| async move { (peer, timeout(PATH_TIMEOUT, shared.question(peer, BlobKind::Place(package))).await) };
         for (peer, answer) in join_all(done.into_iter().map(ask)).await {
             if let (Ok(Some(Ok(path))), Some(target)) = (answer, self.targets.get_mut(&peer)) {
                 target.place = String::from_utf8(path).ok().filter(|path| path.len() <= PATH_BYTES_MAX);
@@ -235,10 +235,10 @@ impl Push {
         }
     }
 
-    fn attach(&mut self, events: &mpsc::Sender<(PeerId, FromSource)>) {
+    fn attach(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
         let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
         for (at, (peer, target)) in self.targets.iter_mut().filter(|(_, it)| it.can_succeed()).enumerate() {
-            // List the targets after this one, wrapping around, so that all are listed about equally often.
+            // List the targets after this one, wrapping around, so that each target appears in about equally many offers.
             let others = all[at + 1..].iter().chain(&all[..at]);
             let offer = Offer {
                 package: self.job.package,
@@ -247,7 +247,7 @@ impl Push {
                 install: self.activate_when.is_some(),
                 peers: others.take(OFFER_PEERS_MAX).copied().collect(),
             };
-            let attached = Attached::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
+            let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
             let commands = self.shared.source(*peer);
             if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
                 target.commands = Some(commands);
@@ -255,7 +255,7 @@ impl Push {
         }
     }
 
-    async fn follow(&mut self, inbox: &mut mpsc::Receiver<(PeerId, FromSource)>) -> Result<(), LibraryError> {
+    async fn follow(&mut self, inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>) -> Result<(), LibraryError> {
         let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.exempt_far().await;
@@ -265,16 +265,16 @@ impl Push {
                 () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
                 Some((peer, event)) = inbox.recv() => {
                     self.on_event(peer, event);
-                    for _ in 0..BURST {
+                    for _ in 0..EVENT_BATCH_MAX {
                         let Ok((peer, event)) = inbox.try_recv() else { break };
                         self.on_event(peer, event);
                     }
-                    self.offer();
+                    self.offer_pieces();
                 }
                 _ = look.tick() => {
                     self.give_up_lost();
                     self.exempt_far().await;
-                    self.offer();
+                    self.offer_pieces();
                     self.report_progress();
                 }
             }
@@ -284,7 +284,7 @@ impl Push {
         }
     }
 
-    /// Lets the targets in other sites see all pieces.
+    /// Offers all pieces at once to the targets in other sites.
     async fn exempt_far(&self) {
         let Some(peers) = self.shared.port.positions(true).await else { return };
         let targets: Vec<PeerId> =
@@ -308,21 +308,21 @@ impl Push {
         }
     }
 
-    /// Offers more pieces to the targets. They learn of these with the next periodic notification.
-    fn offer(&self) {
+    /// Offers more pieces to the targets. The next periodic notification announces them.
+    fn offer_pieces(&self) {
         let mut state = lock(&self.shared.state);
         if let Some(offers) = state.pushes.get_mut(&self.job.package) {
             while offers.poll_offer(Instant::now()).is_some() {}
         }
     }
 
-    fn on_event(&mut self, peer: PeerId, event: FromSource) {
+    fn on_event(&mut self, peer: PeerId, event: SourceEvent) {
         let Some(target) = self.targets.get_mut(&peer) else { return };
         let mut state = lock(&self.shared.state);
         let Some(offers) = state.pushes.get_mut(&self.job.package) else { return };
         let now = Instant::now();
         match event {
-            FromSource::Push(said) => {
+            SourceEvent::Push(said) => {
                 target.away_since = None;
                 if matches!(said, PushState::Refused(_) | PushState::Failed(_)) {
                     offers.handle_out(&peer);
@@ -332,25 +332,25 @@ impl Push {
                 if said == PushState::Ready && self.barrier_open {
                     target.send_command(Command::Install(self.job.id));
                 }
-                target.state = State::Said(said);
+                target.state = State::Reported(said);
             }
-            FromSource::Has(ranges) => {
+            SourceEvent::Has(ranges) => {
                 if !offers.is_up(&peer) {
                     offers.handle_up(now, peer, PieceSet::empty(self.manifest.piece_count()));
                 }
                 ranges.into_iter().for_each(|(first, end)| offers.handle_has(now, &peer, first..end));
             }
-            FromSource::Down => {
+            SourceEvent::Down => {
                 target.away_since.get_or_insert_with(Instant::now);
                 offers.handle_down(&peer);
             }
-            FromSource::Misbehaved(reason) => {
+            SourceEvent::Misbehaved(reason) => {
                 target.state = State::Misbehaved(reason);
                 target.send_command(Command::Detach(self.job.id));
                 offers.handle_out(&peer);
             }
             // A push fetches nothing, so it ignores these events.
-            FromSource::Up(_) | FromSource::Block { .. } | FromSource::Ended(..) => {}
+            SourceEvent::Up(_) | SourceEvent::Block { .. } | SourceEvent::Ended(..) => {}
         }
     }
 
@@ -363,7 +363,7 @@ impl Push {
         if self.activate_when.is_some() && !self.barrier_open {
             if with_us < needed {
                 let text = format!("only {with_us} of {all} can have it, {needed} must: nobody installs it");
-                return Some(Err(self.failed(text)));
+                return Some(Err(self.failure_error(text)));
             }
             if count(Target::is_ready) >= needed {
                 self.barrier_open = true;
@@ -375,10 +375,10 @@ impl Push {
         if with_us > done {
             return None;
         }
-        Some(if done >= needed { Ok(()) } else { Err(self.failed(format!("{done} of {all} have it"))) })
+        Some(if done >= needed { Ok(()) } else { Err(self.failure_error(format!("{done} of {all} have it"))) })
     }
 
-    fn failed(&self, what: String) -> LibraryError {
+    fn failure_error(&self, what: String) -> LibraryError {
         LibraryError::PushFailed(what + &self.describe_failures())
     }
 
@@ -400,9 +400,9 @@ impl Push {
         let state = lock(&self.shared.state);
         let failed = self.targets.iter().filter(|(_, target)| !target.can_succeed()).map(|(peer, target)| {
             let peer = peer.to_string();
-            format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.word())
+            format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.state_text())
         });
-        listed(failed.chain(self.excused.iter().map(Absent::describe)))
+        join_clauses(failed.chain(self.excused.iter().map(Absent::describe)))
     }
 
     fn report_progress(&self) {
@@ -416,12 +416,12 @@ impl Push {
                 peer_id,
                 bytes: if target.is_ready() { whole } else { offers.map_or(0, |offers| offers.have_bytes(peer)) },
                 rate: 0.0,
-                state: target.word(),
+                state: target.state_text(),
             }
         };
         let targets: Vec<SourceView> = self.targets.iter().map(view).collect();
         drop(state);
-        self.job.pushed(targets.iter().map(|target| target.bytes).sum(), targets);
+        self.job.set_push_progress(targets.iter().map(|target| target.bytes).sum(), targets);
     }
 }
 

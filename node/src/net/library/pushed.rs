@@ -23,16 +23,17 @@ pub(super) struct IncomingPush {
     offer: Offer,
     job: Result<Handling, String>,
     state: Option<PushState>,
-    told: PieceSet,
+    /// The pieces that were already announced to the pushing peer.
+    announced: PieceSet,
 }
 
 /// How an accepted push is being handled.
 #[derive(Debug)]
 enum Handling {
     /// No job is needed: this node already has the package.
-    Nothing,
-    /// Deferred until another job on the same title, which is being cancelled, has ended.
-    Later,
+    AlreadyHere,
+    /// Another job on the same title is being cancelled. The push waits until that job has ended.
+    Deferred,
     By(Arc<Job>),
 }
 
@@ -52,7 +53,7 @@ impl Shared {
         if let Err(reason) = &job {
             tracing::info!(%peer, name = offer.name, reason, "did not take a package that was pushed");
         }
-        IncomingPush { offer, job, state: None, told: PieceSet::empty(0) }
+        IncomingPush { offer, job, state: None, announced: PieceSet::empty(0) }
     }
 
     fn begin_pushed(self: &Arc<Self>, peer: PeerId, offer: &Offer) -> Result<Handling, String> {
@@ -61,11 +62,11 @@ impl Shared {
         }
         let title = Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
         // A fetched copy is checked by a new job, unless another job is already working on it.
-        if let Ok((_, _, local)) = self.here(offer.package)
-            && local.whole().is_some()
+        if let Ok((_, _, local)) = self.find_local(offer.package)
+            && local.intact_manifest().is_some()
             && (!local.fetched || lock(&self.state).jobs.is_busy(&offer.name))
         {
-            return Ok(Handling::Nothing);
+            return Ok(Handling::AlreadyHere);
         }
         {
             let state = lock(&self.state);
@@ -73,7 +74,7 @@ impl Shared {
                 return Ok(Handling::By(Arc::clone(job)));
             }
             if state.jobs.is_cancelling(&offer.name) {
-                return Ok(Handling::Later);
+                return Ok(Handling::Deferred);
             }
         }
         let kind = if offer.install { Kind::Install } else { Kind::Get };
@@ -85,7 +86,7 @@ impl Shared {
 
     /// The response to a request for a package's path; `None` if `request` is no such request, or `peer` may not push.
     pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
-        let (root, folder, _) = self.accept.permits(peer).then(|| self.here(request_id(request)).ok())??;
+        let (root, folder, _) = self.accept.permits(peer).then(|| self.find_local(request_id(request)).ok())??;
         Some(root.path.join(folder).display().to_string().into_bytes())
     }
 
@@ -108,7 +109,7 @@ impl Shared {
             let begun = self.get(Kind::Install, &package, true);
             let job = begun.map(|view| lock(&self.state).jobs.job(view.id).cloned());
             incoming.job = match job {
-                Ok(job) => Ok(job.map_or(Handling::Nothing, Handling::By)),
+                Ok(job) => Ok(job.map_or(Handling::AlreadyHere, Handling::By)),
                 Err(error) => Err(error.to_string()),
             };
         }
@@ -131,20 +132,20 @@ impl Shared {
         incoming: &mut IncomingPush,
         out: &mut Vec<u8>,
     ) {
-        if matches!(incoming.job, Ok(Handling::Later)) {
+        if matches!(incoming.job, Ok(Handling::Deferred)) {
             incoming.job = self.begin_pushed(peer, &incoming.offer);
         }
         if let Some(job) = incoming.job()
             && let Some(pushed) = &job.pushed
         {
-            *lock(&pushed.heard) = Instant::now();
+            *lock(&pushed.last_heard) = Instant::now();
         }
         let held = lock(&self.state).held.get(&incoming.offer.package).cloned();
         if let Some(have) = held.as_ref().filter(|_| incoming.job.is_ok()).map(Held::pieces) {
-            if incoming.told.len() != have.len() {
-                incoming.told = PieceSet::empty(have.len());
+            if incoming.announced.len() != have.len() {
+                incoming.announced = PieceSet::empty(have.len());
             }
-            put_new_pieces(id, &mut incoming.told, have, out);
+            put_new_pieces(id, &mut incoming.announced, have, out);
         }
         let state = self.push_state(incoming);
         if incoming.state.as_ref() != Some(&state) {
@@ -156,7 +157,7 @@ impl Shared {
     fn push_state(&self, incoming: &IncomingPush) -> PushState {
         let job = match &incoming.job {
             Err(reason) => return PushState::Refused(shortened(reason.clone())),
-            Ok(Handling::Later) => return PushState::Fetching,
+            Ok(Handling::Deferred) => return PushState::Fetching,
             Ok(_) => incoming.job(),
         };
         let holding = self.holding(&incoming.offer);

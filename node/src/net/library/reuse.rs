@@ -1,5 +1,5 @@
-//! Filling a download with the pieces that are on this machine already: in the version that it replaces, in its
-//! `local/`, or in any other package under any name. Each is checked like a piece from a peer.
+//! Fills a download with pieces that are already on this machine. They may come from the version being replaced, from
+//! its `local/` folder, or from any other package. Each is verified like a piece from a peer.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -71,7 +71,8 @@ pub(super) fn fill(
             copier.copy(&donor.root, &path_of(&donor.folder, file.path.as_str()), pieces)?;
         }
     }
-    // Also try files that no manifest lists, or whose first piece has another hash because they grew beyond one piece.
+    // Also try the files at the same paths. No manifest may list them, or a file may have grown beyond one piece, which
+    // changes the hash of its first piece.
     for dir in [folder.to_owned(), path_of(folder, INSTALLED_DIR)] {
         if root.library.store().metadata(&dir).is_ok_and(|found| found.is_some()) {
             for (index, file) in manifest.files().iter().enumerate() {
@@ -123,7 +124,7 @@ impl Copier<'_> {
                 Err(TransactionError::Piece(_)) => continue,
                 written => self.stored += u64::from(written?) * self.buffer.len() as u64,
             }
-            self.job.bytes(self.stored, self.download.manifest().bytes());
+            self.job.set_bytes(self.stored, self.download.manifest().bytes());
             if self.download.is_checkpoint_due(Instant::now()) {
                 self.download.checkpoint()?;
             }

@@ -109,8 +109,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The pre-release stage that the first word of `run` denotes, if any. A single letter counts only if `numbered`, that
-/// is, followed by a number: `1.0b2` comes before `1.0`, but `1.0b` after it.
+/// The pre-release stage that the first word of `run` denotes, if any. `numbered` says that a number follows. Only then
+/// does a single letter count: `1.0b2` comes before `1.0`, but `1.0b` after it.
 fn stage(run: &str, numbered: bool) -> Option<u8> {
     let word = run.split(|char: char| !char.is_alphabetic()).find(|word| !word.is_empty())?.to_lowercase();
     match &*word {

@@ -18,7 +18,7 @@ use super::{
     jobs::{Kind, Pushed},
     lock,
     root::{Content, Fault, Purpose, Root},
-    source::What,
+    source::BlobKind,
 };
 use crate::{
     library::{
@@ -37,7 +37,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before a failed catalog fetch is retried.
 const CATALOG_RETRY: Duration = Duration::from_secs(2);
 /// Interval at which peers are asked for the manifests of folders that lack a receipt.
-const IDENTIFY_EVERY: Duration = Duration::from_secs(1);
+const RESTORE_RECEIPTS_EVERY: Duration = Duration::from_secs(1);
 
 impl Shared {
     /// This node's complete or partial copy of `package`, if the package is advertised to peers.
@@ -65,7 +65,7 @@ impl Shared {
         for root in state.roots() {
             for (folder, local) in &*root.packages() {
                 let entry = local.entry();
-                let Some(manifest) = local.whole().cloned() else {
+                let Some(manifest) = local.intact_manifest().cloned() else {
                     damaged.insert(entry.package, entry);
                     continue;
                 };
@@ -86,7 +86,7 @@ impl Shared {
         offered.retain(|entry| self.allow.permits(entry));
         let damaged: BTreeSet<PackageId> = damaged.into_keys().collect();
         let is_known = |state: &State, own: &[Entry], offered: &[Entry]| {
-            state.offered
+            state.has_announced
                 && state.own.entries() == own
                 && state.announced.entries() == offered
                 && state.damaged == damaged
@@ -96,7 +96,8 @@ impl Shared {
         }
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let revision = clock.max(state.own.revision() + 1);
-        let own = Catalog::new(revision, entries.clone()).unwrap_or_else(|_| self.fitting(&state, revision, entries));
+        let own = Catalog::new(revision, entries.clone())
+            .unwrap_or_else(|_| self.truncated_catalog(&state, revision, entries));
         for root in state.roots() {
             let packages = root.packages();
             let mut left_out = packages.values().filter(|local| own.entry(local.package()).is_none());
@@ -114,15 +115,15 @@ impl Shared {
             return;
         }
         (state.own, state.announced) = (own, Catalog::fitting(revision, offered));
-        (state.damaged, state.offered) = (damaged, true);
-        state.changed = true;
+        (state.damaged, state.has_announced) = (damaged, true);
+        state.has_unreported_change = true;
         drop(state);
-        self.offer.notify_one();
+        self.catalog_changed.notify_one();
     }
 
     /// Builds a truncated catalog when not all packages fit. Packages on the allow list have priority, then packages that
     /// the previous catalog listed; ties are ordered by title.
-    fn fitting(&self, state: &State, revision: u64, mut entries: Vec<Entry>) -> Catalog {
+    fn truncated_catalog(&self, state: &State, revision: u64, mut entries: Vec<Entry>) -> Catalog {
         let all = entries.len();
         entries.sort_by_cached_key(|entry| {
             (!self.allow.permits(entry), state.own.entry(entry.package).is_none(), entry.title.clone())
@@ -139,7 +140,7 @@ impl Shared {
     /// Emits a `LibraryChanged` event if anything has changed since the last call.
     fn report_changes(&self) {
         let mut state = lock(&self.state);
-        if !std::mem::take(&mut state.changed) {
+        if !std::mem::take(&mut state.has_unreported_change) {
             return;
         }
         let titles = state.merged.titles(&state.own);
@@ -160,7 +161,7 @@ impl Shared {
             tokio::select! {
                 () = self.stop.cancelled() => return,
                 _ = tick.tick() => self.report_changes(),
-                () = self.offer.notified() => {
+                () = self.catalog_changed.notified() => {
                     let digest = lock(&self.state).announced.digest();
                     self.port.offer(digest).await;
                 }
@@ -179,7 +180,7 @@ impl Shared {
                 let mut state = lock(&self.state);
                 for gone in known.difference(&now) {
                     state.merged.handle_row(*gone, None);
-                    state.changed = true;
+                    state.has_unreported_change = true;
                 }
                 state.labels.clear();
                 state.members.clear();
@@ -218,11 +219,11 @@ impl Shared {
 
     async fn fetch_catalog(self: &Arc<Self>, digest: [u8; 32], peers: &[PeerId]) -> bool {
         for peer in peers.iter().take(3) {
-            let asked = timeout(CATALOG_TIMEOUT, self.question(*peer, What::Catalog(digest)));
+            let asked = timeout(CATALOG_TIMEOUT, self.question(*peer, BlobKind::Catalog(digest)));
             let Ok(Some(Ok(bytes))) = asked.await else { continue };
             let mut state = lock(&self.state);
             let taken = state.merged.handle_catalog(&bytes);
-            state.changed |= taken.is_ok();
+            state.has_unreported_change |= taken.is_ok();
             drop(state);
             match taken {
                 Ok(()) => return true,
@@ -232,14 +233,14 @@ impl Shared {
         false
     }
 
-    /// Asks peers for the manifests of fetched folders that lack a receipt, until the node stops.
-    pub(super) async fn identify_folders(self: Arc<Self>) {
+    /// Periodically restores missing receipts from the manifests of peers, until the node stops.
+    pub(super) async fn restore_receipts(self: Arc<Self>) {
         let identify = async {
             loop {
-                sleep(IDENTIFY_EVERY).await;
+                sleep(RESTORE_RECEIPTS_EVERY).await;
                 let damaged = lock(&self.state).damaged.clone();
                 for package in damaged {
-                    self.identify(package).await;
+                    self.restore_receipt(package).await;
                 }
             }
         };
@@ -247,22 +248,22 @@ impl Shared {
     }
 
     /// Restores the missing receipt of `package`, if a peer can supply the manifest.
-    pub(super) async fn identify(self: &Arc<Self>, package: PackageId) {
-        let Ok((root, folder, local)) = self.here(package) else { return };
+    pub(super) async fn restore_receipt(self: &Arc<Self>, package: PackageId) {
+        let Ok((root, folder, local)) = self.find_local(package) else { return };
         if !matches!(local.content, Content::Unknown(_)) {
             return;
         }
         let holders = lock(&self.state).merged.holders(package).map(|(peer, _)| peer).collect();
         let manifest = self.manifest_of_any(holders, package, &mut BTreeSet::new()).await;
         let (Some(manifest), stop) = (manifest, self.stop.clone()) else { return };
-        root.operate(self, move |root| root.identify(&folder, manifest, &|| !stop.is_cancelled())).await;
+        root.operate(self, move |root| root.restore_receipt(&folder, manifest, &|| !stop.is_cancelled())).await;
         self.refresh();
     }
 
     /// Resumes an interrupted download.
     pub(super) async fn resume(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId) {
         let reading = Arc::clone(root);
-        let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.wanted(&folder, package))).await;
+        let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.saved_purpose(&folder, package))).await;
         let Ok(Some(purpose)) = wanted else {
             tracing::warn!(root = %root.path.display(), %package, "it is not known what a download was for");
             return;

@@ -39,14 +39,14 @@ use crate::{
     net::fs_store::FsFile,
 };
 
-/// Maximum bytes read from disk and written to a peer in one batch. Each peer needs three times this much memory.
+/// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes three times this much memory.
 const BATCH_BYTES: u64 = 512 * 1024;
 /// Target time for writing a batch. The batch size shrinks if a write takes longer, and grows if it takes less than a
 /// quarter of this. Batches are kept short because data in flight cannot be cancelled.
 const BATCH_TIME: Duration = Duration::from_millis(100);
 /// Maximum batches scheduled for a peer but not yet written. Scheduled data is no longer subject to fair sharing.
 const QUEUED_BATCHES_MAX: u64 = 2;
-/// With more blocks than this scheduled for a peer but not yet written, its requests are refused as busy.
+/// If a peer's send queue holds more blocks than this, its requests are refused as busy.
 const QUEUED_BLOCKS_MAX: usize = 8192;
 /// Capacity of the queue of responses to a peer, each of at most 128 KiB.
 const ANSWERS_MAX: usize = 16;
@@ -155,7 +155,7 @@ enum SessionError {
 
 impl Shared {
     /// Serves a peer until its stream ends. Any earlier stream of that peer is closed.
-    pub(super) fn answer(self: &Arc<Self>, asking: Asking) {
+    pub(super) fn serve_peer(self: &Arc<Self>, asking: Asking) {
         let Asking { peer, stream, activity } = asking;
         let number = self.serving.next.fetch_add(1, Ordering::Relaxed);
         let session = Arc::new(PeerSession {
@@ -180,7 +180,7 @@ impl Shared {
             let follows = Mutex::new(Follows::default());
             let error = tokio::select! {
                 () = stop.cancelled() => None,
-                Err(error) = shared.read_asks(&session, from_peer, &answers, &follows, &activity) => Some(error),
+                Err(error) = shared.read_requests(&session, from_peer, &answers, &follows, &activity) => Some(error),
                 Err(error) = shared.read_blocks(&session, &blocks) => Some(error),
                 Err(error) = shared.write_answers(&session, to_peer, queue, read) => Some(error),
                 () = shared.notify_followers(peer, &answers, &follows) => None,
@@ -197,7 +197,7 @@ impl Shared {
         });
     }
 
-    async fn read_asks(
+    async fn read_requests(
         self: &Arc<Self>,
         session: &Arc<PeerSession>,
         mut stream: impl AsyncRead + Unpin,
@@ -235,9 +235,9 @@ impl Shared {
                 },
                 Ask::Follow(id, package) => match self.held(package) {
                     Some(held) if !lock(follows).is_full() => {
-                        let told = self.told(&session.peer, &held);
-                        send_blob(id, &told.to_bytes(), answers).await;
-                        lock(follows).packages.insert(id, Follow { package, told });
+                        let announced = self.advertised_pieces(&session.peer, &held);
+                        send_blob(id, &announced.to_bytes(), answers).await;
+                        lock(follows).packages.insert(id, Follow { package, announced });
                     }
                     _ => Answer::Gone(id).put(&mut out),
                 },
@@ -350,7 +350,7 @@ impl Shared {
             if lock(&self.serving.sessions).get(&session.peer).is_none_or(|current| current.number != session.number) {
                 return Err(SessionError::Replaced);
             }
-            let (parts, bytes) = session.take();
+            let (parts, bytes) = session.take_batch();
             if parts.is_empty() {
                 session.wake.notified().await;
                 continue;
@@ -470,7 +470,7 @@ impl Shared {
 
 impl PeerSession {
     /// Dequeues the parts of the next batch, and returns them with their size in bytes.
-    fn take(&self) -> (Vec<Part>, u64) {
+    fn take_batch(&self) -> (Vec<Part>, u64) {
         let mut send_queue = lock(&self.send_queue);
         let (mut parts, mut bytes) = (Vec::new(), 0);
         while bytes < send_queue.batch_bytes

@@ -14,7 +14,7 @@ use super::{
     operations::{Found, short_id},
     root::Content,
     selector::compare_versions,
-    source::What,
+    source::BlobKind,
 };
 use crate::{
     library::{
@@ -27,7 +27,7 @@ use crate::{
 
 /// Timeout for asking peers for the authors of a package.
 const AUTHORS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time left for the other peers to respond, after the first response that names an author.
+/// After the first response that names an author, the other peers have this long to respond.
 const AUTHORS_GRACE: Duration = Duration::from_millis(300);
 /// Maximum number of versions that an update considers, newest first.
 const CANDIDATES_MAX: usize = 16;
@@ -52,7 +52,7 @@ impl Shared {
         package: PackageId,
         peers: &[PeerId],
     ) -> (Vec<Author>, Vec<PeerId>) {
-        let ask = |peer: PeerId| async move { (peer, self.question(peer, What::Authors(package)).await) };
+        let ask = |peer: PeerId| async move { (peer, self.question(peer, BlobKind::Authors(package)).await) };
         let mut asked: FuturesUnordered<_> = peers.iter().copied().take(AUTHORS_MAX).map(ask).collect();
         let (mut authors, mut informed, mut deadline) = (Vec::new(), Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
         while let Ok(Some((peer, answer))) = timeout_at(deadline, asked.next()).await {
@@ -85,7 +85,7 @@ impl Shared {
         let order = |version: &ListedVersion| compare_versions(&version.version, &here.version);
         let others = versions.iter().filter(|version| !is_in_place(version) && order(version) != Ordering::Less);
         let others: Vec<&ListedVersion> = others.take(CANDIDATES_MAX).collect();
-        let (root, folder, local) = self.here(here.package)?;
+        let (root, folder, local) = self.find_local(here.package)?;
         let mut current = Current {
             provenance: Provenance { authors: local.authors().to_vec(), holders: here.peers.clone() },
             sources: root.sources(&folder, here.package),
@@ -103,13 +103,13 @@ impl Shared {
             let damage = local.damage().map(|damage| format!("{damage}; `banyan library get` mends it"));
             let title = (name, &*here.version);
             let job = lock(&self.state).jobs.begin(Kind::Update, here.package, title, &self.port, None)?;
-            job.bytes(here.bytes, here.bytes);
+            job.set_bytes(here.bytes, here.bytes);
             job.note([format!("{name} {} is here already", here.version)].into_iter().chain(refused).chain(damage));
             job.end(Ok(()));
             return Ok(job.view());
         };
         accepted.retain(|(version, _)| compare_versions(&version.version, &newest).is_eq());
-        // Among packages with the same version, the one that an author itself holds is the latest.
+        // If several packages have the same version, prefer those that an author still holds: they are the latest.
         let is_firsthand = |from: &Provenance| from.authors.iter().any(|author| from.holders.contains(&author.peer));
         if accepted.iter().any(|(_, from)| is_firsthand(from)) {
             accepted.retain(|(_, from)| is_firsthand(from));

@@ -17,8 +17,8 @@ use super::{
 };
 use crate::library::transaction::Cancel;
 
-/// All folders are read this often, even if no change was seen.
-const RESCAN: Duration = Duration::from_secs(300);
+/// All folders are scanned this often, even if no change was seen.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before retrying a scan that yielded to an operation.
 const SCAN_RETRY: Duration = Duration::from_millis(500);
 /// Minimum interval between checks of the pending changes, since copying many files adds changes constantly.
@@ -48,7 +48,7 @@ impl Shared {
                     () = self.stop.cancelled() => {}
                     () = root.closed_token.cancelled() => {}
                     () = sleep_until(next.into()) => {}
-                    () = root.changed.notified() => sleep(CHANGES_EVERY).await,
+                    () = root.change_signal.notified() => sleep(CHANGES_EVERY).await,
                 }
                 continue;
             }
@@ -58,7 +58,7 @@ impl Shared {
                 if is_whole { scanned.scan(&stop) } else { scanned.scan_changed(&stop) }
             };
             match self.spawn_blocking(scan).await {
-                Ok(Ok(())) if is_whole => rescan_at = Instant::now() + RESCAN,
+                Ok(Ok(())) if is_whole => rescan_at = Instant::now() + RESCAN_INTERVAL,
                 Ok(Ok(())) => {}
                 _ if self.stop.is_cancelled() => return,
                 _ => sleep(SCAN_RETRY).await,
@@ -68,7 +68,7 @@ impl Shared {
         }
     }
 
-    /// After each scan, tries to unpack the archives that are new in packages made here.
+    /// After each scan, test-installs the user-created packages whose archives have changed.
     async fn check_archives(self: Arc<Self>, root: Arc<Root>, scanned: Arc<Notify>) {
         let cancel = Cancel::default();
         let check = async {

@@ -1,4 +1,4 @@
-//! The addresses in TXT records: which ones this node offers on an interface, and which ones of a peer it dials.
+//! The addresses in TXT records: selects the local addresses to announce, and the addresses of a peer to dial.
 
 use std::net::IpAddr;
 
@@ -33,7 +33,11 @@ pub(super) fn offer(me: &Libp2pId, listening: &[Multiaddr], interface: &Interfac
 }
 
 /// Parses a TXT record sent by `from`. Returns the peer that it names, and the addresses to dial.
-pub(super) fn heard(texts: &[String], from: IpAddr, interface: &Interface) -> Option<(Libp2pId, Vec<Multiaddr>)> {
+pub(super) fn parse_record(
+    texts: &[String],
+    from: IpAddr,
+    interface: &Interface,
+) -> Option<(Libp2pId, Vec<Multiaddr>)> {
     let claimed = texts.iter().filter_map(|text| {
         let address: Multiaddr = text.strip_prefix(KEY)?.parse().ok()?;
         let Ok(Shape { host: Name::Ip(ip), zone: None, peer, .. }) = resolve::dialable(&address) else { return None };
@@ -65,8 +69,8 @@ pub(super) fn heard(texts: &[String], from: IpAddr, interface: &Interface) -> Op
     (!addresses.is_empty()).then_some((peer, addresses))
 }
 
-/// Whether `ip` may be in another local network, whose mDNS the router `from` repeats. A packet on the LAN must not
-/// make nodes dial arbitrary IPv4 hosts on the internet.
+/// Whether `ip` may be in another local network, from which the router `from` forwards mDNS packets. A packet on the
+/// LAN must not make nodes dial arbitrary IPv4 hosts on the internet.
 fn may_be_reflected(ip: IpAddr, from: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => v4.is_private() || Subnet { ip: from, prefix_bits: 16 }.contains(ip),
@@ -105,7 +109,7 @@ mod tests {
         let (peer, interface) = (Libp2pId::random(), eth0(&[("10.0.0.1", 24), ("fe80::1", 64)]));
         let dialled = |claimed: &[&str], from: &str| {
             let texts: Vec<String> = claimed.iter().map(|host| format!("dnsaddr={host}/tcp/1/p2p/{peer}")).collect();
-            let (_, addresses) = heard(&texts, from.parse().expect("an address"), &interface)?;
+            let (_, addresses) = parse_record(&texts, from.parse().expect("an address"), &interface)?;
             Some(
                 addresses.iter().map(|address| address.to_string().replace("/tcp/1", "")).collect::<Vec<_>>().join(" "),
             )

@@ -1,7 +1,7 @@
 //! The sockets of multicast DNS; the protocol is in `banyan_proto::mdns`.
 //!
-//! Each interface has a socket and a task for IPv4 and for IPv6. A question must go out on all of them, and only the interface
-//! tells where a link-local address is: two laptops on a cable have no other addresses.
+//! Each interface has a socket and a task for IPv4 and for IPv6. A query must be sent on every interface. A link-local
+//! address is usable only together with its interface, and two laptops on a cable have no other addresses.
 
 mod addresses;
 
@@ -38,7 +38,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const FOUND_MAX: usize = 1024;
 /// Pause after an error of a socket, as when the network is down.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
-/// Longest wait for the goodbyes to be sent.
+/// Timeout for sending the mDNS goodbye packets.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A peer discovered by mDNS.
@@ -58,7 +58,7 @@ pub(super) struct Found {
 struct Shared {
     listening: Vec<Multiaddr>,
     has_enough_peers: bool,
-    /// The last instance to be reconfirmed, and when that was asked for.
+    /// The latest request to reconfirm an instance: its name, and the time of the request.
     to_reconfirm: Option<(Name, Instant)>,
 }
 
@@ -107,7 +107,7 @@ impl Mdns {
         self.shared.send_modify(|shared| shared.to_reconfirm = Some((instance, now)));
     }
 
-    /// Says goodbye on all interfaces.
+    /// Sends an mDNS goodbye on all interfaces, and stops their tasks.
     pub(super) async fn stop(self) {
         drop(self.shared);
         let tasks = self.tasks.into_values().map(|(_, task)| task);
@@ -151,7 +151,7 @@ impl Mdns {
     }
 }
 
-/// A socket that has joined the group on one interface, and the group's address.
+/// Opens a socket that joins the multicast group on `interface`. Also returns the group's address.
 fn open(interface: &Interface, v6: bool) -> io::Result<(UdpSocket, SocketAddr)> {
     let socket = Socket::new(if v6 { Domain::IPV6 } else { Domain::IPV4 }, Type::DGRAM, None)?;
     // The port is shared with other mDNS software on this machine.
@@ -235,7 +235,7 @@ impl Task {
                 Output::Unicast(to, packet) if self.interface.is_on_link(to.ip()) => self.send(&packet, to).await,
                 Output::Unicast(..) => {}
                 Output::Found { instance, texts, ttl, from } => {
-                    let heard = addresses::heard(&texts, from, &self.interface);
+                    let heard = addresses::parse_record(&texts, from, &self.interface);
                     if let Some((peer, addresses)) = heard.filter(|(peer, _)| *peer != self.me) {
                         // If the queue is full, the peer is discovered again at the next refresh.
                         let _ = self.found_sender.try_send(Found { peer, instance, addresses, ttl });

@@ -1,11 +1,11 @@
 //! A connection, and the tasks that drive it.
 //!
-//! libp2p polls each connection in a task of its own, which would add two task switches to every hop. So a stream that
-//! is written or read drives its connection itself, and the socket wakes a stream that reads through [`driving`]
-//! instead of the connection's task. That stream's data goes straight between the socket and the caller, with no buffer
-//! between.
+//! libp2p polls each connection in a task of its own, which would add two task switches to every hop. To avoid them, a
+//! stream *drives* its connection: its reads and writes do the socket I/O themselves. If a stream is read through
+//! [`driving`], the socket wakes its reader instead of the connection's task. That stream's data passes between the
+//! socket and the caller without an intermediate buffer.
 //!
-//! Reading never waits for writing: answers wait in a bounded queue. So two full ends cannot deadlock.
+//! Reading never waits for writing: responses go into a bounded queue. So two ends with full sockets cannot deadlock.
 
 use std::{
     cell::Cell,
@@ -31,9 +31,10 @@ use super::{
     session::{Body, Session, StreamId},
 };
 
-/// The read sizes for data that is buffered for a stream not being read, and for discarded data of a dropped stream.
-const KEEP_BYTES: usize = 64 * 1024;
-const SKIP_BYTES: usize = 4 * 1024;
+/// The size of one read of data that must be buffered, because its stream is not being read.
+const BUFFERED_READ_BYTES: usize = 64 * 1024;
+/// The size of one read of data that is discarded, because its stream was dropped.
+const DISCARDED_READ_BYTES: usize = 4 * 1024;
 /// Maximum frames read before yielding to other tasks.
 const FRAMES_MAX: usize = 64;
 
@@ -67,7 +68,7 @@ struct Readable {
 #[derive(Debug)]
 struct Writable {
     task: Arc<AtomicWaker>,
-    /// Whether frames are pending that no writer will send.
+    /// Whether queued frames wait for the socket. If so, the connection's task is woken to send them.
     has_unsent_frames: AtomicBool,
     writers: Mutex<Vec<Waker>>,
 }
@@ -207,18 +208,18 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         }
     }
 
-    /// Processes incoming frames. Data of the `direct` stream goes into its buffer; returns the number of those bytes.
-    pub(super) fn take_in(&mut self, direct: Option<Direct<'_>>) -> usize {
-        let opened = self.session.opened();
-        let count = self.take_frames(direct);
-        if self.session.opened() > opened {
+    /// Processes incoming frames. Returns the number of bytes that were read into the buffer of the `direct` stream.
+    pub(super) fn process_incoming(&mut self, direct: Option<Direct<'_>>) -> usize {
+        let opened = self.session.backlog_len();
+        let count = self.process_frames(direct);
+        if self.session.backlog_len() > opened {
             // Wake the connection's task to accept the new streams, since the caller may be a stream's reader.
             self.writable.task.wake();
         }
         count
     }
 
-    fn take_frames(&mut self, mut direct: Option<Direct<'_>>) -> usize {
+    fn process_frames(&mut self, mut direct: Option<Direct<'_>>) -> usize {
         let (now, mut frames, mut count) = (Instant::now(), 0, 0);
         self.session.ping_if_due(now);
         while self.failed.is_none() && frames < FRAMES_MAX {
@@ -273,7 +274,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, violation)));
                 }
             }
-            if self.session.gone {
+            if self.session.remote_went_away {
                 self.fail(io::ErrorKind::ConnectionAborted);
             }
         }
@@ -296,12 +297,14 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
     /// Buffers part of the incoming payload for a stream that is not being read.
     fn buffer_body(&mut self) -> Poll<io::Result<usize>> {
         let Some(Body { stream, left, .. }) = self.body else { return Poll::Ready(Ok(0)) };
-        let Some(mut kept) = self.session.take_received(stream) else { return self.read_body(&mut [0; SKIP_BYTES]) };
+        let Some(mut kept) = self.session.take_received(stream) else {
+            return self.read_body(&mut [0; DISCARDED_READ_BYTES]);
+        };
         let before = kept.len();
-        kept.resize(before + left.min(KEEP_BYTES), 0);
+        kept.resize(before + left.min(BUFFERED_READ_BYTES), 0);
         let read = self.read_body(&mut kept[before..]);
         kept.truncate(before + if let Poll::Ready(Ok(read)) = read { read } else { 0 });
-        self.session.keep(stream, kept);
+        self.session.restore_received(stream, kept);
         read
     }
 
@@ -334,7 +337,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
     pub(super) fn poll_out(&mut self) -> Poll<io::Result<()>> {
         let owed = !self.session.out.is_empty();
         if owed {
-            // Set until all frames are sent: a woken writer may not send them, so the connection's task must wake too.
+            // A woken writer might not send these frames. So until they are sent, the connection's task must also be woken.
             self.writable.has_unsent_frames.store(true, Ordering::Relaxed);
             ready!(self.poll_drained())?;
             self.write(&[], 0)?;

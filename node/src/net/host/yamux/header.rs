@@ -13,7 +13,7 @@ pub(super) const RST: u16 = 8;
 pub(super) enum Kind {
     /// `length` bytes of the stream follow.
     Data,
-    /// The remote may be sent `length` bytes more on the stream.
+    /// The frame's sender accepts `length` more bytes on the stream.
     WindowUpdate,
     /// A ping, to be answered with the same `length`. It belongs to no stream.
     Ping,

@@ -60,7 +60,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
         let mut connection = self.shared.lock();
         let mut next = connection.session.accept();
         if next.is_none() {
-            connection.take_in(None);
+            connection.process_incoming(None);
             connection.send_out();
             next = connection.session.accept();
         }
@@ -84,7 +84,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
         self.shared.task.register(cx.waker());
         let mut connection = self.shared.lock();
-        connection.take_in(None);
+        connection.process_incoming(None);
         if let Poll::Ready(Err(error)) = connection.poll_out() {
             return Poll::Ready(Err(error));
         }

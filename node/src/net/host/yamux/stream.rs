@@ -18,7 +18,7 @@ use super::{
 use crate::{net::writing::BATCH_BYTES, relay::frame::CHUNK_BYTES_MAX};
 
 /// The largest frame sent: a batch, its last chunk (which may exceed the batch limit), and their headers. Any excess
-/// would cost another frame and system call. A hop carries 2 to 2.5 times as much with 128 KiB as with 16 KiB.
+/// would cost another frame and system call. Throughput with 128 KiB frames is 2 to 2.5 times that with 16 KiB frames.
 pub(in super::super) const FRAME_BYTES: usize = BATCH_BYTES + CHUNK_BYTES_MAX + 1024;
 
 /// A write below this size is buffered until the next larger write or a flush.
@@ -78,7 +78,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncRead for Substream<C> {
         let mut connection = this.shared.lock();
         let flow = connection.session.flow(this.id);
         let count = if flow.received.is_empty() && !flow.read_closed {
-            connection.take_in(Some(Direct { stream: this.id, buffer }))
+            connection.process_incoming(Some(Direct { stream: this.id, buffer }))
         } else {
             flow.read(buffer)
         };
@@ -110,7 +110,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Substream<C> {
         let total = parts.iter().map(|part| part.len()).sum::<usize>().min(FRAME_BYTES);
         let mut connection = self.shared.lock();
         if connection.session.flow(self.id).credit == 0 {
-            connection.take_in(None);
+            connection.process_incoming(None);
         }
         let flow = connection.session.flow(self.id);
         if flow.write_closed {

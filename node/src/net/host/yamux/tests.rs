@@ -355,7 +355,7 @@ impl Unbound {
     }
 
     /// Lets the other end take in everything that has come.
-    async fn take_in(&mut self) -> Poll<io::Result<StreamMuxerEvent>> {
+    async fn process_incoming(&mut self) -> Poll<io::Result<StreamMuxerEvent>> {
         let far = &mut self.far;
         let mut result = Poll::Pending;
         poll_fn(|cx| {
@@ -436,7 +436,7 @@ async fn streams_that_nobody_accepts_are_bounded_and_one_too_many_is_reset() {
         for _ in 0..=BACKLOG_MAX {
             ends.open().await;
         }
-        assert!(ends.take_in().await.is_pending(), "the connection lives");
+        assert!(ends.process_incoming().await.is_pending(), "the connection lives");
         let mut accepted = Vec::new();
         poll_fn(|cx| {
             while let Poll::Ready(stream) = ends.far.poll_inbound_unpin(cx) {
@@ -462,9 +462,9 @@ async fn a_connection_carries_a_thousand_streams_each_way_and_who_opens_more_is_
             ends.open().await;
             accepted.push(accept(&mut ends.far).await);
         }
-        assert!(ends.take_in().await.is_pending(), "it lives");
+        assert!(ends.process_incoming().await.is_pending(), "it lives");
         ends.open().await;
-        assert!(matches!(ends.take_in().await, Poll::Ready(Err(_))), "the connection ends");
+        assert!(matches!(ends.process_incoming().await, Poll::Ready(Err(_))), "the connection ends");
         assert_eq!(ends.answers().await.last().map(|header| header.kind), Some(header::Kind::GoAway));
     };
     tokio::task::unconstrained(test).await;

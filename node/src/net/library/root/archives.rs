@@ -1,6 +1,7 @@
-//! Trial installs of locally made packages, so that the author learns of archives that other nodes could not unpack.
+//! Test installs of packages that were created on this node. They warn the author of archives that other nodes could
+//! not unpack.
 //!
-//! A trial reads the whole package, so its result is kept on the disk until the archives or the sentinel change.
+//! A test reads the whole package, so its result is cached on disk until the archives or the sentinel change.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// The file with the results.
-const CHECKS: &str = ".banyan/archives";
+const CHECKS_FILE: &str = ".banyan/archives";
 const CHECKS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The results, by folder.
@@ -36,13 +37,13 @@ struct Check {
 impl Checks {
     /// Loads the saved results; a missing or invalid file gives none. Blocks.
     pub(super) fn load(store: &impl Store) -> Self {
-        let bytes = read_all(store, CHECKS, CHECKS_BYTES_MAX).ok().flatten().unwrap_or_default();
+        let bytes = read_all(store, CHECKS_FILE, CHECKS_BYTES_MAX).ok().flatten().unwrap_or_default();
         ciborium::from_reader(&bytes[..]).unwrap_or_default()
     }
 }
 
-/// A hash of all that a trial depends on: the names of all files, and the content of archives and sentinel. `None`: the
-/// package has no archive.
+/// A hash of the inputs of a test install: all file names, and the content of the archives and the sentinel. `None` if
+/// the package has no archive.
 fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
     let (mut hasher, mut has_archive) = (blake3::Hasher::new(), false);
     for file in manifest.files() {
@@ -57,7 +58,7 @@ fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
 }
 
 impl Root {
-    /// The problems found by trial installs, each prefixed with its folder.
+    /// The problems found by test installs, each prefixed with its folder.
     pub(super) fn archive_problems(&self) -> Vec<String> {
         let checks = lock(&self.checks);
         let of_folder = |(folder, check): (&String, &Check)| -> Vec<String> {
@@ -66,7 +67,7 @@ impl Root {
         checks.0.iter().flat_map(of_folder).collect()
     }
 
-    /// Runs trial installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
+    /// Runs test installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
     pub(in crate::net::library) fn check_archives(&self, cancel: &Cancel) {
         let mut has_changed = false;
         for folder in std::mem::take(&mut *lock(&self.unchecked)) {
@@ -99,7 +100,7 @@ impl Root {
             let mut bytes = Vec::new();
             ciborium::into_writer(&*checks, &mut bytes).expect("writing to memory does not fail");
             drop(checks);
-            if let Err(error) = replace_file(self.library.store(), CHECKS, &bytes) {
+            if let Err(error) = replace_file(self.library.store(), CHECKS_FILE, &bytes) {
                 tracing::debug!(%error, "archives will be tried again at the next start");
             }
         }

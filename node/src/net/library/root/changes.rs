@@ -1,13 +1,14 @@
-//! Which folders of a root have changed, and when each is due to be read again. No IO, and time is an argument.
+//! Tracks the changed folders of a root, and schedules their scans. No IO, and time is an argument.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-/// A folder is read when nothing in it has changed for this long.
+/// The quiet period: a folder is scanned when nothing in it has changed for this long.
 const QUIET: Duration = Duration::from_millis(700);
-/// The quiet period if other files changed after the sentinel: the package may be being copied in, sentinel first.
+/// The longer quiet period if other files changed after the sentinel. A copy that wrote the sentinel first may still be
+/// running.
 pub(super) const QUIET_UNMARKED: Duration = Duration::from_secs(3);
 /// The interval between checks of a folder that never becomes quiet.
 const BUSY_EVERY: Duration = Duration::from_secs(5);
@@ -23,15 +24,15 @@ pub(in crate::net::library) enum Change {
     Partial,
 }
 
-/// Why a folder is read.
+/// Why a folder is scanned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::net::library) enum Due {
+pub(in crate::net::library) enum ScanReason {
     /// No change has been seen for a while.
     Quiet,
     /// The folder keeps changing.
     Busy,
     /// The user has declared the folder complete.
-    Asked,
+    Requested,
 }
 
 /// The folders with changes that were not read yet.
@@ -74,14 +75,14 @@ impl Changes {
     }
 
     /// Returns the folders that are due for a scan. A folder that is still changing stays pending.
-    pub(super) fn poll_due(&mut self, now: Instant) -> Vec<(String, Due)> {
+    pub(super) fn poll_due(&mut self, now: Instant) -> Vec<(String, ScanReason)> {
         let mut due = Vec::new();
         self.folders.retain(|folder, pending| {
             if pending.quiet_at <= now {
-                due.push((folder.clone(), Due::Quiet));
+                due.push((folder.clone(), ScanReason::Quiet));
             } else if pending.busy_at <= now {
                 pending.busy_at = now + BUSY_EVERY;
-                due.push((folder.clone(), Due::Busy));
+                due.push((folder.clone(), ScanReason::Busy));
             }
             pending.quiet_at > now
         });
@@ -108,10 +109,10 @@ mod tests {
             due.extend(changes.poll_due(now));
             changes.handle_change(now, "copying", Change::Partial);
         }
-        assert_eq!(due, [("done".to_owned(), Due::Quiet), ("copying".to_owned(), Due::Busy)]);
+        assert_eq!(due, [("done".to_owned(), ScanReason::Quiet), ("copying".to_owned(), ScanReason::Busy)]);
         let quiet = changes.poll_timeout().expect("one is pending");
         assert_eq!(quiet, start + BUSY_EVERY + QUIET_UNMARKED);
-        assert_eq!(changes.poll_due(quiet), [("copying".to_owned(), Due::Quiet)]);
+        assert_eq!(changes.poll_due(quiet), [("copying".to_owned(), ScanReason::Quiet)]);
         assert_eq!(changes.poll_timeout(), None);
     }
 

@@ -1,4 +1,4 @@
-//! What a root records of its downloads: the folder of each, its purpose, and the peers that had the package.
+//! A root's records of its downloads: the folder, the parameters (`Purpose`), and the peers that had the package.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::library::{
     store::{Store, read_all, replace_file},
 };
 
-/// The file that records what each download is for.
-const WANTED: &str = ".banyan/wanted";
-const WANTED_BYTES_MAX: u64 = 1024 * 1024;
+/// The file that stores the `Purpose` of each download.
+const PURPOSES_FILE: &str = ".banyan/wanted";
+const PURPOSES_BYTES_MAX: u64 = 1024 * 1024;
 /// The file that records which peers each package came from.
-const SOURCES: &str = ".banyan/sources";
+const SOURCES_FILE: &str = ".banyan/sources";
 const SOURCES_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of source peers remembered for a package.
 const SOURCES_MAX: usize = 16;
@@ -49,7 +49,7 @@ pub(super) struct Sources {
 
 /// Reads which peers had the packages of a root, by folder. Blocks.
 pub(super) fn load_sources(store: &impl Store) -> BTreeMap<String, Sources> {
-    let bytes = read_all(store, SOURCES, SOURCES_BYTES_MAX).ok().flatten().unwrap_or_default();
+    let bytes = read_all(store, SOURCES_FILE, SOURCES_BYTES_MAX).ok().flatten().unwrap_or_default();
     ciborium::from_reader(&bytes[..]).unwrap_or_default()
 }
 
@@ -59,7 +59,7 @@ impl Root {
     pub(in crate::net::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
         let _alone = lock(&self.purposes_lock);
         let folder = self.folder_for_title(&purpose.name);
-        let before = self.all_wanted().remove(&folder).filter(|before| before.package == purpose.package);
+        let before = self.saved_purposes().remove(&folder).filter(|before| before.package == purpose.package);
         if let Some(before) = before {
             author::merge(&mut purpose.authors, before.authors);
             if purpose.had_by.is_empty() {
@@ -67,13 +67,14 @@ impl Root {
             }
         }
         purpose.had_by.truncate(SOURCES_MAX);
-        self.write_wanted(&folder, Some(purpose.clone()))?;
+        self.write_purpose(&folder, Some(purpose.clone()))?;
         Ok((folder, purpose))
     }
 
-    /// The folder to fetch the title `name` into: its existing folder, or one that no other title uses or has reserved.
+    /// The folder to fetch the title `name` into: the title's existing folder, or else a folder that no other title
+    /// uses or has reserved.
     pub(in crate::net::library) fn folder_for_title(&self, name: &str) -> String {
-        let (plain, wanted) = (folder_for(name), self.all_wanted());
+        let (plain, wanted) = (folder_for(name), self.saved_purposes());
         let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name).map(|(folder, _)| folder.clone());
         let fetched = || {
             let packages = self.packages();
@@ -98,30 +99,35 @@ impl Root {
     }
 
     /// The saved purpose of the download of `package` in `folder`. Blocks.
-    pub(in crate::net::library) fn wanted(&self, folder: &str, package: PackageId) -> Option<Purpose> {
-        let purpose = self.all_wanted().remove(folder).filter(|purpose| purpose.package == package)?;
+    pub(in crate::net::library) fn saved_purpose(&self, folder: &str, package: PackageId) -> Option<Purpose> {
+        let purpose = self.saved_purposes().remove(folder).filter(|purpose| purpose.package == package)?;
         Title::new(&purpose.name, &purpose.version).is_ok().then_some(purpose)
     }
 
     /// The saved purposes of all downloads, by folder.
-    fn all_wanted(&self) -> BTreeMap<String, Purpose> {
-        let bytes = read_all(self.library.store(), WANTED, WANTED_BYTES_MAX).ok().flatten().unwrap_or_default();
+    fn saved_purposes(&self) -> BTreeMap<String, Purpose> {
+        let bytes =
+            read_all(self.library.store(), PURPOSES_FILE, PURPOSES_BYTES_MAX).ok().flatten().unwrap_or_default();
         ciborium::from_reader(&bytes[..]).unwrap_or_default()
     }
 
     /// Saves the purpose of the download in `folder`; `None` removes the record. Blocks.
-    pub(in crate::net::library) fn want(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
+    pub(in crate::net::library) fn save_purpose(
+        &self,
+        folder: &str,
+        purpose: Option<Purpose>,
+    ) -> Result<(), LibraryError> {
         let _alone = lock(&self.purposes_lock);
-        self.write_wanted(folder, purpose)
+        self.write_purpose(folder, purpose)
     }
 
-    fn write_wanted(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let mut all = self.all_wanted();
+    fn write_purpose(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
+        let mut all = self.saved_purposes();
         all.remove(folder);
         all.extend(purpose.map(|purpose| (folder.to_owned(), purpose)));
         let mut bytes = Vec::new();
         ciborium::into_writer(&all, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), WANTED, &bytes)?)
+        Ok(replace_file(self.library.store(), PURPOSES_FILE, &bytes)?)
     }
 
     /// The peers that had `package` when it was fetched into `folder`.
@@ -132,7 +138,7 @@ impl Root {
     }
 
     /// Saves the `peers` that had `package` when it was fetched into `folder`. Blocks.
-    pub(in crate::net::library) fn fetched_from(
+    pub(in crate::net::library) fn save_sources(
         &self,
         folder: &str,
         package: PackageId,
@@ -144,7 +150,7 @@ impl Root {
         sources.insert(folder.to_owned(), Sources { package, peers });
         let mut bytes = Vec::new();
         ciborium::into_writer(&*sources, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), SOURCES, &bytes)?)
+        Ok(replace_file(self.library.store(), SOURCES_FILE, &bytes)?)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A package that is in place in a root: made there by hand, or fetched and whole, or fetched and damaged.
+//! A package in a root. Either the user created it there, or it was fetched and may since have been damaged.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,16 +16,19 @@ pub(in crate::net::library) struct Local {
     pub(in crate::net::library) title: Title,
     pub(in crate::net::library) content: Content,
     pub(in crate::net::library) installed: bool,
-    /// Whether this library fetched the package. It never replaces or removes a folder that was made or copied by hand.
+    /// Whether this library fetched the package. The library never replaces or removes a folder that the user created
+    /// or copied.
     pub(in crate::net::library) fetched: bool,
 }
 
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
 pub(in crate::net::library) enum Content {
-    /// Made by hand: the folder's files define the package. Also caches the encoded attributes once a peer requests them.
+    /// Created by the user: the folder's files define the package. Also caches the encoded attributes once a peer
+    /// requests them.
     Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>),
-    /// Fetched: the receipt defines the package, and the audit lists how the folder differs from it.
+    /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
+    /// the files that differ from the receipt.
     Copy(Arc<Receipt>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
@@ -49,7 +52,7 @@ impl Local {
     }
 
     /// The manifest, if all files that it lists are intact.
-    pub(in crate::net::library) fn whole(&self) -> Option<&Arc<Manifest>> {
+    pub(in crate::net::library) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
         self.manifest().filter(|_| !matches!(&self.content, Content::Copy(_, audit) if !audit.is_intact()))
     }
 
@@ -88,13 +91,15 @@ pub(in crate::net::library) fn differences<'a>(
     changed: impl IntoIterator<Item = &'a String>,
     prefix: &str,
 ) -> Option<String> {
-    let clauses: Vec<String> =
-        [named("missing", missing, prefix), named("changed", changed, prefix)].into_iter().flatten().collect();
+    let clauses: Vec<String> = [list_paths("missing", missing, prefix), list_paths("changed", changed, prefix)]
+        .into_iter()
+        .flatten()
+        .collect();
     (!clauses.is_empty()).then(|| clauses.join("; "))
 }
 
 /// Lists `paths` after the label `what`, each with `prefix`; `None` if there are no paths.
-pub(in crate::net::library) fn named<'a>(
+pub(in crate::net::library) fn list_paths<'a>(
     what: &str,
     paths: impl IntoIterator<Item = &'a String>,
     prefix: &str,

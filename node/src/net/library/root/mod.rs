@@ -1,4 +1,5 @@
-//! A root, which is one shared folder: its packages, and the locking of operations on them.
+//! A *root* is one shared folder. This module holds its packages, and serializes the operations on them. A subfolder is
+//! a package if it contains the *sentinel*, the file `version.ini`.
 
 mod archives;
 mod changes;
@@ -28,9 +29,9 @@ use self::{
     scanning::{Hashes, Remarks},
 };
 pub(super) use self::{
-    changes::Due,
+    changes::ScanReason,
     downloads::Purpose,
-    local::{Content, Local, differences, named},
+    local::{Content, Local, differences, list_paths},
 };
 use super::{LibraryError, Shared, lock};
 use crate::{
@@ -45,13 +46,13 @@ use crate::{
     platform::files::canonical,
 };
 
-/// A file that makes a library folder an outbox: it is shared for one push. Nothing is fetched into it, and it is not
-/// remembered.
+/// The file that marks a library folder as an *outbox*, which is shared for a single push. Nothing is fetched into an
+/// outbox, and it is not shared again after a restart.
 pub(crate) const OUTBOX_MARKER: &str = ".banyan-outbox";
 /// The version given to a folder that the user turns into a package.
 const FIRST_VERSION: &str = "1";
 /// The file that caches the hashes of unchanged files.
-const INDEX: &str = ".banyan/index";
+const INDEX_FILE: &str = ".banyan/index";
 /// The number of checks of whether a closed root is still in use, and the interval between them.
 const RELEASE_CHECKS: u32 = 100;
 const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(20);
@@ -60,7 +61,7 @@ const PROBLEMS_MAX: usize = 32;
 /// Maximum number of folders without a sentinel that are reported.
 const UNSHARED_MAX: usize = 64;
 
-/// What can be wrong with a root as a whole.
+/// A fault that affects a whole root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
     /// The node's catalog has no room for all packages.
@@ -91,11 +92,11 @@ pub(super) struct Root {
     faults: Mutex<BTreeMap<Fault, String>>,
     hashes: Mutex<Hashes>,
     checks: Mutex<Checks>,
-    /// The folders that were scanned since their last trial install.
+    /// The folders that were scanned since their last test install.
     unchecked: Mutex<BTreeSet<String>>,
     changes: Mutex<Changes>,
     /// Wakes the task that reads changed folders.
-    pub(super) changed: Notify,
+    pub(super) change_signal: Notify,
     /// The peers that had each package when it was fetched, by folder.
     sources: Mutex<BTreeMap<String, Sources>>,
     /// Held while the record of downloads is rewritten.
@@ -105,7 +106,8 @@ pub(super) struct Root {
     pub(super) too_large: Mutex<Option<PackageId>>,
     /// The number of running or waiting operations. Scans yield while it is not zero.
     operations: AtomicUsize,
-    turn: tokio::sync::Mutex<()>,
+    /// Held by the running operation or scan.
+    operation_lock: tokio::sync::Mutex<()>,
     pub(super) closed_token: CancellationToken,
 }
 
@@ -133,7 +135,7 @@ impl Root {
             _ => bad(error.to_string()),
         })?;
         let (library, recovered) = DiskLibrary::open(store, SENTINEL, id).map_err(|error| bad(error.to_string()))?;
-        let index = Index::load(library.store(), INDEX).unwrap_or_default();
+        let index = Index::load(library.store(), INDEX_FILE).unwrap_or_default();
         let sources = load_sources(library.store());
         for (folder, error) in &recovered.failed {
             tracing::warn!(root = %path.display(), folder, %error, "cannot finish what was interrupted");
@@ -150,13 +152,13 @@ impl Root {
             checks: Mutex::new(checks),
             unchecked: Mutex::default(),
             changes: Mutex::default(),
-            changed: Notify::new(),
+            change_signal: Notify::new(),
             sources: Mutex::new(sources),
             purposes_lock: Mutex::default(),
             scanning: AtomicBool::new(false),
             too_large: Mutex::default(),
             operations: AtomicUsize::new(0),
-            turn: tokio::sync::Mutex::default(),
+            operation_lock: tokio::sync::Mutex::default(),
             closed_token: CancellationToken::new(),
         };
         Ok((Arc::new(root), recovered))
@@ -183,7 +185,7 @@ impl Root {
     }
 
     /// Waits briefly until other tasks have dropped this closed root; dropping the last reference unlocks the folder.
-    pub(super) async fn released(self: Arc<Self>) {
+    pub(super) async fn wait_until_released(self: Arc<Self>) {
         for _ in 0..RELEASE_CHECKS {
             if Arc::strong_count(&self) == 1 {
                 break;
@@ -216,8 +218,8 @@ impl Root {
         unshared.map(|(folder, _)| folder.clone()).take(UNSHARED_MAX).collect()
     }
 
-    /// Makes a folder a package by writing its sentinel. A fetched folder whose sentinel the user has given another
-    /// name or version becomes the user's own. Blocks.
+    /// Makes a folder a package by writing its sentinel. A fetched folder becomes the user's own package if the user
+    /// has changed the name or version in its sentinel. Blocks.
     pub(super) fn make_package(&self, folder: &str) -> Result<(), LibraryError> {
         let refused =
             || LibraryError::NotFound(format!("{folder} is no folder in {} that is not shared", self.path.display()));
@@ -227,7 +229,7 @@ impl Root {
         if self.library.fetched(folder)?.is_some() {
             let fetched = self.library.receipt(folder)?.and_then(|receipt| receipt.title);
             let now = self.title(folder, fetched.as_ref().map_or(folder, |title| &title.name)).ok().flatten();
-            let is_whole = self.packages().get(folder).is_some_and(|local| local.whole().is_some());
+            let is_whole = self.packages().get(folder).is_some_and(|local| local.intact_manifest().is_some());
             if now.is_none() || now == fetched || is_whole {
                 let text = format!(
                     "{folder} was fetched; to share it as your own, first change name= or version= in its {SENTINEL}"
@@ -271,7 +273,7 @@ impl Root {
         operation: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         self.operations.fetch_add(1, Ordering::Relaxed);
-        let turn = self.turn.lock().await;
+        let turn = self.operation_lock.lock().await;
         let root = Arc::clone(self);
         let done = shared.spawn_blocking(move || operation(&root)).await;
         self.operations.fetch_sub(1, Ordering::Relaxed);
@@ -280,7 +282,7 @@ impl Root {
     }
 
     /// Records that `package` was put in place in `folder`. Blocks.
-    pub(super) fn arrived(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
+    pub(super) fn record_arrival(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
         let receipt = self.library.receipt(folder)?.map(Arc::new);
         if receipt.as_ref().is_some_and(|receipt| receipt.title.is_none()) {
             self.title(folder, folder).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
@@ -290,7 +292,7 @@ impl Root {
     }
 
     /// Updates the record of `folder` after an install, an uninstall or a removal. Blocks.
-    pub(super) fn changed(&self, folder: &str) {
+    pub(super) fn refresh_record(&self, folder: &str) {
         if self.forget_if_gone(folder) {
             return;
         }
@@ -310,7 +312,7 @@ impl Root {
         is_gone
     }
 
-    /// Compares a fetched folder with its receipt, and takes note of the result. Blocks.
+    /// Compares a fetched folder with its receipt, and records the result. Blocks.
     pub(super) fn audit(
         &self,
         folder: &str,
@@ -321,16 +323,15 @@ impl Root {
         let receipt = self.known_receipt(folder, package)?;
         let local = self.read_copy(folder, package, receipt, depth, progress)?;
         self.set_local(folder, local.clone());
-        if local.whole().is_none() && !self.is_read_only() {
+        if local.intact_manifest().is_none() && !self.is_read_only() {
             // Schedule a rescan: a scan that began earlier may overwrite this result with a stale one.
-            self.touch(folder, Change::Final);
+            self.schedule_scan(folder, Change::Final);
         }
         Ok(local)
     }
 
-    /// Writes the missing receipt of a fetched folder from `manifest`, if the folder holds that package, and reads the
-    /// folder again. Blocks.
-    pub(super) fn identify(&self, folder: &str, manifest: Arc<Manifest>, keep_going: &dyn Fn() -> bool) {
+    /// If `folder` holds the fetched package of `manifest`, writes its missing receipt and rescans it. Blocks.
+    pub(super) fn restore_receipt(&self, folder: &str, manifest: Arc<Manifest>, keep_going: &dyn Fn() -> bool) {
         let package = manifest.id();
         if self.library.owned(folder).is_ok_and(|owned| owned == Some(package)) {
             let receipt = self.add_receipt(folder, manifest);
@@ -340,7 +341,7 @@ impl Root {
         }
     }
 
-    /// Computes the manifest of a hand-made folder by hashing all its files, ignoring cached hashes. Blocks.
+    /// Computes the manifest of a user-created package by hashing all its files, ignoring cached hashes. Blocks.
     pub(super) fn hash_again(&self, folder: &str, read: &mut dyn FnMut(u64) -> bool) -> Result<Manifest, LibraryError> {
         let dir = self.library.place(folder)?.ok_or_else(|| LibraryError::NotFound(folder.to_owned()))?;
         let mut index = lock(&self.hashes).index.without_hashes();

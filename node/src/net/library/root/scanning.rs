@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::{
-    INDEX, Interrupted, Root,
-    changes::{Change, Due, QUIET_UNMARKED},
+    INDEX_FILE, Interrupted, Root,
+    changes::{Change, QUIET_UNMARKED, ScanReason},
     local::{Content, Local},
     lock, now_ns,
 };
@@ -21,9 +21,10 @@ use crate::library::{
     transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER, Receipt, TransactionError},
 };
 
-/// Minimum interval between saves of the index, which is large as it covers all packages. A full scan always saves it.
+/// Minimum interval between saves of the hash index, which covers all packages and is large. A full scan ignores the
+/// interval.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
-/// A busy folder whose size changes by less than this between two checks is assumed to be in use, not being copied.
+/// If a busy folder's size changes by less than this between two checks, assume that it is in use rather than being copied.
 const TRICKLE_BYTES: u64 = 64 * 1024;
 /// The version of a fetched package whose sentinel and receipt are both gone.
 const UNKNOWN_VERSION: &str = "0";
@@ -77,7 +78,7 @@ pub(super) enum ReadError {
 impl Root {
     /// Scans every folder, yielding to operations. Blocks for as long as the disk needs.
     pub(in crate::net::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
-        let Ok(_turn) = self.turn.try_lock() else { return Err(Interrupted) };
+        let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
         self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
         let Ok(entries) = entries else { return Ok(()) };
@@ -93,23 +94,23 @@ impl Root {
             hashes.saved_at = None;
         }
         let names = entries.into_iter().map(|entry| entry.name).filter(|name| !name.starts_with('.'));
-        let mut due: Vec<(String, Due)> = names.map(|name| (name, Due::Quiet)).collect();
+        let mut due: Vec<(String, ScanReason)> = names.map(|name| (name, ScanReason::Quiet)).collect();
         due.retain(|(folder, _)| !lock(&self.changes).is_pending(folder));
         self.read_folders(&due, stop).map_err(|_| Interrupted)
     }
 
     /// Scans the folders whose changes are due, yielding to operations. Blocks.
     pub(in crate::net::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
-        let Ok(_turn) = self.turn.try_lock() else { return Err(Interrupted) };
+        let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let due = lock(&self.changes).poll_due(Instant::now());
         self.read_folders(&due, stop).map_err(|done| {
-            due[done..].iter().for_each(|(folder, _)| self.touch(folder, Change::Final));
+            due[done..].iter().for_each(|(folder, _)| self.schedule_scan(folder, Change::Final));
             Interrupted
         })
     }
 
     /// Scans the `due` folders. If interrupted, returns the number of completed folders as the error.
-    fn read_folders(&self, due: &[(String, Due)], stop: &dyn Fn() -> bool) -> Result<(), usize> {
+    fn read_folders(&self, due: &[(String, ScanReason)], stop: &dyn Fn() -> bool) -> Result<(), usize> {
         let keep_going = || self.operations.load(Ordering::Relaxed) == 0 && !stop();
         self.scanning.store(true, Ordering::Relaxed);
         let interrupted =
@@ -124,16 +125,16 @@ impl Root {
         if hashes.is_saved || self.is_read_only() || hashes.saved_at.is_some_and(|at| at.elapsed() < SAVE_EVERY) {
             return;
         }
-        let saved = hashes.index.save(self.library.store(), INDEX);
+        let saved = hashes.index.save(self.library.store(), INDEX_FILE);
         (hashes.is_saved, hashes.saved_at) = (saved.is_ok(), Some(Instant::now()));
         self.set_fault(super::Fault::Index, saved.err().map(|error| error.to_string()));
     }
 
-    /// Scans one folder and records the result. The caller must hold the root's `turn` lock. Blocks.
+    /// Scans one folder and records the result. The caller must hold the root's `operation_lock`. Blocks.
     pub(in crate::net::library) fn read_folder(
         &self,
         folder: &str,
-        due: Due,
+        due: ScanReason,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<(), Interrupted> {
         let mut hashes = lock(&self.hashes);
@@ -174,7 +175,7 @@ impl Root {
                 if local.fetched { "`banyan library get` mends it" } else { "it was fetched by another library" };
             format!("{folder}: not offered to others: {damage}; {cure}")
         });
-        let foreign = local.whole().and_then(|manifest| foreign_names(folder, manifest));
+        let foreign = local.intact_manifest().and_then(|manifest| windows_names_warning(folder, manifest));
         let others = foreign.into_iter().chain(self.reserved_folder_warning(folder, &local)).collect();
         self.set_remarks(folder, Remarks { problem, others, ..Remarks::default() });
         self.packages().insert(folder.to_owned(), local);
@@ -193,7 +194,7 @@ impl Root {
     fn read(
         &self,
         folder: &str,
-        due: Due,
+        due: ScanReason,
         index: &mut Index,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<Reading, ReadError> {
@@ -207,7 +208,7 @@ impl Root {
                 None if self.library.owned(folder)?.is_some() => {
                     self.rebuild_receipt(folder, package, index, keep_going)?
                 }
-                // Copied from another library that kept no receipt, so it is indistinguishable from a hand-made folder.
+                // Copied from another library that kept no receipt, so it is indistinguishable from a user-created package.
                 None => return self.read_made(folder, due, index, keep_going),
             };
             return Ok(Reading::Package(
@@ -217,11 +218,11 @@ impl Root {
         self.read_made(folder, due, index, keep_going)
     }
 
-    /// Reads a folder that was made by hand, unless it is still being written.
+    /// Scans a user-created package, unless it is still being written.
     fn read_made(
         &self,
         folder: &str,
-        due: Due,
+        due: ScanReason,
         index: &mut Index,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<Reading, ReadError> {
@@ -230,20 +231,20 @@ impl Root {
         let Some(title) = self.title(&dir, folder)? else { return Ok(Reading::Nothing) };
         let contents = scan::contents(store, &dir)?;
         // An outbox is complete before it is shared.
-        let due = if self.is_outbox { Due::Asked } else { due };
+        let due = if self.is_outbox { ScanReason::Requested } else { due };
         let size = (contents.files.len(), contents.files.iter().map(|file| file.metadata.size).sum::<u64>());
         let last = lock(&self.remarks).get(folder).and_then(|remarks| remarks.busy);
         let is_trickle = last.is_some_and(|(files, bytes)| files == size.0 && bytes.abs_diff(size.1) < TRICKLE_BYTES);
-        if due == Due::Busy && !is_trickle {
+        if due == ScanReason::Busy && !is_trickle {
             return Ok(Reading::Busy(size));
         }
         // Recent writes may have gone unreported: the root was not watched, or the folder is too new to be watched.
-        if due == Due::Quiet && is_being_written(&contents) {
-            self.touch(folder, Change::Final);
+        if due == ScanReason::Quiet && is_being_written(&contents) {
+            self.schedule_scan(folder, Change::Final);
             return Ok(Reading::Busy(size));
         }
         let manifest = scan::scan_contents(store, &dir, &contents, index, now_ns(), |_| keep_going())?;
-        if due == Due::Quiet && lock(&self.changes).is_pending(folder) {
+        if due == ScanReason::Quiet && lock(&self.changes).is_pending(folder) {
             return Ok(Reading::Busy(size));
         }
         let (content, installed) =
@@ -329,7 +330,7 @@ impl Root {
         Ok(text.map(|text| Title::read(&text, folder)).transpose()?)
     }
 
-    /// A warning if a hand-made package has its own `local` folder, a name that is reserved for installed files.
+    /// A warning if a user-created package has its own `local` folder, a name that is reserved for installed files.
     fn reserved_folder_warning(&self, folder: &str, local: &Local) -> Option<String> {
         let is_own = !local.fetched && !local.installed && self.path.join(folder).join(INSTALLED_DIR).is_dir();
         is_own.then(|| {
@@ -370,24 +371,24 @@ impl Root {
             [first, ..] if *first == INSTALLED_DIR || first.starts_with(OWN_PREFIX) => return,
             [.., last] if last.starts_with(OWN_PREFIX) => return,
             _ => match self.packages().get(*folder).map(|local| &local.content) {
-                Some(Content::Copy(receipt, _)) if lists(&receipt.manifest, &inside.join("/")) => Change::Final,
+                Some(Content::Copy(receipt, _)) if has_path(&receipt.manifest, &inside.join("/")) => Change::Final,
                 Some(Content::Copy(..) | Content::Unknown(_)) => return,
                 _ if matches!(inside, [name] if is_called(name, SENTINEL)) => Change::Final,
                 _ => Change::Partial,
             },
         };
-        self.touch(folder, change);
+        self.schedule_scan(folder, change);
     }
 
     /// Handles the loss of file system events by requesting a full scan.
     pub(in crate::net::library) fn on_overflow(&self) {
         lock(&self.changes).handle_overflow();
-        self.changed.notify_one();
+        self.change_signal.notify_one();
     }
 
-    pub(super) fn touch(&self, folder: &str, change: Change) {
+    pub(super) fn schedule_scan(&self, folder: &str, change: Change) {
         lock(&self.changes).handle_change(Instant::now(), folder, change);
-        self.changed.notify_one();
+        self.change_signal.notify_one();
     }
 
     /// Returns whether a full scan is needed, and when the next changed folder is due.
@@ -398,7 +399,7 @@ impl Root {
 }
 
 /// Whether a manifest has a file at `path`, or below it.
-fn lists(manifest: &Manifest, path: &str) -> bool {
+fn has_path(manifest: &Manifest, path: &str) -> bool {
     let first_from = |from: &str| {
         let files = manifest.files();
         files.get(files.partition_point(|file| file.path.as_str() < from)).map(|file| file.path.as_str())
@@ -407,7 +408,7 @@ fn lists(manifest: &Manifest, path: &str) -> bool {
     first_from(path) == Some(path) || first_from(&below).is_some_and(|file| file.starts_with(&below))
 }
 
-/// Whether a file was written a moment ago, and after the sentinel.
+/// Whether any file was modified within `QUIET_UNMARKED`, and later than the sentinel.
 fn is_being_written(contents: &Contents) -> bool {
     let sentinel = contents.files.iter().find(|file| file.path.as_str() == SENTINEL);
     let (marked, now) = (sentinel.map_or(0, |file| file.metadata.modified_ns), now_ns());
@@ -416,7 +417,7 @@ fn is_being_written(contents: &Contents) -> bool {
 }
 
 /// A warning if the package has file names that Windows file systems cannot store.
-fn foreign_names(folder: &str, manifest: &Manifest) -> Option<String> {
+fn windows_names_warning(folder: &str, manifest: &Manifest) -> Option<String> {
     let mut foreign = manifest.files().iter().filter(|file| file.path.is_foreign_to_windows());
     let first = &foreign.next()?.path;
     let more = match foreign.count() {

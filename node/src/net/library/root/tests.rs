@@ -52,7 +52,7 @@ fn titles_with_one_folder_name_do_not_replace_each_other() {
         had_by: Vec::new(),
         authors: Vec::new(),
     };
-    root.want("C_", Some(purpose)).expect("writes");
+    root.save_purpose("C_", Some(purpose)).expect("writes");
     assert_eq!([root.folder_for_title("C?"), root.folder_for_title("C:")], ["C_", "C_ (2)"]);
 }
 
@@ -126,7 +126,7 @@ fn folder_is_not_listed_while_it_grows_but_while_a_program_logs_in_it() {
     fs::write(game.join(SENTINEL), "version=1").expect("writes");
     let is_listed_after = |file: &str, text: &str| {
         fs::write(game.join(file), text).expect("writes");
-        root.read_folder("game", Due::Busy, &|| true).expect("is not interrupted");
+        root.read_folder("game", ScanReason::Busy, &|| true).expect("is not interrupted");
         root.packages().contains_key("game")
     };
     assert!(!is_listed_after("1.pak", "one") && !is_listed_after("2.pak", "two") && !is_listed_after("log", "a"));

@@ -38,14 +38,14 @@ use table::Table;
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
-/// Maximum number of questions queued for a peer while there is no stream to it.
+/// Maximum number of blob requests (`Question`) queued for a peer while there is no stream to it.
 const QUESTIONS_MAX: usize = 64;
 /// Capacity of a job's queue of events from its sources.
-pub(super) const INBOX_MESSAGES: usize = 256;
+pub(super) const EVENT_QUEUE_MAX: usize = 256;
 /// Idle timeout: after this time without a request, the stream is closed and the link is released.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum and maximum backoff between attempts to reach a peer that jobs need.
-const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 /// Timeout for writing requests. A healthy peer reads them at once.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,10 +53,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) enum Command {
     /// Subscribes a job to the peer's set of pieces of a package, or starts the job's push.
-    Attach(u64, Attached),
+    Attach(u64, Attachment),
     /// The job no longer needs the peer.
     Detach(u64),
-    /// The job has excluded the peer for misbehaving; data in flight is not awaited.
+    /// The job has excluded the peer for misbehaving, and does not wait for data in flight.
     LeaveOut(u64),
     Pieces(u64, RequestId, Range<u32>),
     Cancel(u64, RequestId, Piece),
@@ -67,19 +67,20 @@ pub(super) enum Command {
     Question(Question),
 }
 
-/// A request for a blob that is fetched in one piece, such as a catalog or a manifest.
+/// A request for a blob that is fetched as a whole, such as a catalog or a manifest.
 #[derive(Debug)]
 pub(super) struct Question {
-    pub(super) what: What,
+    pub(super) what: BlobKind,
     /// Receives the blob, or an error if the peer violated the protocol before the blob was complete.
     pub(super) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum What {
+pub(super) enum BlobKind {
+    /// The catalog with this digest.
     Catalog([u8; 32]),
     Manifest(PackageId),
-    /// The authors of a package. Sent as a catalog request with the package's id, so older nodes answer that they lack it.
+    /// The authors of a package. Sent as a catalog request with the package's id, so older nodes answer `Gone`.
     Authors(PackageId),
     /// The path of a pushed package at its target. Sent as a catalog request with the inverted package id.
     Place(PackageId),
@@ -87,10 +88,12 @@ pub(super) enum What {
 
 /// An event from a peer to a job.
 #[derive(Debug)]
-pub(super) enum FromSource {
+pub(super) enum SourceEvent {
+    /// The peer is ready to serve the package, and has these pieces.
     Up(PieceSet),
     /// The ranges of pieces that the peer has gained, each as (first, exclusive end).
     Has(Vec<(u32, u32)>),
+    /// The stream has ended, or the peer no longer serves the package.
     Down,
     /// `bytes` bytes of a piece have arrived. With the last block, `whole` holds the complete piece.
     Block {
@@ -151,7 +154,7 @@ impl Shared {
     ///
     /// # Errors
     /// The peer broke the protocol.
-    pub(super) async fn question(self: &Arc<Self>, peer: PeerId, what: What) -> Option<Result<Vec<u8>, WireError>> {
+    pub(super) async fn question(self: &Arc<Self>, peer: PeerId, what: BlobKind) -> Option<Result<Vec<u8>, WireError>> {
         let (answer, answered) = oneshot::channel();
         self.source(peer).send(Command::Question(Question { what, answer })).await.ok()?;
         answered.await.ok()
@@ -162,22 +165,22 @@ struct PeerClient {
     shared: Arc<Shared>,
     peer: PeerId,
     queue: mpsc::Receiver<Command>,
-    jobs: BTreeMap<u64, Attached>,
+    jobs: BTreeMap<u64, Attachment>,
     /// The questions that have not been sent yet.
     questions: VecDeque<Question>,
 }
 
 /// A job's registration with the task of one peer.
 #[derive(Debug, Clone)]
-pub(super) struct Attached {
+pub(super) struct Attachment {
     manifest: Arc<Manifest>,
-    events: mpsc::Sender<(PeerId, FromSource)>,
+    events: mpsc::Sender<(PeerId, SourceEvent)>,
     /// Set if the job pushes the package to the peer instead of fetching it.
     offer: Option<Arc<Offer>>,
 }
 
-impl Attached {
-    pub(super) const fn new(manifest: Arc<Manifest>, events: mpsc::Sender<(PeerId, FromSource)>) -> Self {
+impl Attachment {
+    pub(super) const fn new(manifest: Arc<Manifest>, events: mpsc::Sender<(PeerId, SourceEvent)>) -> Self {
         Self { manifest, events, offer: None }
     }
 
@@ -188,11 +191,11 @@ impl Attached {
 
 impl PeerClient {
     async fn run(&mut self) {
-        let mut wait = RETRY.0;
+        let mut wait = BACKOFF.0;
         loop {
             while self.jobs.is_empty() && self.questions.is_empty() {
-                match timeout(IDLE, self.queue.recv()).await {
-                    Ok(Some(command)) => self.note(command),
+                match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
+                    Ok(Some(command)) => self.handle_while_disconnected(command),
                     _ => {
                         let mut sources = lock(&self.shared.sources.0);
                         if self.queue.is_empty() {
@@ -206,16 +209,16 @@ impl PeerClient {
             let error = match self.run_stream().await {
                 Err(error) => error,
                 Ok(asked) => {
-                    wait = RETRY.0;
+                    wait = BACKOFF.0;
                     asked
                 }
             };
-            self.shared.port.let_go(self.peer).await;
+            self.shared.port.release_link(self.peer).await;
             tracing::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the questions makes their callers try another peer.
             self.questions.clear();
             self.pause(wait).await;
-            wait = (2 * wait).min(RETRY.1);
+            wait = (2 * wait).min(BACKOFF.1);
         }
     }
 
@@ -225,13 +228,13 @@ impl PeerClient {
         loop {
             tokio::select! {
                 () = &mut over => return,
-                Some(command) = self.queue.recv() => self.note(command),
+                Some(command) = self.queue.recv() => self.handle_while_disconnected(command),
             }
         }
     }
 
     /// Handles a command while there is no stream.
-    fn note(&mut self, command: Command) {
+    fn handle_while_disconnected(&mut self, command: Command) {
         match command {
             Command::Attach(job, attached) => drop(self.jobs.insert(job, attached)),
             Command::Detach(job) | Command::LeaveOut(job) => drop(self.jobs.remove(&job)),
@@ -255,7 +258,7 @@ impl PeerClient {
             let (peer, shared) = (self.peer, Arc::clone(&self.shared));
             tokio::select! {
                 Err(error) = read(peer, from_peer, &table, &link.activity, &shared.buffers) => error,
-                Err(error) = self.ask(to_peer, &table, &link.moved) => error,
+                Err(error) = self.send_requests(to_peer, &table, &link.moved) => error,
                 else => StreamError::Idle,
             }
         };
@@ -266,15 +269,15 @@ impl PeerClient {
         }
         for attached in self.jobs.values() {
             let told = match &error {
-                StreamError::Wire(error) => FromSource::Misbehaved(error.to_string()),
-                _ => FromSource::Down,
+                StreamError::Wire(error) => SourceEvent::Misbehaved(error.to_string()),
+                _ => SourceEvent::Down,
             };
             let _ = attached.events.send((self.peer, told)).await;
         }
         Ok(error.to_string())
     }
 
-    async fn ask(
+    async fn send_requests(
         &mut self,
         mut stream: impl AsyncWrite + Unpin,
         table: &Mutex<Table>,
@@ -296,11 +299,11 @@ impl PeerClient {
                 timeout(WRITE_TIMEOUT, write).await.map_err(|_| StreamError::Stuck)??;
                 out.clear();
             }
-            // Move only if no question is pending: jobs request their pieces again, but a question would be lost.
+            // Switch paths only if no question is pending. Jobs request their pieces again, but a question would be lost.
             if moved.load(Ordering::Relaxed) && !lock(table).has_questions() {
                 return Err(StreamError::Moved);
             }
-            let command = match timeout(IDLE, self.queue.recv()).await {
+            let command = match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
                 Ok(Some(command)) => command,
                 Ok(None) => return Err(StreamError::Idle),
                 Err(_) if self.jobs.is_empty() && !lock(table).has_questions() => return Err(StreamError::Idle),
@@ -390,7 +393,7 @@ async fn read_block(
     table: &Mutex<Table>,
     current: &mut PartialPiece,
     buffers: &Buffers,
-) -> Result<(Attached, FromSource), StreamError> {
+) -> Result<(Attachment, SourceEvent), StreamError> {
     let mut head = [0; BLOCK_HEAD_BYTES];
     stream.read_exact(&mut head).await?;
     let Block { id, piece, offset } = Block::decode(head);
@@ -421,5 +424,5 @@ async fn read_block(
     }
     current.filled += bytes as usize;
     let whole = (current.filled == at.bytes as usize).then(|| std::mem::take(current).bytes);
-    Ok((attached, FromSource::Block { request, piece: Piece(piece), bytes, whole }))
+    Ok((attached, SourceEvent::Block { request, piece: Piece(piece), bytes, whole }))
 }

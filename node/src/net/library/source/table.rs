@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use super::{Attached, FromSource, Question, What};
+use super::{Attachment, BlobKind, Question, SourceEvent};
 use crate::library::{
     attributes::request_id,
     bitfield::PieceSet,
@@ -18,8 +18,10 @@ use crate::library::{
 pub(super) struct Table {
     next: u64,
     pub(super) questions: BTreeMap<u64, (Question, Blob)>,
-    follows: BTreeMap<u64, (u64, Attached, Blob)>,
-    pub(super) requests: BTreeMap<u64, (u64, RequestId, Attached, Range<u32>)>,
+    /// The follow and push requests, each with its job's id.
+    follows: BTreeMap<u64, (u64, Attachment, Blob)>,
+    pub(super) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
+    /// The request id on the stream for each pair of job id and planner request.
     ids: BTreeMap<(u64, RequestId), u64>,
 }
 
@@ -34,7 +36,7 @@ impl Table {
         self.questions.values().any(|(question, _)| !question.answer.is_closed())
     }
 
-    pub(super) fn attach(&mut self, job: u64, attached: Attached, out: &mut Vec<u8>) {
+    pub(super) fn attach(&mut self, job: u64, attached: Attachment, out: &mut Vec<u8>) {
         let id = self.id();
         match &attached.offer {
             Some(offer) => Ask::Push(id, Offer::clone(offer)),
@@ -65,10 +67,10 @@ impl Table {
     pub(super) fn question(&mut self, question: Question, out: &mut Vec<u8>) {
         let id = self.id();
         match question.what {
-            What::Catalog(digest) => Ask::Catalog(id, digest),
-            What::Authors(package) => Ask::Catalog(id, package.0),
-            What::Place(package) => Ask::Catalog(id, request_id(package).0),
-            What::Manifest(package) => Ask::Manifest(id, package),
+            BlobKind::Catalog(digest) => Ask::Catalog(id, digest),
+            BlobKind::Authors(package) => Ask::Catalog(id, package.0),
+            BlobKind::Place(package) => Ask::Catalog(id, request_id(package).0),
+            BlobKind::Manifest(package) => Ask::Manifest(id, package),
         }
         .put(out);
         self.questions.insert(id, (question, Blob::default()));
@@ -77,7 +79,7 @@ impl Table {
     pub(super) fn pieces(
         &mut self,
         job: u64,
-        attached: &Attached,
+        attached: &Attachment,
         request: RequestId,
         pieces: Range<u32>,
         out: &mut Vec<u8>,
@@ -99,7 +101,7 @@ impl Table {
         let over = self.requests.remove(&id).ok_or(WireError::Unasked("the end of what was not asked"))?;
         let (job, request, attached, _) = over;
         self.ids.remove(&(job, request));
-        Ok(Some((attached, FromSource::Ended(request, end))))
+        Ok(Some((attached, SourceEvent::Ended(request, end))))
     }
 
     pub(super) fn on_answer(&mut self, answer: Answer) -> Result<JobEvent, WireError> {
@@ -108,8 +110,8 @@ impl Table {
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
                     let most = match question.what {
-                        What::Catalog(_) | What::Authors(_) | What::Place(_) => CATALOG_BYTES_MAX,
-                        What::Manifest(_) => MANIFEST_BYTES_MAX,
+                        BlobKind::Catalog(_) | BlobKind::Authors(_) | BlobKind::Place(_) => CATALOG_BYTES_MAX,
+                        BlobKind::Manifest(_) => MANIFEST_BYTES_MAX,
                     };
                     blob.expect(bytes, most)?;
                 } else if let Some((_, attached, blob)) = self.follows.get_mut(&id) {
@@ -120,21 +122,21 @@ impl Table {
                 self.on_chunk(id, &[])
             }
             Answer::Has(id, ranges) => {
-                Ok(self.follows.get(&id).map(|(_, attached, _)| (attached.clone(), FromSource::Has(ranges))))
+                Ok(self.follows.get(&id).map(|(_, attached, _)| (attached.clone(), SourceEvent::Has(ranges))))
             }
             Answer::Push(id, state) => {
                 let pushed = self.follows.get(&id).filter(|(_, attached, _)| attached.offer.is_some());
-                Ok(pushed.map(|(_, attached, _)| (attached.clone(), FromSource::Push(state))))
+                Ok(pushed.map(|(_, attached, _)| (attached.clone(), SourceEvent::Push(state))))
             }
             Answer::End(id) => self.finish(id, End::Sent),
             Answer::Busy(id, after_ms) => self.finish(id, End::Busy(Duration::from_millis(after_ms.into()))),
             Answer::Gone(id) => {
                 if let Some((_, attached, _)) = self.follows.remove(&id) {
-                    return Ok(Some((attached, FromSource::Down)));
+                    return Ok(Some((attached, SourceEvent::Down)));
                 }
                 if let Some((job, request, attached, _)) = self.requests.remove(&id) {
                     self.ids.remove(&(job, request));
-                    return Ok(Some((attached, FromSource::Down)));
+                    return Ok(Some((attached, SourceEvent::Down)));
                 }
                 let known = self.questions.remove(&id).is_some() || id <= self.next;
                 if known { Ok(None) } else { Err(unasked()) }
@@ -157,7 +159,7 @@ impl Table {
             if let Some(bytes) = blob.take() {
                 let have = PieceSet::from_bytes(&bytes, attached.manifest.piece_count())
                     .map_err(|_| WireError::Unasked("a set of pieces of another package"))?;
-                return Ok(Some((attached.clone(), FromSource::Up(have))));
+                return Ok(Some((attached.clone(), SourceEvent::Up(have))));
             }
         } else if id > self.next {
             return Err(WireError::Unasked("a part of what was not asked"));
@@ -167,4 +169,4 @@ impl Table {
 }
 
 /// An event and the job to deliver it to, if any.
-type JobEvent = Option<(Attached, FromSource)>;
+type JobEvent = Option<(Attachment, SourceEvent)>;

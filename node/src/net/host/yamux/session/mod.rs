@@ -1,7 +1,7 @@
 //! The state of a connection's streams, without IO: flow control, pending answers, closed streams.
 //!
-//! Specification: <https://github.com/hashicorp/yamux/blob/master/spec.md>. Windows grow as those of QUIC do: doubled
-//! when half of one was consumed within two round trips.
+//! Specification: <https://github.com/hashicorp/yamux/blob/master/spec.md>. As in QUIC, a receive window doubles when
+//! half of it was consumed within two round trips.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,7 +27,8 @@ pub(super) const WINDOWS_BYTES: usize = 544 * 1024 * 1024;
 const OUT_BYTES_MAX: usize = 64 * 1024;
 /// The round trip is measured this often.
 const PING_EVERY: Duration = Duration::from_secs(10);
-/// A window that is used up sooner than this grows, however short the round trip: the reader may be busy for a while.
+/// A window grows if half of it is consumed within this time, even if the round trip is much shorter. This allows for a
+/// reader that is briefly busy.
 const GROWTH_TIME_MIN: Duration = Duration::from_millis(10);
 
 /// The id of a stream within its connection.
@@ -133,14 +134,14 @@ pub(super) struct Session {
     /// The bytes by which windows may still grow.
     spare: usize,
     /// Whether the remote has sent `GoAway`.
-    pub(super) gone: bool,
+    pub(super) remote_went_away: bool,
     rtt: Option<Duration>,
     /// The number and the time of the last ping.
     ping: (u32, Option<Instant>),
 }
 
 impl Session {
-    /// Creates a session. `dialled` says which end this is.
+    /// Creates a session. `dialled` is `true` at the end that dialled the connection.
     pub(super) fn new(dialled: bool) -> Self {
         Self {
             next_id: if dialled { 1 } else { 2 },
@@ -148,7 +149,7 @@ impl Session {
             backlog: VecDeque::new(),
             out: Vec::new(),
             spare: WINDOWS_BYTES - STREAMS_MAX * WINDOW_BYTES as usize,
-            gone: false,
+            remote_went_away: false,
             rtt: None,
             ping: (0, None),
         }
@@ -171,7 +172,7 @@ impl Session {
     }
 
     /// The number of inbound streams that are not yet accepted.
-    pub(super) fn opened(&self) -> usize {
+    pub(super) fn backlog_len(&self) -> usize {
         self.backlog.len()
     }
 
@@ -197,7 +198,7 @@ impl Session {
                 None
             }
             Kind::GoAway => {
-                self.gone = true;
+                self.remote_went_away = true;
                 None
             }
         };
@@ -265,7 +266,7 @@ impl Session {
     }
 
     /// Puts back the buffer taken by `take_received`, and wakes the stream's reader if it holds data.
-    pub(super) fn keep(&mut self, id: StreamId, received: BytesMut) {
+    pub(super) fn restore_received(&mut self, id: StreamId, received: BytesMut) {
         if let Some(flow) = self.streams.get_mut(&id) {
             if !received.is_empty() {
                 wake(&mut flow.reader);
