@@ -1,7 +1,7 @@
 //! A Bloom filter (Bloom, 1970) of the tracks that do not fit into a row.
 //!
-//! A row lists few tracks. For the others the filter says only that the peer may have a part in them, and a seeker asks
-//! the peer itself. About one match in a hundred is false.
+//! A row lists few tracks. For any other track the filter says only that the peer may be a member, so a seeker asks the
+//! peer itself. About one match in a hundred is false.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -33,7 +33,7 @@ impl TrackKey {
     }
 }
 
-/// The kind of statement about a track.
+/// The fact that a digest records about a peer and a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Said {
     /// The peer is a node of the track's tree.
@@ -115,7 +115,7 @@ fn bits_of(key: TrackKey, said: Said) -> impl Iterator<Item = u64> {
     (0..PROBES).map(move |probe| start.wrapping_add(probe * step))
 }
 
-/// The index of `bit` in the filter `bytes`. The index is a modulus, so it stays valid when the filter is folded.
+/// The index of `bit` in the filter `bytes`. It is taken modulo the length, so it stays valid when the filter is halved.
 const fn place(bit: u64, bytes: &[u8]) -> usize {
     bit as usize & (bytes.len() * 8 - 1)
 }

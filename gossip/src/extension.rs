@@ -4,14 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Row, TrackKey};
 
-/// Maximum number of tracks in a row's roll call: the tracks whose members must all list them in their rows.
+/// Maximum number of tracks in a row's *roll call*. Every member of such a track must list the track in its own row.
 const ROLL_CALL_MAX: usize = 16;
-/// Longest site, in bytes. A row with a longer one has no site.
+/// Longest site name, in bytes. A row with a longer name counts as having no site.
 pub const SITE_BYTES_MAX: usize = 64;
-/// Longest field for topics, in bytes.
+/// Longest topic advertisement, in bytes.
 pub const TOPICS_BYTES_MAX: usize = 144;
 
-/// The extension of a row. Its presence says that the owner speaks the protocol of version 0.1.1.
+/// The additional fields of a row. A row has them only if its owner speaks the protocol of version 0.1.1.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RowExtension {
     #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
@@ -61,7 +61,7 @@ impl RowExtension {
         self.sparse
     }
 
-    /// Whether the owner publishes `track` and needs the entry of every member in the table.
+    /// Whether the owner publishes `track` and asks every member to list that track in its row.
     #[must_use]
     pub fn calls_roll(&self, track: TrackKey) -> bool {
         self.roll_call.contains(&track.number())

@@ -14,7 +14,7 @@ pub struct PeerId([u8; 32]);
 /// Identity multihash (code 0, length 36) of a protobuf `PublicKey { type: Ed25519, data: 32 bytes }`.
 const MULTIHASH_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
-/// A text that is no Ed25519 peer id.
+/// The error for input that is not an Ed25519 peer id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not an Ed25519 peer id: it should look like 12D3KooW…")]
 pub struct InvalidPeerId;
@@ -58,7 +58,7 @@ impl PeerId {
     }
 }
 
-/// By the bytes of the key.
+/// Ids are ordered by the bytes of their keys.
 impl Ord for PeerId {
     fn cmp(&self, other: &Self) -> Ordering {
         // Keys are random, so the first word nearly always decides. That saves a function call in map lookups.

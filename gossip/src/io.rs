@@ -23,8 +23,8 @@ pub struct Config {
     pub mesh: MeshName,
     /// Minimum interval between pushes. Ops that arrive meanwhile are sent as one batch.
     pub coalesce: Duration,
-    /// Number of links that forward other nodes' ops to this node, and so about the number of copies of each op. One less
-    /// once the table holds half of `table_rows_max` rows.
+    /// Number of links that forward other nodes' ops to this node. Each op arrives roughly that many times. The node uses
+    /// one link less once the table holds half of `table_rows_max` rows.
     pub feeds: usize,
     /// Least interval between publications of the own row, unless a change is urgent.
     pub row_interval: Duration,
@@ -34,7 +34,7 @@ pub struct Config {
     pub full_digest_max: usize,
     /// The suspicion timeouts.
     pub suspicion: SuspicionConfig,
-    /// Time for which dead and departed peers are remembered. Their tombstones are shared for the first half of it.
+    /// Time for which dead and departed peers are remembered. Their tombstones are shared during the first half of this time.
     pub tombstone_life: Duration,
     /// Maximum number of other peers' rows in the table.
     pub table_rows_max: usize,
@@ -119,7 +119,7 @@ pub enum Output {
 /// A change of a peer's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// The peer is new, or back.
+    /// The peer has joined the mesh, or rejoined it.
     Joined {
         /// The peer.
         peer: PeerId,
@@ -131,7 +131,7 @@ pub enum Event {
         /// The peer.
         peer: PeerId,
     },
-    /// A node has lost touch with the peer.
+    /// Some node has lost contact with the peer.
     Suspected {
         /// The suspect.
         peer: PeerId,

@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PeerId, TrackName, op::SignedOp};
 
-/// Buckets of the table for anti-entropy.
+/// Number of buckets into which anti-entropy divides the table.
 pub const BUCKETS: usize = 256;
-/// Most entries of one digest.
+/// Maximum number of entries in one digest.
 pub const DIGEST_ENTRIES_MAX: usize = 2_000;
-/// Most ops of one message.
+/// Maximum number of ops in one message.
 pub const OPS_MAX: usize = 1_000;
-/// Most tracks asked for in one message.
+/// Maximum number of tracks in one `Want` request.
 pub const WANTED_MAX: usize = 8;
 /// Approximate limit for the total size of the ops in one message, in bytes.
 pub const OPS_BYTES_MAX: usize = 128 * 1024;
@@ -34,7 +34,7 @@ pub enum Message {
     /// A request to stop forwarding other nodes' ops to the sender, which gets them over enough other links.
     #[serde(rename = "p")]
     Prune,
-    /// Push everything to the sender again, and compare tables.
+    /// A request to undo a `Prune`: to forward all ops to the sender again, and to compare tables.
     #[serde(rename = "g")]
     Graft,
     /// A request for the rows of the origins of these tracks; the sender knows none.
@@ -64,7 +64,7 @@ pub struct Digest {
 pub struct DigestEntry(
     /// The peer.
     pub PeerId,
-    /// Incarnation and version of its row; zeros without one.
+    /// The incarnation and version of the peer's row; zeros if the sender has no such row.
     pub (u64, u64),
     /// The incarnation that was certified dead.
     pub Option<u64>,

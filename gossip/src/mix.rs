@@ -3,7 +3,7 @@
 
 use crate::PeerId;
 
-/// Hashes words: a round of SplitMix64 (Steele, Lea and Flood, 2014) each.
+/// Hashes `words`, with one round of SplitMix64 (Steele, Lea and Flood, 2014) per word.
 pub(crate) fn mix(seed: u64, words: impl IntoIterator<Item = u64>) -> u64 {
     words.into_iter().fold(seed, |state, word| {
         let state = (state ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -172,7 +172,7 @@ struct Inner {
 }
 
 impl SignedOp {
-    /// An op with a signature made elsewhere.
+    /// Encodes `op` and attaches an existing `signature`, without verifying it.
     #[must_use]
     pub fn new(op: Op, signature: [u8; 64]) -> Self {
         let bytes = encode(&op);
@@ -198,7 +198,7 @@ impl SignedOp {
         Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into(), extension: OnceLock::new() }))
     }
 
-    /// Wraps a row for local use, with track entries that only this node has received. It has no encoding and is never sent.
+    /// Wraps a row that includes track entries reported only to this node. The result has no encoding and is never sent.
     pub(crate) fn shown(row: Row) -> Self {
         let op = Ok(Op::Row(row)).into();
         Self(Arc::new(Inner { bytes: Box::default(), signature: [0; 64], op, extension: None.into() }))
@@ -235,7 +235,7 @@ impl SignedOp {
         self.0.extension.get_or_init(|| RowExtension::decode_from(&self.0.bytes)).as_ref()
     }
 
-    /// Whether `author` signed it for this mesh.
+    /// Whether `author` has signed this op for `mesh`.
     pub(crate) fn is_signed_by(&self, author: &PeerId, mesh: &MeshName, keys: &dyn Keys) -> bool {
         keys.verify(author, &Signed::op(mesh, &self.0.bytes), &self.0.signature)
     }

@@ -17,13 +17,13 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(100);
 /// Burst size: the number of publications that may exceed that rate after a pause.
 const URGENT_BURST: u32 = 20;
 
-/// Delay before a lost place is published: most repairs are done by then.
-const SETBACK_HOLD: Duration = Duration::from_millis(50);
+/// Delay before the loss of a place in a tree is published. Most repairs are done by then.
+const LOST_PLACE_DELAY: Duration = Duration::from_millis(50);
 
 /// Delay before a sparse row publishes depths and counts. An outdated value costs a seeker one refusal.
-const SPARSE_HOLD: Duration = Duration::from_secs(5);
+const SPARSE_DELAY: Duration = Duration::from_secs(5);
 
-/// Room that each row leaves for its extension.
+/// Bytes that each row leaves free for its extension.
 pub(crate) const EXTENSION_BYTES_MAX: usize = 232 + 4 + crate::extension::TOPICS_BYTES_MAX;
 
 /// The part of the own row that the node sets; gossip adds id, version and presence.
@@ -45,7 +45,7 @@ pub struct RowBody {
     pub tracks: BTreeMap<TrackName, TrackEntry>,
     /// A digest of all the node's tracks, if `tracks` does not list them all.
     pub more: TrackDigest,
-    /// A counter. Raising it publishes the row at once, for an urgent change that shows only in `more`.
+    /// A counter that is raised to publish the row at once. Used for an urgent change that shows only in `more`.
     pub news: u64,
     /// The digest of the node's library.
     pub library: Option<LibraryDigest>,
@@ -54,7 +54,7 @@ pub struct RowBody {
 }
 
 impl RowBody {
-    /// The urgency of the difference from `before`.
+    /// Classifies the change since `before` by its urgency.
     fn change_since(&self, before: &Self) -> Change {
         let Self { label, addresses, tags, capacity, relay, library, .. } = self;
         let rest = (label, addresses, tags, capacity, relay, library);
@@ -65,7 +65,7 @@ impl RowBody {
         if reach || self.news != before.news || more(self, before) {
             Change::Urgent
         } else if more(before, self) {
-            Change::Setback
+            Change::LostPlace
         } else if placement_only {
             Change::Placement
         } else {
@@ -73,7 +73,7 @@ impl RowBody {
         }
     }
 
-    /// The trees that the node is attached to, with the fields that other nodes' choice of a parent depends on.
+    /// The node's places in trees, reduced to the fields that matter when other nodes choose a parent.
     fn places(&self) -> impl Iterator<Item = (&TrackName, Option<PeerId>, u64, Role, bool)> {
         let attached = self.tracks.iter().filter(|(_, entry)| entry.depth.is_some());
         attached.map(|(track, entry)| (track, entry.origin, entry.epoch, entry.role, entry.free > 0))
@@ -117,7 +117,7 @@ impl RowBody {
     }
 }
 
-/// Shrinks `row` by one step, beginning with tracks, which peers can query. Returns `false` if nothing is left to remove.
+/// Shrinks `row` by one step. Tracks go first, since peers can query them. Returns `false` if nothing is left to remove.
 fn shorten(row: &mut Row) -> bool {
     let said = row.more.as_mut().filter(|more| !more.is_empty());
     said.is_some_and(|more| row.tracks.pop_last().is_some() || more.fold())
@@ -128,10 +128,10 @@ fn shorten(row: &mut Row) -> bool {
 /// The urgency of a change of the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// New addresses, a new place in a tree, the first free slot or the last one taken. Other nodes wait for such news.
+    /// A change that other nodes wait for: new addresses, a new place in a tree, or a switch between full and not full.
     Urgent,
     /// The node has lost its place in a tree, and will often find another a moment later.
-    Setback,
+    LostPlace,
     /// Only the node's positions in trees or its wanted tracks have changed. That can wait, and more changes are likely.
     Placement,
     /// A change by the node's user.
@@ -143,10 +143,10 @@ enum Change {
 pub(crate) struct OwnRow {
     pub(crate) body: RowBody,
     pub(crate) extension: Option<RowExtension>,
-    /// Whether changes of placement wait for [`SPARSE_HOLD`].
+    /// Whether changes of placement wait for [`SPARSE_DELAY`].
     pub(crate) relaxed: bool,
     published: Option<(RowBody, Option<RowExtension>, Instant)>,
-    /// Time since which the row differs from the published one.
+    /// Time of the first change that is not published yet.
     changed: Option<Instant>,
     due: Option<Instant>,
     /// The rate limiter's virtual clock. Each publication advances it by [`URGENT_INTERVAL`].
@@ -182,14 +182,15 @@ impl OwnRow {
         let at = match self.body.change_since(published) {
             _ if *extension != self.extension => now,
             Change::Urgent => now,
-            Change::Setback => changed + SETBACK_HOLD,
-            Change::Placement if self.relaxed => changed + SPARSE_HOLD,
+            Change::LostPlace => changed + LOST_PLACE_DELAY,
+            Change::Placement if self.relaxed => changed + SPARSE_DELAY,
             Change::Placement => changed + interval,
             Change::Other => *published_at + interval,
         };
         self.due = Some(at.max(ready_at));
     }
 
+    /// The time of the next publication, if one is pending.
     pub(crate) const fn due(&self) -> Option<Instant> {
         self.due
     }
@@ -202,7 +203,7 @@ impl OwnRow {
     }
 
     /// Makes a publication due now, even if the row has not changed.
-    pub(crate) const fn hurry(&mut self, now: Instant) {
+    pub(crate) const fn make_due_now(&mut self, now: Instant) {
         self.due = Some(now);
     }
 }
@@ -244,10 +245,10 @@ mod tests {
         let lost = began + Duration::from_secs(1);
         own.update(lost, at(None, 8), INTERVAL);
         // What happens meanwhile puts nothing off.
-        own.update(lost + SETBACK_HOLD / 2, at(None, 7), INTERVAL);
-        assert_eq!(own.due(), Some(lost + SETBACK_HOLD));
-        own.publish(lost + SETBACK_HOLD);
-        let found = lost + 2 * SETBACK_HOLD;
+        own.update(lost + LOST_PLACE_DELAY / 2, at(None, 7), INTERVAL);
+        assert_eq!(own.due(), Some(lost + LOST_PLACE_DELAY));
+        own.publish(lost + LOST_PLACE_DELAY);
+        let found = lost + 2 * LOST_PLACE_DELAY;
         own.update(found, at(Some(3), 8), INTERVAL);
         assert_eq!(own.due(), Some(found));
     }
@@ -263,10 +264,10 @@ mod tests {
             assert_eq!(own.due(), Some(lost + INTERVAL));
         }
         // No more of it for anybody.
-        own.update(lost + SETBACK_HOLD, at(Some(4), 0), INTERVAL);
-        assert_eq!(own.due(), Some(lost + SETBACK_HOLD));
+        own.update(lost + LOST_PLACE_DELAY, at(Some(4), 0), INTERVAL);
+        assert_eq!(own.due(), Some(lost + LOST_PLACE_DELAY));
         // Back to what others know.
-        own.update(lost + 2 * SETBACK_HOLD, at(Some(2), 8), INTERVAL);
+        own.update(lost + 2 * LOST_PLACE_DELAY, at(Some(2), 8), INTERVAL);
         assert_eq!(own.due(), None);
     }
 
@@ -278,7 +279,7 @@ mod tests {
         own.update(changed, RowBody { capacity: 5, ..at(Some(2), 8) }, INTERVAL);
         assert_eq!(own.due(), Some(changed));
         own.publish(changed);
-        own.update(changed + SETBACK_HOLD, RowBody { capacity: 6, ..at(Some(2), 8) }, INTERVAL);
+        own.update(changed + LOST_PLACE_DELAY, RowBody { capacity: 6, ..at(Some(2), 8) }, INTERVAL);
         assert_eq!(own.due(), Some(changed + INTERVAL));
     }
 }

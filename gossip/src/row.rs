@@ -8,17 +8,17 @@ use crate::{Label, PeerId, Said, TrackDigest, TrackKey, TrackName};
 
 /// Largest encoded row, in bytes.
 pub const ROW_BYTES_MAX: usize = 4096;
-/// Most addresses in a row.
+/// Maximum number of addresses in a row.
 pub const ADDRESSES_MAX: usize = 8;
 /// Longest address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 128;
-/// Most tags in a row.
+/// Maximum number of tags in a row.
 pub const TAGS_MAX: usize = 16;
 /// Longest key of a tag, in bytes.
 pub const TAG_KEY_BYTES_MAX: usize = 32;
 /// Longest value of a tag, in bytes.
 pub const TAG_VALUE_BYTES_MAX: usize = 64;
-/// Most bytes for all tracks of a row; see [`TrackEntry::budget`].
+/// Maximum size of all tracks of a row, in bytes; see [`TrackEntry::budget`].
 pub const TRACKS_BUDGET_BYTES: usize = 2048;
 
 /// A peer's description of itself. Only its owner writes it, and always as a whole.
@@ -108,7 +108,7 @@ pub enum Role {
     Origin,
     /// Subscribes to the track, and relays it if it has children.
     Member,
-    /// Published the track; its end was reached, and late subscribers are still served.
+    /// Has published the track to its end, and still serves late subscribers.
     Ended,
 }
 
@@ -129,7 +129,7 @@ impl Row {
         self.free.min(self.capacity)
     }
 
-    /// Whether the peer has a part in a track, or may have one that its row does not list.
+    /// Whether the peer is in `track` according to its row, or may be in it according to its digest.
     #[must_use]
     pub fn may_have(&self, track: &TrackName) -> bool {
         self.tracks.contains_key(track) || self.may_say(TrackKey::of(track), Said::Here)
@@ -143,7 +143,7 @@ impl Row {
 }
 
 impl RelayPolicy {
-    /// Whether this is the policy of a row that names none.
+    /// Whether this is the default policy, which an encoded row omits.
     fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -166,14 +166,14 @@ impl TrackEntry {
         if matches!(self.role, Role::Member) { self.origin } else { Some(peer) }
     }
 
-    /// The bytes that track `name` takes of [`TRACKS_BUDGET_BYTES`]: its name and the largest encoding of its entry.
+    /// The bytes that track `name` counts against [`TRACKS_BUDGET_BYTES`]: its name plus the largest encoding of its entry.
     #[must_use]
     pub fn budget(name: &TrackName) -> usize {
         name.as_str().len() + 160
     }
 }
 
-/// Whether a tag keeps the bounds.
+/// Whether a tag's key and value are within their length limits.
 pub(crate) fn tag_fits(key: &str, value: &str) -> bool {
     !key.is_empty() && key.len() <= TAG_KEY_BYTES_MAX && value.len() <= TAG_VALUE_BYTES_MAX
 }

@@ -13,10 +13,10 @@ use crate::{
     op::{Claim, SignedOp},
 };
 
-/// Most suspects at a time.
+/// Maximum number of suspects at a time.
 const SUSPECTS_MAX: usize = 4096;
 
-/// The time that a suspect has to refute.
+/// The timeouts within which a suspect must refute a suspicion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SuspicionConfig {
     /// The timeout with enough confirmations.
@@ -25,8 +25,8 @@ pub struct SuspicionConfig {
     pub max: Duration,
     /// Number of confirmations that reduce the timeout to `min`. Further ones are not forwarded.
     pub confirmations: u32,
-    /// Extra wait of nodes that only heard of the suspicion, drawn from once to twice this value. Without it the whole
-    /// mesh would certify the death at once.
+    /// Extra wait of a node that only knows of the suspicion from other nodes: a random 1 to 2 times this value. Without
+    /// it, all nodes would certify the death at once.
     pub hearsay: Duration,
 }
 
@@ -54,7 +54,7 @@ struct Suspicion {
     accusers: BTreeSet<PeerId>,
     /// The first accusation, which is shown to the suspect.
     accusation: SignedOp,
-    /// Whether this node lost touch itself.
+    /// Whether this node has itself lost contact with the suspect.
     own: bool,
     /// Whether direct evidence has shown that the suspect is alive. The record stays, so that the same accusation does not
     /// raise the suspicion again.
@@ -79,7 +79,7 @@ pub struct Suspected {
 /// The effect of an accusation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Accused {
-    /// The peer is under suspicion and was not before.
+    /// Whether the peer has just become a suspect.
     pub(crate) raised: bool,
     /// Whether to forward the accusation: it is new, and the suspect did not have enough accusers yet.
     pub(crate) news: bool,
@@ -190,7 +190,7 @@ impl Suspicions {
         Some((peer, suspicion.incarnation, !suspicion.cleared))
     }
 
-    /// Postpones every deadline by `by`, a time in which this node did not process messages.
+    /// Postpones every deadline. `by` is the time for which this node was too busy to process messages.
     pub(crate) fn extend(&mut self, by: Duration) {
         self.deadlines.clear();
         for (peer, suspicion) in &mut self.suspects {
@@ -201,6 +201,7 @@ impl Suspicions {
     }
 }
 
+/// The timeout of `suspicion`, counted from its start.
 fn patience(config: &SuspicionConfig, suspicion: &Suspicion) -> Duration {
     let confirmed = suspicion.accusers.len().saturating_sub(1) as f64;
     let share = ((confirmed + 1.0).ln() / (f64::from(config.confirmations) + 1.0).ln()).min(1.0);

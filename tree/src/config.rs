@@ -6,18 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::Rules;
 
-/// The settings that a parent sends with its acceptance; they are binding for that edge.
+/// The settings that a parent sends when it accepts a child. They are binding for that session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSettings {
-    /// Objects that the child's ring keeps at least.
+    /// Minimum number of objects that the child's ring keeps.
     pub ring_objects: u32,
     /// Least time for which the child's ring keeps objects, in milliseconds.
     pub ring_ms: u32,
-    /// Payload bytes that the child's ring keeps at most.
+    /// Maximum number of payload bytes that the child's ring keeps.
     pub ring_bytes: u32,
-    /// Interval between two pulses of the parent, in milliseconds. From a parent, 0 means that each pulse holds until the next.
+    /// Interval between the parent's pulses (heartbeats), in milliseconds. A parent sends 0 if each pulse is valid until
+    /// the next.
     pub heartbeat_ms: u32,
-    /// Parents that the child chooses in advance.
+    /// Number of backup parents that the child chooses in advance.
     pub backups: u8,
 }
 
@@ -34,7 +35,7 @@ pub struct Config {
     pub root_slots: u16,
     /// Greatest depth of any node; at most [`PATH_MAX`](crate::PATH_MAX).
     pub max_depth: u8,
-    /// Slots that only repairs may take; effectively at most a quarter of the capacity.
+    /// Number of slots that only repairs may take. At most a quarter of the capacity is reserved in this way.
     pub repair_slots: u16,
     /// Cap on the number of slots that a peer's row is trusted to have.
     pub capacity_ceiling: u16,
@@ -48,14 +49,14 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// Timeout for the answer to a first join.
     pub join_timeout: Duration,
-    /// Timeout for the answer in a repair, in addition to the round-trip time. A late answer is still used if there is
-    /// no other.
+    /// Timeout for the answer in a repair, in addition to the round-trip time. A late answer is still used if no other
+    /// candidate has accepted.
     pub repair_timeout: Duration,
     /// Time for which a peer that refused is not asked again, unless its row changes.
     pub refused_for: Duration,
     /// First and longest backoff of a search that has no candidate to ask.
     pub backoff: (Duration, Duration),
-    /// Candidates asked in a row before the backoff.
+    /// Number of candidates that a search asks in succession before it backs off.
     pub burst: u32,
     /// The origin counts as alive if it was heard of within this time.
     pub origin_fresh: Duration,
@@ -65,7 +66,7 @@ pub struct Config {
     pub leave_patience: Duration,
     /// Minimum gain in levels for which a node moves at once.
     pub move_gain: u8,
-    /// Time for which a move that gains one level must have been possible.
+    /// A move that gains only one level is made after it has been possible for this long.
     pub one_level_patience: Duration,
     /// Least interval between optional moves.
     pub move_pause: Duration,
@@ -73,13 +74,13 @@ pub struct Config {
     pub look_pause: Duration,
     /// Least interval between scans of the table for backups and better places.
     pub upkeep_pause: Duration,
-    /// Time after which a node in a detached fragment looks for a parent by itself.
+    /// Time after which a node in a fragment (a subtree cut off from the origin) looks for a parent by itself.
     pub stalled_patience: Duration,
     /// First and longest wait before another volunteer is asked while every slot is taken.
     pub summon_backoff: (Duration, Duration),
     /// Time after which an unused volunteer leaves.
     pub volunteer_patience: Duration,
-    /// Whether to test a parent that delivers nothing, by a trial of a second parent. Off by default, since a tree without
+    /// Whether to open a second parent on trial when the parent delivers nothing. Off by default, since a tree without
     /// objects has nothing to test.
     pub doubts: bool,
     /// The rules on who may publish and follow the track.

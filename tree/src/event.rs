@@ -20,7 +20,7 @@ pub enum Event {
         depth: u8,
         /// Why a parent was sought.
         reason: MoveReason,
-        /// Candidates asked.
+        /// The number of candidates asked.
         tries: u32,
         /// The time from the start of the search to the open stream.
         took: Duration,
@@ -86,7 +86,7 @@ pub enum MoveReason {
     OriginChanged,
     /// The parent delivered nothing. It is replaced if another peer delivers objects meanwhile.
     Withheld,
-    /// The node's fragment has found no parent for a long time.
+    /// The node's subtree has been cut off from the origin for a long time.
     Stalled,
     /// The node found itself in its own root path.
     Loop,
@@ -122,7 +122,7 @@ pub enum ShedFor {
     Capacity,
     /// The node's uplink has no bandwidth for the child.
     Link,
-    /// A peer that can relay takes the place of a child that cannot.
+    /// The child cannot relay, and a peer that can takes its place.
     Newcomer,
     /// The node leaves the track.
     Leaving,

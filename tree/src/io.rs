@@ -10,7 +10,7 @@ use banyan_gossip::{PeerId, table::PeerTable};
 
 use crate::{Event, LinkSettings, Load, Message, Rules, SlotPool};
 
-/// The parts of its node that a tree reads or changes.
+/// The state of the node that a tree reads or changes.
 pub struct Context<'a> {
     /// The peer table.
     pub peers: &'a PeerTable,
@@ -63,7 +63,7 @@ pub enum Input {
     EndPublish,
     /// This node wants the track.
     Subscribe,
-    /// This node relays the track for other nodes, until none needs it. Ignored if the node is in the track already.
+    /// This node relays the track until no other node needs that. Ignored if the node is in the track already.
     /// [`Input::Subscribe`] turns a volunteer into an ordinary member.
     Volunteer,
     /// This node no longer wants the track: hand the children over, then [`Output::Left`].
@@ -72,15 +72,15 @@ pub enum Input {
     Ring {
         /// Oldest object id held.
         oldest: u64,
-        /// The id that comes next; 0 while nothing was ever received.
+        /// The id of the next object; 0 if no object has been received yet.
         next: u64,
     },
-    /// The data stream from a parent has brought objects up to `next`. Matters while a parent is [on
-    /// trial](crate::Tree::on_trial); at most 20 a second.
+    /// The data stream from a parent has delivered objects up to `next`. Needed only while a parent is
+    /// [on trial](crate::Tree::on_trial). At most 20 such inputs a second.
     Brought {
         /// The ticket of the stream.
         ticket: u64,
-        /// The id after the newest object that came in it.
+        /// The id after that of the newest object on this stream.
         next: u64,
     },
     /// A message came.
@@ -90,7 +90,7 @@ pub enum Input {
         /// The message.
         message: Message,
     },
-    /// A control link is up, or has taken the place of another one to the same process.
+    /// A control link is up. It may replace an earlier link to the same process.
     LinkUp {
         /// The linked peer.
         peer: PeerId,
@@ -216,8 +216,9 @@ pub enum Output {
         parent: PeerId,
         /// The ticket of the session.
         ticket: u64,
-        /// Whether the parent must still keep objects for this node. If not, release the parent on the stream, once the
-        /// local readers have consumed what any other parent held when its stream opened.
+        /// Whether the parent must keep this node's claim (its unacknowledged objects). If `true`, just drop the stream.
+        /// If `false`, release the claim on the stream, but not at once: a new parent may have dropped older objects.
+        /// Wait until local readers have consumed the objects that the new parent had when its stream opened.
         owed: bool,
     },
     /// Feed a child.

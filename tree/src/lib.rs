@@ -1,8 +1,8 @@
 //! The relay tree of a track: who feeds whom.
 //!
-//! The origin feeds a few peers, each of them feeds a few more. No peer sees the whole tree or plans
-//! it: every node runs one [`Tree`] a track, chooses its own parent from the gossiped
-//! [`PeerTable`](banyan_gossip::table::PeerTable), and admits its own children.
+//! The origin feeds a few peers, and each of them feeds a few more. No peer sees or plans the whole tree. Every node runs
+//! one [`Tree`] per track, chooses its own parent from the gossiped [`PeerTable`](banyan_gossip::table::PeerTable), and
+//! admits its own children.
 //!
 //! # Driving a tree
 //! [`Tree`] is a pure machine: time, randomness, the table, the node's slots and its links are
@@ -21,9 +21,9 @@
 //! meanwhile.
 //!
 //! # Volunteers
-//! A node that finds every slot of the track taken asks members that do not follow it, one at a time,
-//! to relay it ([`Message::Summon`]). Such a *volunteer* takes part like any other ([`Input::Volunteer`]),
-//! and leaves when nobody has needed it for a while.
+//! If a node finds every slot of the track taken, it asks peers outside the track, one at a time, to relay it
+//! ([`Message::Summon`]). Such a *volunteer* takes part like any other member ([`Input::Volunteer`]), and leaves when
+//! nobody has needed it for a while.
 //!
 //! # Crowds
 //! In a large mesh the table lists few members of a track. A seeker also knows the places of its linked peers, asks those
@@ -38,11 +38,11 @@
 //! ([`Input::Brought`]) and the first parent does not, the first parent is dropped and reported.
 //!
 //! # Tracks that take most of an uplink
-//! Several nodes in a row feed one more child together: see [`Stripes`].
+//! Several consecutive nodes of a branch share the work of feeding one more child: see [`Stripes`].
 //!
 //! # Slots
-//! Children and reservations of all tracks draw from one [`SlotPool`] a node; a slot is reserved
-//! when a child is accepted and committed when its data stream opens.
+//! Each node has one [`SlotPool`] for the children and reservations of all its tracks. A slot is reserved when a child is
+//! accepted, and committed when the child's data stream opens.
 
 mod candidates;
 mod config;

@@ -10,15 +10,15 @@ use crate::Stripes;
 /// A track's rate and the limits that follow from it; passed down the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Load {
-    /// Bytes a second that each child is sent; 0 while unknown.
+    /// Bytes a second that are sent to each child; 0 while unknown.
     #[serde(rename = "r", default)]
     pub rate: u64,
     /// Limit on each node's children, whatever its bandwidth. It is small for an unpaced track, and 0 if the link of the
     /// receiving node is too slow.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub children_max: Option<u16>,
-    /// The best measured uplink from the sender up to the origin, in bytes a second. A node without a measurement
-    /// assumes it for itself; one slow relay says nothing about the nodes below.
+    /// The fastest uplink measured at the sender or any of its ancestors, in bytes a second. A node without a measurement
+    /// assumes this value for itself. The fastest is used because one slow relay says nothing about the nodes below.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
     /// Whether the publisher's uplink seems to be full, so that it may soon shed children.
@@ -43,8 +43,8 @@ impl Load {
         self.rate < LIGHT_BYTES_PER_S && !self.takes_all() && self.stripes.is_none()
     }
 
-    /// The number of children that fit at `rate`, if `room` bytes a second are left for several, or `alone` for a
-    /// single one.
+    /// The number of children that fit at `rate`. `room` is the bandwidth available to several children, and `alone` the
+    /// bandwidth available to a single child. All are in bytes a second.
     #[must_use]
     pub fn fitting(rate: u64, room: f64, alone: f64) -> u16 {
         if rate == 0 {
@@ -67,8 +67,8 @@ impl Load {
     }
 }
 
-/// Rate of a track, to one child, below which regular pulses, probes and a connection of its own would cost a tenth of the
-/// track or more.
+/// A track is light if it sends less than this to each child. Regular pulses, probes and a connection of its own would
+/// add a tenth or more to such a track.
 pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
 /// Share of an uplink that the children of a paced track may take; the rest lets them catch up.

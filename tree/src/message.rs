@@ -11,11 +11,11 @@ use crate::{DetachReason, LinkSettings, Load, Source};
 
 /// Longest root path.
 pub const PATH_MAX: usize = 32;
-/// Most backups that a parent names.
+/// Maximum number of backups that a parent names.
 pub const BACKUPS_MAX: usize = 4;
-/// Most peers that a refusal names.
+/// Maximum number of peers that a refusal suggests.
 pub const TRY_INSTEAD_MAX: usize = 3;
-/// Most peers that a call names.
+/// Maximum number of peers that a call names.
 pub const CALLED_MAX: usize = 4096;
 
 /// One message about one track.
@@ -33,7 +33,7 @@ pub enum Message {
         need: Option<u64>,
         /// The asker has lost its parent, or is about to: slots kept for repairs may be taken.
         repair: bool,
-        /// The parent that the asker no longer hears.
+        /// The asker's lost parent, if that is silent or no longer linked.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lost: Option<PeerId>,
     },
@@ -232,7 +232,7 @@ impl Message {
         }
     }
 
-    /// The answer of a node that has no part in the track, if this message needs one.
+    /// The response to this message from a node that is not in the track; `None` if the message needs no response.
     #[must_use]
     pub fn refusal_of_stranger(&self) -> Option<Self> {
         match self {

@@ -15,7 +15,7 @@ use banyan_gossip::{
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX},
 };
 
-/// Most rules of a node; as text they are 256 KiB at most, in memory 5 MB.
+/// Maximum number of rules of a node. That many take at most 256 KiB as text, and 5 MB in memory.
 pub const RULES_MAX: usize = 64;
 /// Longest rule, in bytes of its text; room for 70 peer ids.
 pub const RULE_BYTES_MAX: usize = 4 * 1024;
@@ -49,7 +49,7 @@ impl Rules {
         if rules.len() > RULES_MAX { Err(RuleError::TooMany) } else { Ok(Self(rules)) }
     }
 
-    /// Whether a peer has a right to a track. `tags` are those of the peer's row; `None` if it is not known.
+    /// Whether `peer` has `right` on `track`. `tags` are the tags of the peer's row, or `None` if that row is not known.
     #[must_use]
     pub fn allow(
         &self,
@@ -73,7 +73,7 @@ impl Rules {
     }
 }
 
-/// One rule; see the module.
+/// One access rule: a pattern of track names, and the peers that may publish and subscribe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     pattern: Pattern,

@@ -29,8 +29,7 @@ impl SlotPool {
         self.capacity
     }
 
-    /// Slots taken by children and reservations. Above the capacity only while a lowered capacity
-    /// is being enforced.
+    /// Slots taken by children and reservations. This exceeds the capacity only for a while after the capacity was lowered.
     #[must_use]
     pub fn used(&self) -> u16 {
         u16::try_from(self.peers.len()).unwrap_or(u16::MAX)
@@ -60,7 +59,7 @@ impl SlotPool {
         self.capacity = capacity;
     }
 
-    /// A small node keeps at most a quarter of its slots for repairs.
+    /// The number of slots kept for repairs: `repair_slots`, but at most a quarter of the capacity.
     fn effective_repair_slots(&self, repair_slots: u16) -> u16 {
         repair_slots.min(self.capacity / 4)
     }

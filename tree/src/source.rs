@@ -25,7 +25,7 @@ impl fmt::Debug for Source {
 }
 
 impl Source {
-    /// The publication that the entry of a peer's row belongs to.
+    /// The publication that `entry`, a track entry of `peer`, belongs to.
     pub(crate) fn of(peer: PeerId, entry: &TrackEntry) -> Option<Self> {
         Some(Self { epoch: entry.epoch, origin: entry.publisher(peer)? })
     }

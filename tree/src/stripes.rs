@@ -1,4 +1,4 @@
-//! The shape of a tree whose uplinks carry one child each, and a part of another.
+//! The shape of a tree in which each uplink carries more than one copy of the track, but less than two.
 //!
 //! A *fork* is a node that feeds two children although its uplink carries one. It sends each of them only a part of the track,
 //! a *stripe*. They borrow the other stripes from the *lenders*, the nodes right above the fork, which feed one child each.
@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Most lenders of one fork.
+/// Maximum number of lenders of one fork.
 pub const LENDERS_MAX: u8 = 3;
 /// Slots that a lender must have free: one for each child of the fork.
 pub const LENDER_SLOTS: u16 = 2;
@@ -14,7 +14,7 @@ pub const LENDER_SLOTS: u16 = 2;
 /// How a track is striped; passed down the tree with its [`Load`](crate::Load).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stripes {
-    /// Lenders that a fork needs, as the origin says.
+    /// The number of lenders that a fork needs; set by the origin.
     #[serde(rename = "l")]
     pub lenders: u8,
     /// Whether the track is live. If so, a called node moves to its new place even if it misses objects.

@@ -1,18 +1,19 @@
-//! Detects a second node with the same key, as after a data directory was copied. Each of the two receives rows with its own
-//! id that it has not written, and raises its incarnation above theirs.
+//! Detects a second node with the same key, for example after a data directory was copied. Each of the two nodes receives
+//! rows that carry its id but that it has not written. It then raises its incarnation above that of those rows.
 
 use std::time::{Duration, Instant};
 
-/// Number of unknown rows with this node's id that are tolerated: its data directory may be restored from an old copy.
+/// Number of unknown rows with this node's id that are tolerated. They also appear after a data directory is restored.
 const UNKNOWN_ROWS_MAX: u32 = 2;
-/// Interval between answers to another node with the same key. Each answer costs a write to disk.
-const OUTBID_INTERVAL: Duration = Duration::from_secs(10);
+/// Least interval between raises of the incarnation while another node has the same key. Each raise writes to disk.
+const RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The evidence of another node with this node's key.
 #[derive(Debug, Default)]
 pub(super) struct Double {
+    /// The number of unknown rows that made this node raise its incarnation.
     rows: u32,
-    answered: Option<Instant>,
+    last_raise: Option<Instant>,
 }
 
 /// The reaction to a row with this node's id that this node has not written.
@@ -28,10 +29,10 @@ impl Double {
     /// Records a row with this node's id that this node has not written, and returns how to react.
     pub(super) fn note(&mut self, now: Instant) -> Verdict {
         let double = self.rows >= UNKNOWN_ROWS_MAX;
-        let outbid = !double || self.answered.is_none_or(|at| now.saturating_duration_since(at) >= OUTBID_INTERVAL);
+        let outbid = !double || self.last_raise.is_none_or(|at| now.saturating_duration_since(at) >= RAISE_INTERVAL);
         if outbid {
             self.rows = self.rows.saturating_add(1);
-            self.answered = double.then_some(now);
+            self.last_raise = double.then_some(now);
         }
         Verdict { outbid, double: double && outbid }
     }

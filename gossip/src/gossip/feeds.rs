@@ -1,7 +1,8 @@
-//! The choice of the links that feed this node.
+//! The choice of this node's *feeds*: the links that push other nodes' ops to it.
 //!
-//! In one site the links race, and the slow ones are [pruned](super::push). With several sites a race would leave most nodes with
-//! far feeds, and each op would cross each trunk dozens of times. There a node *keeps* chosen feeds:
+//! In a mesh of one site, the fastest links stay feeds and the slow ones are [pruned](super::push). With several sites,
+//! that would leave most nodes with far feeds, and each op would travel between two sites dozens of times. So in such a
+//! mesh a node chooses its feeds, and *keeps* them:
 //!
 //! - Its feeds are near links, and one of them leads to a lower id.
 //! - A node without a near link to a lower id is a *gateway*, and also keeps far feeds. So each path of falling ids ends at a
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use super::Gossip;
 use crate::{PeerId, message::Message};
 
-/// Number of feeds that a gateway keeps from other sites. If possible each from a different site, as one may stall.
+/// Number of feeds that a gateway keeps from other sites. They are from different sites if possible, since one may stall.
 const FAR_FEEDS: usize = 2;
 
 impl Gossip {
@@ -23,7 +24,7 @@ impl Gossip {
         if large { self.config.feeds.saturating_sub(1).max(1) } else { self.config.feeds }
     }
 
-    /// Grafts the chosen feeds. If none are chosen, grafts pruned links until enough links feed this node.
+    /// Grafts (un-prunes) the chosen feeds. If none are chosen, grafts pruned links until enough links feed this node.
     pub(super) fn find_feeds(&mut self) {
         let kept = self.feeds_by_site();
         for peer in self.push.keep(&kept) {
@@ -64,7 +65,7 @@ impl Gossip {
             return BTreeSet::new();
         }
         let (near, mut far): (Vec<_>, Vec<_>) =
-            self.push.links_by_merit(self.salt).into_iter().partition(|peer| table.is_near(me, peer));
+            self.push.links_by_preference(self.salt).into_iter().partition(|peer| table.is_near(me, peer));
         let lower = near.iter().find(|peer| *peer < me);
         let others = near.iter().filter(|peer| Some(*peer) != lower);
         let far_feeds = match (near.len(), lower) {

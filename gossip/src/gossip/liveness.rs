@@ -12,28 +12,28 @@ use crate::{
 };
 
 /// Upper limit of the lateness score in `Health`.
-const BEHIND_MAX: u32 = 8;
+const LATENESS_MAX: u32 = 8;
 
 /// This node's local health, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). A node whose timers run late also
 /// processes refutations late, so it gives suspects more time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Health {
     /// The lateness score: 0 while this node's timers run on time.
-    behind: u32,
+    lateness: u32,
     recover_at: Instant,
 }
 
 impl Health {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { behind: 0, recover_at: now }
+        Self { lateness: 0, recover_at: now }
     }
 
     /// Records a timer run. A `late` run raises the score by one; each `period` without a late run lowers it by one.
     pub(super) fn on_timer(&mut self, now: Instant, late: bool, period: Duration) {
         if late {
-            self.behind = (self.behind + 1).min(BEHIND_MAX);
+            self.lateness = (self.lateness + 1).min(LATENESS_MAX);
         } else if now >= self.recover_at {
-            self.behind = self.behind.saturating_sub(1);
+            self.lateness = self.lateness.saturating_sub(1);
         } else {
             return;
         }
@@ -42,9 +42,10 @@ impl Health {
 }
 
 impl Gossip {
+    /// Applies a death certificate of `peer` that was deferred while the link to the peer worked.
     pub(super) fn apply_deferred_death(&mut self, now: Instant, peer: PeerId) {
         let before = self.table.status(&peer);
-        self.table.unspare(now, peer);
+        self.table.confirm_death(now, peer);
         if before.is_some_and(Status::is_live) && self.table.status(&peer) == Some(Status::Dead) {
             self.suspicions.forget(&peer);
             let incarnation = self.table.entry(&peer).map_or(0, |entry| entry.row_version().0);
@@ -52,7 +53,8 @@ impl Gossip {
         }
     }
 
-    /// Raises a suspicion of `peer`, with which this node has lost contact. It is not sent if there are enough accusers.
+    /// Raises a suspicion of `peer`, with which this node has lost contact. The op is not sent if enough nodes accuse the
+    /// peer.
     pub(super) fn raise_suspicion(&mut self, now: Instant, peer: PeerId) {
         if self.presence == Presence::Left {
             return;
@@ -86,7 +88,7 @@ impl Gossip {
     }
 
     /// Sends `peer` the accusation against it, so that it can refute at once.
-    pub(super) fn tell_accusation(&mut self, peer: PeerId) {
+    pub(super) fn send_accusation(&mut self, peer: PeerId) {
         if let Some(signed) = self.suspicions.accusation(&peer) {
             let message = Message::Ops(vec![signed.clone()]);
             self.send(peer, message);
@@ -95,17 +97,17 @@ impl Gossip {
 
     /// The suspicion timeouts, scaled by this node's own lateness.
     fn patience(&self) -> SuspicionConfig {
-        self.config.suspicion.slowed(1 + self.health.behind)
+        self.config.suspicion.slowed(1 + self.health.lateness)
     }
 
-    pub(super) fn take_suspicion(&mut self, now: Instant, claim: &Claim, signed: &SignedOp) -> Applied {
+    pub(super) fn apply_suspicion(&mut self, now: Instant, claim: &Claim, signed: &SignedOp) -> Applied {
         let (own, suspect) = (claim.id.author == self.me, claim.suspect);
         let patience = self.patience();
         let accused = self.suspicions.accuse(now, &patience, claim, signed, own, &mut self.rng);
         if accused.raised && !own && self.push.is_linked(&suspect) {
             // This node's own link shows that the suspect is alive.
             self.suspicions.clear(now, &patience, &suspect);
-            self.tell_accusation(suspect);
+            self.send_accusation(suspect);
         } else if accused.raised {
             self.table.set_suspect(now, suspect, true);
             self.event(Event::Suspected { peer: suspect, by: claim.id.author });
@@ -113,11 +115,11 @@ impl Gossip {
         if !accused.news {
             return Applied::AlreadySeen;
         }
-        self.push_later(now, signed);
+        self.queue_push(now, signed);
         Applied::Applied
     }
 
-    pub(super) fn take_death(&mut self, now: Instant, claim: &Claim, signed: &SignedOp) {
+    pub(super) fn apply_death(&mut self, now: Instant, claim: &Claim, signed: &SignedOp) {
         let peer = claim.suspect;
         let before = self.table.status(&peer);
         let spare = self.push.is_linked(&peer);
@@ -132,6 +134,6 @@ impl Gossip {
             }
             _ => {}
         }
-        self.push_later(now, signed);
+        self.queue_push(now, signed);
     }
 }

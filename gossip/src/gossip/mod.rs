@@ -59,7 +59,7 @@ pub struct Gossip {
     health: Health,
     sync_at: Instant,
     /// Deferred table comparisons, each with its due time and its peer.
-    late_syncs: BTreeSet<(Instant, PeerId)>,
+    deferred_syncs: BTreeSet<(Instant, PeerId)>,
     sweep_at: Instant,
     rates: Rates,
     /// The rate limit for comparisons of a large table.
@@ -67,7 +67,7 @@ pub struct Gossip {
     /// The newest known versions of the peers that are not in the table.
     outside: Versions,
     /// The forwarded suspicions of peers that are not in the table.
-    passed_on: Recent,
+    forwarded_suspicions: Recent,
     user_events: UserEvents,
     wanted: Wanted,
     offences: Offences,
@@ -76,12 +76,12 @@ pub struct Gossip {
 }
 
 /// Range of the delay before a deferred table comparison.
-const LATE_SYNC: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
-/// Rate limit for comparisons of a large table: (per second, burst). Each takes about 40 KB while many rows change, and
-/// hundreds of peers may request one from the same node.
+const SYNC_DELAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
+/// Rate limit for comparisons of a large table: (per second, burst). While many rows change, a comparison takes about 40
+/// KB, and hundreds of peers may request one from the same node.
 const COMPARISON_RATE: (u32, u32) = (10, 50);
 /// Maximum number of deferred table comparisons. Further ones are left to the periodic comparisons.
-const LATE_SYNCS_MAX: usize = 1024;
+const DEFERRED_SYNCS_MAX: usize = 1024;
 /// Interval between sweeps for expired tombstones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -113,12 +113,12 @@ impl Gossip {
             suspicions: Suspicions::default(),
             health: Health::new(now),
             sync_at,
-            late_syncs: BTreeSet::new(),
+            deferred_syncs: BTreeSet::new(),
             sweep_at: now + SWEEP_INTERVAL,
             rates: Rates::new(salt),
             comparisons: Tokens::new(now, COMPARISON_RATE),
             outside: Versions::new(salt),
-            passed_on: Recent::default(),
+            forwarded_suspicions: Recent::default(),
             user_events: UserEvents::new(now, salt),
             wanted: Wanted::default(),
             offences: Offences::default(),
@@ -174,15 +174,15 @@ impl Gossip {
             }
             Input::Leave => {
                 self.presence = Presence::Left;
-                self.own.hurry(now);
+                self.own.make_due_now(now);
             }
         }
         self.publish_if_due(now);
         self.push_if_due(now);
     }
 
-    /// Records the entries that `peer` (which may be this node) has reported for tracks that its row does not list. An entry
-    /// of `None` means that the peer is not in that track.
+    /// Records the track entries that `peer` has reported for tracks that its row does not list. `peer` may be this node.
+    /// An entry of `None` means that the peer is not in that track.
     pub fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) {
         self.table.take_parts(now, peer, parts);
     }
@@ -194,21 +194,22 @@ impl Gossip {
         self.handle_input(now, Input::Update(body));
     }
 
-    /// Schedules a comparison of tables with `peer`, after all that are scheduled already. One comparison runs at a time,
-    /// because each may move a whole table while many rows change.
+    /// Queues a table comparison with `peer`, behind the comparisons already queued. They run one at a time, because each
+    /// may transfer a whole table while many rows change.
     #[doc(hidden)]
     pub fn queue_comparison(&mut self, now: Instant, peer: PeerId) {
-        if self.late_syncs.len() < LATE_SYNCS_MAX && self.late_syncs.iter().all(|(_, other)| *other != peer) {
-            let after = self.late_syncs.last().map_or(now, |(at, _)| now.max(*at));
-            self.late_syncs.insert((after + draw(&mut self.rng, LATE_SYNC), peer));
+        if self.deferred_syncs.len() < DEFERRED_SYNCS_MAX && self.deferred_syncs.iter().all(|(_, other)| *other != peer)
+        {
+            let after = self.deferred_syncs.last().map_or(now, |(at, _)| now.max(*at));
+            self.deferred_syncs.insert((after + draw(&mut self.rng, SYNC_DELAY), peer));
         }
     }
 
     /// The time at which [`Gossip::handle_timeout`] must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let late_sync = self.late_syncs.first().map(|(at, _)| *at);
-        let optional = [self.push.due(), self.own.due(), self.suspicions.deadline(), late_sync, self.wanted.at];
+        let deferred_sync = self.deferred_syncs.first().map(|(at, _)| *at);
+        let optional = [self.push.due(), self.own.due(), self.suspicions.deadline(), deferred_sync, self.wanted.at];
         optional.into_iter().flatten().chain([self.sync_at, self.sweep_at]).min()
     }
 
@@ -234,8 +235,8 @@ impl Gossip {
                 self.resend_events(now, peer);
             }
         }
-        self.open_late_syncs(now);
-        self.ask_if_due(now);
+        self.open_deferred_syncs(now);
+        self.send_want_if_due(now);
         if self.sweep_at <= now {
             self.sweep_at = now + SWEEP_INTERVAL;
             self.sweep_tombstones(now);
@@ -257,7 +258,7 @@ impl Gossip {
         }
         // A late message from a link that is already down does not prove that the peer is alive.
         if self.push.is_linked(&from) && self.clear_suspicion(now, from) {
-            self.tell_accusation(from);
+            self.send_accusation(from);
         }
         let answers = match message {
             Message::Ops(ops) => return self.apply_all(now, from, &ops),
@@ -268,11 +269,11 @@ impl Gossip {
             Message::Digest(digest) => self.shared(now).answer_digest(&digest),
             Message::Want(tracks) => self.answer_want(&tracks),
             Message::Prune => {
-                self.push.silence(&from);
+                self.push.on_prune(&from);
                 return;
             }
             Message::Graft => {
-                if self.push.unsilence(&from) {
+                if self.push.on_graft(&from) {
                     self.open_sync(now, from);
                 }
                 return;
@@ -283,6 +284,7 @@ impl Gossip {
         }
     }
 
+    /// The view of the table that anti-entropy compares.
     fn shared(&mut self, now: Instant) -> Shared<'_> {
         self.table.stop_sharing(now, self.config.tombstone_life / 2);
         let slice = self.is_full().then(|| self.rng.u8(..));
@@ -298,25 +300,25 @@ impl Gossip {
         let fed = has_feeds && self.table.status(&peer) == Some(Status::Alive);
         self.push.add_link(peer);
         self.clear_suspicion(now, peer);
-        self.tell_accusation(peer);
+        self.send_accusation(peer);
         self.introduce(peer);
         if !fed {
             return self.open_sync(now, peer);
         }
-        // This node has enough feeds, so one deferred comparison does for all new links. While a crowd joins a tree, tables
-        // always differ, and comparing with every peer would overload the parents.
+        // This node has enough feeds, so one deferred comparison is enough for all new links. While a crowd joins a tree,
+        // tables always differ, and comparing with every peer would overload the parents.
         self.push.prune(now, &peer);
         self.send(peer, Message::Prune);
-        if self.late_syncs.is_empty() {
+        if self.deferred_syncs.is_empty() {
             self.queue_comparison(now, peer);
         } else {
             self.resend_events(now, peer);
         }
     }
 
-    fn open_late_syncs(&mut self, now: Instant) {
-        while let Some((_, peer)) = self.late_syncs.first().copied().filter(|(at, _)| *at <= now) {
-            self.late_syncs.pop_first();
+    fn open_deferred_syncs(&mut self, now: Instant) {
+        while let Some((_, peer)) = self.deferred_syncs.first().copied().filter(|(at, _)| *at <= now) {
+            self.deferred_syncs.pop_first();
             if !self.push.is_linked(&peer) {
                 continue;
             }
@@ -325,7 +327,7 @@ impl Gossip {
                 self.send(peer, message);
                 self.resend_events(now, peer);
             } else {
-                self.late_syncs.insert((now + draw(&mut self.rng, LATE_SYNC), peer));
+                self.deferred_syncs.insert((now + draw(&mut self.rng, SYNC_DELAY), peer));
             }
         }
     }
@@ -362,10 +364,10 @@ impl Gossip {
                 self.table.merge_row(now, signed.clone());
                 let me = self.me;
                 self.on_row_changed(&me);
-                self.push_later(now, &signed);
+                self.queue_push(now, &signed);
             }
-            Some(Op::Suspicion(claim)) => drop(self.take_suspicion(now, claim, &signed)),
-            Some(Op::Death(claim)) => self.take_death(now, claim, &signed),
+            Some(Op::Suspicion(claim)) => drop(self.apply_suspicion(now, claim, &signed)),
+            Some(Op::Death(claim)) => self.apply_death(now, claim, &signed),
             Some(Op::UserEvent(_)) | None => {}
         }
     }
@@ -379,11 +381,11 @@ impl Gossip {
         let row = self.own.body.to_row(id, self.presence);
         self.publish(now, Op::Row(row));
         if self.presence == Presence::Left {
-            self.push.hurry(now);
+            self.push.make_due_now(now);
         }
     }
 
-    fn push_later(&mut self, now: Instant, signed: &SignedOp) {
+    fn queue_push(&mut self, now: Instant, signed: &SignedOp) {
         if let Some(op) = signed.op() {
             let id = op.id();
             self.push.queue(
@@ -396,7 +398,7 @@ impl Gossip {
 
     fn push_if_due(&mut self, now: Instant) {
         let (table, me) = (&self.table, &self.me);
-        // A node that is leaving, or has no near link to forward its ops, sends them on every link.
+        // A node sends its own ops on every link if it is leaving, or if it has no near link that would forward them.
         let spares = self.presence == Presence::Alive && self.push.has_chosen_feeds();
         let far_site = |peer: &PeerId| table.site(peer).filter(|_| spares && table.is_far(me, peer));
         for (peer, news) in self.push.take_due(now, me, far_site) {
@@ -414,11 +416,12 @@ impl Gossip {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Removes expired tombstones, and the oldest ones if there are more than twice as many as live rows.
+    /// Removes expired tombstones. Also removes the oldest ones while there are more than twice as many tombstones as
+    /// live rows.
     fn sweep_tombstones(&mut self, now: Instant) {
         if self.table.forget(now, self.config.tombstone_life) {
             // A removed peer may return with the same row, which must not be dropped as a duplicate.
-            self.push.forget_heard();
+            self.push.clear_seen_ops();
         }
     }
 }

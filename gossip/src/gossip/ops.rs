@@ -29,7 +29,7 @@ impl Gossip {
         let full = self.is_full();
         let outside =
             |op: &Op| full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author);
-        std::hint::black_box(marked.iter().filter(|(_, op, mark)| self.push.has_heard(*mark) || outside(op)).count());
+        std::hint::black_box(marked.iter().filter(|(_, op, mark)| self.push.has_seen_op(*mark) || outside(op)).count());
         for (signed, op, mark) in marked {
             let applied = self.apply_marked(now, Some(from), op, signed, mark);
             if applied == Applied::Rejected(Reason::BadSignature) {
@@ -41,11 +41,11 @@ impl Gossip {
 
     fn apply_marked(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp, mark: u64) -> Applied {
         let author = op.id().author;
-        // Most incoming ops are duplicates, and most of those stop here. An op from its own author is always checked: a full
-        // table may have seen the row before without storing it.
+        // Most incoming ops are duplicates, and most of those stop here. An op that comes directly from its author is
+        // always checked: a full table may have seen the row before without storing it.
         let asked_for = || matches!(op, Op::Row(row) if self.is_requested_origin(row));
-        let copy = from != Some(author) && self.push.has_heard(mark) && !asked_for();
-        let applied = if copy { Applied::AlreadySeen } else { self.take(now, from, op, signed) };
+        let copy = from != Some(author) && self.push.has_seen_op(mark) && !asked_for();
+        let applied = if copy { Applied::AlreadySeen } else { self.verify_and_apply(now, from, op, signed) };
         if let (Some(from), Applied::Rejected(reason)) = (from, applied) {
             self.note_offence(now, from, author, reason);
         }
@@ -55,8 +55,8 @@ impl Gossip {
         applied
     }
 
-    /// Blames the sender for a bad signature, and the author for a flood. Ops beyond the rate that others relay are not
-    /// verified, so they blame nobody.
+    /// Records an offence: of the sender for a bad signature, or of the author for a flood. A relayed op that exceeds the
+    /// rate limit counts against nobody, because it has not been verified.
     fn note_offence(&mut self, now: Instant, from: PeerId, author: PeerId, reason: Reason) {
         let (peer, offence) = match reason {
             Reason::BadSignature => (from, Offence::ForgedOp),
@@ -68,8 +68,8 @@ impl Gossip {
         }
     }
 
-    /// Prunes a link that delivers an op after enough other links. Grafts a link that delivers, by anti-entropy, an op that
-    /// the feeds should have pushed.
+    /// Prunes the link to `from` if enough other links delivered the op first. Grafts a pruned link if it delivers a new
+    /// op by anti-entropy, since the feeds should have pushed that op.
     fn prune_or_graft(&mut self, now: Instant, from: PeerId, author: &PeerId, mark: u64, applied: Applied) {
         match applied {
             Applied::Applied if self.push.on_new_op(now, &from, author, mark) => self.graft(from),
@@ -83,9 +83,9 @@ impl Gossip {
         }
     }
 
-    fn take(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp) -> Applied {
+    fn verify_and_apply(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp) -> Applied {
         if let Op::UserEvent(event) = op {
-            return self.take_user_event(now, event, signed);
+            return self.apply_user_event(now, event, signed);
         }
         let entry = self.table.entry(subject(op));
         let outside = self.is_full() && *subject(op) != self.me && entry.and_then(Entry::status).is_none();
@@ -93,7 +93,7 @@ impl Gossip {
         let contradiction = entry.and_then(|entry| contradiction(op, entry)).cloned();
         // Known ops need no signature check.
         if news != Applied::Applied {
-            self.contradict(from, contradiction);
+            self.send_death_certificate(from, contradiction);
             return news;
         }
         let (author, rate) = (op.id().author, self.config.author_rate);
@@ -111,9 +111,9 @@ impl Gossip {
         if self.lacks_room_for(op) {
             return Applied::Rejected(Reason::Full);
         }
-        self.contradict(from, contradiction);
+        self.send_death_certificate(from, contradiction);
         match op {
-            _ if outside => self.take_outside(now, op, signed),
+            _ if outside => self.apply_outside(now, op, signed),
             Op::Row(row) if row.peer == self.me => {
                 let verdict = self.double.note(now);
                 if verdict.double {
@@ -122,17 +122,17 @@ impl Gossip {
                 if !verdict.outbid {
                     return Applied::Stale;
                 }
-                self.outbid(now, row.incarnation);
+                self.raise_incarnation(now, row.incarnation);
             }
             Op::Row(row) => {
-                self.take_row(now, row, signed);
-                self.push_later(now, signed);
+                self.apply_row(now, row, signed);
+                self.queue_push(now, signed);
             }
             Op::Suspicion(claim) | Op::Death(claim) if claim.suspect == self.me => {
-                self.outbid(now, claim.suspect_incarnation);
+                self.raise_incarnation(now, claim.suspect_incarnation);
             }
-            Op::Suspicion(claim) => return self.take_suspicion(now, claim, signed),
-            Op::Death(claim) => self.take_death(now, claim, signed),
+            Op::Suspicion(claim) => return self.apply_suspicion(now, claim, signed),
+            Op::Death(claim) => self.apply_death(now, claim, signed),
             // User events are not stored in the table; they were handled above.
             Op::UserEvent(_) => {}
         }
@@ -152,7 +152,7 @@ impl Gossip {
     }
 
     /// Sends the death certificate to a peer that has sent the dead node's row.
-    fn contradict(&mut self, from: Option<PeerId>, contradiction: Option<SignedOp>) {
+    fn send_death_certificate(&mut self, from: Option<PeerId>, contradiction: Option<SignedOp>) {
         if let (Some(to), Some(signed)) = (from, contradiction)
             && self.push.is_linked(&to)
         {
@@ -188,10 +188,10 @@ impl Gossip {
         }
     }
 
-    pub(super) fn take_row(&mut self, now: Instant, row: &Row, signed: &SignedOp) {
+    pub(super) fn apply_row(&mut self, now: Instant, row: &Row, signed: &SignedOp) {
         let (peer, incarnation) = (row.peer, row.incarnation);
-        let Merged { before, reborn, after } = self.table.take_row(now, peer, signed.clone());
-        if reborn {
+        let Merged { before, new_incarnation, after } = self.table.take_row(now, peer, signed.clone());
+        if new_incarnation {
             self.suspicions.forget(&peer);
         }
         self.on_row_changed(&peer);
@@ -209,11 +209,11 @@ impl Gossip {
     }
 
     /// Raises this node's incarnation above `incarnation`, which another node has used in an op about this node.
-    fn outbid(&mut self, now: Instant, incarnation: u64) {
+    fn raise_incarnation(&mut self, now: Instant, incarnation: u64) {
         self.incarnation = incarnation.saturating_add(1).min(INCARNATION_MAX);
         self.version = 0;
         self.outputs.push_back(Output::PersistIncarnation(self.incarnation));
-        self.own.hurry(now);
+        self.own.make_due_now(now);
     }
 }
 

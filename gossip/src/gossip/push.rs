@@ -1,9 +1,10 @@
-//! Eager push: the queue of outgoing ops, and the links that feed one another.
+//! Eager push: the queue of outgoing ops, and the choice of the links that carry them.
 //!
-//! Flooding brings each op to a node once for each link. So each node lets a few links *feed* it and prunes the rest,
-//! as in Plumtree (Leitão et al. 2007, "Epidemic Broadcast Trees"), but with a few redundant feeds instead of lazy
-//! announcements. A link is pruned when it brings an op that enough others have brought. A pruned peer still sends its
-//! own ops, but only once into each other site. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
+//! With flooding, a node would get each op once per link. So each node lets a few links *feed* it, and *prunes* the rest:
+//! it asks them to stop forwarding. A *graft* undoes a prune. This follows Plumtree (Leitão et al. 2007, "Epidemic
+//! Broadcast Trees"), but with a few redundant feeds instead of lazy announcements. A link is pruned when it delivers an
+//! op that enough other links have delivered already. A pruned peer still sends its own ops, but only once into each
+//! other site. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,10 +20,10 @@ use crate::{
 /// Maximum number of ops that wait to be pushed. Beyond it the oldest is dropped, and left to anti-entropy.
 const PENDING_MAX: usize = 4096;
 /// Size of the cache that records which links delivered each op. An entry takes 16 bytes.
-const HEARD_MAX: usize = 4096;
-/// Maximum number of links that get new ops at once. Without a limit, a node with hundreds of links, such as a popular
-/// publisher, would fill its uplink. The other links get the ops [`PUSH_DELAY`]: by then most have them from other peers, and
-/// prune this node.
+const SEEN_OPS_MAX: usize = 4096;
+/// Maximum number of *prompt* links, which get new ops at once. Without a limit, a node with hundreds of links, such as a
+/// popular publisher, would fill its uplink. The other links get the ops after [`PUSH_DELAY`]. By then most of their
+/// peers have the ops from elsewhere, and prune this node.
 const PROMPT_MAX: usize = 16;
 /// Delay of pushes to the links beyond [`PROMPT_MAX`].
 const PUSH_DELAY: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ struct Link {
     prompt: bool,
 }
 
-/// An op that waits to go out.
+/// An op that is queued for sending.
 #[derive(Debug)]
 pub(super) struct News {
     pub(super) author: PeerId,
@@ -60,17 +61,18 @@ pub(super) struct Push {
     /// The bit mask of the links that are not pruned.
     feeding: u64,
     has_chosen_feeds: bool,
+    /// Ops that have not been sent to any link yet.
     pending: VecDeque<News>,
     /// Ops that have not been sent to the delayed links yet.
-    held: VecDeque<News>,
-    held_until: Option<Instant>,
+    delayed: VecDeque<News>,
+    delayed_until: Option<Instant>,
     heard: Heard,
     due: Option<Instant>,
-    last: Option<Instant>,
+    last_push: Option<Instant>,
 }
 
 impl Push {
-    /// No links yet.
+    /// Creates the state without any links.
     pub(super) fn new() -> Self {
         let heard = Heard { places: Vec::new() };
         Self {
@@ -78,11 +80,11 @@ impl Push {
             feeding: 0,
             has_chosen_feeds: false,
             pending: VecDeque::new(),
-            held: VecDeque::new(),
-            held_until: None,
+            delayed: VecDeque::new(),
+            delayed_until: None,
             heard,
             due: None,
-            last: None,
+            last_push: None,
         }
     }
 
@@ -117,40 +119,40 @@ impl Push {
     // --- Feeds -------------------------------------------------------------------------------
 
     /// Handles a prune from `peer`: stops forwarding other nodes' ops to it.
-    pub(super) fn silence(&mut self, peer: &PeerId) {
+    pub(super) fn on_prune(&mut self, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             link.silenced = true;
         }
     }
 
     /// Handles a graft from `peer`: forwards all ops to it again. Returns whether the peer had pruned this node.
-    pub(super) fn unsilence(&mut self, peer: &PeerId) -> bool {
+    pub(super) fn on_graft(&mut self, peer: &PeerId) -> bool {
         self.links.get_mut(peer).is_some_and(|link| std::mem::take(&mut link.silenced))
     }
 
     /// Whether the op with the hash `mark` was recently received and applied.
-    pub(super) fn has_heard(&self, mark: u64) -> bool {
-        self.heard.by(mark).is_some()
+    pub(super) fn has_seen_op(&self, mark: u64) -> bool {
+        self.heard.delivered_by(mark).is_some()
     }
 
     /// Clears the cache of recently received ops.
-    pub(super) fn forget_heard(&mut self) {
+    pub(super) fn clear_seen_ops(&mut self) {
         self.heard.places.fill((0, 0));
     }
 
-    /// Notes that a link brought a new op. Returns whether that link was pruned long ago, which means that the feeding
-    /// links have missed the op.
+    /// Records that `from` delivered a new op. Returns whether that link was pruned long ago, which means that the feeds
+    /// have missed the op.
     pub(super) fn on_new_op(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
         self.heard.insert(mark);
         let Some(link) = self.links.get(from).filter(|_| author != from) else {
             return false;
         };
-        self.heard.bring(mark, link.seat);
+        self.heard.record_delivery(mark, link.seat);
         link.pruned.is_some_and(|at| now.saturating_duration_since(at) > IN_FLIGHT)
     }
 
-    /// Records that `from` delivered a duplicate. Prunes that link and returns `true` if at least `feeds` other feeds
-    /// delivered the op first; this happens at most once until [`Push::graft`]. Deliveries by the op's author do not count.
+    /// Records that `from` delivered a duplicate. If at least `feeds` other feeds delivered the op first, prunes the link
+    /// and returns `true`. A link is not pruned again before [`Push::graft`]. Deliveries by the op's author do not count.
     pub(super) fn on_duplicate(
         &mut self,
         now: Instant,
@@ -162,7 +164,7 @@ impl Push {
         let Some(link) = self.links.get(from).filter(|_| author != from) else {
             return false;
         };
-        let before = self.heard.bring(mark, link.seat) & self.feeding & !link.seat;
+        let before = self.heard.record_delivery(mark, link.seat) & self.feeding & !link.seat;
         let prune = link.pruned.is_none() && !link.kept && before.count_ones() as usize >= feeds;
         if prune {
             self.prune(now, from);
@@ -170,7 +172,7 @@ impl Push {
         prune
     }
 
-    /// Whether the feeds are chosen, rather than the winners of a race.
+    /// Whether the feeds are chosen by site. Otherwise the fastest links are the feeds.
     pub(super) const fn has_chosen_feeds(&self) -> bool {
         self.has_chosen_feeds
     }
@@ -183,7 +185,7 @@ impl Push {
     }
 
     /// All links: the chosen feeds, the other feeds, then the rest. Each group is shuffled by `salt`.
-    pub(super) fn links_by_merit(&self, salt: u64) -> Vec<PeerId> {
+    pub(super) fn links_by_preference(&self, salt: u64) -> Vec<PeerId> {
         let mut links: Vec<_> = self.links.iter().collect();
         links.sort_by_cached_key(|(peer, link)| (!link.kept, link.pruned.is_some(), mix_peer(salt, peer)));
         links.into_iter().map(|(peer, _)| *peer).collect()
@@ -219,27 +221,29 @@ impl Push {
 
     // --- News --------------------------------------------------------------------------------
 
-    /// Queues an op: sent at once after a pause, otherwise coalesced with later ones.
+    /// Queues an op. It is due at once if the last push is at least `coalesce` ago; otherwise it is batched with later ops.
     pub(super) fn queue(&mut self, now: Instant, coalesce: Duration, news: News) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
         }
         self.pending.push_back(news);
-        let earliest = self.last.map_or(now, |last| (last + coalesce).max(now));
+        let earliest = self.last_push.map_or(now, |last| (last + coalesce).max(now));
         self.due.get_or_insert(earliest);
     }
 
     /// Makes all queued ops due now, including those for the delayed links.
-    pub(super) const fn hurry(&mut self, now: Instant) {
-        (self.due, self.held_until) = (Some(now), Some(now));
+    pub(super) const fn make_due_now(&mut self, now: Instant) {
+        (self.due, self.delayed_until) = (Some(now), Some(now));
     }
 
+    /// The time of the next push, if any op is queued.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.due.into_iter().chain(self.held_until).min()
+        self.due.into_iter().chain(self.delayed_until).min()
     }
 
-    /// The ops to send now, for each link. Ops go to the links that have neither pruned this node nor sent them. So that own
-    /// ops cannot get stuck, they also go to the other links; but only once to each site that `far_site` names.
+    /// Takes the ops that are due, in one batch per link. An op goes to each peer that has neither pruned this node nor
+    /// delivered that op. This node's own ops also go to the other peers, so that they cannot get stuck. Of those peers,
+    /// at most one in each far site gets them. `far_site` returns the site of a far peer.
     pub(super) fn take_due<'a>(
         &mut self,
         now: Instant,
@@ -247,21 +251,21 @@ impl Push {
         far_site: impl Fn(&PeerId) -> Option<&'a str>,
     ) -> Vec<(PeerId, Vec<SignedOp>)> {
         let mut batches = Vec::new();
-        let held_is_due = self.held_until.is_some_and(|at| at <= now);
-        if held_is_due || self.due.is_some_and(|at| at <= now) {
-            (self.due, self.last) = (None, Some(now));
+        let delayed_is_due = self.delayed_until.is_some_and(|at| at <= now);
+        if delayed_is_due || self.due.is_some_and(|at| at <= now) {
+            (self.due, self.last_push) = (None, Some(now));
             let pending = std::mem::take(&mut self.pending);
             batches = self.batches(&pending, me, true, &far_site);
             if self.links.values().any(|link| !link.prompt) {
-                self.held.extend(pending);
-                self.held_until.get_or_insert(now + PUSH_DELAY);
-                let over = self.held.len().saturating_sub(PENDING_MAX);
-                self.held.drain(..over);
+                self.delayed.extend(pending);
+                self.delayed_until.get_or_insert(now + PUSH_DELAY);
+                let over = self.delayed.len().saturating_sub(PENDING_MAX);
+                self.delayed.drain(..over);
             }
         }
-        if held_is_due {
-            self.held_until = None;
-            let held = newest(std::mem::take(&mut self.held));
+        if delayed_is_due {
+            self.delayed_until = None;
+            let held = newest(std::mem::take(&mut self.delayed));
             batches.extend(self.batches(&held, me, false, &far_site));
             self.choose_prompt();
         }
@@ -276,7 +280,7 @@ impl Push {
         prompt: bool,
         far_site: &impl Fn(&PeerId) -> Option<&'a str>,
     ) -> Vec<(PeerId, Vec<SignedOp>)> {
-        let brought: Vec<u64> = news.iter().map(|news| self.heard.by(news.mark).unwrap_or(0)).collect();
+        let brought: Vec<u64> = news.iter().map(|news| self.heard.delivered_by(news.mark).unwrap_or(0)).collect();
         let own = news.iter().any(|news| news.author == *me);
         let batch = |(peer, link): (&PeerId, &Link)| {
             let wants = |(news, brought): &(&News, &u64)| {
@@ -316,8 +320,7 @@ fn newest(news: VecDeque<News>) -> VecDeque<News> {
     kept
 }
 
-/// The links that brought each recent op: a hash for the op, and a bit for each link. A later op may evict an entry,
-/// which costs at most a redundant copy.
+/// A cache of the links that delivered each recent op. A later op may evict an entry, which costs at most a redundant copy.
 #[derive(Debug)]
 struct Heard {
     /// Pairs of an op's hash and a mask of links, indexed by the hash. Allocated at the first op.
@@ -326,20 +329,20 @@ struct Heard {
 
 impl Heard {
     fn insert(&mut self, mark: u64) {
-        self.places.resize(HEARD_MAX, (0, 0));
+        self.places.resize(SEEN_OPS_MAX, (0, 0));
         self.places[place(mark)] = (mark, 0);
     }
 
     /// Records that the link with the bit `seat` delivered the op. Returns the mask of the links that delivered it earlier.
-    fn bring(&mut self, mark: u64, seat: u64) -> u64 {
+    fn record_delivery(&mut self, mark: u64, seat: u64) -> u64 {
         match self.places.get_mut(place(mark)) {
             Some((known, by)) if *known == mark => std::mem::replace(by, *by | seat),
             _ => 0,
         }
     }
 
-    /// The links that brought the op, as bits; `None` if it is not remembered.
-    fn by(&self, mark: u64) -> Option<u64> {
+    /// The mask of the links that delivered the op; `None` if the op is not cached.
+    fn delivered_by(&self, mark: u64) -> Option<u64> {
         self.places.get(place(mark)).filter(|(known, _)| *known == mark).map(|(_, by)| *by)
     }
 
@@ -350,7 +353,7 @@ impl Heard {
 }
 
 const fn place(mark: u64) -> usize {
-    mark as usize % HEARD_MAX
+    mark as usize % SEEN_OPS_MAX
 }
 
 /// A salted hash of an op's id. Collisions cannot be constructed without the salt.
@@ -384,7 +387,7 @@ mod tests {
         let (now, me) = (Instant::now(), peer(250));
         let mut push = Push::new();
         (0..40).for_each(|index| push.add_link(peer(index)));
-        (0..3).for_each(|index| push.silence(&peer(index)));
+        (0..3).for_each(|index| push.on_prune(&peer(index)));
         let versions = |batches: Vec<(PeerId, Vec<SignedOp>)>| -> Vec<(PeerId, Vec<u64>)> {
             let version = |op: &SignedOp| op.op().expect("it is whole").id().version;
             batches.into_iter().map(|(peer, ops)| (peer, ops.iter().map(version).collect())).collect()
@@ -411,9 +414,9 @@ mod tests {
         let now = Instant::now();
         let mut push = Push::new();
         (0..70).for_each(|index| push.add_link(peer(index)));
-        assert!(!push.has_heard(of(&OP)));
+        assert!(!push.has_seen_op(of(&OP)));
         assert!(!push.on_new_op(now, &peer(69), &OP.author, of(&OP)));
-        assert!(push.has_heard(of(&OP)));
+        assert!(push.has_seen_op(of(&OP)));
         // Those without a seat count for nothing.
         assert!(!push.on_duplicate(now, &peer(68), &OP.author, of(&OP), 1));
         assert!(!push.on_duplicate(now, &peer(0), &OP.author, of(&OP), 1));

@@ -31,7 +31,7 @@ pub(super) struct Tokens {
 }
 
 impl Rates {
-    /// All buckets are full. `salt` must be secret.
+    /// Creates the limiter with all buckets full. `salt` must be secret.
     pub(super) const fn new(salt: u64) -> Self {
         Self { salt, places: Vec::new() }
     }

@@ -1,8 +1,8 @@
 //! User events: one-time broadcasts from a user to the whole mesh.
 //!
-//! Events are not stored in the table. A node forwards an event when it first receives it, keeps it for [`RETENTION`], and
-//! resends it with each table comparison in case the peer has missed it. A node that has just started keeps no events of
-//! others: they may be old, and would otherwise circulate for as long as nodes join.
+//! Events are not stored in the table. A node forwards an event when it first receives it, and keeps it for
+//! [`RETENTION`]. It resends the event with each table comparison, in case the peer has missed it. A node that has just
+//! started keeps only its own events. Those of other nodes may be old, and would circulate for as long as new nodes join.
 
 use std::{
     collections::VecDeque,
@@ -82,7 +82,7 @@ impl Gossip {
     }
 
     /// Verifies and delivers a received event, unless it is a duplicate or exceeds its author's rate.
-    pub(super) fn take_user_event(&mut self, now: Instant, event: &UserEvent, signed: &SignedOp) -> Applied {
+    pub(super) fn apply_user_event(&mut self, now: Instant, event: &UserEvent, signed: &SignedOp) -> Applied {
         let mark = mark(self.salt, &event.id);
         if event.id.author == self.me || self.user_events.seen.contains(mark) {
             return Applied::AlreadySeen;
@@ -101,7 +101,7 @@ impl Gossip {
 
     fn deliver_event(&mut self, now: Instant, event: &UserEvent, signed: SignedOp) {
         self.outputs.push_back(Output::UserEvent(event.clone()));
-        self.push_later(now, &signed);
+        self.queue_push(now, &signed);
         let young = now.saturating_duration_since(self.user_events.started) < RETENTION;
         if event.id.author == self.me || !young {
             self.user_events.keep(now, signed);

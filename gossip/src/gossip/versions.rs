@@ -10,7 +10,7 @@ const WAYS: usize = 8;
 /// Size of the cache, in entries of 16 bytes; allocated at first use. In a larger mesh some rows may be forwarded twice.
 const PLACES: usize = 16 * 1024;
 
-/// The newest known version of each peer that has no place in the table.
+/// The newest known row version of each peer that is not in the table.
 #[derive(Debug)]
 pub(super) struct Versions {
     salt: u64,
@@ -53,7 +53,7 @@ impl Versions {
         true
     }
 
-    /// The index and the tag of a peer. The tag is never 0, which marks an empty place.
+    /// The index of the set of `peer`, and the peer's tag. The tag is never 0, since 0 marks an empty entry.
     fn locate(&self, peer: &PeerId) -> (usize, u32) {
         let hash = mix_peer(self.salt, peer);
         (hash as usize % (PLACES / WAYS), (hash >> 32) as u32 | 1)

@@ -1,7 +1,7 @@
 //! The partial view: the choice of the peers that a full table holds.
 //!
-//! Linked peers come first, then peers of use to this node's tracks, then a random sample of the rest. Ops about other
-//! peers are passed on once.
+//! Linked peers come first, then peers that are useful for this node's tracks, then a random sample of the rest. An op
+//! about any other peer is forwarded once, and not stored.
 
 use std::time::Instant;
 
@@ -14,14 +14,14 @@ use crate::{
     table::Publication,
 };
 
-/// A full table admits one in this many new peers that are neither linked nor useful.
+/// Of the new peers that are neither linked nor useful, a full table admits one in this many.
 const ADMIT_ONE_IN: u8 = 16;
 /// The version recorded for a dead incarnation, so that none of its rows counts as new.
 const DEAD: u32 = u32::MAX;
 /// Maximum number of rows sampled to find one to evict.
 const PROBES_MAX: usize = 32;
-/// For each track, possible parents have priority until they fill the table's limit divided by this number.
-const FEEDERS: usize = 4;
+/// The possible parents of one track have priority for at most `table_rows_max` divided by this number of rows.
+const PARENT_SHARE_DIVISOR: usize = 4;
 
 impl Gossip {
     /// Whether the table is full. This node's own row is not counted.
@@ -40,49 +40,51 @@ impl Gossip {
                 if row_is > known || wanted { Applied::Applied } else { Applied::AlreadySeen }
             }
             Op::Death(claim) if known(&claim.suspect) >= (claim.suspect_incarnation, DEAD) => Applied::AlreadySeen,
-            Op::Suspicion(_) if self.passed_on.contains(mark(self.salt, &op.id())) => Applied::AlreadySeen,
+            Op::Suspicion(_) if self.forwarded_suspicions.contains(mark(self.salt, &op.id())) => Applied::AlreadySeen,
             Op::Death(_) | Op::Suspicion(_) | Op::UserEvent(_) => Applied::Applied,
         }
     }
 
     /// Handles an op about a peer outside the table: forwards the op once, and may admit the peer's row.
-    pub(super) fn take_outside(&mut self, now: Instant, op: &Op, signed: &SignedOp) {
+    pub(super) fn apply_outside(&mut self, now: Instant, op: &Op, signed: &SignedOp) {
         let first = match op {
             Op::Row(row) => {
                 let first = self.outside.note(&row.peer, row.incarnation, version_of(row.version));
                 if self.make_room(row) {
-                    self.take_row(now, row, signed);
+                    self.apply_row(now, row, signed);
                 }
                 first
             }
             Op::Death(claim) => self.outside.note(&claim.suspect, claim.suspect_incarnation, DEAD),
-            Op::Suspicion(claim) => self.passed_on.insert(mark(self.salt, &op.id())) && self.is_among_the_first(claim),
+            Op::Suspicion(claim) => {
+                self.forwarded_suspicions.insert(mark(self.salt, &op.id())) && self.is_among_first_accusers(claim)
+            }
             Op::UserEvent(_) => false,
         };
         if first {
-            self.push_later(now, signed);
+            self.queue_push(now, signed);
         }
     }
 
     /// Whether this claim is among the first few against its suspect. Later ones are not passed on.
-    fn is_among_the_first(&mut self, claim: &Claim) -> bool {
+    fn is_among_first_accusers(&mut self, claim: &Claim) -> bool {
         let suspect = mix_peer(self.salt, &claim.suspect);
         let mut accusers = 0..=u64::from(self.config.suspicion.confirmations);
-        accusers.any(|nth| self.passed_on.insert(mix(suspect, [claim.suspect_incarnation, nth, 1])))
+        accusers.any(|nth| self.forwarded_suspicions.insert(mix(suspect, [claim.suspect_incarnation, nth, 1])))
     }
 
     fn is_wanted(&self, row: &Row) -> bool {
         row.presence == Presence::Alive && (self.push.is_linked(&row.peer) || self.is_useful(row))
     }
 
-    /// Whether `row` is that of an origin, or of a possible parent for a track that has too few. Origins are always useful:
-    /// they announce a track only once, and this node may subscribe later.
+    /// Whether `row` belongs to an origin, or to a possible parent on a track with too few known parents. Origins are
+    /// always useful: they announce a track only once, and this node may subscribe later.
     fn is_useful(&self, row: &Row) -> bool {
-        row.tracks.iter().any(|(track, entry)| entry.role != Role::Member || self.lacks_feeders(row.peer, track, entry))
+        row.tracks.iter().any(|(track, entry)| entry.role != Role::Member || self.lacks_parents(row.peer, track, entry))
     }
 
-    fn lacks_feeders(&self, peer: PeerId, track: &TrackName, entry: &TrackEntry) -> bool {
-        let enough = |known: &Publication| known.candidates() >= self.config.table_rows_max / FEEDERS;
+    fn lacks_parents(&self, peer: PeerId, track: &TrackName, entry: &TrackEntry) -> bool {
+        let enough = |known: &Publication| known.candidates() >= self.config.table_rows_max / PARENT_SHARE_DIVISOR;
         let known = || self.table.publication(track, entry.epoch, entry.publisher(peer)?);
         entry.depth.is_some()
             && entry.free > 0
@@ -90,14 +92,14 @@ impl Gossip {
             && !known().is_some_and(enough)
     }
 
-    /// Tries to make room in the table for a new peer by evicting another; returns whether `row` may be added. If no peer
-    /// can be evicted, a linked peer or the origin of a track that this node looks for may exceed the table's limit.
+    /// Tries to evict a peer to make room for `row`; returns whether `row` may be added. If none can be evicted, the
+    /// table grows beyond its limit in two cases: `row` belongs to a linked peer, or to the origin of a wanted track.
     fn make_room(&mut self, row: &Row) -> bool {
         let wanted = self.is_wanted(row);
         if row.presence != Presence::Alive || (!wanted && self.rng.u8(..ADMIT_ONE_IN) != 0) {
             return false;
         }
-        let Some(victim) = self.draw_victim(wanted) else {
+        let Some(victim) = self.draw_peer_to_evict(wanted) else {
             return self.push.is_linked(&row.peer) || self.is_requested_origin(row);
         };
         self.evict(victim);
@@ -107,7 +109,7 @@ impl Gossip {
     /// Evicts a peer if the table exceeds its limit after a link has closed. Only linked peers may exceed the limit.
     pub(super) fn evict_if_over_limit(&mut self) {
         if self.table.live_len() > self.config.table_rows_max + 1 + self.push.links().count()
-            && let Some(victim) = self.draw_victim(true)
+            && let Some(victim) = self.draw_peer_to_evict(true)
         {
             self.evict(victim);
         }
@@ -131,9 +133,8 @@ impl Gossip {
         row.tracks.iter().any(here)
     }
 
-    /// Draws a peer to evict that is neither linked nor useful. If none is found and `or_useful` is set, returns a useful
-    /// one.
-    fn draw_victim(&mut self, or_useful: bool) -> Option<PeerId> {
+    /// Picks a random peer to evict, one that is neither linked nor useful. With `or_useful`, falls back on a useful peer.
+    fn draw_peer_to_evict(&mut self, or_useful: bool) -> Option<PeerId> {
         let mut useful = None;
         for _ in 0..PROBES_MAX {
             let row = self.table.sample_live(&mut self.rng)?;

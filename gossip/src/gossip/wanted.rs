@@ -1,4 +1,4 @@
-//! Tracks that this node wants and for which a full table shows no origin.
+//! Requests for the origin of a wanted track, when the table is full and does not hold that origin.
 //!
 //! A push is not repeated, and full tables compare only the rows that both hold. So a node that missed the origin's row
 //! would not get it until that row changes. Instead the node asks a few links, which answer with the origin's row and
@@ -16,11 +16,11 @@ use crate::{
     table::Entry,
 };
 
-/// Backoff of the requests: the first wait for the push of the origin's row, and the longest interval.
+/// Backoff of the requests: (first wait, longest wait). The first wait gives a push of the origin's row time to arrive.
 const REQUEST_BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
 /// Number of links that each request is sent to.
 const REQUEST_FANOUT: usize = 3;
-/// Rows of possible parents sent with the origin's.
+/// Maximum number of rows of possible parents that are sent with the origin's row.
 const PARENT_ROWS_MAX: usize = 8;
 
 /// The timer of the next request.
@@ -36,11 +36,11 @@ impl Gossip {
         if !self.is_full() || self.tracks_without_origin().next().is_none() {
             self.wanted = Wanted::default();
         } else if self.wanted.at.is_none() {
-            self.wait_to_ask(now);
+            self.schedule_want(now);
         }
     }
 
-    pub(super) fn ask_if_due(&mut self, now: Instant) {
+    pub(super) fn send_want_if_due(&mut self, now: Instant) {
         if self.wanted.at.is_none_or(|at| at > now) {
             return;
         }
@@ -53,10 +53,10 @@ impl Gossip {
             self.send(peer, Message::Want(tracks.clone()));
         }
         self.wanted.requests_sent += 1;
-        self.wait_to_ask(now);
+        self.schedule_want(now);
     }
 
-    fn wait_to_ask(&mut self, now: Instant) {
+    fn schedule_want(&mut self, now: Instant) {
         let wait = backoff(REQUEST_BACKOFF, self.wanted.requests_sent);
         self.wanted.at = Some(now + wait.mul_f64(1.0 + self.rng.f64() / 4.0));
     }
@@ -76,7 +76,7 @@ impl Gossip {
         self.wanted.at.is_some() && self.tracks_without_origin().any(publishes)
     }
 
-    /// The rows that this node holds of origins and possible parents of `tracks`.
+    /// The response to a `Want`: the known rows of the origins of `tracks`, and of some possible parents.
     pub(super) fn answer_want(&self, tracks: &[TrackName]) -> Vec<Message> {
         let row = |peer: &PeerId| self.table.entry(peer).and_then(Entry::signed_row).cloned();
         let of = |track: &TrackName| -> Vec<SignedOp> {

@@ -22,7 +22,7 @@ pub(crate) struct Shared<'a> {
     table: &'a PeerTable,
     /// Maximum table size for a digest of all entries.
     full_max: usize,
-    /// The first bucket of the slice that is described, if the table is full.
+    /// If the table is full: the first bucket of the slice that its digests cover.
     slice: Option<u8>,
 }
 
@@ -34,7 +34,7 @@ impl<'a> Shared<'a> {
         Self { table, full_max, slice: None }
     }
 
-    /// Limits the description of a full table to a slice that begins at the given bucket.
+    /// Limits the digests of a full table to a range of buckets that begins at bucket `slice`.
     pub(crate) const fn sliced(self, slice: Option<u8>) -> Self {
         Self { slice, ..self }
     }
@@ -133,7 +133,7 @@ impl<'a> Shared<'a> {
             None => self.slice.is_none(),
         };
         if theirs.reply && theirs.entries.iter().any(lacks_here) {
-            // A full table wants only the peers that its digest names. It does not hold the others, or names them later.
+            // A node with a full table wants only the peers in its digest. Any other peer that it holds is in a later slice.
             let mine =
                 self.table.shared().filter(|(peer, _)| covers(peer) && (!theirs.full || known.contains_key(peer)));
             let entries = mine.map(digest_entry).take(DIGEST_ENTRIES_MAX).collect();
@@ -147,7 +147,7 @@ fn digest_entry((peer, entry): (&PeerId, &Entry)) -> DigestEntry {
     DigestEntry(*peer, entry.row_version(), entry.death_incarnation())
 }
 
-/// Packs ops into messages within the bounds.
+/// Splits `ops` into messages that stay within the size limits.
 pub(crate) fn ops_messages(ops: Vec<SignedOp>) -> Vec<Message> {
     let mut messages = Vec::new();
     let (mut batch, mut bytes) = (Vec::new(), 0);

@@ -20,12 +20,13 @@ pub(crate) struct Entry {
 struct Rare {
     death: Option<SignedOp>,
     suspect: bool,
-    /// The peer is certified dead, but its link to this node works: soon it will refute, or the link will break. A
-    /// certificate from the other side of a healed partition must not break the trees that use the link.
+    /// Whether the peer's death is deferred because its link to this node still works. Soon the peer will refute, or the
+    /// link will break. A certificate from the other side of a healed partition must not break the trees that use the
+    /// link.
     spared: bool,
     /// Time at which the peer died or left; its tombstone ages from then.
-    buried: Option<Instant>,
-    /// The tombstone is so old that it is no longer shared.
+    tombstone_since: Option<Instant>,
+    /// Whether the tombstone is too old to be shared.
     silent: bool,
     /// The row, extended by the peer's reported entries for tracks that the signed row does not list.
     shown: Option<SignedOp>,
@@ -83,8 +84,8 @@ impl Entry {
     }
 
     /// The time at which the peer died or left.
-    pub(crate) fn buried(&self) -> Option<Instant> {
-        self.rare.as_ref()?.buried
+    pub(crate) fn tombstone_since(&self) -> Option<Instant> {
+        self.rare.as_ref()?.tombstone_since
     }
 
     /// Whether anti-entropy includes this entry.
@@ -113,7 +114,7 @@ impl Entry {
     }
 
     /// Stores the row if it is newer than the stored one. Returns whether it was.
-    pub(super) fn take_row(&mut self, signed: SignedOp) -> bool {
+    pub(super) fn merge_row(&mut self, signed: SignedOp) -> bool {
         let Some(row) = signed.row() else {
             return false;
         };
@@ -130,7 +131,7 @@ impl Entry {
                 (rare.death, rare.spared) = (None, false);
             }
         }
-        // Keep the last known entry of an unlisted track while the digest names it, or if a sparse member has reported it.
+        // Keep the last known entry of an unlisted track if the digest names the track, or if a sparse member reported it.
         let sparse = signed.extension().is_some_and(RowExtension::is_sparse);
         let has_digest = row.more.as_ref().is_some_and(|more| !more.is_empty());
         let lives_on = row.incarnation == known.0 && row.presence == Presence::Alive;
@@ -196,7 +197,7 @@ impl Entry {
 
     /// Stores a death certificate if it is new, and returns whether it was. With `spare`, a live peer only becomes a
     /// suspect.
-    pub(super) fn take_death(&mut self, signed: SignedOp, spare: bool) -> bool {
+    pub(super) fn merge_death(&mut self, signed: SignedOp, spare: bool) -> bool {
         let Some(Op::Death(claim)) = signed.op() else {
             return false;
         };
@@ -217,16 +218,16 @@ impl Entry {
         std::mem::replace(&mut self.rare.get_or_insert_default().suspect, suspect) != suspect
     }
 
-    pub(super) fn unspare(&mut self) -> bool {
+    pub(super) fn confirm_death(&mut self) -> bool {
         self.rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.spared))
     }
 
     /// Sets or clears the tombstone's time to match the status.
     pub(super) fn settle(&mut self, now: Instant) {
         if !self.is_live() {
-            self.rare.get_or_insert_default().buried.get_or_insert(now);
+            self.rare.get_or_insert_default().tombstone_since.get_or_insert(now);
         } else if let Some(rare) = self.rare.as_deref_mut() {
-            (rare.buried, rare.silent) = (None, false);
+            (rare.tombstone_since, rare.silent) = (None, false);
             if rare.death.is_none() && !rare.suspect && rare.shown.is_none() {
                 self.rare = None;
             }

@@ -36,7 +36,7 @@ use crate::{
 pub enum Status {
     /// The peer is alive.
     Alive,
-    /// A node has lost touch with the peer, which may refute that.
+    /// Some node has lost contact with the peer. The peer can still refute the suspicion.
     Suspect,
     /// The peer was declared dead.
     Dead,
@@ -64,8 +64,8 @@ pub struct PeerTable {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Merged {
     pub(crate) before: Option<Status>,
-    /// A new incarnation began.
-    pub(crate) reborn: bool,
+    /// Whether the row begins a new incarnation.
+    pub(crate) new_incarnation: bool,
     pub(crate) after: Option<Status>,
 }
 
@@ -107,7 +107,7 @@ impl PeerTable {
         self.entries.values().filter_map(|entry| Some((entry.status()?, entry.row()?)))
     }
 
-    /// Grows with each change of a row or a status.
+    /// A counter that grows with each change of a row or a status.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -153,7 +153,7 @@ impl PeerTable {
         self.derived.legacy
     }
 
-    /// Whether a peer's entry for `track` is in its signed row, and so in every table, rather than an answer to this node.
+    /// Whether the signed row of `peer` lists `track`, so that all nodes see the entry. `false` if only this node was told.
     #[doc(hidden)]
     #[must_use]
     pub fn lists(&self, peer: &PeerId, track: &TrackName) -> bool {
@@ -180,7 +180,7 @@ impl PeerTable {
         self.entries.is_empty()
     }
 
-    /// A live row drawn at random: evenly from a table of up to 64 entries, and nearly so from a larger one.
+    /// A random live row. The draw is uniform in a table of up to 64 entries, and nearly uniform in a larger one.
     #[must_use]
     pub fn sample_live(&self, rng: &mut fastrand::Rng) -> Option<&Row> {
         let place = |peer: &PeerId| u128::from_be_bytes(*peer.key_bytes().first_chunk().expect("an id has 32 bytes"));
@@ -198,7 +198,7 @@ impl PeerTable {
         near.and_then(|(_, entry)| entry.row()).or_else(far)
     }
 
-    /// The publications of a track that live rows publish or are attached to, by epoch and origin.
+    /// The publications of `track` that have a live origin or a live attached member, sorted by epoch and origin.
     pub fn publications(&self, track: &TrackName) -> impl DoubleEndedIterator<Item = (u64, PeerId, &Publication)> {
         self.derived.tracks.of(track)
     }
@@ -212,11 +212,11 @@ impl PeerTable {
     /// Merges an op that carries a row. Returns whether the row was new.
     pub fn merge_row(&mut self, now: Instant, signed: SignedOp) -> bool {
         let peer = signed.row().map(|row| row.peer);
-        peer.is_some_and(|peer| self.change(now, peer, |entry| entry.take_row(signed)))
+        peer.is_some_and(|peer| self.change(now, peer, |entry| entry.merge_row(signed)))
     }
 
-    /// Stores the entries of `peer` for tracks that its row does not list; `None` removes one. They must come from the peer
-    /// itself, and last until its row is removed or contradicts them. Returns whether any was new.
+    /// Stores the entries of `peer` for tracks that its row does not list; `None` removes one. The entries must come from
+    /// the peer itself. They last until its row is removed or contradicts them. Returns whether any entry was new.
     pub(crate) fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
         self.entries.contains_key(&peer) && self.change(now, peer, |entry| entry.take_parts(parts))
     }
@@ -226,21 +226,21 @@ impl PeerTable {
         let mut merged = Merged::default();
         self.change(now, peer, |entry| {
             let (before, known) = (entry.status(), entry.row_version());
-            let news = entry.take_row(signed);
-            merged = Merged { before, reborn: known.0 < entry.row_version().0, after: entry.status() };
+            let news = entry.merge_row(signed);
+            merged = Merged { before, new_incarnation: known.0 < entry.row_version().0, after: entry.status() };
             news
         });
         merged
     }
 
     /// Merges a death certificate, and returns whether it was new. With `spare`, a live peer only becomes a suspect, until
-    /// [`PeerTable::unspare`].
+    /// [`PeerTable::confirm_death`].
     pub(crate) fn merge_death(&mut self, now: Instant, signed: SignedOp, spare: bool) -> bool {
         let Some(Op::Death(claim)) = signed.op() else {
             return false;
         };
         let peer = claim.suspect;
-        self.change(now, peer, |entry| entry.take_death(signed, spare))
+        self.change(now, peer, |entry| entry.merge_death(signed, spare))
     }
 
     pub(crate) fn set_suspect(&mut self, now: Instant, peer: PeerId, suspect: bool) {
@@ -249,10 +249,10 @@ impl PeerTable {
         }
     }
 
-    /// The link to a peer is gone: a certificate of its death counts from now on.
-    pub(crate) fn unspare(&mut self, now: Instant, peer: PeerId) {
+    /// Applies a deferred death certificate of `peer`, if there is one. Called when the link to the peer is gone.
+    pub(crate) fn confirm_death(&mut self, now: Instant, peer: PeerId) {
         if self.entries.contains_key(&peer) {
-            self.change(now, peer, Entry::unspare);
+            self.change(now, peer, Entry::confirm_death);
         }
     }
 
@@ -261,6 +261,7 @@ impl PeerTable {
         (self.derived.tombstones.len(), (2 * self.derived.live).max(64))
     }
 
+    /// Applies `change` to the entry of `peer`, and updates the indexes. Returns whether the entry has changed.
     fn change(&mut self, now: Instant, peer: PeerId, change: impl FnOnce(&mut Entry) -> bool) -> bool {
         let entry = self.entries.entry(peer).or_default();
         self.derived.subtract(peer, entry);
@@ -356,7 +357,7 @@ impl Derived {
             self.sparse += usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
             self.legacy += usize::from(entry.extension().is_none());
         }
-        if let Some(at) = entry.buried() {
+        if let Some(at) = entry.tombstone_since() {
             self.tombstones.insert(at, peer, entry.is_shared());
         }
         if let Some(term) = term(&peer, entry) {
@@ -375,7 +376,7 @@ impl Derived {
             self.sparse -= usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
             self.legacy -= usize::from(entry.extension().is_none());
         }
-        if let Some(at) = entry.buried() {
+        if let Some(at) = entry.tombstone_since() {
             self.tombstones.remove(at, peer, entry.is_shared());
         }
         if let Some(term) = term(&peer, entry) {

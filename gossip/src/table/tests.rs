@@ -65,7 +65,7 @@ fn random_table(seed: u64) -> PeerTable {
         match rng.u8(..12) {
             0 => drop(table.merge_death(now, random_death(&mut rng, index), rng.bool())),
             1 => table.set_suspect(now, peer(index), rng.bool()),
-            2 => table.unspare(now, peer(index)),
+            2 => table.confirm_death(now, peer(index)),
             3 if rng.bool() => table.remove(&peer(index)),
             4 => table.stop_sharing(now, Duration::from_secs(10)),
             5 => drop(table.forget(now, Duration::from_secs(20))),
@@ -93,8 +93,8 @@ proptest! {
         prop_assert_eq!(table.live_len(), table.iter_live().count());
         prop_assert_eq!(table.digests(), rebuilt.digests);
         prop_assert_eq!(table.root(), table.bucket_sums().iter().fold(0, |sum, bucket| bucket.wrapping_add(sum)));
-        let silent = |entry: &Entry| entry.buried().filter(|_| !entry.is_shared());
-        let shared = |entry: &Entry| entry.buried().filter(|_| entry.is_shared());
+        let silent = |entry: &Entry| entry.tombstone_since().filter(|_| !entry.is_shared());
+        let shared = |entry: &Entry| entry.tombstone_since().filter(|_| entry.is_shared());
         let last_silent = table.entries.values().filter_map(silent).max();
         prop_assert!(last_silent <= table.entries.values().filter_map(shared).min().or(last_silent));
     }

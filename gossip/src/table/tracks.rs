@@ -1,9 +1,9 @@
 //! An index of each track's origins and possible parents, so that a choice among ten thousand peers reads only a few
 //! rows.
 //!
-//! For each publication (track, epoch, origin) that a live row publishes or is attached to, the index holds the rows
-//! with a free slot, in the order in which to ask them: least depth first, ordinary slots before slots kept for
-//! repairs, then the fewest children. This node's salt breaks ties, so that nodes with the same table do not herd.
+//! The index has each publication (track, epoch, origin) with a live origin or a live attached member. For each it holds
+//! the rows with a free slot, in the order in which to ask them: least depth first, ordinary slots before slots kept for
+//! repairs, then the fewest children. This node's salt breaks ties, so that nodes with the same table choose differently.
 
 use std::{
     cmp::Ordering,

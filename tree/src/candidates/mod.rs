@@ -1,10 +1,10 @@
 //! Candidates: the live rows that could feed this node, weighted and drawn.
 //!
-//! The table's index of the publication is walked from its front, the least depth first and then the fewest children,
-//! until a few suitable rows are found. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its
-//! link is slow. The draw is weighted sampling without replacement (Efraimidis and Spirakis, 2006: the largest keys
-//! `u^(1/w)`), so that nodes which choose at once prefer the shallowest parents without herding to one. One call reads
-//! a few rows and their ancestors, however large the table is.
+//! The table's index of the publication is read in order until a few suitable rows are found: least depth first, then
+//! fewest children. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its link is slow. The draw is
+//! weighted sampling without replacement (Efraimidis and Spirakis, 2006: the largest keys `u^(1/w)`). So nodes that
+//! choose at the same time prefer shallow parents, but do not all choose the same one. One call reads a few rows and
+//! their ancestors, however large the table is.
 
 use std::time::Duration;
 
@@ -21,16 +21,16 @@ const LEVEL_FACTOR: f64 = 0.25;
 const HALF_WEIGHT_RTT: Duration = Duration::from_millis(10);
 /// The round-trip time assumed for a peer without a link.
 const RTT_UNKNOWN: Duration = Duration::from_millis(1);
-/// Factor on the weight of a linked peer in a repair or a crowd, since a dial takes longer than a refusal. Also the
-/// factor for a peer that feeds this node on another track, which needs no further slot.
+/// Factor on the weight of a linked peer in a repair or a sparse mesh: a dial takes longer than a refusal. It also
+/// applies to a peer that feeds this node on another track, since that peer needs no further slot.
 const LINKED_FACTOR: f64 = 4.0;
 
-/// Candidates that are weighed for each one drawn.
+/// Size of the pool of candidates, as a multiple of the number to draw.
 const POOL_FACTOR: usize = 3;
 /// Maximum number of candidates read in one walk: more than can be excluded at a time.
 const READ_MAX: usize = 1_024;
 
-/// Rows that a sample looks at.
+/// Number of random rows that one sample examines.
 pub(crate) const SAMPLES: usize = 32;
 
 /// A candidate's eligibility, by this node's own knowledge.
@@ -58,7 +58,7 @@ pub(crate) struct Query<'a> {
     pub(crate) deepest: u8,
     /// Whether slots that are reserved for repairs may be taken.
     pub(crate) repair: bool,
-    /// Candidates fed through this peer come last: it is gone, or about to go.
+    /// A peer that is gone, or about to go. Candidates that are fed through it come last.
     pub(crate) avoid: Option<PeerId>,
     /// Whether to fall back on doubtful candidates if there is no other.
     pub(crate) allow_doubtful: bool,
@@ -80,19 +80,19 @@ impl Query<'_> {
     }
 }
 
-/// The result of a survey of the table.
+/// The result of a search of the table for candidates.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Survey {
     /// The peers to ask, in this order.
     pub(crate) drawn: Vec<PeerId>,
-    /// Whether a live peer publishes the source.
+    /// Whether the origin of this publication is another node, is alive, and still publishes it.
     pub(crate) origin_live: bool,
-    /// Whether any other node is attached to the source.
+    /// Whether any other node is attached to this publication.
     pub(crate) attached: bool,
     /// Whether a free slot was skipped because this node's subtree would exceed the depth limit there.
     pub(crate) too_deep: bool,
     /// Whether a free slot was skipped because its peer is excluded for now.
-    pub(crate) used_up: bool,
+    pub(crate) skipped_excluded: bool,
     /// Whether a free slot was skipped because its peer is a descendant of this node.
     pub(crate) below: bool,
 }
@@ -122,7 +122,7 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
     let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    // Seekers of one site must meet at one far parent, which makes one of them the entry.
+    // All seekers of one site must ask the same far parent, which makes one of them the site's entry.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
     if enters_site || origin_has_room_for_all(query) {
         keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
@@ -139,8 +139,8 @@ fn origin_has_room_for_all(query: &Query<'_>) -> bool {
     !query.repair && query.peers.live_len() <= slots + 1
 }
 
-/// Draws up to `count` candidates uniformly from all that have a slot and a clean chain, so that nodes do not all
-/// choose the same few. Finds few if the track has few followers.
+/// Draws up to `count` candidates uniformly, so that nodes do not all choose the same few. Each has a free slot and a
+/// clean path to the origin. The result is short if few peers follow the track.
 pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> Vec<PeerId> {
     let mut drawn = Vec::new();
     for _ in 0..SAMPLES {
@@ -216,13 +216,14 @@ fn walk(
 /// Whether a peer's uplink is full: the peer offers no slot on this track, although it has more free slots than it reserves
 /// for repairs. Such a peer accepts no child, even in a repair.
 fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
-    // An origin may just have its own child limit. Members count without a measurement, which unpaced tracks do not give.
+    // An origin without a measured uplink may only have reached its child limit. A member counts as full even without a
+    // measurement, since unpaced tracks give none.
     let is_full = |entry: &TrackEntry| entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member);
     row.free > query.config.repair_slots && row.tracks.get(query.track).is_some_and(is_full)
 }
 
-/// The peers that feed this node on other tracks and could do so on this one. The index lacks them if their rows show
-/// no free slot.
+/// The peers that feed this node on other tracks and could feed it on this one. The table's index omits such a peer if
+/// its row shows no free slot.
 fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
     let rows = query.links.feeders().iter().filter_map(|peer| query.peers.live(peer));
     rows.filter(|row| {
@@ -240,7 +241,7 @@ fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain,
     match (query.eligibility)(row) {
         Eligibility::Open => {}
         Eligibility::Excluded => {
-            survey.used_up = true;
+            survey.skipped_excluded = true;
             return None;
         }
         Eligibility::Below => {
@@ -270,8 +271,8 @@ pub(crate) fn weight(query: &Query<'_>, row: &Row) -> Option<f64> {
     Some(free * LEVEL_FACTOR.powi(i32::from(entry.depth?)) * nearness * warm)
 }
 
-/// Follows the parents that rows name, from a candidate upwards. Rows may be stale: the parent
-/// checks again when it is asked.
+/// Checks the path from `candidate` up to the origin, by the parents that the rows name. Rows may be stale, so the
+/// candidate checks again when it is asked.
 pub(crate) fn chain(query: &Query<'_>, candidate: PeerId) -> Chain {
     let mut at = candidate;
     for _ in 0..=PATH_MAX {
@@ -305,7 +306,7 @@ pub(crate) fn may_have(peers: &PeerTable, row: &Row, track: &TrackName) -> bool 
     row.may_have(track) || peers.is_sparse(&row.peer)
 }
 
-/// The greatest publication of `track` by a live origin for which `counts` returns `true`.
+/// The greatest publication of `track` that is still published. Skips origins for which `counts` returns `false`.
 pub(crate) fn greatest_source(
     peers: &PeerTable,
     track: &TrackName,
@@ -316,7 +317,7 @@ pub(crate) fn greatest_source(
     Some(Source { epoch, origin })
 }
 
-/// Whether a live peer offers this publication.
+/// Whether the origin of `source` is alive and still serves that publication.
 pub(crate) fn is_published(peers: &PeerTable, track: &TrackName, source: Source) -> bool {
     peers.publication(track, source.epoch, source.origin).is_some_and(Publication::is_published)
 }

@@ -288,7 +288,7 @@ fn a_walk_reads_a_bounded_number_of_rows_and_no_more_can_be_used_up() {
     mesh.member(2_000, 2, 100, 2);
     assert_eq!(survey(&mesh).drawn, [peer(2_000)]);
     mesh.member(99, 1, 1, 2);
-    assert_eq!((survey(&mesh).drawn, survey(&mesh).used_up), (vec![], true));
+    assert_eq!((survey(&mesh).drawn, survey(&mesh).skipped_excluded), (vec![], true));
     const { assert!(crate::machine::EXCLUSIONS_MAX < READ_MAX) };
 }
 

@@ -1,4 +1,4 @@
-//! The parent's side: one step from a request to a reserved slot or a refusal.
+//! The parent's side of a join: answers a request with a reserved slot or a refusal.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::{
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
-/// An orphan may take the slot of its lost parent if that parent has been silent towards this node for this long.
+/// An orphan may take the slot of its lost parent once this node has not heard from that parent for this long.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 
 /// The fields of a `Join` message.
@@ -33,7 +33,7 @@ impl Tree {
         // A new request ends the peer's former session here.
         self.end_child(cx, from, DetachReason::Superseded, false);
         self.reported_lost = join.lost.or(self.reported_lost).filter(|lost| *lost != from);
-        let verdict = self.judge(now, cx, from, &join);
+        let verdict = self.check_join(now, cx, from, &join);
         let may_refer = matches!(verdict, Ok(_) | Err(RefuseReason::Full));
         if let Some(entry) = may_refer.then(|| self.refer(now, cx, from, &join)).flatten() {
             let (request, reason) = (join.request, RefuseReason::Full);
@@ -49,7 +49,7 @@ impl Tree {
         match taken {
             Ok(source) => self.accept(now, cx, from, &join, source, leaf),
             Err(reason) => {
-                self.calls.give_up(from);
+                self.calls.mark_declined(from);
                 let entry = cx.peers.live(&from).and_then(|row| row.tracks.get(&self.track));
                 if reason == RefuseReason::Full && entry.is_none_or(|entry| entry.depth.is_none()) {
                     self.refused_full_at = Some(now);
@@ -63,8 +63,8 @@ impl Tree {
         }
     }
 
-    /// Whether a peer can relay this track: it offers slots, its link is not known to be slow, and its uplink, if
-    /// measured, carries a child. `None` for a peer without a row.
+    /// Whether `peer` can relay this track; `None` if it has no row. The peer must offer slots, and its link must not be
+    /// known to be slow. If its uplink is measured, that uplink must carry one child.
     pub(super) fn may_feed(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> Option<bool> {
         cx.peers.live(peer).map(|row| row.capacity > 0 && self.uplink_carries_child(now, cx, peer))
     }
@@ -75,16 +75,17 @@ impl Tree {
         uplink.is_none_or(|uplink| self.load.fits_alone(uplink)) && !self.is_slow(now, peer)
     }
 
-    /// The joiner's lost parent, if it is a silent child of this node and only the uplink is full: the joiner may replace
-    /// it. A chain has no other place, and the orphan's claim expires before the link to a dead host times out.
+    /// The child that the joiner may replace: the joiner's lost parent, if that is a silent child of this node and this
+    /// node lacks only bandwidth. A chain has no other place. Also, the orphan's claim expires before a dead host's link
+    /// times out.
     fn silent_child(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
         let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + SILENT_AFTER);
         join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && cx.slots.free().min(self.free_root_slots()) > 0)
     }
 
-    /// The leaf that must give its slot to `newcomer`. Relays go before leaves that cannot relay, or such leaves could
-    /// take every slot in reach. A displaced leaf displaces nobody, so the process ends. Failing a leaf, a far child may
-    /// [yield](Self::yields_to_near).
+    /// The leaf that must give its slot to `newcomer`. Relays have priority over leaves that cannot relay; otherwise such
+    /// leaves could take every slot in reach. A displaced leaf displaces nobody, so the process ends. If there is no such
+    /// leaf, a far child may [yield](Self::yields_to_near).
     fn leaf_to_replace(&self, now: Instant, cx: &Context<'_>, newcomer: &PeerId, join: &Join) -> Option<PeerId> {
         let feeds = join.height > 0 && self.uplink_carries_child(now, cx, newcomer);
         if !feeds && self.may_feed(now, cx, newcomer) != Some(true) || cx.slots.is_shedding(newcomer) {
@@ -125,7 +126,7 @@ impl Tree {
     }
 
     /// Checks every condition of a join, without taking the slot.
-    fn judge(&self, now: Instant, cx: &Context<'_>, from: PeerId, join: &Join) -> Result<Source, RefuseReason> {
+    fn check_join(&self, now: Instant, cx: &Context<'_>, from: PeerId, join: &Join) -> Result<Source, RefuseReason> {
         let source = self.source.filter(|_| self.part != Part::Idle).ok_or(RefuseReason::NotHere)?;
         if self.leaving.is_some() {
             return Err(RefuseReason::Leaving);
@@ -143,7 +144,7 @@ impl Tree {
         if !self.is_attached() || !self.is_fresh(now) {
             return Err(RefuseReason::Detached);
         }
-        self.judge_crossing(from)?;
+        self.check_crossing(from)?;
         if depth + 1 + usize::from(join.height) > usize::from(self.config.max_depth).min(PATH_MAX) {
             return Err(RefuseReason::TooDeep);
         }
@@ -170,9 +171,9 @@ impl Tree {
         if free == 0 { Err(RefuseReason::Full) } else { Ok(source) }
     }
 
-    /// Keeps two nodes from moving below each other at once. While both wait for an answer, the lower id refuses. A
-    /// peer that has accepted counts as an ancestor.
-    fn judge_crossing(&self, from: PeerId) -> Result<(), RefuseReason> {
+    /// Prevents two nodes from becoming each other's child. If each has asked the other, the node with the lower id
+    /// refuses. A peer that has accepted this node counts as an ancestor.
+    fn check_crossing(&self, from: PeerId) -> Result<(), RefuseReason> {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Asked { peer, .. }) if *peer == from && self.me < from => Err(RefuseReason::Crossing),
             Some(Phase::Opening(opening)) if opening.path.contains(&from) => Err(RefuseReason::Ancestor),
@@ -246,7 +247,7 @@ impl Tree {
         };
         self.send(from, message);
         if self.is_tight() {
-            // The child may be asked as soon as it is fed, and must know by then how many children fit.
+            // The child may get join requests as soon as it is fed, and must know by then how many children fit.
             self.send(from, self.pulse_message(now, &from));
         }
     }
@@ -280,7 +281,7 @@ impl Tree {
         ranked.sort_unstable();
         // Name the end of a chain, or the seeker would be sent from each node to the next.
         let last = self.last_below().filter(|last| self.admitted_max() == 1 && !self.is_narrow() && *last != from);
-        // A node of this site belongs before the next site.
+        // Do not name a far end to a near seeker: in a chain, the seeker belongs before the next site.
         let last = last.filter(|last| !cx.peers.is_near(&self.me, &from) || !cx.peers.is_far(&self.me, last));
         let mut named: Vec<PeerId> = last.into_iter().collect();
         named.extend(ranked.into_iter().map(|(.., peer)| peer).filter(|peer| Some(*peer) != last));

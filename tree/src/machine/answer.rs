@@ -22,8 +22,8 @@ enum Expected {
     Not,
 }
 
-/// Exclusion after a refusal that may soon change: the peer is moving below this node, does not know this node's tags
-/// yet, may replace a leaf, or is in a fragment under repair.
+/// Time for which a peer is excluded after a refusal whose cause may soon pass. The peer may be moving below this node,
+/// may not know this node's tags yet, may soon have a leaf to replace, or may be in a fragment under repair.
 const SHORT_EXCLUSION: Duration = Duration::from_millis(500);
 
 impl Tree {
@@ -41,7 +41,7 @@ impl Tree {
         let referral = try_instead.first().filter(|_| cx.peers.is_far(&self.me, &from)).filter(is_near).copied();
         let is_entry = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.referral == Some(from));
         let period = match reason {
-            // The entry was accepted a moment before this node asked.
+            // The site's entry has only just been accepted by its parent, and will be attached in a moment.
             RefuseReason::Detached if is_entry => sites::RETRY,
             RefuseReason::Full if referral.is_some() => SHORT_EXCLUSION,
             RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => SHORT_EXCLUSION,
@@ -49,9 +49,9 @@ impl Tree {
             RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => SHORT_EXCLUSION,
             _ => self.cap_if_urgent(self.config.refused_for),
         };
-        let expected = self.expects(from, request);
+        let expected = self.match_request(from, request);
         if expected != Expected::Not {
-            self.upstream.exclude_while_row_stands(now, cx.peers, from, period, NotAsked::Refused(reason));
+            self.upstream.exclude_until_row_changes(now, cx.peers, from, period, NotAsked::Refused(reason));
         }
         let Some(attempt) = self.upstream.attempt.as_mut().filter(|_| expected == Expected::Now) else {
             return;
@@ -68,11 +68,11 @@ impl Tree {
         }
         attempt.hints.truncate(HINTS_MAX);
         attempt.phase = Phase::Waiting { until: now };
-        self.next_try(now, cx);
+        self.try_next_candidate(now, cx);
     }
 
     pub(super) fn on_accept(&mut self, now: Instant, cx: &mut Context<'_>, request: u64, opening: Opening) {
-        let expected = self.expects(opening.peer, request);
+        let expected = self.match_request(opening.peer, request);
         if expected == Expected::Not || self.parent() == Some(opening.peer) {
             return self.decline(cx, &opening, DetachReason::Cancelled);
         }
@@ -87,9 +87,9 @@ impl Tree {
         if let Some(reason) = refused {
             self.decline(cx, &opening, reason);
             let why = NotAsked::Unusable(reason);
-            self.upstream.exclude_while_row_stands(now, cx.peers, opening.peer, self.config.refused_for, why);
+            self.upstream.exclude_until_row_changes(now, cx.peers, opening.peer, self.config.refused_for, why);
             if expected == Expected::Now {
-                self.resume(now, cx);
+                self.resume_search(now, cx);
             }
             return;
         }
@@ -106,7 +106,7 @@ impl Tree {
     }
 
     /// Matches an answer with the open request or a timed-out one.
-    fn expects(&mut self, from: PeerId, request: u64) -> Expected {
+    fn match_request(&mut self, from: PeerId, request: u64) -> Expected {
         let late = self.upstream.timed_out.iter().position(|late| *late == (from, request));
         if let Some(index) = late {
             self.upstream.timed_out.remove(index);
@@ -120,10 +120,10 @@ impl Tree {
     }
 
     /// Continues the search after an unusable response.
-    fn resume(&mut self, now: Instant, cx: &mut Context<'_>) {
+    fn resume_search(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some(attempt) = self.upstream.attempt.as_mut() {
             attempt.phase = Phase::Waiting { until: now };
-            self.next_try(now, cx);
+            self.try_next_candidate(now, cx);
         }
     }
 
@@ -133,7 +133,7 @@ impl Tree {
         }
         let silent = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::ParentSilent)
             && self.upstream.parent.is_some();
-        if self.doubts() && self.upstream.parent.is_some() {
+        if self.is_testing_parent() && self.upstream.parent.is_some() {
             return self.begin_trial(now);
         }
         let deadline = now + self.config.open_timeout;
@@ -182,7 +182,7 @@ impl Tree {
         (self.upstream.lost, self.upstream.stuck, self.upstream.failures) = (None, None, 0);
         self.upstream.timed_out.clear();
         self.summons = Summons::default();
-        self.begin_pause(now);
+        self.restart_pause(now);
         self.on_moved(now, attempt.reason);
         self.event(Event::Attached {
             parent: peer,

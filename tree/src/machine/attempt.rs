@@ -24,7 +24,7 @@ pub(super) struct Attempt {
     pub(super) tries: u32,
     /// Tries since the last wait.
     pub(super) burst: u32,
-    /// Peers to ask first: backups, and peers that others named.
+    /// Peers to ask first: backups, and peers that other nodes have suggested.
     pub(super) hints: VecDeque<PeerId>,
     /// Peers to ask next, drawn from the table.
     pub(super) drawn: VecDeque<PeerId>,
@@ -32,15 +32,15 @@ pub(super) struct Attempt {
     pub(super) deepest: u8,
     /// The number of candidates that no longer held the needed object.
     pub(super) behind: u32,
-    /// No peer holds the needed object: any start will do, and the gap is reported.
+    /// Whether the stream may start at any object, because no peer holds the needed one. The gap is reported.
     pub(super) accepts_gap: bool,
     /// The reason why the last candidate failed.
     pub(super) last_failure: Option<StuckReason>,
     /// The subtree height that was sent to the current candidate.
     pub(super) reported_height: u8,
-    /// The random time from which peers without a link may be dialled.
+    /// The earliest time at which unlinked peers may be dialled; drawn at random.
     pub(super) dials_from: Option<Instant>,
-    /// The entry of this node's site, as a far peer has named it.
+    /// The entry of this node's site, if a far peer has referred this node to it.
     pub(super) referral: Option<PeerId>,
 }
 
@@ -60,7 +60,7 @@ pub(super) enum Phase {
     Connecting { peer: PeerId, until: Instant },
     /// The join request is sent, and its response is pending.
     Asked { peer: PeerId, request: u64, until: Instant },
-    /// A slot is reserved, the data stream is being opened, or on trial.
+    /// The candidate has reserved a slot. Its data stream is being opened, or is on trial.
     Opening(Box<Opening>),
 }
 
@@ -77,9 +77,9 @@ pub(super) struct Opening {
     pub(super) deadline: Instant,
     /// Start of the trial, while the former parent may still recover. Both feed this node, and duplicates are dropped.
     pub(super) trial: Option<Instant>,
-    /// The next object at the start of a trial beside an idle parent, and whether the candidate has delivered that
-    /// object.
+    /// For a trial beside an idle parent: the id of the next object when the trial began.
     pub(super) known: u64,
+    /// Whether the candidate on trial has delivered the object `known`.
     pub(super) has_delivered: bool,
     /// The peers named in a `Shed` that came before the stream opened.
     pub(super) shed: Option<Vec<PeerId>>,
@@ -91,13 +91,13 @@ pub(super) struct Opening {
 
 /// Maximum number of suggested peers that a search keeps.
 pub(super) const HINTS_MAX: usize = 16;
-/// Most timed-out requests whose answers are still used.
-const LATE_MAX: usize = 4;
+/// Maximum number of timed-out requests whose answers are still used.
+const TIMED_OUT_MAX: usize = 4;
 /// Timeout for a link during a repair, or while a crowd may be dialling the same peer.
-const CONNECT_IN_REPAIR: Duration = Duration::from_millis(500);
-/// Timeout for the answer to a shed node in a chain. It is longer than in a repair: a node that asks elsewhere takes
-/// another node's place.
-const ANSWER_IN_CHAIN: Duration = Duration::from_millis(300);
+const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Join timeout of a shed node in a chain. It is longer than in a repair, because a node that gives up and asks elsewhere
+/// takes the place planned for another node.
+const CHAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The round-trip time assumed for a link without a measurement.
 const RTT_ASSUMED: Duration = Duration::from_millis(100);
 
@@ -164,9 +164,9 @@ impl Tree {
                 dials_from: None,
                 referral: None,
             });
-            return self.next_try(now, cx);
+            return self.try_next_candidate(now, cx);
         };
-        // If a silent parent is then lost, the search counts from the silence.
+        // If a silent parent is then lost, the search keeps its start time: the beginning of the silence.
         if attempt.reason != MoveReason::ParentSilent {
             attempt.started = now;
         }
@@ -174,7 +174,7 @@ impl Tree {
         attempt.drawn.clear();
         (attempt.burst, attempt.dials_from) = (0, None);
         match &mut attempt.phase {
-            Phase::Waiting { .. } => self.next_try(now, cx),
+            Phase::Waiting { .. } => self.try_next_candidate(now, cx),
             Phase::Asked { until, .. } => *until = (*until).min(now + self.config.repair_timeout + RTT_ASSUMED),
             Phase::Opening(opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
             Phase::Connecting { .. } | Phase::Opening(_) => {}
@@ -185,11 +185,11 @@ impl Tree {
     pub(super) fn cancel_attempt(&mut self, cx: &Context<'_>) {
         self.upstream.timed_out.clear();
         if let Some(Attempt { phase: Phase::Opening(opening), .. }) = self.upstream.attempt.take() {
-            self.release_opening(cx, &opening);
+            self.cancel_pending_session(cx, &opening);
         }
     }
 
-    fn release_opening(&mut self, cx: &Context<'_>, opening: &Opening) {
+    fn cancel_pending_session(&mut self, cx: &Context<'_>, opening: &Opening) {
         // The parent that was silent for a moment feeds this node as before.
         if opening.trial.is_some() && self.upstream.parent.is_some() {
             return self.release_session(opening.peer, opening.ticket);
@@ -198,6 +198,7 @@ impl Tree {
         self.decline(cx, opening, DetachReason::Cancelled);
     }
 
+    /// Tells a candidate that has accepted that this node will not use the slot.
     pub(super) fn decline(&mut self, cx: &Context<'_>, opening: &Opening, reason: DetachReason) {
         if cx.links.linked(&opening.peer) {
             self.send(opening.peer, Message::Detach { ticket: opening.ticket, reason });
@@ -227,11 +228,11 @@ impl Tree {
 
     // --- Connect, ask ------------------------------------------------------------------------
 
-    pub(super) fn approach(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn connect_or_ask(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(reason) = self.upstream.attempt.as_ref().map(|attempt| attempt.reason) else {
             return;
         };
-        let hurry = if self.is_repair(reason) || self.is_in_crowd(cx) { CONNECT_IN_REPAIR } else { Duration::MAX };
+        let hurry = if self.is_repair(reason) || self.is_in_crowd(cx) { REPAIR_CONNECT_TIMEOUT } else { Duration::MAX };
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
@@ -243,6 +244,7 @@ impl Tree {
         self.push(Output::Connect { peer });
     }
 
+    /// Sends a join request to `peer`, and starts its timeout.
     pub(super) fn ask(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let height = self.height();
         let need = self.ring.map(|(_, next)| next).filter(|next| *next > 0);
@@ -253,7 +255,7 @@ impl Tree {
         let repair = self.is_repair(reason);
         let rtt = cx.links.rtt(&peer).unwrap_or(RTT_ASSUMED);
         let patience = match reason {
-            MoveReason::Shed if self.load.takes_all() => ANSWER_IN_CHAIN + rtt,
+            MoveReason::Shed if self.load.takes_all() => CHAIN_ANSWER_TIMEOUT + rtt,
             _ if repair => self.config.repair_timeout + rtt,
             _ => self.config.join_timeout,
         };
@@ -272,7 +274,7 @@ impl Tree {
     }
 
     /// Repeats the request when a new link replaces the one that carried it. The deadline stays.
-    pub(super) fn ask_again(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
+    pub(super) fn resend_join(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let deadline = match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Asked { peer: asked, until, .. }) if *asked == peer => *until,
             _ => return,
@@ -296,7 +298,7 @@ impl Tree {
         }
         if let Phase::Asked { peer, request, .. } = phase {
             self.upstream.timed_out.push_back((peer, request));
-            if self.upstream.timed_out.len() > LATE_MAX {
+            if self.upstream.timed_out.len() > TIMED_OUT_MAX {
                 self.upstream.timed_out.pop_front();
             }
         }
@@ -305,9 +307,9 @@ impl Tree {
             self.upstream.exclude(now, peer, self.cap_if_urgent(self.config.refused_for), NotAsked::Unreachable);
         }
         if let Phase::Opening(opening) = phase {
-            self.release_opening(cx, &opening);
+            self.cancel_pending_session(cx, &opening);
         }
-        self.next_try(now, cx);
+        self.try_next_candidate(now, cx);
     }
 
     pub(super) fn on_connect_failed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
@@ -318,7 +320,7 @@ impl Tree {
     }
 
     pub(super) fn on_attempt_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let doubts = self.doubts();
+        let doubts = self.is_testing_parent();
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.phase.deadline() <= now => match attempt.phase {
                 Phase::Waiting { .. } => self.scan_table(now, cx),
@@ -335,7 +337,7 @@ impl Tree {
     pub(super) fn wake_attempt(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some(attempt) = self.upstream.attempt.as_mut().filter(|a| matches!(a.phase, Phase::Waiting { .. })) {
             attempt.burst = 0;
-            self.next_try(now, cx);
+            self.try_next_candidate(now, cx);
         }
     }
 }

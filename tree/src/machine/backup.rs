@@ -17,15 +17,15 @@ pub(super) struct Backups {
     pub(super) list: Vec<PeerId>,
     /// Peers that were dialled or have failed, and the time before which they are not dialled again.
     redial_at: BTreeMap<PeerId, Instant>,
-    /// Whether the last scan found no backup of a fast track among the linked peers.
+    /// Whether the last scan found no backup among the linked peers. Used only for a fast track in a crowd.
     found_none: bool,
 }
 
-/// Most entries of [`Backups::redial_at`].
-const ASKED_MAX: usize = 64;
+/// Maximum number of entries in [`Backups::redial_at`].
+const REDIALS_MAX: usize = 64;
 
-/// Factor on a backup's weight for each level. Depth counts less here than in an ordinary choice, and free slots count
-/// cubed: many nodes lose a parent at once, and extra levels can be removed later.
+/// Factor on a backup's weight for each level of depth. Depth counts less than in an ordinary choice, and the number of
+/// free slots is cubed. The reason: many nodes lose a parent at once, and extra levels can be removed later.
 const LEVEL_FACTOR: f64 = 0.8;
 
 impl Tree {
@@ -54,8 +54,8 @@ impl Tree {
         ranked.into_iter().map(|(.., peer)| peer).collect()
     }
 
-    /// Drops unusable backups and refills the list: with the grandparent, then peers from the table that the parent does not
-    /// feed, then siblings if there is no other peer.
+    /// Drops unusable backups and refills the list. The grandparent comes first, then peers from the table that are not
+    /// below the parent. Siblings are used only if there is no other peer.
     pub(super) fn refresh_backups(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.is_in_crowd(cx) && !self.is_fast() {
             return self.backups.list.clear();
@@ -72,7 +72,7 @@ impl Tree {
         let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.found_none));
         let linked_only = in_crowd && (has_linked || !has_waited);
         let wanted = if in_crowd && !linked_only { wanted.min(1) } else { wanted };
-        // Backups are in the parent's site, so a repair adds no crossing. The grandparent is the way out of a site.
+        // Backups are in the parent's site, so that a repair adds no hop between sites. Only the grandparent may be elsewhere.
         let site = cx.peers.site(&parent.peer).filter(|_| self.has_site(cx));
         let constraints =
             Constraints { deepest, avoid: Some(parent.peer), linked_only, site, ..Constraints::any(source) };
@@ -118,7 +118,7 @@ impl Tree {
             self.wake_upkeep(now);
         }
         self.backups.list = clean;
-        self.warm_backups(now, cx, unknown);
+        self.dial_backups(now, cx, unknown);
     }
 
     /// Whether a peer may have a place in the track that its row does not list. The peer reports such a place once it
@@ -157,11 +157,11 @@ impl Tree {
         fits.then(chain)
     }
 
-    fn warm_backups(&mut self, now: Instant, cx: &Context<'_>, others: Vec<PeerId>) {
+    fn dial_backups(&mut self, now: Instant, cx: &Context<'_>, others: Vec<PeerId>) {
         self.backups.redial_at.retain(|_, until| *until > now);
         for peer in self.backups.list.clone().into_iter().chain(others) {
             let asked = self.backups.redial_at.contains_key(&peer);
-            if !cx.links.linked(&peer) && !asked && self.backups.redial_at.len() < ASKED_MAX {
+            if !cx.links.linked(&peer) && !asked && self.backups.redial_at.len() < REDIALS_MAX {
                 self.backups.redial_at.insert(peer, now + self.config.refused_for);
                 self.push(Output::Connect { peer });
             }

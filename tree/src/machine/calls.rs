@@ -1,4 +1,5 @@
-//! Calls rebuild a tree in one pass: a flat one as a [striped](crate::Stripes) one, or a chain so that it visits each site once.
+//! A *call* invites a node to a new place in the tree. Calls rebuild a tree in one pass: they turn a flat tree into a
+//! [striped](crate::Stripes) one, or reorder a chain so that it visits each site once.
 //!
 //! Nearly every node needs another parent, and few places are free at a time. So the origin lists the followers and
 //! calls the first one. A node that has reached its place calls the next, and hands it the rest of the list; a fork
@@ -21,10 +22,10 @@ const CALL_PHASE_MAX: Duration = Duration::from_secs(8);
 /// Timeout for a called peer, after which the next one is called instead.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Time for which the rows must show surplus entries before a chain is rebuilt. It doubles while rebuilding does not help.
+/// First and longest wait before a chain that enters a site more than once is rebuilt. It doubles while rebuilding fails.
 const REGROUP_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(300));
-/// The lender count that a plain chain puts into [`Stripes`] to carry its calls. No node has that many lenders, so none
-/// forks.
+/// The lender count in the [`Stripes`] that an unstriped chain sends during its calls. No node has that many lenders, so
+/// no node becomes a fork.
 const NO_FORKS: u8 = u8::MAX;
 
 /// The calls (invitations to a new position in the tree) that this node has sent and received.
@@ -34,11 +35,12 @@ pub(super) struct Calls {
     last: Option<Instant>,
     /// At the origin: the end of the call phase.
     until: Option<Instant>,
-    /// The former publication was striped, and all its followers need a place again.
+    /// Whether the previous publication was striped. If so, all its followers need a place again.
     was_striped: bool,
-    /// The call that this node follows: the caller, the load there, and the peers that belong below this node.
-    heard: Option<(PeerId, Load, Vec<PeerId>)>,
-    made: Vec<Call>,
+    /// The call that this node follows: the caller, the caller's load, and the peers that belong below this node.
+    received: Option<(PeerId, Load, Vec<PeerId>)>,
+    /// The pending calls from this node to other peers.
+    pending: Vec<Call>,
     /// Peers that did not follow their call and were moved to the end of the list, once each.
     requeued: BTreeSet<PeerId>,
 }
@@ -46,11 +48,11 @@ pub(super) struct Calls {
 /// The origin's state for rebuilding a chain that enters a site more than once.
 #[derive(Debug, Default)]
 pub(super) struct Regrouping {
-    /// Time since which the rows show surplus entries.
+    /// Time since which the rows show a site with more than one entry.
     since: Option<Instant>,
-    /// Rebuilds since the rows last showed none, and the number of sites at the last one.
+    /// The number of rebuilds since each site last had a single entry, and the number of sites at the last rebuild.
     tries: (u32, usize),
-    /// The stripes that carry the calls of a plain chain.
+    /// The placeholder stripes that an unstriped chain sends during its calls.
     chain: Option<Stripes>,
 }
 
@@ -70,16 +72,16 @@ impl Calls {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.made.iter().map(|call| call.until).min()
+        self.pending.iter().map(|call| call.until).min()
     }
 
     pub(super) fn awaits(&self, peer: &PeerId) -> bool {
-        self.made.iter().any(|call| call.peer == *peer)
+        self.pending.iter().any(|call| call.peer == *peer)
     }
 
     /// Notes that `peer` declined its call.
-    pub(super) fn give_up(&mut self, peer: PeerId) {
-        self.made.iter_mut().filter(|call| call.peer == peer).for_each(|call| call.is_declined = true);
+    pub(super) fn mark_declined(&mut self, peer: PeerId) {
+        self.pending.iter_mut().filter(|call| call.peer == peer).for_each(|call| call.is_declined = true);
     }
 
     fn is_recent(&self, now: Instant) -> bool {
@@ -96,11 +98,11 @@ impl Tree {
 
     /// The number of places reserved for called peers that have not sent a join yet.
     pub(super) fn awaited_calls(&self) -> u16 {
-        self.calls.made.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
+        self.calls.pending.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
     }
 
-    /// Takes the load that the origin has measured. Starts the calls if the tree is far from the shape that the stripes
-    /// need.
+    /// Applies the load that this node has measured as the origin. Starts the calls if the tree is far from the shape
+    /// that the stripes need.
     pub(super) fn on_own_load(&mut self, now: Instant, cx: &mut Context<'_>, mut load: Load) {
         let before = self.lenders_of_forks();
         let Some(stripes) = &mut load.stripes else {
@@ -113,7 +115,7 @@ impl Tree {
             load.stripes = self.regrouping.chain;
             return self.on_load(now, cx, load);
         };
-        // A chain stays as it is, and forks where newcomers join it: the rows of a crowd may still be on their way.
+        // A chain is not rebuilt, since the rows of a crowd may not have arrived yet. It forks where new nodes join it.
         let is_no_chain = self.children.len() > 1 || self.calls.was_striped;
         let misshapen = before.map_or(is_no_chain, |before| before < stripes.lenders);
         let begins = misshapen && !self.calls.is_recent(now);
@@ -186,7 +188,7 @@ impl Tree {
         let mut listed = BTreeSet::from([self.me]);
         // A node of an earlier build, whose row has no digest, would not understand the call.
         peers.retain(|peer| listed.insert(*peer) && cx.peers.live(peer).is_some_and(|row| row.more.is_some()));
-        // Own children go early, which frees this uplink; and the first of them need not move.
+        // Call this node's children early, which frees its uplink. The first of them need not move at all.
         peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
         let places = if self.is_narrow() { self.narrow_children_max() } else { self.unstriped_children_max() };
         // At least one place, even on a narrow uplink: nobody else would call these peers.
@@ -198,7 +200,8 @@ impl Tree {
         }
     }
 
-    /// Defers a child until another node calls it. Meanwhile the child gets the bandwidth that the called peers leave.
+    /// Lowers a child's priority until another node calls it. Meanwhile it gets only the bandwidth that the called peers
+    /// leave.
     fn defer_until_called(&mut self, now: Instant, child: &PeerId) {
         if let Some(child) = self.children.get_mut(child) {
             child
@@ -218,25 +221,26 @@ impl Tree {
         if !cx.links.linked(&peer) {
             self.push(Output::Connect { peer });
         }
-        self.calls.made.push(Call { peer, below, is_sent: false, is_declined: false, until: now + CALL_TIMEOUT });
+        self.calls.pending.push(Call { peer, below, is_sent: false, is_declined: false, until: now + CALL_TIMEOUT });
     }
 
     /// Called after every step: sends the calls whose links are up, and replaces peers that decline or time out.
-    pub(super) fn tend_calls(&mut self, now: Instant, cx: &Context<'_>) {
+    pub(super) fn update_calls(&mut self, now: Instant, cx: &Context<'_>) {
         let Some(source) = self.source.filter(|_| self.is_calling() && self.leaving.is_none()) else {
-            return self.calls.made.clear();
+            return self.calls.pending.clear();
         };
-        for mut call in self.calls.made.extract_if(.., |call| call.is_declined || call.until <= now).collect::<Vec<_>>()
+        for mut call in
+            self.calls.pending.extract_if(.., |call| call.is_declined || call.until <= now).collect::<Vec<_>>()
         {
             if call.is_declined || !self.children.contains_key(&call.peer) {
                 self.defer_until_called(now, &call.peer);
                 call.below.extend(self.calls.requeued.insert(call.peer).then_some(call.peer));
                 self.call_first(now, cx, call.below);
             } else if self.children.get(&call.peer).is_some_and(|child| !child.is_open()) {
-                self.calls.made.push(Call { until: now + CALL_TIMEOUT / 4, ..call });
+                self.calls.pending.push(Call { until: now + CALL_TIMEOUT / 4, ..call });
             }
         }
-        while let Some(call) = self.calls.made.iter_mut().find(|call| !call.is_sent && cx.links.linked(&call.peer)) {
+        while let Some(call) = self.calls.pending.iter_mut().find(|call| !call.is_sent && cx.links.linked(&call.peer)) {
             call.is_sent = true;
             let (peer, below) = (call.peer, call.below.clone());
             let load = self.load_for(now, &peer).unwrap_or_default();
@@ -246,7 +250,7 @@ impl Tree {
 
     /// Ends the call phase: children that are still here are no longer deferred.
     pub(super) fn end_calls(&mut self) {
-        self.calls.made.clear();
+        self.calls.pending.clear();
         // A member follows one call in each phase.
         self.calls.last = self.calls.last.filter(|_| self.is_origin());
         self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link)).for_each(|child| child.shed = None);
@@ -271,7 +275,7 @@ impl Tree {
         {
             return self.send(from, Message::NotComing);
         }
-        self.calls.heard = Some((from, load, below));
+        self.calls.received = Some((from, load, below));
         self.cancel_attempt(cx);
         match self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
             Some(parent) => {
@@ -282,16 +286,16 @@ impl Tree {
         }
     }
 
-    /// The search of a called node, which asks only the caller.
+    /// Runs the search of a called node, which asks only the caller.
     pub(super) fn follow_call(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else { return };
         if let Some(caller) = attempt.hints.pop_front().filter(|_| attempt.burst == 0) {
-            let stripes = self.calls.heard.as_ref().and_then(|(_, load, _)| load.stripes);
+            let stripes = self.calls.received.as_ref().and_then(|(_, load, _)| load.stripes);
             attempt.accepts_gap = stripes.is_some_and(|stripes| stripes.live);
-            return self.approach(now, cx, caller);
+            return self.connect_or_ask(now, cx, caller);
         }
         self.cancel_attempt(cx);
-        self.calls.heard = None;
+        self.calls.received = None;
         match self.upstream.parent.as_ref().map(|parent| parent.shed.clone()) {
             None => self.seek(now, cx, MoveReason::Joined),
             Some(Some(named)) => self.seek_among(now, cx, MoveReason::Shed, named),
@@ -301,7 +305,8 @@ impl Tree {
 
     /// Called when this node has a parent. If a call led here, calls the peers that belong below this node.
     pub(super) fn continue_calls(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if let Some((_, load, below)) = self.calls.heard.take().filter(|(caller, ..)| self.parent() == Some(*caller)) {
+        if let Some((_, load, below)) = self.calls.received.take().filter(|(caller, ..)| self.parent() == Some(*caller))
+        {
             self.on_load(now, cx, load);
             self.call_below(now, cx, below);
         }

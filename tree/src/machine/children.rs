@@ -12,7 +12,7 @@ use crate::{Context, DetachReason, Event, Message, Output, ShedFor};
 pub(super) struct Child {
     /// Identifies the session.
     pub(super) ticket: u64,
-    /// Levels below the child.
+    /// The height of the child's subtree.
     pub(super) height: u8,
     /// The deepest node below the child, as the child reported it.
     pub(super) last: Option<PeerId>,
@@ -20,14 +20,15 @@ pub(super) struct Child {
     pub(super) shed: Option<Shed>,
     /// The value of the last [`Output::Defer`].
     pub(super) deferred: bool,
-    /// The child's link is too slow for the track: until this time the child may not relay.
+    /// Time until which the child may not relay, because its link is too slow for the track.
     pub(super) slow_until: Option<Instant>,
     /// The leaf that this child replaces. The leaf is shed once this child is fed.
     pub(super) instead_of: Option<PeerId>,
-    /// The parent that this child had lost when it came.
+    /// The parent that this child had lost before it joined this node.
     pub(super) lost: Option<PeerId>,
-    /// Whether the child treats a pulse as a lease, valid until the next one; and the content of the last pulse sent.
+    /// Whether the child treats a pulse as a lease, valid until the next pulse.
     pub(super) leased: bool,
+    /// The content of the last pulse sent to the child.
     pub(super) last_pulse: Option<PulseContent>,
 }
 
@@ -40,7 +41,7 @@ pub(super) enum Stage {
     Open,
 }
 
-/// The child was told to find another parent.
+/// The state of a child that was told to find another parent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shed {
     /// Time at which the child is dropped.
@@ -73,7 +74,7 @@ impl Tree {
         self.children.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
     }
 
-    /// Whether an orphan of `lost` has asked here, or is fed here.
+    /// Whether a former child of `lost` has sent this node a join request, or is fed by this node.
     #[doc(hidden)]
     #[must_use]
     pub fn has_met_orphan_of(&self, lost: &PeerId) -> bool {
@@ -106,7 +107,7 @@ impl Tree {
             self.send(peer, Message::Detach { ticket: child.ticket, reason });
         }
         if child.is_open() {
-            // Also after `StreamClosed`: the child may have reported that while this end is still open.
+            // Drop the stream even after `StreamClosed`: the child may have reported that while this end is still open.
             self.push(Output::Drop { child: peer, ticket: child.ticket });
             self.event(Event::ChildLeft { child: peer, reason });
         }
@@ -137,8 +138,8 @@ impl Tree {
         self.event(Event::ChildJoined { child: peer });
     }
 
-    /// Called after every step: a child that is shed because of a full uplink gets only the bandwidth that the others
-    /// leave. The staying children then hold every object, and can feed it.
+    /// Called after every step: lowers the priority of children that are shed because the uplink is full. They get only
+    /// spare bandwidth. The remaining children thus receive every object, and can feed the shed ones.
     pub(super) fn defer_children(&mut self) {
         // A fork carries both children until the shed one has gone.
         let carries_all = self.is_narrow() && !self.is_calling() && self.children.len() <= 2;

@@ -42,17 +42,17 @@ impl Constraints<'_> {
     }
 }
 
-/// Candidates drawn from the table at a time.
+/// Number of candidates drawn from the table at a time.
 const DRAW_SIZE: usize = 8;
-/// Named peers that a shed node asks before it draws candidates from the table.
+/// Number of suggested peers that a shed node asks before it draws candidates from the table.
 const NAMED_TRIES: u32 = 3;
-/// Most candidates asked for an optional move.
+/// Maximum number of candidates asked for an optional move.
 const MOVE_TRIES: u32 = 3;
 /// After this many refusals, assume that no peer has the needed object, and accept a gap.
 const BEHIND_MAX: u32 = 16;
-/// Failed searches for a place for the whole subtree, after which its deepest branches are detached. They take about a
-/// second with the default backoff.
-const TOO_TALL_AFTER: u32 = 3;
+/// After this many failed searches for a place that fits the whole subtree, its deepest branches are detached. With the
+/// default backoff these searches take about a second.
+const TOO_TALL_FAILURES: u32 = 3;
 
 impl Tree {
     /// Whether the parent is lost or about to be. Such a search may take the slots that are kept for repairs.
@@ -61,15 +61,15 @@ impl Tree {
         lost || matches!(reason, MoveReason::ParentSilent | MoveReason::ParentGone | MoveReason::Shed)
     }
 
-    /// The lost parent, while the search avoids it and its subtree. Once a round of the search has failed, a lost parent
-    /// that still responds is an ordinary candidate: in a chain it may have the only free place.
+    /// The lost parent, if the search should avoid it and its subtree. After one failed round, a lost parent that still
+    /// responds is an ordinary candidate again: in a chain it may have the only free place.
     pub(super) fn avoided_parent(&self, cx: &Context<'_>) -> Option<PeerId> {
         let responds = |peer: &PeerId| cx.links.linked(peer) && !cx.links.silent(peer);
         self.upstream.lost.filter(|lost| self.upstream.failures == 0 || !responds(lost))
     }
 
     /// Asks the next candidate, or waits.
-    pub(super) fn next_try(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn try_next_candidate(&mut self, now: Instant, cx: &mut Context<'_>) {
         loop {
             let Some(attempt) = self.upstream.attempt.as_ref() else {
                 return;
@@ -86,13 +86,13 @@ impl Tree {
             let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
             let gives_in = attempt.behind >= BEHIND_MAX && !attempt.accepts_gap && !takes_no_gap;
             let restraint = self.restraint(now, cx);
-            let confined = self.confined_until(now, cx);
+            let confined = self.site_only_until(now, cx);
             let retry = confined.map(|until| until.min(now + sites::RETRY));
             let wait = restraint.map(|restraint| restraint.until).into_iter().chain(retry).min();
             let reason = match (self.pick(now, cx, restraint, confined.is_some()), wait) {
-                (Ok(peer), _) if !gives_in => return self.approach(now, cx, peer),
+                (Ok(peer), _) if !gives_in => return self.connect_or_ask(now, cx, peer),
                 (Ok(_), _) => StuckReason::Refused(RefuseReason::Behind),
-                (Err(_), Some(until)) => return self.wait_for_scope(now, cx, until),
+                (Err(_), Some(until)) => return self.wait_for_more_peers(now, cx, until),
                 (Err(reason), None) => reason,
             };
             let Some(attempt) = self.upstream.attempt.as_mut() else {
@@ -107,9 +107,9 @@ impl Tree {
         }
     }
 
-    /// Pauses the search when none of the peers that may be asked so far has a free slot. The search resumes at `until`, when
-    /// more peers may be eligible. An optional search is ended instead, and tried again later.
-    fn wait_for_scope(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
+    /// Pauses the search because no peer that may be asked yet has a free slot. The search resumes at `until`, when more
+    /// peers may be eligible. An optional search is ended instead, and tried again later.
+    fn wait_for_more_peers(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.reason == MoveReason::Withheld => self.abandon_trial(now, cx),
             Some(attempt) if attempt.reason == MoveReason::MovedUp => {
@@ -121,7 +121,7 @@ impl Tree {
         }
     }
 
-    /// No candidate is left for now: backs off, or ends an optional search.
+    /// Backs off, or ends an optional search. Called when no candidate is left for now.
     fn back_off(&mut self, now: Instant, cx: &mut Context<'_>, reason: StuckReason) {
         let (first, longest) = (self.config.backoff.0, self.cap_if_urgent(self.config.backoff.1));
         let Some(attempt) = self.upstream.attempt.as_mut() else {
@@ -147,13 +147,13 @@ impl Tree {
             self.upstream.stuck = Some(reason);
             self.event(Event::Stuck { reason });
         }
-        if reason == StuckReason::DepthLimit && self.upstream.failures >= TOO_TALL_AFTER {
-            self.shorten(cx);
+        if reason == StuckReason::DepthLimit && self.upstream.failures >= TOO_TALL_FAILURES {
+            self.detach_deepest_branches(cx);
         }
     }
 
     /// Detaches the deepest branches, because no place is left for a subtree of this height.
-    fn shorten(&mut self, cx: &mut Context<'_>) {
+    fn detach_deepest_branches(&mut self, cx: &mut Context<'_>) {
         let height = self.height();
         if self.upstream.parent.is_some() || height == 0 {
             return;
@@ -206,8 +206,8 @@ impl Tree {
         Ok(peer)
     }
 
-    /// Takes the next named peer that is worth a request. A repair prefers linked peers, since a dial takes longer than several
-    /// requests. A shed node keeps the given order, since its parent has planned one place for each child.
+    /// Takes the next suggested peer that is worth a request. A repair prefers linked peers, since a dial takes longer
+    /// than several requests. A shed node keeps the given order, since its parent has planned one place for each child.
     fn next_hint(&mut self, now: Instant, cx: &Context<'_>, linked_only: bool, site: Option<&str>) -> Option<PeerId> {
         let reason = self.upstream.attempt.as_ref()?.reason;
         let hurry = self.is_repair(reason) && reason != MoveReason::Shed;
@@ -238,14 +238,14 @@ impl Tree {
         (survey.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
     }
 
-    /// The origin, if every slot is taken and this node can feed others. The origin may replace a leaf that cannot, or
-    /// name peers that can do so.
+    /// The origin, as a last candidate when every slot is taken and this node can relay. The origin may drop a leaf that
+    /// cannot relay in favour of this node, or suggest peers that could do so.
     fn origin_as_fallback(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let feeds = cx.slots.capacity() > 0 || !self.children.is_empty();
         let only_better = self.upstream.attempt.as_ref()?.reason == MoveReason::MovedUp;
         let origin = self.source?.origin;
         let open = origin != self.me && self.eligibility(now, cx, origin) == Eligibility::Open;
-        let all_full = survey.attached && !(survey.used_up || survey.too_deep || survey.below);
+        let all_full = survey.attached && !(survey.skipped_excluded || survey.too_deep || survey.below);
         (feeds && open && !only_better && survey.origin_live && all_full).then_some(origin)
     }
 
@@ -264,8 +264,8 @@ impl Tree {
         if !near.drawn.is_empty() {
             return near;
         }
-        // In a crowd each offer of a far member would add an entry. So until it may dial, this node accepts only the
-        // origin's.
+        // In a crowd, each accepted offer of a far member would give the site another entry. So this node accepts only
+        // the origin's offer until it may dial.
         let restraint = restraint.map(|restraint| Restraint { deepest: 0, ..restraint });
         let beside_origin = self.source.and_then(|source| cx.peers.site(&source.origin));
         let first = self.survey(now, cx, restraint, beside_origin);
@@ -333,7 +333,7 @@ impl Tree {
         }
     }
 
-    /// Whether a peer that others named is worth a request. Such advice may be outdated.
+    /// Whether a suggested peer is worth a request. The suggestion may be outdated.
     fn may_ask(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> bool {
         let Some((source, attempt)) = self.source.zip(self.upstream.attempt.as_ref()) else {
             return false;
@@ -364,7 +364,7 @@ impl Tree {
             StuckReason::NoOrigin
         } else if !survey.attached {
             StuckReason::NobodyAttached
-        } else if survey.used_up {
+        } else if survey.skipped_excluded {
             attempt.and_then(|attempt| attempt.last_failure).unwrap_or(StuckReason::Unreachable)
         } else if survey.too_deep {
             StuckReason::DepthLimit
@@ -376,7 +376,7 @@ impl Tree {
     }
 }
 
-/// Whether `peer` is in `site`, if there is one.
+/// Whether `peer` is in `site`. Always `true` if `site` is `None`.
 fn is_in(cx: &Context<'_>, site: Option<&str>, peer: &PeerId) -> bool {
     site.is_none_or(|site| cx.peers.site(peer) == Some(site))
 }

@@ -1,13 +1,14 @@
-//! The search for a parent in a sparse table, where rows list the origin and a few relays only.
+//! The search for a parent in a *crowd*: a mesh with sparse rows, where the table shows only the origin and a few relays.
 //!
-//! A seeker also knows the places of its linked peers, which tell it on request ([`Offers`]). A linked peer costs nothing to ask,
-//! so a publication spreads over the links that exist. The listed peers are the same for everybody, and each dial costs them
-//! a handshake. So seekers draw a delay, as receivers do in multicast feedback suppression (RFC 5401, 3.2.2): about as many dial
-//! at once as there are free slots, and twice as many after each [`DOUBLING`]. Most have a parent before their turn comes.
+//! A seeker also knows the places of its linked peers, which report them on request ([`Offers`]). Asking a linked peer
+//! costs nothing, so a publication spreads over the existing links. The peers in the table are the same for all seekers,
+//! and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in multicast feedback
+//! suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number doubles after
+//! each [`DOUBLING`]. Most seekers have a parent before their turn comes.
 //!
-//! Two rules keep the tree flat and the connections few. A seeker that waits for its turn takes a deep offer only after a while,
-//! so the wave spreads level by level. And a node whose neighbours want the same tracks dials for one track at a time, so many
-//! publications that begin together do not connect everybody with everybody.
+//! Two rules keep the tree flat and the connections few. First, a waiting seeker accepts a deep offer only after a while,
+//! so the tree grows level by level. Second, a node dials for one track at a time if its neighbours want the same tracks.
+//! So publications that begin together do not connect every node with every other.
 
 use std::time::{Duration, Instant};
 
@@ -22,14 +23,14 @@ pub const DOUBLING: Duration = Duration::from_millis(250);
 const FIRST_DIALS: (u16, u16) = (4, 16);
 /// A seeker that may not dial yet accepts offers from depth 1 at once, and from one level deeper after each such interval.
 const LEVEL_WAIT: Duration = Duration::from_millis(80);
-/// A track is in dense demand if at least this share of the linked peers want it. One of them is then likely to have it
-/// soon.
+/// A track is in dense demand if at least this share of the linked peers want it. One of those peers will probably have
+/// the track soon.
 const DENSE_DEMAND: f64 = 0.5;
 /// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
 /// How long the orphan of a slow track waits for offers of linked peers before it dials anybody.
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
-/// A track is fast after this many objects in a row that each came within [`FAST_GAP`], and stays so for [`FAST_FOR`].
+/// A track is *fast* after this many consecutive objects with gaps of at most [`FAST_GAP`]. It stays fast for [`FAST_FOR`].
 const FAST_STREAK: u8 = 4;
 const FAST_GAP: Duration = Duration::from_millis(300);
 const FAST_FOR: Duration = Duration::from_secs(10);
@@ -93,7 +94,7 @@ impl Tree {
     /// Records that `askers` of the `links` linked peers ask about the track. Their share estimates the size of the crowd.
     #[doc(hidden)]
     pub fn set_demand(&mut self, askers: usize, links: usize) {
-        // Add half a peer: a few links without demand prove little about a large mesh.
+        // Add half a peer to both counts: a few links without demand prove little about a large mesh.
         self.crowd.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
     }
 
@@ -110,7 +111,7 @@ impl Tree {
         self.upstream.lost
     }
 
-    /// Frees this node's slot at its parent, by moving to a peer that feeds this node on another track, if one accepts.
+    /// Tries to free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
     #[doc(hidden)]
     pub fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut others: Vec<PeerId> = cx.links.feeders().to_vec();
@@ -143,11 +144,11 @@ impl Tree {
             return None;
         }
         let (waited, drawn) = (now.saturating_duration_since(attempt.started), attempt.dials_from);
-        // Assume full demand: all nodes may want the same better place, and optional moves send no requests that show it.
+        // For an optional move, assume full demand. All nodes may want the same better place, but send no requests to show it.
         let demand = if optional { 1.0 } else { self.crowd.demand };
         let mut from = drawn.unwrap_or_else(|| {
             let rank = self.rng.f64() * demand * cx.peers.live_len() as f64;
-            let turn = DOUBLING.mul_f64((rank / f64::from(self.listed_room(cx))).max(1.0).log2());
+            let turn = DOUBLING.mul_f64((rank / f64::from(self.listed_free_slots(cx))).max(1.0).log2());
             // Tracks that begin in the same step do not see each other's dials.
             let apart =
                 if demand >= DENSE_DEMAND && !optional { LEVEL_WAIT.mul_f64(self.rng.f64()) } else { Duration::ZERO };
@@ -162,8 +163,8 @@ impl Tree {
         (now < from).then(|| Restraint { deepest: levels.saturating_add(1), until: from.min(now + LEVEL_WAIT) })
     }
 
-    /// Free slots of the shallowest peers that have any, within [`FIRST_DIALS`].
-    fn listed_room(&self, cx: &Context<'_>) -> u16 {
+    /// The total free slots of the shallowest peers that have any, clamped to [`FIRST_DIALS`].
+    fn listed_free_slots(&self, cx: &Context<'_>) -> u16 {
         let (least, most) = FIRST_DIALS;
         let publication = self.source.and_then(|source| cx.peers.publication(&self.track, source.epoch, source.origin));
         let rows = publication.into_iter().flat_map(|of| of.open_down_to(u8::MAX));

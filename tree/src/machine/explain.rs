@@ -23,7 +23,7 @@ use crate::{
 /// Maximum number of candidates in an explanation; the best come first.
 pub const CANDIDATES_MAX: usize = 64;
 
-/// Past events of a tree that are remembered.
+/// Maximum number of past events that a tree remembers.
 pub(super) const RECENT_MAX: usize = 16;
 
 /// The result of [`Tree::explain`].
@@ -46,7 +46,7 @@ pub struct Search {
     pub reason: MoveReason,
     /// The duration of the search so far.
     pub since: Duration,
-    /// Candidates asked so far.
+    /// The number of candidates asked so far.
     pub tries: u32,
     /// The event that the search waits for.
     pub step: Step,
@@ -268,7 +268,7 @@ impl Tree {
         let Some(depth) = entry.depth else {
             return Verdict::NotAttached;
         };
-        if let Some((why, left)) = self.upstream.not_asked(now, cx.peers, &row.peer) {
+        if let Some((why, left)) = self.upstream.exclusion_of(now, cx.peers, &row.peer) {
             return Verdict::NotAsked(why, left);
         }
         if cx.links.silent(&row.peer) {

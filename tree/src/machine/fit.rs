@@ -8,7 +8,7 @@ use super::Tree;
 use crate::{Context, Load, ShedFor};
 
 /// Time for which a child with a slow link may not relay.
-const SLOW_FOR: Duration = Duration::from_secs(60);
+const SLOW_CHILD_PERIOD: Duration = Duration::from_secs(60);
 /// Longest wait of an urgent search; see [`Tree::cap_if_urgent`].
 const URGENT_WAIT: Duration = Duration::from_millis(500);
 
@@ -31,8 +31,8 @@ impl Tree {
         self.load.stripes.is_some() || self.own_children_max().map_or_else(is_heavy, |most| most == 1)
     }
 
-    /// Shortens a search's `wait` on a tight track. The tree may have only one free place, and until this node has it,
-    /// the parent's uplink is overfull or the claim on a reliable track runs out.
+    /// Caps a search's `wait` on a tight track, where the tree may have only one free place. Until this node finds that
+    /// place, its parent's uplink is overloaded, or its claim on a reliable track is running out.
     pub(super) fn cap_if_urgent(&self, wait: Duration) -> Duration {
         let is_urgent = self.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
         if is_urgent { wait.min(URGENT_WAIT) } else { wait }
@@ -51,7 +51,7 @@ impl Tree {
         u16::try_from(staying).unwrap_or(u16::MAX)
     }
 
-    /// Takes a new load, measured here at the origin or passed on by the parent.
+    /// Applies a new load, which this node has measured as the origin or received from its parent.
     pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
         let before = std::mem::replace(&mut self.load, load);
         if before.uplink.is_none() {
@@ -62,7 +62,7 @@ impl Tree {
             self.end_calls();
         }
         if load.stripes.is_some() {
-            self.tend_fork(now, cx);
+            self.update_fork(now, cx);
         }
         if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
             // The children must know the limit before anybody asks them.
@@ -87,7 +87,7 @@ impl Tree {
         (load != Load::default()).then_some(load)
     }
 
-    /// The limit that this node passes on. A limit of 0 concerns only this node's own slow link.
+    /// The child limit that this node passes on. A limit of 0 is not passed on: it concerns only this node's own slow link.
     pub(super) const fn own_children_max(&self) -> Option<u16> {
         match self.load.children_max {
             Some(0) => None,
@@ -95,10 +95,10 @@ impl Tree {
         }
     }
 
-    /// Bars a child with a slow link from relaying for [`SLOW_FOR`].
+    /// Bars a child with a slow link from relaying for [`SLOW_CHILD_PERIOD`].
     pub(super) fn on_slow_child(&mut self, now: Instant, peer: PeerId) {
         if let Some(child) = self.children.get_mut(&peer) {
-            let known = child.slow_until.replace(now + SLOW_FOR).is_some_and(|until| until > now);
+            let known = child.slow_until.replace(now + SLOW_CHILD_PERIOD).is_some_and(|until| until > now);
             if !known {
                 self.pulse(now);
             }
@@ -114,8 +114,7 @@ impl Tree {
         self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
     }
 
-    /// The child limit for admissions. Until this node has a limit or a measurement of its own, its ancestors' uplink sets
-    /// it.
+    /// The child limit for new joins. Until this node has its own limit or measurement, it assumes its ancestors' uplink.
     pub(super) fn admitted_max(&self) -> u16 {
         let inherited =
             self.load.uplink.filter(|_| self.fitting == u16::MAX && self.uplink.is_none() && !self.is_narrow());
@@ -139,7 +138,7 @@ impl Tree {
         }
         let (staying, cap) = (self.staying(), self.children_max());
         if staying > cap {
-            self.lay_out(now, cx, usize::from(staying - cap));
+            self.shed_to_planned_places(now, cx, usize::from(staying - cap));
             if self.is_narrow() {
                 // This node can lend now, so the staying child may fork and take the shed one.
                 self.pulse(now);

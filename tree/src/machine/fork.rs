@@ -18,8 +18,9 @@ pub(super) struct Fork {
     has_slots_to_lend: bool,
     /// Whether this node is the entry of a site that is large enough for lenders of its own.
     is_entry: bool,
-    /// Time since which the node feeds more children than it has lenders for.
-    short_since: Option<Instant>,
+    /// Time since which this node has too few lenders for its children.
+    lacks_lenders_since: Option<Instant>,
+    /// Time at which the lenders were last dialled.
     dialled: Option<Instant>,
 }
 
@@ -51,15 +52,15 @@ impl Tree {
         self.load.children_max.unwrap_or_else(carried).max(self.is_origin().into())
     }
 
-    /// Most children of a [narrow](Self::is_narrow) node.
+    /// The maximum number of children of a [narrow](Self::is_narrow) node.
     pub(super) fn narrow_children_max(&self) -> u16 {
-        let forks = |stripes: Stripes| self.spare_above(stripes) >= stripes.lenders && self.uplink_carries_stripes();
+        let forks = |stripes: Stripes| self.lenders_above(stripes) >= stripes.lenders && self.uplink_carries_stripes();
         self.fitting.min(1) * if self.load.stripes.is_some_and(forks) { 2 } else { 1 }
     }
 
-    /// The number of direct ancestors that could lend. 0 at a site's entry, where stripes from outside would be extra
-    /// copies.
-    fn spare_above(&self, stripes: Stripes) -> u8 {
+    /// The number of consecutive ancestors, from the parent upwards, that could lend. It is 0 at a site's entry, where
+    /// stripes from outside the site would be extra copies.
+    fn lenders_above(&self, stripes: Stripes) -> u8 {
         if self.fork.is_entry { 0 } else { stripes.spare }
     }
 
@@ -72,7 +73,7 @@ impl Tree {
     /// The stripe settings for the children.
     pub(super) fn stripes_below(&self) -> Option<Stripes> {
         let stripes = self.load.stripes?;
-        let (spare, called) = (self.spare_above(stripes).min(LENDERS_MAX), self.awaited_calls());
+        let (spare, called) = (self.lenders_above(stripes).min(LENDERS_MAX), self.awaited_calls());
         let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.uplink_carries_stripes();
         // A shed child is fed until it has gone, unless it only waits for its call.
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
@@ -92,7 +93,7 @@ impl Tree {
     }
 
     /// Called with every pulse of a striped track: dials the lenders, and sheds children if there are too few lenders.
-    pub(super) fn tend_fork(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn update_fork(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.count_slots_to_lend(cx);
         let unlinked: Vec<PeerId> = self.lenders().iter().copied().filter(|peer| !cx.links.linked(peer)).collect();
         if !unlinked.is_empty() && self.fork.dialled.is_none_or(|at| now >= at + DIAL_PAUSE) {
@@ -100,8 +101,9 @@ impl Tree {
             unlinked.into_iter().for_each(|peer| self.push(Output::Connect { peer }));
         }
         let short = self.staying() > self.children_max() && self.children.values().all(Child::is_open);
-        self.fork.short_since = (short && !self.is_calling()).then(|| self.fork.short_since.unwrap_or(now));
-        if self.fork.short_since.take_if(|since| now >= *since + MISSING_LENDER_GRACE).is_some() {
+        self.fork.lacks_lenders_since =
+            (short && !self.is_calling()).then(|| self.fork.lacks_lenders_since.unwrap_or(now));
+        if self.fork.lacks_lenders_since.take_if(|since| now >= *since + MISSING_LENDER_GRACE).is_some() {
             self.fit_children(now, cx);
         }
     }

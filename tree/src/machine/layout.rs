@@ -1,6 +1,6 @@
-//! Plans new places for the children that no longer fit. All are shed at once, and each is told whom to ask: the
-//! staying children, then the children shed before it. So a star becomes a tree in one step, without a rush on one
-//! peer.
+//! Plans new places for the children that no longer fit. All are shed at once, and each is told whom to ask: first the
+//! staying children, then the children that were shed before it. So a star becomes a tree in one step, and no single peer
+//! gets all the requests.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -10,8 +10,8 @@ use super::{Tree, children::Child};
 use crate::{Context, ShedFor, message::TRY_INSTEAD_MAX};
 
 impl Tree {
-    /// The children that are not shed, those to keep first: children that can relay, and of these the ones with the
-    /// largest subtrees, so that the fewest nodes move.
+    /// The children that are not shed, sorted so that the best to keep come first. Children that can relay rank highest.
+    /// Among those, larger subtrees rank higher, so that the fewest nodes move.
     fn ranked(&self, now: Instant, cx: &Context<'_>) -> Vec<Ranked> {
         // A slow uplink here says nothing about the children's uplinks.
         let best = self.uplink.max(self.load.uplink).map_or(self.fitting, |carries| self.load.fitting_into(carries));
@@ -46,7 +46,7 @@ impl Tree {
 
     /// Sheds `over` children, each to a planned place. The staying and the shed children form a tree in which each node
     /// feeds as many children as fit here.
-    pub(super) fn lay_out(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
+    pub(super) fn shed_to_planned_places(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked(now, cx);
         let mut going = ranked.split_off(ranked.len().saturating_sub(over));
         going.sort_by_key(|child| cx.peers.is_far(&self.me, &child.peer));
@@ -115,7 +115,7 @@ struct Places {
 }
 
 impl Places {
-    /// Adds the free places of `child` at `level`, and those below its staying children, to which `child` redirects.
+    /// Adds the free places of `child` at `level`. Also adds the places one level below it, to which `child` will redirect.
     fn add(&mut self, level: usize, child: &Ranked) {
         let below = child.fed.min(child.fits).saturating_mul(child.fits);
         for (level, room) in [(level, child.fits.saturating_sub(child.fed)), (level + 1, below)] {
@@ -126,7 +126,8 @@ impl Places {
         }
     }
 
-    /// Takes the nearest place at a peer that `suits`. Returns its level, and the peer to ask, followed by fallbacks.
+    /// Takes the nearest place whose peer satisfies `suits`. Returns its level and the peers to ask: that peer, then
+    /// fallbacks.
     fn take(&mut self, suits: impl Fn(&PeerId) -> bool) -> (usize, Vec<PeerId>) {
         let mut named: Vec<PeerId> = Vec::new();
         for (peer, _) in self.free.values().filter(|(peer, _)| suits(peer)) {

@@ -33,11 +33,11 @@ impl Tree {
             }
             self.send(peer, Message::Shed { try_instead });
         }
-        self.leave_when_alone(now, cx);
+        self.finish_leaving_if_due(now, cx);
     }
 
     /// Called after every step: leaves once the last child is gone or the deadline has passed.
-    pub(super) fn leave_when_alone(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn finish_leaving_if_due(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.leaving.is_some_and(|until| self.children.is_empty() || until <= now) {
             self.finish_leaving(cx);
         }

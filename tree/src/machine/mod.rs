@@ -67,7 +67,7 @@ pub struct Tree {
     part: Part,
     source: Option<Source>,
     age: Option<OriginAge>,
-    /// Whether the parent's lease says that the origin is alive, whatever `age` says.
+    /// Whether the parent's last pulse is a lease that says that the origin is alive. If so, `age` is ignored.
     vouched: bool,
     /// The range of objects that the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
@@ -79,15 +79,16 @@ pub struct Tree {
     summons: Summons,
     calls: Calls,
     regrouping: Regrouping,
-    /// The lost parent that the latest orphan has named in its request, until that parent asks here again.
+    /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
     reported_lost: Option<PeerId>,
     fork: Fork,
     crowd: Crowd,
     sites: Sites,
     /// The track's rate and the limits that follow from it.
     load: Load,
-    /// The number of children that the uplink carries, and the uplink's measured rate.
+    /// The number of children that the uplink carries.
     fitting: u16,
+    /// This node's measured uplink, in bytes a second.
     uplink: Option<u64>,
     /// Time at which this node last refused an unattached peer for lack of a slot.
     refused_full_at: Option<Instant>,
@@ -99,6 +100,7 @@ pub struct Tree {
     next_pulse: Option<Instant>,
     /// Deadline for leaving, even if children remain.
     leaving: Option<Instant>,
+    /// Whether this node has left the track.
     left: bool,
     scan_at: Option<Instant>,
     last_scan: Option<Instant>,
@@ -128,7 +130,7 @@ enum Part {
 }
 
 impl Tree {
-    /// A node that has no part in the track yet.
+    /// Creates the tree of a node that has no part in the track yet.
     #[must_use]
     pub fn new(me: PeerId, track: TrackName, mut config: Config, rng: fastrand::Rng, now: Instant) -> Self {
         config.max_depth = config.max_depth.min(PATH_MAX as u8);
@@ -208,7 +210,7 @@ impl Tree {
                 Err(_) => self.malformed += 1,
             },
             Input::LinkUp { peer } => {
-                self.ask_again(now, cx, peer);
+                self.resend_join(now, cx, peer);
                 self.on_link_up(now, cx, peer);
                 self.on_volunteer_linked(peer);
             }
@@ -221,7 +223,7 @@ impl Tree {
                 self.on_backup_lost(now, peer);
                 self.on_connect_failed(now, cx, peer);
                 self.on_summons_failed(now, peer);
-                self.calls.give_up(peer);
+                self.calls.mark_declined(peer);
             }
             Input::Silent { peer } => self.on_silent(now, cx, peer),
             Input::Lost { peer } => {
@@ -343,7 +345,7 @@ impl Tree {
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
             Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
             Message::Call { source, load, below } => self.on_call(now, cx, from, source, (load, below)),
-            Message::NotComing => self.calls.give_up(from),
+            Message::NotComing => self.calls.mark_declined(from),
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
         }
@@ -393,10 +395,10 @@ impl Tree {
         }
     }
 
-    /// Ends every step: reports changes to the parent, the children and the driver.
+    /// Called at the end of every step: reports changes to the parent, the children and the driver.
     fn settle(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.update_idle_timer(now);
-        self.leave_when_alone(now, cx);
+        self.finish_leaving_if_due(now, cx);
         if self.left {
             self.state = State::Idle;
             if self.shown.take().is_some() {
@@ -404,12 +406,12 @@ impl Tree {
             }
             return self.push(Output::Left);
         }
-        self.tend_calls(now, cx);
+        self.update_calls(now, cx);
         self.defer_children();
         self.send_path_if_changed(cx);
         self.send_height_if_changed();
-        self.watch_lease(now);
-        self.tend_pulses(now);
+        self.update_lease(now);
+        self.update_pulses(now);
         let state = self.current_state(now);
         if state == State::Stalled && self.state != state {
             self.event(Event::Stuck { reason: StuckReason::OriginSilent });
@@ -417,8 +419,8 @@ impl Tree {
             self.scan_at = Some(now);
         }
         self.state = state;
-        self.watch_stall(now, cx);
-        self.watch_pause(cx);
+        self.update_stall_timer(now, cx);
+        self.update_trial_timer(cx);
         let entry = self.current_entry(now, cx);
         if entry != self.shown {
             self.shown = entry;

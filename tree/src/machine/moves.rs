@@ -1,8 +1,8 @@
-//! Upkeep of an attached node: backups, moves to shallower places, a parent that the table calls dead, and a fragment
-//! that finds no parent.
+//! The periodic checks (*upkeep*) of an attached node. It chooses backups and moves to shallower places. It also seeks a
+//! new parent if the table says that the parent is dead, or if its fragment stays detached.
 //!
-//! All moves are make-before-break. Hysteresis prevents flapping: a node moves at once for two levels, for one level
-//! only if the gain lasts, and pauses after each move.
+//! All moves are make-before-break. Hysteresis prevents flapping. A node moves at once if it gains two levels. It moves
+//! for one level only if that gain lasts. After each move it pauses.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ pub(super) struct Moves {
     not_before: Instant,
     /// Time of a move that gains one level, if the gain lasts until then.
     one_level: Option<Instant>,
-    /// Time at which the table's report of the parent's death is believed.
+    /// Time from which this node believes the table's report that the parent is gone.
     parent_gone: Option<Instant>,
     /// Time at which a stalled node seeks a parent by itself.
     stalled: Option<Instant>,
@@ -32,7 +32,7 @@ const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 /// Pause of optional moves while a tree is fitted to its uplinks.
 const FITTING_PAUSE: Duration = Duration::from_secs(5);
 
-/// Uplinks that carry at most this many children of a track determine the shape of its tree.
+/// If uplinks carry at most this many children of a track, bandwidth determines the shape of its tree.
 const FEW_CHILDREN: u16 = 8;
 
 impl Moves {
@@ -68,7 +68,7 @@ impl Tree {
         self.moves.upkeep_at = Some(now);
     }
 
-    /// Keeps a move due, and retries it later, because this node may not dial yet.
+    /// Schedules another try of a move that had to wait because this node may not dial yet.
     pub(super) fn retry_move(&mut self, now: Instant) {
         self.moves.one_level = Some(now);
         self.wake_upkeep(now);
@@ -107,8 +107,8 @@ impl Tree {
         }
     }
 
-    /// Seeks another parent, while keeping the present one, if the table keeps saying that the parent is gone although
-    /// its link is up.
+    /// Seeks another parent if the table keeps saying that the parent is gone although its link is up. The present parent
+    /// is kept during the search.
     fn check_parent_gone(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(parent) = self.parent() else {
             return;
@@ -206,8 +206,8 @@ impl Tree {
         !self.with_query(now, cx, constraints, ask).drawn.is_empty()
     }
 
-    /// Called after every step: sets the deadline for leaving a fragment whose top finds no parent.
-    pub(super) fn watch_stall(&mut self, now: Instant, cx: &Context<'_>) {
+    /// Called after every step: sets the time at which this node leaves its fragment, if the topmost node finds no parent.
+    pub(super) fn update_stall_timer(&mut self, now: Instant, cx: &Context<'_>) {
         let waits = self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_some();
         let whole = self.state() == State::Attached && self.is_attached();
         if !waits || whole {

@@ -32,7 +32,7 @@ impl Tree {
     }
 
     /// Called after every step: renews the leases that have changed, and starts or stops the heartbeat.
-    pub(super) fn tend_pulses(&mut self, now: Instant) {
+    pub(super) fn update_pulses(&mut self, now: Instant) {
         if self.load.is_light() {
             self.send_pulses(now, false);
         }
@@ -85,8 +85,8 @@ impl Tree {
         }
     }
 
-    /// Called after every step: holds the origin's age at zero under a lease, so that it counts from the lease's end.
-    pub(super) fn watch_lease(&mut self, now: Instant) {
+    /// Called after every step: keeps the origin's age at zero during a lease, so that the age counts from the lease's end.
+    pub(super) fn update_lease(&mut self, now: Instant) {
         let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.settings.leases() && parent.fresh);
         let vouched = leased && self.is_attached();
         if std::mem::replace(&mut self.vouched, vouched) {
@@ -94,7 +94,7 @@ impl Tree {
         }
     }
 
-    /// Whether the origin was heard of lately, or the parent vouches for it.
+    /// Whether the origin counts as alive: it was heard of recently, or the parent's lease says so.
     pub(super) fn is_fresh(&self, now: Instant) -> bool {
         self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
     }

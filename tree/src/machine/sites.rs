@@ -21,18 +21,19 @@ use crate::{
     candidates::{self, Chain},
 };
 
-/// Time for which an orphan's search, and any other search, stays in its own site. An orphan's claim lasts 1.5 s.
+/// Time for which an orphan searches only in its own site. Its claim lasts 1.5 s.
 const IN_SITE_REPAIR_TIMEOUT: Duration = Duration::from_millis(600);
+/// Time for which any other seeker searches only in its own site.
 const IN_SITE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between requests to a near peer that is not attached yet.
 pub(super) const RETRY: Duration = Duration::from_millis(25);
 /// Time for which a referral is remembered. An asker that comes back within it has found no place in its site.
-const REFERRED_FOR: Duration = Duration::from_secs(10);
+const REFERRAL_LIFETIME: Duration = Duration::from_secs(10);
 /// Most referrals that are remembered.
 const REFERRALS_MAX: usize = 256;
-/// First and longest pause between a surplus entry's tries to move into its site.
+/// First and longest pause between the tries of a *surplus entry* (one whose site has a better entry) to move into its site.
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
-/// Time that a surplus entry waits for the origin to reorder a chain, which takes one pass instead of one move per entry.
+/// Time that a surplus entry waits for the origin to reorder a chain. One reordering replaces a move of each entry.
 const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(4);
 
 /// A node's state about sites, for one publication.
@@ -55,7 +56,7 @@ impl Tree {
         has_site(cx.peers, &self.me)
     }
 
-    /// Whether this node is fed from another site, and has site mates that it might feed.
+    /// Whether this node is its site's entry: its parent is in another site, and its own site has other members.
     #[doc(hidden)]
     #[must_use]
     pub fn is_entry(&self, peers: &PeerTable) -> bool {
@@ -100,7 +101,7 @@ impl Tree {
     // --- The seeker --------------------------------------------------------------------------
 
     /// The time until which the search asks near peers only; `None` if it may leave the site now.
-    pub(super) fn confined_until(&self, now: Instant, cx: &Context<'_>) -> Option<Instant> {
+    pub(super) fn site_only_until(&self, now: Instant, cx: &Context<'_>) -> Option<Instant> {
         let attempt = self.upstream.attempt.as_ref().filter(|attempt| !attempt.is_optional() && self.has_site(cx))?;
         let is_orphan = self.is_repair(attempt.reason) && attempt.reason != MoveReason::Shed;
         let until = attempt.started + if is_orphan { IN_SITE_REPAIR_TIMEOUT } else { IN_SITE_TIMEOUT };
@@ -109,7 +110,7 @@ impl Tree {
     }
 
     fn is_unreachable(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
-        let why = self.upstream.not_asked(now, cx.peers, peer);
+        let why = self.upstream.exclusion_of(now, cx.peers, peer);
         cx.links.silent(peer) || why.is_some_and(|(why, _)| !matches!(why, NotAsked::Refused(_)))
     }
 
@@ -128,8 +129,8 @@ impl Tree {
         })
     }
 
-    /// Near peers to ask although their rows show no free slot. First come those without a near child, which make room; the
-    /// others name their children.
+    /// Near peers to ask although their rows show no free slot. Peers without a near child come first, since they will
+    /// make room. The other peers will suggest their children.
     pub(super) fn near_without_room(&self, now: Instant, cx: &Context<'_>) -> Vec<PeerId> {
         let Some(attempt) = self.upstream.attempt.as_ref() else { return Vec::new() };
         let parents: Vec<PeerId> = self.attached_near(cx.peers, &self.me).filter_map(|(_, of)| of.parent).collect();
@@ -187,7 +188,7 @@ impl Tree {
         };
         let entry = self.children.keys().copied().find(is_entry)?;
         let referrals = &mut self.sites.referrals;
-        referrals.retain(|_, (_, at)| now < *at + REFERRED_FOR);
+        referrals.retain(|_, (_, at)| now < *at + REFERRAL_LIFETIME);
         if referrals.get(&asker).is_some_and(|(to, _)| *to == entry) {
             return None;
         }
@@ -198,7 +199,7 @@ impl Tree {
         Some(entry)
     }
 
-    /// Whether a child stays, and can feed others as far as is known.
+    /// Whether `child` is not shed and, as far as is known, can relay.
     fn is_relay(&self, now: Instant, cx: &Context<'_>, child: &PeerId) -> bool {
         self.stays(child) && self.may_feed(now, cx, child) != Some(false)
     }
@@ -211,10 +212,10 @@ impl Tree {
             && !self.children.keys().any(is_near_relay)
     }
 
-    /// Called when the path to the far `child` is too slow for the track. If the bottleneck is this site's own link, which
-    /// all far children share, another site can feed the child. So the child is sent to the site before its own in the order
-    /// of names. The sites then form a chain, in which each link carries one copy each way. Returns whether the child was
-    /// shed.
+    /// Called when the path to the far `child` is too slow for the track. The bottleneck may be this site's own link,
+    /// which all far children share. Then another site can feed the child. So the child is sent to the site that precedes
+    /// its own in the order of names. The sites then form a chain, in which each link carries one copy each way. Returns
+    /// whether the child was shed.
     #[doc(hidden)]
     pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };

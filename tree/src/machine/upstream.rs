@@ -24,8 +24,8 @@ pub(super) struct Upstream {
     pub(super) attempt: Option<Attempt>,
     /// The parent that was lost, until there is another.
     pub(super) lost: Option<PeerId>,
-    /// The session with a parent that was given up as silent. It is closed gracefully once another parent feeds this node,
-    /// so that a parent that was only slow releases its claim.
+    /// The session with a parent that was abandoned because it was silent. The session is closed gracefully once another
+    /// parent feeds this node. If the old parent was only slow, it then releases this node's claim.
     pub(super) given_up: Option<(PeerId, u64)>,
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
@@ -33,7 +33,7 @@ pub(super) struct Upstream {
     pub(super) exclusions: BTreeMap<PeerId, Exclusion>,
     /// Join requests that have timed out, but whose responses may still arrive.
     pub(super) timed_out: VecDeque<(PeerId, u64)>,
-    /// Searches that found no candidate; sets the backoff.
+    /// The number of searches that found no candidate; sets the backoff.
     pub(super) failures: u32,
     /// The reason why there is no parent.
     pub(super) stuck: Option<StuckReason>,
@@ -103,20 +103,20 @@ pub(super) struct Exclusion {
     row: Option<(u64, u64)>,
 }
 
-/// Most excluded peers, about 100 bytes each.
+/// Maximum number of excluded peers. Each takes about 100 bytes.
 pub(crate) const EXCLUSIONS_MAX: usize = 512;
 /// Time for which a parent whose link or stream broke is excluded, unless it reconnects. It is short, since a mesh may have
 /// no other candidate.
 const BROKEN_EXCLUSION: Duration = Duration::from_millis(200);
-/// Timeout for opening a stream after its parent has shed this node. On a full uplink such a stream may starve for
-/// seconds.
+/// Timeout for opening a stream from a candidate that has already shed this node. On a full uplink such a stream may get
+/// no bandwidth for seconds.
 const SHED_OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time for which a peer that has forged data is excluded.
 const LIAR_EXCLUSION: Duration = Duration::from_secs(600);
 
 impl Upstream {
     /// Excludes `peer` until its row changes, or for `period` at most.
-    pub(super) fn exclude_while_row_stands(
+    pub(super) fn exclude_until_row_changes(
         &mut self,
         now: Instant,
         peers: &PeerTable,
@@ -151,7 +151,7 @@ impl Upstream {
     }
 
     pub(super) fn is_excluded(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> bool {
-        self.not_asked(now, peers, peer).is_some()
+        self.exclusion_of(now, peers, peer).is_some()
     }
 
     /// Whether a peer has lied, or withheld objects, lately.
@@ -160,14 +160,14 @@ impl Upstream {
     }
 
     /// The reason for a peer's exclusion, and the time left.
-    pub(super) fn not_asked(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
+    pub(super) fn exclusion_of(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
         let exclusion = self.exclusions.get(peer)?;
         let same_row = || peers.row(peer).map(|row| (row.incarnation, row.version)) == exclusion.row;
         let stands = now < exclusion.until && (exclusion.row.is_none() || same_row());
         stands.then(|| (exclusion.why, exclusion.until.saturating_duration_since(now)))
     }
 
-    /// Ends an exclusion that a new row of the peer would end.
+    /// Ends the exclusion of `peer`, if it is one that lasts only until the peer's row changes.
     pub(super) fn forget_refusal(&mut self, peer: &PeerId) {
         if self.exclusions.get(peer).is_some_and(|exclusion| exclusion.row.is_some()) {
             self.exclusions.remove(peer);
@@ -181,8 +181,8 @@ impl Upstream {
 }
 
 impl Tree {
-    /// Closes a session whose parent need not keep any objects. Only the stream signals that, so the parent cannot see the
-    /// session end before its claim is released.
+    /// Closes a session and releases this node's claim. The release is signalled only on the data stream, so the parent
+    /// cannot see the session end before the claim is released.
     pub(super) fn release_session(&mut self, parent: PeerId, ticket: u64) {
         self.push(Output::Close { parent, ticket, owed: false });
     }
@@ -203,7 +203,7 @@ impl Tree {
         }
     }
 
-    /// Closes the session with the given-up parent, if that is `peer` or `peer` is `None`.
+    /// Closes the session with the given-up parent. If `peer` is set, does so only if that parent is `peer`.
     pub(super) fn close_given_up(&mut self, peer: Option<PeerId>) {
         let matches = |(given_up, _): &mut (PeerId, u64)| peer.is_none_or(|peer| peer == *given_up);
         if let Some((parent, ticket)) = self.upstream.given_up.take_if(matches) {
@@ -226,7 +226,7 @@ impl Tree {
             DetachReason::LinkDown => self.upstream.exclude(now, parent.peer, BROKEN_EXCLUSION, NotAsked::Lost(detach)),
             // The peer is skipped while its link is silent, and is an ordinary candidate afterwards.
             DetachReason::Silent => self.upstream.given_up = Some((parent.peer, parent.ticket)),
-            _ => self.upstream.exclude_while_row_stands(
+            _ => self.upstream.exclude_until_row_changes(
                 now,
                 cx.peers,
                 parent.peer,
@@ -234,8 +234,9 @@ impl Tree {
                 NotAsked::Lost(detach),
             ),
         }
-        // Ask the grandparent, even if it was full a moment ago. Where uplinks carry one child, the parent's place may
-        // be the only one, and in a crowd the only one that this node knows of. The orphans of an entry meet there.
+        // Ask the grandparent, even if it was full a moment ago. Where uplinks carry one child, the lost parent's place
+        // may be the only free one. In a crowd it may be the only one that this node knows of. And all orphans of a
+        // site's entry must ask the same far parent.
         let asks_above = self.is_tight() || self.is_in_crowd(cx) || self.has_site(cx);
         let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| asks_above);
         let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
@@ -272,7 +273,7 @@ impl Tree {
         };
         parent.silent = true;
         let named = parent.shed.clone().unwrap_or_default();
-        if self.doubts() {
+        if self.is_testing_parent() {
             self.cancel_attempt(cx);
         }
         // Full links often pause, and cannot carry a second parent: on a tight track, wait until the parent is lost.

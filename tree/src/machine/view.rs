@@ -27,8 +27,8 @@ impl Tree {
         };
         let depth = match self.part {
             Part::Origin { .. } => Some(0),
-            // A quick repair causes no gossip: the inner nodes of a fragment keep their depths, and refuse joins, until
-            // the origin's silence shows.
+            // A quick repair causes no gossip: the inner nodes of a fragment keep their depths until the origin counts as
+            // silent. Meanwhile they refuse joins.
             _ if self.upstream.parent.is_some() && self.is_fresh(now) => self.upstream.last_depth,
             _ => None,
         };

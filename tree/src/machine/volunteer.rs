@@ -17,7 +17,7 @@ use crate::{
     candidates::{Eligibility, SAMPLES},
 };
 
-/// Free slots that a volunteer must have: it takes one itself.
+/// Free slots that a volunteer must have. It needs more than one, because it takes up a slot at its own parent.
 pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
 
 /// The search for a volunteer. Forgotten when this node is fed.
@@ -25,7 +25,7 @@ pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
 pub(super) struct Summons {
     /// Time at which the next peer is summoned.
     pub(super) at: Option<Instant>,
-    /// The peer that is being summoned, or dialled for that.
+    /// The peer that is being summoned. It may have to be dialled first.
     pub(super) asked: Option<PeerId>,
     /// Whether the link to that peer is awaited.
     connecting: bool,
@@ -130,7 +130,7 @@ impl Tree {
 
     // --- The volunteer -----------------------------------------------------------------------
 
-    /// Answers a summons at a node that is in the track already. Its row says whether it has room.
+    /// Answers a summons when this node is in the track already. This node's row shows whether it has room.
     pub(super) fn on_summon(&mut self, from: PeerId) {
         let coming = self.volunteer && self.leaving.is_none();
         let refused = if coming { None } else { Some(Unwilling::Inside) };

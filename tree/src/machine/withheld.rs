@@ -1,12 +1,12 @@
 //! Detects a parent that answers but withholds objects.
 //!
 //! Such a parent looks like the parent of an idle track. So after an unusually long pause the node opens a second
-//! parent on trial. If that one delivers a new object which the parent does not deliver within [`GRACE`], the parent is
+//! parent on trial. If that one delivers a new object which the parent does not deliver within [`PARENT_GRACE`], the parent is
 //! dropped, reported and excluded. If nothing new comes, the track was idle, and the next trial waits twice as long.
 //!
-//! Deeper nodes wait longer, so the culprit's own children notice first, and no relay below is accused. A trial takes a
-//! slot, which changes a row for the whole mesh. So after [`TRIALS`] fruitless trials in a row they become rare, and
-//! rarer in a larger mesh.
+//! Deeper nodes wait longer, so the faulty node's own children notice first, and no relay below them is accused. A trial
+//! takes a slot, which changes a row for the whole mesh. So trials become rare after [`FREQUENT_TRIALS_MAX`] in a row have found
+//! nothing. The larger the mesh, the rarer they are.
 
 use std::time::{Duration, Instant};
 
@@ -14,20 +14,22 @@ use super::{Tree, upstream::NotAsked};
 use crate::{Context, DetachReason, Event, MoveReason, State};
 
 /// Time that the parent has to deliver an object which the peer on trial has delivered.
-const GRACE: Duration = Duration::from_millis(300);
+const PARENT_GRACE: Duration = Duration::from_millis(300);
 /// Longest wait of a trial for a new object.
-const TRIAL: Duration = Duration::from_secs(1);
-/// The shortest pause that starts a trial, and the extra time for each level of depth.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest pause that starts a trial.
 const TRIAL_AFTER: Duration = Duration::from_secs(1);
+/// Time added to that pause for each level of depth.
 const TRIAL_AFTER_PER_LEVEL: Duration = Duration::from_millis(250);
 /// A pause is unusual if it is this many times as long as the recent ones.
 const UNUSUAL_FACTOR: u32 = 4;
 /// Longest pause that counts as usual.
 const USUAL_MAX: Duration = Duration::from_secs(60);
-/// Fruitless trials after which trials become rare.
-const TRIALS: u32 = 4;
-/// Interval between rare trials: the time per peer in the table, and the minimum.
+/// After this many trials without a new object, trials become rare.
+const FREQUENT_TRIALS_MAX: u32 = 4;
+/// Interval between rare trials, for each peer in the table.
 const RARE_INTERVAL_PER_PEER: Duration = Duration::from_secs(4);
+/// Minimum interval between rare trials.
 const RARE_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// Time for which a parent that has withheld objects is excluded.
 const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
@@ -39,8 +41,9 @@ pub(super) struct Pauses {
     since: Instant,
     /// The longest recent pause.
     usual: Duration,
-    /// Fruitless trials in this pause, and the end of the last one.
+    /// The number of trials in this pause that found no new object.
     fruitless: u32,
+    /// Time at which the last trial ended.
     tried: Instant,
     /// Time at which the next trial begins.
     pub(super) at: Option<Instant>,
@@ -53,7 +56,7 @@ impl Pauses {
 }
 
 impl Tree {
-    /// Takes the ring's new range of objects.
+    /// Records the ring's new range of objects.
     pub(super) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);
@@ -62,18 +65,18 @@ impl Tree {
                 // Only a fast track has backups in a crowd.
                 self.wake_upkeep(now);
             }
-            self.begin_pause(now);
+            self.restart_pause(now);
         }
         self.ring = Some((oldest, next));
     }
 
     /// Restarts the pause after an object or a change of parent.
-    pub(super) const fn begin_pause(&mut self, now: Instant) {
+    pub(super) const fn restart_pause(&mut self, now: Instant) {
         (self.pauses.since, self.pauses.fruitless, self.pauses.at) = (now, 0, None);
     }
 
     /// Called after every step: sets the deadline for suspecting an idle parent.
-    pub(super) fn watch_pause(&mut self, cx: &Context<'_>) {
+    pub(super) fn update_trial_timer(&mut self, cx: &Context<'_>) {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
             || !fed
@@ -88,7 +91,7 @@ impl Tree {
             let usual =
                 (TRIAL_AFTER + TRIAL_AFTER_PER_LEVEL * depth).max((UNUSUAL_FACTOR * self.pauses.usual).min(USUAL_MAX));
             let patience = match self.pauses.fruitless {
-                fruitless if fruitless < TRIALS => usual * (1 << fruitless),
+                fruitless if fruitless < FREQUENT_TRIALS_MAX => usual * (1 << fruitless),
                 _ => RARE_INTERVAL_MIN.max(RARE_INTERVAL_PER_PEER * u32::try_from(cx.peers.len()).unwrap_or(u32::MAX)),
             };
             self.pauses.at = Some(match self.pauses.fruitless {
@@ -109,11 +112,11 @@ impl Tree {
     /// Whether a peer is on trial beside an idle parent. The driver must then report the objects of each stream.
     #[must_use]
     pub fn on_trial(&self) -> bool {
-        self.doubts() && self.opening().is_some_and(|opening| opening.trial.is_some())
+        self.is_testing_parent() && self.opening().is_some_and(|opening| opening.trial.is_some())
     }
 
     /// Whether the running search is for a trial beside an idle parent.
-    pub(super) fn doubts(&self) -> bool {
+    pub(super) fn is_testing_parent(&self) -> bool {
         self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Withheld)
     }
 
@@ -121,7 +124,7 @@ impl Tree {
     pub(super) fn begin_trial(&mut self, now: Instant) {
         let known = self.ring.map_or(0, |(_, next)| next);
         if let Some(opening) = self.opening_mut() {
-            (opening.trial, opening.deadline, opening.known) = (Some(now), now + TRIAL, known);
+            (opening.trial, opening.deadline, opening.known) = (Some(now), now + TRIAL_TIMEOUT, known);
         }
     }
 
@@ -132,8 +135,8 @@ impl Tree {
             return;
         };
         if opening.ticket == ticket && !opening.has_delivered {
-            (opening.has_delivered, opening.deadline) = (true, now + GRACE);
-        } else if of_parent && self.doubts() {
+            (opening.has_delivered, opening.deadline) = (true, now + PARENT_GRACE);
+        } else if of_parent && self.is_testing_parent() {
             self.abandon_trial(now, cx);
         }
     }
