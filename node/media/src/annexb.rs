@@ -39,7 +39,7 @@ pub(super) fn codec(bytes: &[u8]) -> Option<Option<Codec>> {
     match *bytes.get(zeros..)? {
         [] => None,
         [1] | [1, _] if zeros >= 2 => None,
-        // Parameter sets, a delimiter or information, of the lowest layer.
+        // A parameter set, a delimiter or SEI of the base layer.
         [1, 0x40 | 0x42 | 0x44 | 0x46 | 0x4E, 1, ..] if zeros >= 2 => Some(Some(Codec::H265)),
         [1, 0x27 | 0x47 | 0x67 | 0x09 | 0x06, _, ..] if zeros >= 2 => Some(Some(Codec::H264)),
         _ => Some(None),
@@ -56,7 +56,7 @@ impl AnnexB {
         self.preamble.kinds + 1 == 1 << self.codec.parameter_kinds()
     }
 
-    /// The end of the parameter sets before a picture, if they form a new header.
+    /// If the parameter sets before the picture form a new header, stores them and returns their end offset.
     fn new_header(&mut self, bytes: &[u8]) -> Option<usize> {
         let (begin, end) = self.preamble.parameters?;
         let parameters = &bytes[begin..end?];
@@ -83,7 +83,7 @@ impl Format for AnnexB {
             }
             let picture = match self.codec.unit(unit[0]) {
                 Unit::Slice { key } => Some((head, key && self.codec.is_first_slice(unit))),
-                // These parameter sets belong to another picture: the previous ones may have had no picture after them.
+                // A second group of parameter sets begins, although no picture followed the first group.
                 Unit::Parameters(0) if self.has_parameters() => Some((begin, false)),
                 Unit::Parameters(kind) => {
                     self.preamble.kinds |= 1 << kind;

@@ -51,7 +51,7 @@ pub(super) enum Guess {
 
 /// Each container with its detection function.
 const DETECTORS: [(Container, Detector); 10] = [
-    (Container::MpegTs, ts::begins),
+    (Container::MpegTs, ts::is_mpeg_ts),
     (Container::Mp4, is_mp4),
     (Container::WebM, |bytes| matroska::doc_type(bytes).map(|kind| kind == Some(b"webm"))),
     (Container::Matroska, |bytes| matroska::doc_type(bytes).map(|kind| kind == Some(b"matroska"))),

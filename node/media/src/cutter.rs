@@ -10,7 +10,7 @@ use super::{
     ts::Ts,
 };
 
-/// Cuts a stream into pieces and marks them. The pieces together are the stream, byte for byte.
+/// Cuts a stream into pieces and marks them. Concatenated, the pieces equal the input.
 ///
 /// Add input with [`Cutter::push`] and call [`Cutter::next_piece`] until it returns `None`. At the end of the stream,
 /// get the remaining pieces with [`Cutter::finish`]. The cutter buffers only bytes that it cannot classify yet: at most
@@ -79,18 +79,18 @@ impl Cutter {
     pub fn next_piece(&mut self) -> Option<Piece> {
         loop {
             if self.span.bytes == 0 {
-                let Some(span) = self.scan_span() else { return self.close() };
+                let Some(span) = self.scan_span() else { return self.close_piece() };
                 self.span = span;
             }
             if self.open.bytes == 0 {
                 self.open.kind = self.span.kind;
             } else if !self.span.kind.can_append_to(self.open.kind) {
-                return self.close();
+                return self.close_piece();
             }
             let room = if self.open.kind == Kind::Whole { usize::MAX } else { self.piece_bytes_max };
             let room = (room - self.open.bytes).min(self.buffer.len() - self.open.bytes);
             if room == 0 {
-                return self.close();
+                return self.close_piece();
             }
             let taken = usize::try_from(self.span.bytes).map_or(room, |bytes| bytes.min(room));
             self.open.bytes += taken;
@@ -149,14 +149,14 @@ impl Cutter {
                     return Some(Span { bytes, kind });
                 }
                 Step::More if shown.len() < format.held_bytes_max() && !self.ended => return None,
-                Step::More | Step::Flow => self.stage = Stage::PassThrough,
+                Step::More | Step::PassThrough => self.stage = Stage::PassThrough,
             }
         }
         Some(Span { bytes: u64::MAX, kind: Kind::Plain })
     }
 
     /// Ends the open piece.
-    fn close(&mut self) -> Option<Piece> {
+    fn close_piece(&mut self) -> Option<Piece> {
         let payload = self.buffer.split_to(std::mem::take(&mut self.open.bytes));
         (!payload.is_empty()).then(|| Piece { payload, mark: self.open.kind.mark() })
     }

@@ -37,7 +37,7 @@ impl<'a> Element<'a> {
     }
 
     /// The body, if it is complete.
-    pub(super) fn whole(&self) -> Option<&'a [u8]> {
+    pub(super) fn complete_body(&self) -> Option<&'a [u8]> {
         (self.body.len() as u64 == self.body_bytes).then_some(self.body)
     }
 }

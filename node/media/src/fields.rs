@@ -20,8 +20,9 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// The first offset after 0 at which one of `magics` begins, even if it is cut off by the end. Else the length of `bytes`.
-pub(super) fn next_of<const N: usize>(bytes: &[u8], magics: &[[u8; N]]) -> usize {
+/// The first offset after 0 at which one of `magics` begins, or the length of `bytes` if there is none.
+/// A partial match at the end of `bytes` counts.
+pub(super) fn next_magic_offset<const N: usize>(bytes: &[u8], magics: &[[u8; N]]) -> usize {
     let stands = |at: &usize| magics.iter().any(|magic| magic.starts_with(&bytes[*at..bytes.len().min(at + N)]));
     (1..bytes.len()).find(stands).unwrap_or(bytes.len())
 }

@@ -1,10 +1,10 @@
 //! FLV. The header consists of the file header, script data and codec settings, up to the first frame.
 //!
-//! Later settings are marked as plain data, since a header with only those would replace the complete one.
+//! Later codec settings are marked as plain data. Marked as a header, they would replace the complete header.
 
 use super::{
     Format, Kind, Step,
-    fields::{next_of, u8_at, u32_at},
+    fields::{next_magic_offset, u8_at, u32_at},
 };
 
 const MAGIC: [u8; 4] = *b"FLV\x01";
@@ -62,7 +62,7 @@ impl Format for Flv {
         let Some(tag) = Tag::read(bytes) else { return Step::More };
         self.is_out_of_sync |= tag.content == TagContent::Invalid;
         if self.is_out_of_sync {
-            return Step::take(next_of(bytes, &[MAGIC]), Kind::Plain);
+            return Step::take(next_magic_offset(bytes, &[MAGIC]), Kind::Plain);
         }
         let is_start = match tag.content {
             TagContent::Settings { .. } | TagContent::Other | TagContent::Invalid => false,
@@ -98,8 +98,7 @@ impl Flv {
         Step::More
     }
 
-    /// Whether an audio tag at `time_ms` is far enough from the last start point to be the next one. If so, records its
-    /// time.
+    /// Whether a new start point is due at the audio tag with `time_ms`. If so, records that time.
     fn is_audio_start(&mut self, time_ms: u32) -> bool {
         let is_audio_start = self.last_start_ms.is_none_or(|last| time_ms.wrapping_sub(last) >= SOUND_MS_MIN);
         if is_audio_start {

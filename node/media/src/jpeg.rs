@@ -1,13 +1,13 @@
 //! Motion JPEG: a sequence of JPEG pictures.
 //!
-//! A picture ends at the first end marker outside of its segments, which may contain thumbnails. Bytes between pictures
-//! are marked as plain data.
+//! A picture ends at the first end marker outside of its segments: a segment may hold a thumbnail with its own end marker.
+//! Bytes between pictures are marked as plain data.
 
 use banyan_proto::relay::OBJECT_BYTES_MAX;
 
 use super::{
     Format, Kind, Step,
-    fields::{next_of, u16_at},
+    fields::{next_magic_offset, u16_at},
 };
 
 /// The first bytes of a picture: its start marker, and the first byte of the next marker.
@@ -32,7 +32,7 @@ impl Format for Jpeg {
     fn scan(&mut self, bytes: &[u8]) -> Step {
         let beginning = &bytes[..bytes.len().min(MAGIC.len())];
         if !MAGIC.starts_with(beginning) {
-            return Step::take(next_of(bytes, &[MAGIC]), Kind::Plain);
+            return Step::take(next_magic_offset(bytes, &[MAGIC]), Kind::Plain);
         }
         self.scanned = self.scanned.max(2);
         let step = match self.scan_markers(bytes) {

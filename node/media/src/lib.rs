@@ -21,8 +21,8 @@
 //! MPEG-TS that begins mid-packet, or has packets of 192 or 204 bytes, is detected after its first 2 KiB.
 //!
 //! Unknown formats, and streams too damaged to resynchronise, are passed through unmarked. Marks depend only on the
-//! stream's content, never on the sizes of the reads. Each container has one file with a `Format`, which scans the
-//! bytes that have no mark yet. The cutter buffers those bytes and limits their number.
+//! stream's content, never on the sizes of the reads. Each container has a module that implements `Format`. A `Format` scans
+//! the bytes that have no mark yet. The cutter buffers those bytes and limits their number.
 //!
 //! Programs depend on `banyan-node`, which re-exports this crate in `media` and `rtmp`.
 
@@ -89,7 +89,7 @@ pub struct Piece {
     pub mark: Mark,
 }
 
-/// Finds headers and starts in one kind of container.
+/// Finds headers and start points in one kind of container.
 trait Format: fmt::Debug + Send + Sync {
     /// Scans the unmarked bytes, of which there is at least one. The same bytes are passed again, with more appended,
     /// until the result is [`Step::Take`].
@@ -109,10 +109,10 @@ enum Step {
     /// The given number of bytes has this kind. Bytes that have not arrived yet are passed on as they come.
     Take(u64, Kind),
     /// Scanning stops: the rest of the stream is plain data.
-    Flow,
+    PassThrough,
 }
 
-/// How bytes go into pieces.
+/// The class of a run of bytes. It decides the boundaries and marks of pieces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// Plain data, appended to the previous piece if there is room.

@@ -8,7 +8,7 @@ use banyan_proto::relay::OBJECT_BYTES_MAX;
 use super::{
     Format, HEADER_BYTES_MAX, Kind, Step,
     ebml::{Element, child, elements, number},
-    fields::{next_of, u8_at},
+    fields::{next_magic_offset, u8_at},
 };
 
 /// Maximum size of the EBML header, which names the document type, in bytes.
@@ -43,7 +43,7 @@ pub(super) struct Matroska {
     is_out_of_sync: bool,
 }
 
-/// A child element's evidence on whether its cluster is a start point.
+/// What one child of a cluster shows about whether the cluster is a start point.
 enum ClusterEvidence {
     Nothing,
     /// The cluster's first video block, and whether it is a key frame.
@@ -61,7 +61,7 @@ pub(super) fn doc_type(bytes: &[u8]) -> Option<Option<&[u8]>> {
         return Some(None);
     }
     let element = Element::read(bytes)?;
-    if element.body_bytes > EBML_BYTES_MAX { Some(None) } else { Some(child(element.whole()?, DOC_TYPE)) }
+    if element.body_bytes > EBML_BYTES_MAX { Some(None) } else { Some(child(element.complete_body()?, DOC_TYPE)) }
 }
 
 impl Format for Matroska {
@@ -91,7 +91,7 @@ impl Matroska {
     /// Resynchronises at the next header or cluster.
     fn resynchronise(&mut self, bytes: &[u8]) -> Step {
         self.is_out_of_sync = true;
-        Step::take(next_of(bytes, &[EBML.to_be_bytes(), CLUSTER.to_be_bytes()]), Kind::Plain)
+        Step::take(next_magic_offset(bytes, &[EBML.to_be_bytes(), CLUSTER.to_be_bytes()]), Kind::Plain)
     }
 
     /// Scans the header up to the first cluster.
@@ -104,10 +104,10 @@ impl Matroska {
                     continue;
                 }
                 0 => return self.resynchronise(bytes),
-                _ if element.body_bytes > HEADER_BYTES_MAX as u64 => return Step::Flow,
+                _ if element.body_bytes > HEADER_BYTES_MAX as u64 => return Step::PassThrough,
                 _ => {}
             }
-            let Some(body) = element.whole() else { return Step::More };
+            let Some(body) = element.complete_body() else { return Step::More };
             if element.id == TRACKS {
                 self.video = video_track(body);
             }
@@ -141,7 +141,7 @@ impl Matroska {
     fn evidence(&self, element: &Element<'_>) -> ClusterEvidence {
         let block = match element.id {
             SIMPLE_BLOCK => Some(element.body),
-            BLOCK_GROUP => match element.whole() {
+            BLOCK_GROUP => match element.complete_body() {
                 Some(group) => child(group, BLOCK),
                 None => return ClusterEvidence::More,
             },
@@ -150,7 +150,7 @@ impl Matroska {
         // A block begins with its track number, a two-byte timestamp and flags.
         let head = block.and_then(|block| number(block).and_then(|(track, at)| Some((track, u8_at(block, at + 2)?))));
         match head {
-            None if element.whole().is_none() => ClusterEvidence::More,
+            None if element.complete_body().is_none() => ClusterEvidence::More,
             Some((track, flags)) if self.video == Some(track) => ClusterEvidence::Video {
                 key: if element.id == SIMPLE_BLOCK {
                     flags & 0x80 != 0

@@ -40,7 +40,7 @@ pub(super) struct Head {
 impl Format for Mp4 {
     fn scan(&mut self, bytes: &[u8]) -> Step {
         if self.is_out_of_sync {
-            match (0..bytes.len()).find(|at| may_begin(&bytes[*at..])) {
+            match (0..bytes.len()).find(|at| is_resync_point(&bytes[*at..])) {
                 Some(0) if bytes.len() < Head::BYTES_MAX => return Step::More,
                 Some(0) => self.is_out_of_sync = false,
                 plain => return Step::take(plain.unwrap_or(bytes.len()), Kind::Plain),
@@ -71,7 +71,7 @@ impl Mp4 {
                 _ if self.scanned == 0 && in_header => true,
                 b"ftyp" => false,
                 b"moov" | b"free" | b"skip" | b"uuid" | b"pdin" if in_header => true,
-                _ if in_header => return Step::Flow,
+                _ if in_header => return Step::PassThrough,
                 b"styp" | b"prft" | b"emsg" | b"sidx" | b"ssix" | b"moof" => true,
                 _ => false,
             };
@@ -82,7 +82,7 @@ impl Mp4 {
                 };
             }
             if head.box_bytes > HEADER_BYTES_MAX as u64 {
-                return Step::Flow;
+                return Step::PassThrough;
             }
             let Some(payload) = usize::try_from(head.box_bytes).ok().and_then(|end| rest.get(head.bytes..end)) else {
                 return Step::More;
@@ -91,7 +91,7 @@ impl Mp4 {
             match &head.kind {
                 b"moov" => match video_tracks(payload) {
                     Some(video) => self.video = video,
-                    None => return Step::Flow,
+                    None => return Step::PassThrough,
                 },
                 b"moof" if self.is_start(payload) => return Step::take(self.scanned, Kind::Start),
                 b"moof" => return Step::take(self.scanned, Kind::Plain),
@@ -101,7 +101,7 @@ impl Mp4 {
         }
     }
 
-    /// Whether a fragment is a start point: its video begins with a sync sample, or it has no video.
+    /// Whether a fragment is a start point: its video begins with a sync sample, or the file has no video track.
     fn is_start(&self, moof: &[u8]) -> bool {
         let tracks = || boxes(moof).filter(|(kind, _)| kind == b"traf").map(|(_, traf)| traf);
         let is_sync = |flags: u32| flags & NON_SYNC == 0 && flags & DEPENDS != DEPENDS_YES;
@@ -150,15 +150,15 @@ impl Head {
     }
 }
 
-/// Whether a header or a fragment may begin here. Their first boxes are small.
-pub(super) fn may_begin(bytes: &[u8]) -> bool {
+/// Whether `bytes` may be the beginning of a header or a fragment. The first box of either is small.
+pub(super) fn is_resync_point(bytes: &[u8]) -> bool {
     let (length, kind) = bytes.split_at(bytes.len().min(4));
     let kind = &kind[..kind.len().min(4)];
     length.iter().take(2).all(|byte| *byte == 0)
         && [b"ftyp", b"styp", b"moof"].iter().any(|known| known.starts_with(kind))
 }
 
-/// The total size of those `fields`, given as (flag, size), whose flags are set in `options`.
+/// The total size of the optional fields that `options` enables. Each entry of `fields` is (flag, size in bytes).
 fn optional_bytes(options: u32, fields: &[(u32, usize)]) -> usize {
     fields.iter().filter(|(bit, _)| options & bit != 0).map(|(_, bytes)| bytes).sum()
 }

@@ -65,7 +65,7 @@ impl Codec {
     }
 
     /// Whether a unit is a delimiter or filler data. Length-prefixed samples need neither.
-    pub(super) const fn is_filling(self, head: u8) -> bool {
+    pub(super) const fn is_delimiter_or_filler(self, head: u8) -> bool {
         match self {
             Self::H264 => matches!(head & 0x1F, 9 | 12),
             Self::H265 => matches!(head >> 1 & 0x3F, 35 | 38),

@@ -3,7 +3,7 @@
 //! Audio can start at any page that begins with a packet; Theora needs a key frame. Bytes between damaged pages are
 //! plain data.
 
-use super::{Format, Kind, Step, fields::next_of};
+use super::{Format, Kind, Step, fields::next_magic_offset};
 
 const MAGIC: [u8; 4] = *b"OggS";
 const HEAD_BYTES: usize = 27;
@@ -50,7 +50,7 @@ impl Format for Ogg {
     fn scan(&mut self, bytes: &[u8]) -> Step {
         let magic = &bytes[..bytes.len().min(MAGIC.len())];
         if !MAGIC.starts_with(magic) {
-            return Step::take(next_of(bytes, &[MAGIC]), Kind::Plain);
+            return Step::take(next_magic_offset(bytes, &[MAGIC]), Kind::Plain);
         }
         let Some(page) = Page::read(bytes) else { return Step::More };
         if page.flags & FIRST == 0 {

@@ -1,4 +1,4 @@
-//! The packets of MPEG-TS in a byte stream that may begin anywhere, lack bytes, or have bytes between the packets.
+//! Splits a byte stream into MPEG-TS packets. The stream may begin mid-packet, have gaps, or have bytes between packets.
 
 use bytes::{Buf, BytesMut};
 

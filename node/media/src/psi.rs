@@ -15,13 +15,13 @@ const OTHER_SOUND: &str = "sound of another codec";
 const AC3_SOUND: &str = "AC-3 sound";
 const EAC3_SOUND: &str = "E-AC-3 sound";
 
-/// The tag and the first bytes of a private program descriptor, which names the streams that were dropped before this
-/// MPEG-TS was written. The names follow as ASCII, separated by commas.
+/// The tag and the first bytes of a private program descriptor. The descriptor lists the streams that were dropped before
+/// this MPEG-TS was written. Their names follow as ASCII, separated by commas.
 const LEFT_OUT: (u8, &[u8]) = (0xBA, b"BNYN");
-/// Maximum length of those names, in bytes, so that the map fits one packet.
+/// Maximum total length of the names in `LEFT_OUT`, in bytes, so that the program map fits one packet.
 const LEFT_OUT_BYTES_MAX: usize = 96;
 /// The suffix appended to the name of each stream that the `LEFT_OUT` descriptor lists.
-pub(super) const OF_THE_SOURCE: &str = " of the source";
+pub(super) const SOURCE_SUFFIX: &str = " of the source";
 
 /// Table id of the program association table.
 pub(super) const PAT: u8 = 0;
@@ -52,23 +52,22 @@ pub(super) struct Entry<'a> {
     pub(super) descriptors: &'a [u8],
 }
 
-/// A program's reference stream, in which start points are looked for.
+/// The stream of a program that is searched for start points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Watched {
+pub(super) struct ReferenceStream {
     pub(super) pid: u16,
     /// The video codec. `None` for audio.
     pub(super) video: Option<Video>,
 }
 
 impl Sections {
-    /// Adds a packet's payload. Returns a section if the payload completes one that is current and has a valid
-    /// checksum.
-    pub(super) fn push(&mut self, begins: bool, payload: &[u8], table_id: u8) -> Option<Vec<u8>> {
-        if !begins {
+    /// Adds a packet's payload. Returns the section that it completes, if that section is current and its checksum is valid.
+    pub(super) fn push(&mut self, is_unit_start: bool, payload: &[u8], table_id: u8) -> Option<Vec<u8>> {
+        if !is_unit_start {
             if !self.partial.is_empty() {
                 self.partial.extend_from_slice(payload);
             }
-            return self.complete(table_id);
+            return self.take_complete_section(table_id);
         }
         // The payload begins with the rest of the previous section.
         let (pointer, rest) = payload.split_first()?;
@@ -76,13 +75,13 @@ impl Sections {
         if !self.partial.is_empty() {
             self.partial.extend_from_slice(end);
         }
-        let before = self.complete(table_id);
+        let before = self.take_complete_section(table_id);
         self.partial.clear();
         self.partial.extend_from_slice(beginning);
-        self.complete(table_id).or(before)
+        self.take_complete_section(table_id).or(before)
     }
 
-    fn complete(&mut self, table_id: u8) -> Option<Vec<u8>> {
+    fn take_complete_section(&mut self, table_id: u8) -> Option<Vec<u8>> {
         let length = 3 + usize::from(u16_at(&self.partial, 1)? & 0x0FFF);
         if self.partial.len() < length && length <= SECTION_BYTES_MAX {
             return None;
@@ -122,15 +121,15 @@ pub(super) fn streams(pmt: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 }
 
 /// The first video stream of a program map table, or else its first audio stream.
-pub(super) fn watched(pmt: &[u8]) -> Option<Watched> {
+pub(super) fn reference_stream(pmt: &[u8]) -> Option<ReferenceStream> {
     let mut first_sound = None;
     for Entry { stream_type, pid, descriptors } in streams(pmt) {
-        let watched = Watched { pid, video: video(stream_type, descriptors) };
-        if watched.video.is_some() {
-            return Some(watched);
+        let reference = ReferenceStream { pid, video: video(stream_type, descriptors) };
+        if reference.video.is_some() {
+            return Some(reference);
         }
         if sound(stream_type, descriptors).is_some() {
-            first_sound = first_sound.or(Some(watched));
+            first_sound = first_sound.or(Some(reference));
         }
     }
     first_sound
@@ -213,7 +212,7 @@ pub(super) fn left_out(pmt: &[u8]) -> impl Iterator<Item = String> {
     let text = described.and_then(|descriptors| descriptor(descriptors, LEFT_OUT.0)?.strip_prefix(LEFT_OUT.1));
     let text = text.filter(|text| text.iter().all(|byte| (b' '..=b'~').contains(byte))).unwrap_or_default();
     let names = text.split(|byte| *byte == b',').filter(|name| !name.is_empty());
-    names.map(|name| format!("{}{OF_THE_SOURCE}", String::from_utf8_lossy(name)))
+    names.map(|name| format!("{}{SOURCE_SUFFIX}", String::from_utf8_lossy(name)))
 }
 
 /// The format that a registration descriptor names.

@@ -1,14 +1,15 @@
 //! The newest HLS segments of a track, and their playlist (RFC 8216).
 //!
-//! A segment ends where a key frame begins. The first request for the playlist fixes the target duration at that of the
-//! longest segment, and it must never change (6.2.1). From then on, a segment that would be longer ends between key frames.
+//! A segment ends where a key frame begins. The first request for the playlist sets the target duration to the duration of
+//! the longest segment. The target duration must never change (6.2.1). From then on, a segment that would be longer ends
+//! between key frames.
 
 use std::{collections::VecDeque, fmt::Write};
 
 use bytes::Bytes;
 
 use crate::remux::{
-    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, look::Look,
+    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, geometry::Geometry,
 };
 
 /// Minimum duration of a segment that ends at a key frame, in ticks.
@@ -17,16 +18,17 @@ const SEGMENT_TICKS: i64 = TICKS_PER_S;
 const TARGET_S_MIN: i64 = 2;
 const TARGET_S_MAX: i64 = 20;
 /// The amount by which a segment may exceed the target duration, in ticks: just under half a second (4.3.3.1).
-const ROUNDING: i64 = 44_000;
+const ROUNDING_TICKS: i64 = 44_000;
 /// Maximum size of a segment, in bytes and in samples.
 const SEGMENT_BYTES_MAX: usize = 12 * 1024 * 1024;
 const SEGMENT_SAMPLES_MAX: usize = 16 * 1024;
-/// The number of segments in the playlist, which also covers at least three target durations (6.2.2). More would add
-/// delay in players that start at the first segment; with fewer, Chromium stalls.
+/// Minimum number of segments in the playlist. More would add delay in players that start at the first segment; with fewer,
+/// Chromium stalls. The playlist also covers at least three target durations (6.2.2).
 const LISTED_MIN: usize = 3;
-/// The playlist also reaches back to a key frame, up to this duration in ticks.
+/// The playlist keeps old segments in order to begin with a key frame, but only up to this duration, in ticks.
 const LISTED_TICKS_MAX: i64 = 30 * TICKS_PER_S;
-/// Limits on all stored segments, including those recently removed from the playlist. They apply above about 60 Mbit/s.
+/// Limits on all stored segments, including those recently removed from the playlist. They are reached above about 60
+/// Mbit/s.
 const KEPT_MAX: usize = 256;
 const KEPT_BYTES_MAX: usize = 116 * 1024 * 1024;
 
@@ -39,7 +41,7 @@ pub struct Segments {
     /// The number of the next segment.
     next: u64,
     /// The duration of all segments so far, in ticks.
-    total: i64,
+    total_ticks: i64,
     target_s: i64,
     /// Whether a player has seen the target duration.
     is_target_fixed: bool,
@@ -71,7 +73,7 @@ struct Segment {
     is_discontinuity: bool,
     /// Whether a player can start at this segment.
     is_start: bool,
-    /// For a segment that has left the playlist: the value of `total` at which it may be deleted.
+    /// For a segment that has left the playlist: the value of `total_ticks` at which it may be deleted.
     expires: i64,
     /// The MP4 initialization segment, and the number of the first segment that uses it.
     header: Option<(u64, Bytes)>,
@@ -91,7 +93,7 @@ impl Segments {
             kept: VecDeque::new(),
             unlisted: 0,
             next,
-            total: 0,
+            total_ticks: 0,
             target_s: TARGET_S_MIN,
             is_target_fixed: false,
             discontinuities: 0,
@@ -114,15 +116,15 @@ impl Segments {
 
     /// Drains the events of `follower`.
     pub fn take_from(&mut self, follower: &mut Follower) {
-        while let Some((event, look)) = follower.next() {
-            self.take(event, look);
+        while let Some((event, geometry)) = follower.next() {
+            self.handle_event(event, geometry);
         }
     }
 
     /// Closes the open segment, because the source has paused.
     pub fn flush(&mut self) {
         if let Some(end) = self.open.samples.iter().map(Sample::end).max() {
-            self.close(end);
+            self.close_segment(end);
         }
         self.open.begin = None;
     }
@@ -133,16 +135,16 @@ impl Segments {
         self.ended = true;
     }
 
-    fn take(&mut self, event: Event, look: Look) {
+    fn handle_event(&mut self, event: Event, geometry: Geometry) {
         match event {
             Event::Streams(streams) => {
                 self.flush();
                 self.is_discontinuity = self.is_ready();
-                self.writer = Some(Writer::new(self.writer.take(), streams, look, self.next));
+                self.writer = Some(Writer::new(self.writer.take(), streams, geometry, self.next));
             }
             Event::Sample(sample) => {
                 if let Some(end) = self.cut_before(&sample) {
-                    self.close(end);
+                    self.close_segment(end);
                 }
                 self.open.begin.get_or_insert(sample.time);
                 if sample.kind == Kind::Video {
@@ -156,11 +158,11 @@ impl Segments {
 
     /// The longest segment that is allowed, in ticks.
     const fn ticks_max(&self) -> i64 {
-        TICKS_PER_S * if self.is_target_fixed { self.target_s } else { TARGET_S_MAX } + ROUNDING
+        TICKS_PER_S * if self.is_target_fixed { self.target_s } else { TARGET_S_MAX } + ROUNDING_TICKS
     }
 
-    /// The time at which the open segment must end, if that is before `sample`. Video decides, and audio only while
-    /// there is no video.
+    /// The time at which the open segment must end, if that is before `sample`. Video samples decide the cut. Audio samples
+    /// decide it only while no video arrives.
     fn cut_before(&self, sample: &Sample) -> Option<i64> {
         let begin = self.open.begin.filter(|_| !self.open.samples.is_empty())?;
         let (ticks, has_video) = (sample.time.saturating_sub(begin), self.writer.as_ref()?.has_video());
@@ -168,7 +170,7 @@ impl Segments {
             return Some(sample.time.max(begin));
         }
         if has_video && sample.kind == Kind::Sound {
-            return (ticks > self.ticks_max() + TICKS_PER_S).then(|| begin + self.ticks_max() - ROUNDING);
+            return (ticks > self.ticks_max() + TICKS_PER_S).then(|| begin + self.ticks_max() - ROUNDING_TICKS);
         }
         let is_due = match self.open.has_key {
             Some(false) => true,
@@ -180,25 +182,25 @@ impl Segments {
         (ticks > 0 && (sample.key && is_due || is_full)).then_some(sample.time)
     }
 
-    fn close(&mut self, end: i64) {
+    fn close_segment(&mut self, end: i64) {
         let open = std::mem::replace(&mut self.open, OpenSegment { begin: Some(end), ..OpenSegment::default() });
         let ticks_max = self.ticks_max();
         let (Some(writer), Some(begin)) = (&mut self.writer, open.begin) else { return };
         let (header, data) = writer.segment(&open.samples);
         let is_start = open.has_key.unwrap_or(!writer.has_video());
-        // A single picture may last longer than a segment may. Then the next segment is marked as a discontinuity.
+        // If a single picture exceeds the maximum segment duration, the next segment is marked as a discontinuity.
         let whole = end.saturating_sub(begin);
         let (ticks, is_discontinuity) =
             (whole.clamp(90, ticks_max), std::mem::replace(&mut self.is_discontinuity, whole > ticks_max));
         self.kept.push_back(Segment { number: self.next, ticks, is_discontinuity, is_start, expires: 0, header, data });
-        (self.next, self.total) = (self.next + 1, self.total + ticks);
+        (self.next, self.total_ticks) = (self.next + 1, self.total_ticks + ticks);
         self.target_s = self.target_s.max((ticks + TICKS_PER_S / 2) / TICKS_PER_S);
-        self.slide();
+        self.slide_window();
     }
 
     /// Removes old segments from the playlist. Each stays available for its own duration plus the playlist's (6.2.2).
-    fn slide(&mut self) {
-        // No segment is removed from the playlist until the target duration, and so the minimum length, is fixed.
+    fn slide_window(&mut self) {
+        // The playlist's minimum length depends on the target duration, so remove no segment until that is fixed.
         let listed: i64 = self.kept.range(self.unlisted..).map(|segment| segment.ticks).sum();
         let (mut rest, mut first) = (listed, self.unlisted);
         for at in self.unlisted + 1..=self.kept.len().saturating_sub(LISTED_MIN) {
@@ -213,13 +215,13 @@ impl Segments {
         }
         while self.unlisted < first {
             let segment = &mut self.kept[self.unlisted];
-            segment.expires = self.total + segment.ticks + listed;
+            segment.expires = self.total_ticks + segment.ticks + listed;
             (self.discontinuities, self.unlisted) =
                 (self.discontinuities + u64::from(segment.is_discontinuity), self.unlisted + 1);
         }
         let mut bytes: usize = self.kept.iter().map(|segment| segment.data.len()).sum();
         while let Some(oldest) = self.kept.front() {
-            let has_expired = self.unlisted > 0 && oldest.expires <= self.total;
+            let has_expired = self.unlisted > 0 && oldest.expires <= self.total_ticks;
             if !has_expired && self.kept.len() <= KEPT_MAX && bytes <= KEPT_BYTES_MAX {
                 return;
             }
@@ -233,8 +235,8 @@ impl Segments {
     /// Renders the playlist and fixes the target duration. Segment URLs begin with `base` and end with `query`.
     pub fn playlist(&mut self, base: &str, query: &str) -> String {
         if !std::mem::replace(&mut self.is_target_fixed, true) {
-            self.refit_open();
-            self.slide();
+            self.recut_open_segment();
+            self.slide_window();
         }
         let first = self.kept.get(self.unlisted).map_or(self.next, |first| first.number);
         let mut text = format!(
@@ -263,10 +265,10 @@ impl Segments {
     }
 
     /// Cuts the open segment again, since it may already exceed the target duration that was just fixed.
-    fn refit_open(&mut self) {
+    fn recut_open_segment(&mut self) {
         let begin = self.open.begin;
         for sample in std::mem::replace(&mut self.open, OpenSegment { begin, ..OpenSegment::default() }).samples {
-            self.take(Event::Sample(sample), Look::default());
+            self.handle_event(Event::Sample(sample), Geometry::default());
         }
     }
 
@@ -290,13 +292,13 @@ impl Segments {
 }
 
 impl Writer {
-    /// Chooses the segment format. Old televisions play only MPEG-TS; Apple's players accept neither H.265 nor Opus in
-    /// it; browsers apply rotation only in MP4. A playlist cannot switch back from MP4, since its header applies to all
-    /// later segments.
-    fn new(before: Option<Self>, streams: Streams, look: Look, number: u64) -> Self {
+    /// Chooses the segment format. MPEG-TS is preferred, since old televisions play nothing else. But Apple's players accept
+    /// neither H.265 nor Opus in MPEG-TS, and browsers apply rotation only in MP4. A playlist cannot switch back from MP4,
+    /// since the MP4 header applies to all later segments.
+    fn new(before: Option<Self>, streams: Streams, geometry: Geometry, number: u64) -> Self {
         let fits = |kind, codec| streams.of(kind).is_none_or(|stream| stream.codec == codec);
         let has_plain_sound = streams.sound.as_ref().is_none_or(|sound| sound.codec != Codec::Opus && sound.fits_ts());
-        let is_plain = fits(Kind::Video, Codec::H264) && has_plain_sound && look.turns == 0;
+        let is_plain = fits(Kind::Video, Codec::H264) && has_plain_sound && geometry.turns == 0;
         match before {
             Some(Self::Ts(mut writer)) if is_plain => {
                 writer.change(streams);
@@ -305,7 +307,7 @@ impl Writer {
             None if is_plain => Self::Ts(TsWriter::new(streams)),
             _ => {
                 let mut writer = Mp4Writer::new(streams);
-                writer.look = look;
+                writer.geometry = geometry;
                 let header = writer.header().into();
                 Self::Mp4(writer, number, header)
             }
@@ -354,7 +356,7 @@ mod tests {
             let data = vec![1; bytes].into();
             let sample =
                 Sample { kind: Kind::Video, time: at * 9_000, delay: 0, duration: 9_000, key: at % group == 0, data };
-            segments.take(Event::Sample(sample), Look::default());
+            segments.handle_event(Event::Sample(sample), Geometry::default());
         }
     }
 
@@ -365,7 +367,7 @@ mod tests {
     #[test]
     fn playlist_names_the_newest_segments_and_players_still_get_those_before() {
         let mut segments = Segments::new(7);
-        segments.take(streams(Codec::H264), Look::default());
+        segments.handle_event(streams(Codec::H264), Geometry::default());
         assert!(!segments.is_ready());
         pictures(&mut segments, 0..16, 10);
         segments.playlist("/s", "");
@@ -386,7 +388,7 @@ mod tests {
     #[test]
     fn target_is_the_nearest_second_and_does_not_grow_with_a_fraction() {
         let mut segments = Segments::new(0);
-        segments.take(streams(Codec::H264), Look::default());
+        segments.handle_event(streams(Codec::H264), Geometry::default());
         pictures_in_groups(&mut segments, 0..49, 10, 24);
         let playlist = segments.playlist("/s", "");
         assert!(playlist.contains("#EXTINF:2.400,\n") && playlist.contains("#EXT-X-TARGETDURATION:2\n"), "{playlist}");
@@ -395,11 +397,11 @@ mod tests {
     #[test]
     fn what_is_held_has_a_bound_also_where_no_key_frame_comes() {
         let mut segments = Segments::new(0);
-        segments.take(streams(Codec::Other), Look::default());
+        segments.handle_event(streams(Codec::Other), Geometry::default());
         for at in 0..150 {
             let data = vec![1; 1 << 20].into();
             let sample = Sample { kind: Kind::Video, time: at * 3_600, delay: 0, duration: 3_600, key: at == 0, data };
-            segments.take(Event::Sample(sample), Look::default());
+            segments.handle_event(Event::Sample(sample), Geometry::default());
             let held: usize = segments.kept.iter().map(|segment| segment.data.len()).sum();
             assert!(held + segments.open.bytes <= KEPT_BYTES_MAX + SEGMENT_BYTES_MAX, "{held} bytes");
         }
@@ -409,9 +411,9 @@ mod tests {
     #[test]
     fn other_streams_are_a_break_with_a_header_of_their_own() {
         let mut segments = Segments::new(0);
-        segments.take(streams(Codec::H265), Look::default());
+        segments.handle_event(streams(Codec::H265), Geometry::default());
         pictures(&mut segments, 0..31, 10);
-        segments.take(streams(Codec::H264), Look::default());
+        segments.handle_event(streams(Codec::H264), Geometry::default());
         pictures(&mut segments, 45..76, 10);
         let playlist = segments.playlist("/s", "");
         let (before, behind) = playlist.split_once("#EXT-X-DISCONTINUITY\n").expect("there is a break");
@@ -434,14 +436,14 @@ mod tests {
             first_asked in 0usize..150,
         ) {
             let mut segments = Segments::new(0);
-            segments.take(streams(Codec::H264), Look::default());
+            segments.handle_event(streams(Codec::H264), Geometry::default());
             let pictures = groups.iter().flat_map(|(length, still)| (0..*length).map(move |at| (at == 0, if at + 1 == *length { 1 + still } else { 1 })));
             let (mut time, mut target, mut first) = (0, None, 0);
             let (mut before, mut owed) = (Vec::<(String, f64)>::new(), Vec::<(String, f64)>::new());
             for (at, (key, length)) in pictures.enumerate() {
                 let duration = 18_000 * length as u32;
                 let sample = Sample { kind: Kind::Video, time, delay: 0, duration, key, data: vec![1; 8].into() };
-                segments.take(Event::Sample(sample), Look::default());
+                segments.handle_event(Event::Sample(sample), Geometry::default());
                 time += i64::from(duration);
                 if at < first_asked || !segments.is_ready() {
                     continue;
@@ -454,12 +456,12 @@ mod tests {
                 let now: Vec<(String, f64)> = listed(&playlist).iter().map(|name| name[1..].to_owned()).zip(lengths).collect();
                 prop_assert!(now.iter().all(|(_, length)| length.round() <= target as f64), "{}", playlist);
                 let sum = |list: &[(String, f64)]| list.iter().map(|(_, length)| length).sum::<f64>();
-                let total = segments.total as f64 / 90_000.0;
+                let total_ticks = segments.total_ticks as f64 / 90_000.0;
                 for (name, length) in before.iter().filter(|old| !now.contains(old)) {
                     prop_assert!(sum(&now) + 0.01 >= 3.0 * target as f64, "{}", playlist);
-                    owed.push((name.clone(), total + length + sum(&before)));
+                    owed.push((name.clone(), total_ticks + length + sum(&before)));
                 }
-                prop_assert!(owed.iter().all(|(name, until)| *until <= total + 0.01 || segments.file(name).is_some()));
+                prop_assert!(owed.iter().all(|(name, until)| *until <= total_ticks + 0.01 || segments.file(name).is_some()));
                 before = now;
             }
         }

@@ -63,7 +63,7 @@ impl Service {
             if packet.pid == 0 {
                 self.rewrite_pat(&packet, &mut out)?;
             } else if Some(packet.pid) == self.pmt_pid {
-                let map = self.pmt.push(packet.begins, packet.payload, PMT);
+                let map = self.pmt.push(packet.is_unit_start, packet.payload, PMT);
                 if let Some(map) = map.filter(|map| u16_at(map, 3) == Some(self.number)) {
                     let clock = u16_at(&map, 8).map(|pid| pid & 0x1FFF).filter(|pid| *pid != 0x1FFF);
                     self.pids = psi::streams(&map).map(|entry| entry.pid).chain(clock).collect();
@@ -77,7 +77,7 @@ impl Service {
     }
 
     fn rewrite_pat(&mut self, packet: &Packet<'_>, out: &mut Vec<u8>) -> Result<(), ServiceError> {
-        let Some(table) = self.pat.push(packet.begins, packet.payload, PAT) else { return Ok(()) };
+        let Some(table) = self.pat.push(packet.is_unit_start, packet.payload, PAT) else { return Ok(()) };
         let found = psi::services(&table).find(|(number, _)| *number == self.number);
         // If the service disappears from the table, keep its PID, since the service may return.
         let pid = found.map(|(_, pid)| pid).or(self.pmt_pid);

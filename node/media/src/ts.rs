@@ -8,7 +8,7 @@ use super::{
     Format, HEADER_BYTES_MAX, Kind, Step,
     fields::u8_at,
     nal::{Unit, units},
-    psi::{self, PAT, PMT, Sections, Video, Watched},
+    psi::{self, PAT, PMT, ReferenceStream, Sections, Video},
 };
 
 /// Length of a packet, in bytes.
@@ -33,16 +33,16 @@ pub(super) struct Ts {
     /// The PID of the selected program's map table.
     pmt_pid: Option<u16>,
     pmt: Table,
-    watched: Option<Watched>,
-    /// The length of the unfinished header, which still lacks its program map table, in bytes.
+    reference: Option<ReferenceStream>,
+    /// The length of the unfinished header, in bytes. `Some` until its program map table arrives.
     header_bytes: Option<usize>,
-    /// Whether the tables differ from those of the last header, so that the next ones form a new header.
+    /// Whether the tables have changed since the last header. If so, their next repeat forms a new header.
     is_stale: bool,
     /// The timestamp of the last start point in an audio-only stream.
     last_start_ticks: Option<u64>,
 }
 
-/// The last complete version of a table, and the partial next one.
+/// The last complete section of a table, and the section that is being reassembled.
 #[derive(Debug, Default)]
 struct Table {
     section: Vec<u8>,
@@ -54,7 +54,7 @@ struct Table {
 pub(super) struct Packet<'a> {
     pub(super) pid: u16,
     /// The payload unit start indicator.
-    pub(super) begins: bool,
+    pub(super) is_unit_start: bool,
     /// The random access indicator.
     random_access: bool,
     /// Whether the packet has stuffing bytes, as the last one of a PES packet usually does.
@@ -66,8 +66,8 @@ pub(super) struct Packet<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pes<'a> {
     /// The presentation and decoding timestamps, of 33 bits each.
-    pub(super) shown: Option<u64>,
-    pub(super) decoded: Option<u64>,
+    pub(super) pts: Option<u64>,
+    pub(super) dts: Option<u64>,
     /// The length of the whole payload, if declared.
     pub(super) data_bytes: Option<usize>,
     /// The part of the payload in this packet.
@@ -75,7 +75,7 @@ pub(super) struct Pes<'a> {
 }
 
 /// Whether `bytes` begins with MPEG-TS packets. `None` if more bytes are needed.
-pub(super) fn begins(bytes: &[u8]) -> Option<bool> {
+pub(super) fn is_mpeg_ts(bytes: &[u8]) -> Option<bool> {
     if *bytes.first()? != SYNC {
         return Some(false);
     }
@@ -112,7 +112,7 @@ impl Format for Ts {
         let Some(header_bytes) = &mut self.header_bytes else { return Step::take(stride, kind) };
         *header_bytes += stride;
         if *header_bytes > HEADER_BYTES_MAX {
-            return Step::Flow;
+            return Step::PassThrough;
         }
         if kind == Kind::Header {
             self.header_bytes = None;
@@ -138,9 +138,9 @@ impl Ts {
             if self.ends_header(packet) {
                 return Some(Kind::Header);
             }
-        } else if let Some(watched) = self.watched.filter(|watched| watched.pid == packet.pid)
-            && packet.begins
-            && self.is_start(packet, watched.video)
+        } else if let Some(reference) = self.reference.filter(|reference| reference.pid == packet.pid)
+            && packet.is_unit_start
+            && self.is_start(packet, reference.video)
         {
             return Some(Kind::Start);
         }
@@ -150,37 +150,38 @@ impl Ts {
     /// Adds a packet of the program association table. Returns whether it begins a header; `None` if the next packet is
     /// needed.
     fn begins_header(&mut self, packet: &Packet<'_>, following: &[u8]) -> Option<bool> {
-        let section = self.pat.next.push(packet.begins, packet.payload, PAT);
+        let section = self.pat.next.push(packet.is_unit_start, packet.payload, PAT);
         if let Some(section) = section.filter(|section| *section != self.pat.section) {
             self.pmt_pids = psi::programs(&section);
             self.pat.section = section;
             self.pmt = Table::default();
-            (self.pmt_pid, self.watched) = (None, None);
+            (self.pmt_pid, self.reference) = (None, None);
             self.is_stale = true;
         }
-        if !packet.begins || self.is_stale {
-            return Some(packet.begins);
+        if !packet.is_unit_start || self.is_stale {
+            return Some(packet.is_unit_start);
         }
         // The program map may have changed on its own. It is usually in the next packet.
         let following = Packet::read(following.get(..PACKET_BYTES)?);
-        let map = following.filter(|following| following.begins && Some(following.pid) == self.pmt_pid);
+        let map = following.filter(|following| following.is_unit_start && Some(following.pid) == self.pmt_pid);
         let map = map.and_then(|map| Sections::default().push(true, map.payload, PMT));
         Some(map.is_some_and(|map| map != self.pmt.section))
     }
 
     /// Adds a packet of a program map table. Returns whether it completes a header.
     fn ends_header(&mut self, packet: &Packet<'_>) -> bool {
-        let Some(section) = self.pmt.next.push(packet.begins, packet.payload, PMT) else { return false };
-        let watched = psi::watched(&section);
-        let has_video = |watched: Option<Watched>| watched.is_some_and(|watched| watched.video.is_some());
+        let Some(section) = self.pmt.next.push(packet.is_unit_start, packet.payload, PMT) else { return false };
+        let reference = psi::reference_stream(&section);
+        let has_video =
+            |reference: Option<ReferenceStream>| reference.is_some_and(|reference| reference.video.is_some());
         let is_followed = self.pmt_pid.is_none_or(|pid| pid == packet.pid);
-        if !is_followed && (has_video(self.watched) || !has_video(watched)) {
+        if !is_followed && (has_video(self.reference) || !has_video(reference)) {
             return false;
         }
         let completes = self.header_bytes.is_some();
         self.is_stale = !completes && (self.is_stale || section != self.pmt.section);
         self.pmt.section = section;
-        (self.pmt_pid, self.watched) = (Some(packet.pid), watched);
+        (self.pmt_pid, self.reference) = (Some(packet.pid), reference);
         completes
     }
 
@@ -188,7 +189,7 @@ impl Ts {
     fn is_start(&mut self, packet: &Packet<'_>, video: Option<Video>) -> bool {
         let part = Pes::read(packet.payload);
         let Some(video) = video else {
-            let Some(ticks) = part.and_then(|part| part.shown) else { return false };
+            let Some(ticks) = part.and_then(|part| part.pts) else { return false };
             let apart = |last: u64| ticks.wrapping_sub(last) & TICKS_MASK;
             let is_start = self.last_start_ticks.is_none_or(|last| apart(last) >= SOUND_TICKS_MIN);
             if is_start {
@@ -216,7 +217,7 @@ impl<'a> Packet<'a> {
         Some(Self {
             is_stuffed: has_adaptation && (options == 0 || adaptation_bytes > needed_bytes),
             pid: u16::from_be_bytes([head[1], head[2]]) & 0x1FFF,
-            begins: has_payload && head[1] & 0x40 != 0,
+            is_unit_start: has_payload && head[1] & 0x40 != 0,
             random_access: options & 0x40 != 0,
             payload: if has_payload { packet.get(payload_at..)? } else { &[] },
         })
@@ -235,7 +236,7 @@ impl<'a> Pes<'a> {
             (head[7] & flags == flags).then_some((a >> 1 & 7) << 30 | b << 22 | (c >> 1) << 15 | d << 7 | e >> 1)
         };
         let data_bytes = usize::from(u16::from_be_bytes([head[4], head[5]])).checked_sub(3 + fields.len());
-        Some(Self { shown: stamp(0, 0x80), decoded: stamp(5, 0xC0), data_bytes, data })
+        Some(Self { pts: stamp(0, 0x80), dts: stamp(5, 0xC0), data_bytes, data })
     }
 }
 

@@ -3,7 +3,7 @@
 //! A reader must begin at a frame: one sample of each channel, or one block of a compressed format. Pieces hold whole
 //! frames, so each piece is a start point.
 
-use super::{Format, HEADER_BYTES_MAX, Kind, Step, fields::next_of};
+use super::{Format, HEADER_BYTES_MAX, Kind, Step, fields::next_magic_offset};
 
 const MAGICS: [[u8; 4]; 2] = [*b"RIFF", *b"RF64"];
 const CHUNK_HEAD_BYTES: usize = 8;
@@ -38,7 +38,7 @@ impl Wav {
                 return Step::take(std::mem::take(&mut self.scanned) + CHUNK_HEAD_BYTES, Kind::Header);
             }
             if length as usize > HEADER_BYTES_MAX {
-                return Step::Flow;
+                return Step::PassThrough;
             }
             if head.starts_with(b"fmt ") {
                 let Some(frame_bytes) = chunk.get(20..22) else { return Step::More };
@@ -58,7 +58,7 @@ impl Format for Wav {
             return match MAGICS.iter().any(|known| known.starts_with(magic)) {
                 true => self.header(bytes),
                 // Chunks after the sample data.
-                false => Step::take(next_of(bytes, &MAGICS), Kind::Plain),
+                false => Step::take(next_magic_offset(bytes, &MAGICS), Kind::Plain),
             };
         }
         let there = usize::try_from(self.left_bytes).map_or(bytes.len(), |left| left.min(bytes.len()));

@@ -14,7 +14,7 @@ use axum::{
     routing::{get, post, put},
 };
 
-use super::{Shared, body::read, error::ApiError, not_allowed, query, shown};
+use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 use crate::views::control::{
     Capacity, CapacityRequest, Config, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told,
 };
@@ -51,52 +51,52 @@ pub(super) fn routes() -> Router<Shared> {
 type Answer = Result<Response, ApiError>;
 
 async fn capacity(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let CapacityRequest { capacity } = read(body, r#"{"capacity":4}"#).await?;
     shared.node.set_capacity(capacity).await?;
     let status = shared.node.status().await?;
-    Ok(shown(Capacity { capacity: status.capacity, slots_free: status.slots_free }))
+    Ok(json_view(Capacity { capacity: status.capacity, slots_free: status.slots_free }))
 }
 
 async fn tags(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let TagsRequest { set, unset } = read(body, r#"{"set":{"site":"berlin"},"unset":["rack"]}"#).await?;
-    Ok(shown(Tags { tags: shared.node.change_tags(set, unset).await? }))
+    Ok(json_view(Tags { tags: shared.node.change_tags(set, unset).await? }))
 }
 
 /// `POST /v1/events`.
 pub(super) async fn tell(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let TellRequest { name, payload } = read(body, r#"{"name":"deploy","payload":"v2"}"#).await?;
-    Ok(shown(Told { id: shared.node.tell(name, payload).await? }))
+    Ok(json_view(Told { id: shared.node.tell(name, payload).await? }))
 }
 
 async fn join(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let JoinRequest { address } = read(body, r#"{"address":"machine-a:4001"}"#).await?;
-    Ok(shown(Joined { peer_id: shared.node.join(&address).await?.to_string() }))
+    Ok(json_view(Joined { peer_id: shared.node.join(&address).await?.to_string() }))
 }
 
 async fn leave(State(shared): State<Shared>, uri: Uri) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     shared.node.leave().await?;
-    Ok(shown(Left { peer_id: shared.node.peer_id().to_string() }))
+    Ok(json_view(Left { peer_id: shared.node.peer_id().to_string() }))
 }
 
 async fn log(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let set = shared.controls.log.ok_or_else(|| not_configurable("what is logged"))?;
     let log: Log = read(body, r#"{"filter":"debug"}"#).await?;
     let hint = "write debug, or warn,banyan_node=debug";
     set(&log.filter).map_err(|message| ApiError::bad_argument(message, hint))?;
-    Ok(shown(log))
+    Ok(json_view(log))
 }
 
 async fn config(State(shared): State<Shared>, uri: Uri) -> Answer {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let config = shared.controls.config.ok_or_else(|| not_configurable("the configuration"))?;
     let config = config.read().expect("nobody panics while writing it").clone();
-    Ok(shown(config))
+    Ok(json_view(config))
 }
 
 fn not_configurable(what: &str) -> ApiError {

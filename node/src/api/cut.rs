@@ -1,4 +1,4 @@
-//! Aborting an incomplete response before its last chunk. In HTTP/1.1 that is the only way to signal a loss to a client
+//! Aborts an incomplete response before its last chunk. In HTTP/1.1 that is the only way to signal a loss to a client
 //! that accepts no trailers.
 
 use std::io;
@@ -16,7 +16,7 @@ use super::subscribe::Part;
 /// Whether a loss must be signalled by aborting the response: the client accepts no trailers and uses HTTP/1.1. HTTP/1.0 has
 /// no last chunk to omit.
 pub(super) fn is_needed(version: Version, headers: &HeaderMap) -> bool {
-    version == Version::HTTP_11 && !super::lists(headers, header::TE, "trailers")
+    version == Version::HTTP_11 && !super::header_contains(headers, header::TE, "trailers")
 }
 
 /// A chunk that signals when the server has written and dropped it.
@@ -31,7 +31,7 @@ impl AsRef<[u8]> for TrackedChunk {
     }
 }
 
-/// A response body that is aborted unless it is complete.
+/// A response body made of `parts`. It is aborted unless the last part reports a complete track.
 pub(super) fn body(parts: impl Stream<Item = Part> + Send + 'static) -> Body {
     let state = (Box::pin(parts), mpsc::channel(1));
     Body::from_stream(stream::unfold(Some(state), |state| async move {

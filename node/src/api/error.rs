@@ -1,4 +1,4 @@
-//! The errors that the API answers with.
+//! The error responses of the API.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ impl ApiError {
     }
 
     /// Adds the number of `objects` that were published before the error.
-    pub(super) fn after(mut self, objects: u64) -> Self {
+    pub(super) fn with_objects(mut self, objects: u64) -> Self {
         self.view.details.insert("objects".to_owned(), objects.to_string());
         self
     }

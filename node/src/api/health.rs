@@ -9,7 +9,7 @@ use axum::{
 };
 use tokio::time::timeout;
 
-use super::{Shared, error::ApiError, query, shown};
+use super::{Shared, error::ApiError, json_view, query};
 use crate::views::{Health, Status};
 
 /// The time within which the core task must answer.
@@ -17,8 +17,8 @@ const LOOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Liveness check: succeeds if the node's main loop responds in time.
 pub(super) async fn livez(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(probe(&shared).await?.0))
+    query::expect_none(&uri)?;
+    Ok(json_view(probe(&shared).await?.0))
 }
 
 /// Readiness check: succeeds if the node is listening and knows at least `min_peers` live peers.
@@ -32,7 +32,7 @@ pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Res
         let message = format!("{} live peers are known, {min_peers} are wanted", status.peers);
         return Err(not_ready(message, "see `banyan peers`; is there a --bootstrap address, or multicast?"));
     }
-    Ok(shown(health))
+    Ok(json_view(health))
 }
 
 async fn probe(shared: &Shared) -> Result<(Health, Status), ApiError> {

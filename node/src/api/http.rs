@@ -1,8 +1,8 @@
 //! The read-only API over TCP, for browsers and metrics scrapers. It is off by default.
 //!
-//! Anybody who reaches the port may read, including any web page that a user's browser visits. So a request must use an
-//! address or name of this machine (against DNS rebinding), must not come from another site (except the players of
-//! [admitted ones](Http::origins)), and cannot change anything. Private data, such as the log, is served only on the
+//! Anybody who reaches the port may read, including any web page that a user's browser visits. So requests cannot change
+//! anything. They must use an address or name of this machine, which prevents DNS rebinding. They must not come from another
+//! web site, except from players on [admitted sites](Http::origins). Private data, such as the log, is served only on the
 //! unix socket.
 
 use std::{
@@ -85,8 +85,8 @@ impl Http {
         self
     }
 
-    /// Requires a password, given by HTTP Basic with any user name, or as `?key=` in the URL. An empty password
-    /// requires none.
+    /// Requires a password, given by HTTP Basic with any user name, or as `?key=` in the URL. An empty `password` turns the
+    /// check off.
     #[must_use]
     pub fn password(mut self, password: &str) -> Self {
         self.password =
@@ -121,7 +121,7 @@ impl Listener for Http {
             tracing::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
         let guard = Arc::new(guard);
-        routes.layer(middleware::from_fn(move |request, next| guarded(Arc::clone(&guard), request, next)))
+        routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)))
     }
 }
 
@@ -134,9 +134,9 @@ struct Guard {
     password: Option<Password>,
 }
 
-async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
+async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
     let site = guard.sites.admit(&request);
-    let mut response = match check(guard.bound, &guard.hosts, site.is_some(), &request) {
+    let mut response = match check_request(guard.bound, &guard.hosts, site.is_some(), &request) {
         Ok(()) => match &guard.password {
             Some(password) => require_password(password, request, next).await,
             None => next.run(request).await,
@@ -160,7 +160,7 @@ async fn guarded(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Respo
 async fn require_password(password: &Password, mut request: Request<Body>, next: Next) -> Response {
     match password.find_credentials(request.headers(), request.uri()) {
         Credentials::Header => next.run(request).await,
-        Credentials::Address(key) => {
+        Credentials::Url(key) => {
             *request.uri_mut() = without_key(request.uri());
             request.extensions_mut().insert(key);
             let mut response = next.run(request).await;
@@ -177,11 +177,12 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
     }
 }
 
-/// Checks a request's host and origin. `is_admitted` exempts an admitted site from the origin check.
-fn check<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
+/// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.
+fn check_request<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
     let headers = request.headers();
-    let host =
-        single_header(headers, &header::HOST).filter(|host| is_ours(bound, hosts, host)).ok_or_else(foreign_host)?;
+    let host = single_header(headers, &header::HOST)
+        .filter(|host| is_own_host(bound, hosts, host))
+        .ok_or_else(foreign_host)?;
     // A proxy may have added HTTPS.
     let is_own = |origin: &str| origin.strip_prefix("http://").or(origin.strip_prefix("https://")) == Some(host);
     let is_foreign_script = headers.get(header::ORIGIN).is_some_and(|origin| !origin.to_str().is_ok_and(is_own));
@@ -218,12 +219,12 @@ pub(super) fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Op
 }
 
 /// Whether `host` names this machine. The port is ignored, since a tunnel may change it.
-fn is_ours(bound: IpAddr, hosts: &[String], host: &str) -> bool {
+fn is_own_host(bound: IpAddr, hosts: &[String], host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host();
     match name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(ip) => ip.is_loopback() || bound.is_unspecified() || ip.to_canonical() == bound.to_canonical(),
-        Err(_) => names::is_ours(name, bound, hosts),
+        Err(_) => names::is_own_name(name, bound, hosts),
     }
 }
 
@@ -271,7 +272,7 @@ mod tests {
             request = request.header(*name, *value);
         }
         let request = request.body(()).expect("it is a request");
-        check(bound.parse().expect("an address"), &[], false, &request).map_err(|error| error.view.code)
+        check_request(bound.parse().expect("an address"), &[], false, &request).map_err(|error| error.view.code)
     }
 
     fn host(bound: &str, host: &str) -> Result<(), String> {
@@ -336,7 +337,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_host_is_judged_without_a_panic(host in "[\\x21-\\x7e]{0,30}") {
-            let _ = is_ours(LOOPBACK.parse().expect("an address"), &[], &host);
+            let _ = is_own_host(LOOPBACK.parse().expect("an address"), &[], &host);
         }
     }
 }

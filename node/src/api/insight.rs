@@ -5,8 +5,9 @@ use axum::{Router, extract::State, http::Uri, response::Response, routing::get};
 use super::{
     Shared,
     error::ApiError,
-    query::{self, name},
-    shown, wait,
+    json_view,
+    query::{self, name_after},
+    wait,
 };
 use crate::{logs, views::log::LogLines};
 
@@ -23,37 +24,37 @@ pub(super) fn routes() -> Router<Shared> {
 }
 
 async fn repairs(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.repairs().await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.repairs().await?))
 }
 
 async fn sites(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.sites(None).await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.sites(None).await?))
 }
 
 async fn why(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.why(&name(&uri, "/v1/why/")?).await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.why(&name_after(&uri, "/v1/why/")?).await?))
 }
 
 async fn peer(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.peer_detail(&name(&uri, "/v1/peers/")?).await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.peer_detail(&name_after(&uri, "/v1/peers/")?).await?))
 }
 
 async fn ping(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    let name = name(&uri, "/v1/peers/")?;
-    Ok(shown(shared.node.ping(name.strip_suffix("/ping").unwrap_or(&name)).await?))
+    query::expect_none(&uri)?;
+    let name = name_after(&uri, "/v1/peers/")?;
+    Ok(json_view(shared.node.ping(name.strip_suffix("/ping").unwrap_or(&name)).await?))
 }
 
 async fn doctor(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.checkup().await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.checkup().await?))
 }
 
 async fn log_lines(uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(LogLines { lines: logs::lines() }))
+    query::expect_none(&uri)?;
+    Ok(json_view(LogLines { lines: logs::lines() }))
 }

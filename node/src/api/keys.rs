@@ -11,14 +11,14 @@ use axum::{
     routing::any,
 };
 
-use super::{Shared, body::read, error::ApiError, not_allowed, query, shown};
+use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 use crate::{
     admission::{Fingerprint, KeyringError, MeshKey},
     net::{admission::INVITE_MAX, types::KeyError},
     views::keys::{InstallRequest, InviteRequest, InviteView},
 };
 
-/// Most nodes that one invitation admits.
+/// Maximum number of nodes that one invitation admits.
 const USES_MAX: u32 = 10_000;
 
 /// The routes of this module.
@@ -30,7 +30,7 @@ pub(super) fn routes() -> Router<Shared> {
 }
 
 async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let admission = shared.node.admission();
     let rest = uri.path().strip_prefix("/v1/keys").unwrap_or_default();
     let segments: Vec<&str> = rest.split('/').skip(1).take(3).collect();
@@ -38,7 +38,7 @@ async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body
         ([], &Method::GET | &Method::HEAD) => {}
         ([], &Method::POST) => {
             let InstallRequest { key } = read(body, r#"{"key":"KEY"}"#).await?;
-            let key: MeshKey = key.parse().map_err(|error| bad(&error))?;
+            let key: MeshKey = key.parse().map_err(|error| invalid_key(&error))?;
             admission.install(key)?;
         }
         ([], _) => return Ok(not_allowed("GET, POST")),
@@ -48,11 +48,11 @@ async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body
         ([_], _) => return Ok(not_allowed("DELETE")),
         _ => return Err(ApiError::unknown_route(uri.path())),
     }
-    Ok(shown(admission.view()))
+    Ok(json_view(admission.view()))
 }
 
 async fn invite(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     if method != Method::POST {
         return Ok(not_allowed("POST"));
     }
@@ -64,14 +64,14 @@ async fn invite(State(shared): State<Shared>, method: Method, uri: Uri, body: Bo
     }
     let status = shared.node.status().await?;
     let token = shared.node.admission().invite(shared.node.peer_id(), status.addresses, expires, uses)?;
-    Ok(shown(InviteView { token: token.to_string(), expires_s, uses }))
+    Ok(json_view(InviteView { token: token.to_string(), expires_s, uses }))
 }
 
 fn fingerprint(text: &str) -> Result<Fingerprint, ApiError> {
-    text.parse().map_err(|()| bad(&"a key is named by its fingerprint, eight hexadecimal digits"))
+    text.parse().map_err(|()| invalid_key(&"a key is named by its fingerprint, eight hexadecimal digits"))
 }
 
-fn bad(reason: &dyn std::fmt::Display) -> ApiError {
+fn invalid_key(reason: &dyn std::fmt::Display) -> ApiError {
     ApiError::bad_argument(
         reason.to_string(),
         "see the fingerprints with `banyan key list`; make a key with `banyan key new`",

@@ -9,7 +9,7 @@ use axum::{
     response::Response,
 };
 
-use super::{Shared, body::read, error::ApiError, not_allowed, query, shown};
+use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 use crate::{
     library::push::{NoTarget, Targets},
     net::library::{Kind, Library, LibraryError, Selector},
@@ -92,7 +92,7 @@ pub(super) async fn answer(
     if !route.methods().split(", ").any(|method| method == asked) {
         return Ok(not_allowed(route.methods()));
     }
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     if route == Route::Roots && method == Method::POST {
         let ShareRequest { path, create } = read(body, ROOT_EXAMPLE).await?;
         check_root(&path)?;
@@ -100,28 +100,28 @@ pub(super) async fn answer(
             make_folder(&path).await?;
         }
         let library = shared.node.share(&path).await?;
-        return Ok(shown(library.view().await?));
+        return Ok(json_view(library.view().await?));
     }
     let library = shared.node.library().ok_or_else(no_library)?;
     Ok(match route {
-        Route::Library => shown(library.view().await?),
-        Route::Package(package) => shown(library.package(&package).await?),
-        Route::Jobs => shown(library.jobs().await?),
-        Route::Job(id) => shown(library.job(id).await?),
-        Route::Explain(id) => shown(library.explain(id).await?),
-        Route::Cancel(id) => shown(library.cancel(id).await?),
+        Route::Library => json_view(library.view().await?),
+        Route::Package(package) => json_view(library.package(&package).await?),
+        Route::Jobs => json_view(library.jobs().await?),
+        Route::Job(id) => json_view(library.job(id).await?),
+        Route::Explain(id) => json_view(library.explain(id).await?),
+        Route::Cancel(id) => json_view(library.cancel(id).await?),
         Route::Roots => {
             let RootRequest { path } = read(body, ROOT_EXAMPLE).await?;
             check_root(&path)?;
             library.remove_root(&path).await?;
-            shown(library.view().await?)
+            json_view(library.view().await?)
         }
         Route::Make => {
             let RootRequest { path } = read(body, r#"{"path":"/srv/library/tools"}"#).await?;
             library.make_package(&path).await?;
-            shown(library.view().await?)
+            json_view(library.view().await?)
         }
-        Route::Start(kind) => shown(start(&library, kind, read(body, r#"{"package":"NAME"}"#).await?).await?),
+        Route::Start(kind) => json_view(start(&library, kind, read(body, r#"{"package":"NAME"}"#).await?).await?),
     })
 }
 

@@ -36,7 +36,7 @@ use crate::{
 pub(super) const MEDIA_TYPE: &str = "application/openmetrics-text";
 
 pub(super) async fn metrics(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let content_type = format!("{MEDIA_TYPE}; version=1.0.0; charset=utf-8");
     Ok(([(header::CONTENT_TYPE, content_type)], text(&shared.node).await?).into_response())
 }
@@ -46,11 +46,11 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     let mut now = Registry::with_prefix("banyan");
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     now.register("build", "Version of the program", Info::new(version));
-    mesh(&mut now, &node.figures().await?);
-    library(&mut now, node).await;
-    topics(&mut now, node);
+    register_mesh(&mut now, &node.figures().await?);
+    register_library(&mut now, node).await;
+    register_topics(&mut now, node);
     let mut process = Registry::with_prefix("process");
-    self::process(&mut process, meters.started);
+    register_process(&mut process, meters.started);
     let own: String = [&now, &meters.registry, &process].into_iter().map(encoded).collect();
     // Omit the metrics of libp2p's identify protocol: untrusted peers could choose their label values.
     let host = encoded(&meters.host);
@@ -64,7 +64,7 @@ fn encoded(registry: &Registry) -> String {
     text
 }
 
-fn mesh(registry: &mut Registry, figures: &Figures) {
+fn register_mesh(registry: &mut Registry, figures: &Figures) {
     let Figures { status, peers, tracks } = figures;
     let states = Family::<Label, Gauge>::default();
     for (state, count) in peers {
@@ -167,7 +167,7 @@ fn label(figures: &TrackFigures) -> TrackLabel {
     [("track", figures.track.track.clone())]
 }
 
-async fn library(registry: &mut Registry, node: &Node) {
+async fn register_library(registry: &mut Registry, node: &Node) {
     let Some(library) = node.library() else { return };
     let (Ok(view), Ok(jobs)) = (library.view().await, library.jobs().await) else { return };
     let packages = view.roots.iter().map(|root| root.packages).sum();
@@ -188,7 +188,7 @@ async fn library(registry: &mut Registry, node: &Node) {
 }
 
 /// Registers the metrics of topics and questions. Topic names are not used as metric labels: there may be 100,000 topics.
-fn topics(registry: &mut Registry, node: &Node) {
+fn register_topics(registry: &mut Registry, node: &Node) {
     let (stats, view) = (node.topics.with(|topics, _| topics.stats()), super::topics::view(node));
     for (name, help, count) in [
         ("topic_written_messages", "Messages written on this node", stats.written),
@@ -223,7 +223,7 @@ fn topics(registry: &mut Registry, node: &Node) {
 }
 
 /// Registers the standard process metrics, leaving out those that the system does not provide.
-fn process(registry: &mut Registry, started: SystemTime) {
+fn register_process(registry: &mut Registry, started: SystemTime) {
     let since = started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     registry.register("start_time_seconds", "When it started, since 1970", ConstGauge::new(since));
     let cpu = platform::process::cpu_seconds();

@@ -8,20 +8,20 @@
 //! | `GET /v1/status`, `/v1/peers`, `/v1/tracks` | [views](crate::views) |
 //! | `GET /v1/tracks/{track}/tree` | the tree of a track |
 //! | `GET /v1/sites`, `/v1/tracks/{track}/sites` | the sites and the links between them |
-//! | `GET /v1/events?since=&follow=` | server-sent events, from an event's number or from so long ago |
-//! | `GET /v1/why/{peer or track}` | why a peer, or this node's place in a track, is as it is |
+//! | `GET /v1/events?since=&follow=` | server-sent events, starting after an event number or a given time ago |
+//! | `GET /v1/why/{peer or track}` | explains a peer's state, or this node's place in a track's tree |
 //! | `GET /v1/peers/{peer}` | what is known of one peer: by id, part of an id, or label |
-//! | `GET /v1/peers/{peer}/ping` | one round trip to it |
-//! | `GET /v1/wait/{ready or peers=N or track=T}?timeout=` | answers when it is so, or when the time is over |
-//! | `GET /v1/log/lines` | what the node logged last |
-//! | `GET /v1/doctor` | what the node finds when it looks at itself and its mesh |
-//! | `GET /v1/repairs` | how this node found other parents |
-//! | `POST /v1/events` | tells the whole mesh: `{"name":…,"payload":…}` |
-//! | `PUT /v1/capacity` | offers other slots: `{"capacity":…}` |
-//! | `POST /v1/tags` | changes what the node says of itself: `{"set":{…},"unset":[…]}` |
+//! | `GET /v1/peers/{peer}/ping` | measures one round trip to the peer |
+//! | `GET /v1/wait/{ready or peers=N or track=T}?timeout=` | responds when the condition holds or the timeout expires |
+//! | `GET /v1/log/lines` | the most recent log lines |
+//! | `GET /v1/doctor` | the results of the node's checks of itself and its mesh |
+//! | `GET /v1/repairs` | this node's recent changes of parent |
+//! | `POST /v1/events` | broadcasts a user event to the mesh: `{"name":…,"payload":…}` |
+//! | `PUT /v1/capacity` | sets the number of slots: `{"capacity":…}` |
+//! | `POST /v1/tags` | changes the node's tags: `{"set":{…},"unset":[…]}` |
 //! | `POST /v1/join` | joins by an address: `{"address":…}` |
-//! | `POST /v1/leave` | says goodbye and ends the node |
-//! | `PUT /v1/log` | logs by another filter: `{"filter":…}` |
+//! | `POST /v1/leave` | leaves the mesh and stops the node |
+//! | `PUT /v1/log` | sets the log filter: `{"filter":…}` |
 //! | `GET /live/{track}.mp4`, `.ts`, `.m3u8` | the video of a track for players |
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //! | `GET /v1/openapi.json` | all of this as an OpenAPI document |
@@ -30,22 +30,23 @@
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
 //! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
 //! | `GET /v1/topics?filter=&since=&once=` | last values and messages, as JSON lines |
-//! | `POST /v1/questions/{name}?to=&timeout=` | asks nodes; a JSON line for each |
+//! | `POST /v1/questions/{name}?to=&timeout=` | sends a question to nodes; returns one JSON line per node |
 //! | `GET /v1/questions/{name}`, `POST /v1/answers/{id}?failed=` | the questions to this node as JSON lines; the answer to one |
 //! | `GET /v1/status/topics` | counters of topics and questions |
 //! | `GET /v1/library` | the [library](crate::views::library): what the mesh has |
 //! | `GET /v1/library/packages/{package}` | one package: name, name@version, or the first digits of its id |
-//! | `GET /v1/library/jobs`, `/v1/library/jobs/{id}`, `/v1/library/jobs/{id}/explain` | what is being done |
+//! | `GET /v1/library/jobs`, `/v1/library/jobs/{id}`, `/v1/library/jobs/{id}/explain` | the library's jobs |
 //! | `POST /v1/library/get`, `install`, `update`, `uninstall`, `remove`, `verify`, `push` | starts a job: `{"package":…}` |
 //! | `POST /v1/library/jobs/{id}/cancel` | stops a job |
-//! | `POST` or `DELETE /v1/library/roots` | shares a folder, or no longer: `{"path":…}` |
-//! | `POST /v1/library/make` | makes a folder in a shared one a package: `{"path":…}` |
-//! | `POST /v1/open` | the address of a page to click on, for this machine's user: `{"uid":…}` |
-//! | `GET` or `POST /v1/keys` | the mesh keys by their fingerprints; accepts one more: `{"key":…}` |
-//! | `POST /v1/keys/{fingerprint}/use`, `DELETE /v1/keys/{fingerprint}` | uses a key; no longer accepts it |
+//! | `POST` or `DELETE /v1/library/roots` | starts or stops sharing a folder: `{"path":…}` |
+//! | `POST /v1/library/make` | turns a subfolder of a shared folder into a package: `{"path":…}` |
+//! | `POST /v1/open` | the URL of the library's page, for a local user: `{"uid":…}` |
+//! | `GET` or `POST /v1/keys` | lists the fingerprints of the mesh keys; adds a key: `{"key":…}` |
+//! | `POST /v1/keys/{fingerprint}/use`, `DELETE /v1/keys/{fingerprint}` | switches to a key; removes a key |
 //! | `POST /v1/invitations` | an invitation: `{"expires_s":…,"uses":…}` |
 //!
-//! Every response except the page, the metrics and streams is `{"schema":"banyan.<thing>/v1","data":…}`, even an error.
+//! Responses, including errors, have the form `{"schema":"banyan.<thing>/v1","data":…}`. The exceptions are the page, the
+//! metrics and streams.
 
 mod body;
 pub mod control;
@@ -135,19 +136,19 @@ fn router(shared: Shared) -> Router {
 }
 
 async fn status(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.status().await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.status().await?))
 }
 
 async fn peers(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(shared.node.peers().await?))
+    query::expect_none(&uri)?;
+    Ok(json_view(shared.node.peers().await?))
 }
 
 async fn tracks(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let asks_nobody = headers.get(axum::http::header::CACHE_CONTROL).is_some_and(|value| value == "only-if-cached");
-    Ok(shown(if asks_nobody { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
+    Ok(json_view(if asks_nobody { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
 }
 
 async fn stream_events(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
@@ -156,7 +157,7 @@ async fn stream_events(State(shared): State<Shared>, uri: Uri, headers: HeaderMa
 }
 
 async fn describe(uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     Ok(Json(openapi::document()).into_response())
 }
 
@@ -171,16 +172,16 @@ async fn track(
     let (track, action) = track_path::parse(uri.path())?;
     match (action, method) {
         (Action::Tree, Method::GET | Method::HEAD) => {
-            query::none(&uri)?;
-            Ok(shown(shared.node.tree(&track).await?))
+            query::expect_none(&uri)?;
+            Ok(json_view(shared.node.tree(&track).await?))
         }
         (Action::Offload, Method::GET | Method::HEAD) => {
-            query::none(&uri)?;
-            Ok(shown(shared.node.offload(&track).await?))
+            query::expect_none(&uri)?;
+            Ok(json_view(shared.node.offload(&track).await?))
         }
         (Action::Sites, Method::GET | Method::HEAD) => {
-            query::none(&uri)?;
-            Ok(shown(shared.node.sites(Some(&track)).await?))
+            query::expect_none(&uri)?;
+            Ok(json_view(shared.node.sites(Some(&track)).await?))
         }
         (Action::Subscribe, Method::GET) => {
             subscribe::subscribe(&shared.node, track, &uri, cut::is_needed(version, &headers), body).await
@@ -193,12 +194,12 @@ async fn track(
     }
 }
 
-fn shown(view: impl View) -> Response {
+fn json_view(view: impl View) -> Response {
     Json(view.enveloped()).into_response()
 }
 
 /// Whether the comma-separated header `name` contains `item`, ignoring case.
-fn lists(headers: &HeaderMap, name: header::HeaderName, item: &str) -> bool {
+fn header_contains(headers: &HeaderMap, name: header::HeaderName, item: &str) -> bool {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|found| found.trim().eq_ignore_ascii_case(item))
 }

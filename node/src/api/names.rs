@@ -2,7 +2,7 @@
 //!
 //! Another site can point its own name at this machine and read the responses (DNS rebinding), so the `Host` header is
 //! checked. The machine's own names and the configured names are accepted. A non-loopback listener also accepts names
-//! without a dot and names in private domains: anyone who controls such a name is on the same network and could connect to
+//! without a dot and names in private domains. Anyone who controls such a name is on the same network and could connect to
 //! the port directly.
 
 use std::{collections::BTreeSet, fs::File, io::Read, net::IpAddr, path::PathBuf};
@@ -15,7 +15,7 @@ const PRIVATE_DOMAINS: [&str; 6] = ["home.arpa", "internal", "lan", "local", "lo
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Whether the host `name` refers to this machine. `bound` is the listening address; `named` holds the configured names.
-pub(super) fn is_ours(name: &str, bound: IpAddr, named: &[String]) -> bool {
+pub(super) fn is_own_name(name: &str, bound: IpAddr, named: &[String]) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
     let is_below = |domain: &str| name.strip_suffix(domain).is_some_and(|host| host.ends_with('.'));
     let private = || !name.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| is_below(domain));
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn names_that_somebody_on_the_internet_can_have_are_not_ours() {
         let ours = |name: &str, bound: &str| {
-            is_ours(name, bound.parse().expect("an address"), &["Status.example.com".to_owned()])
+            is_own_name(name, bound.parse().expect("an address"), &["Status.example.com".to_owned()])
         };
         for name in ["localhost", "LOCALHOST", "a.localhost", "status.example.com", "status.example.com."] {
             assert!(ours(name, "127.0.0.1") && ours(name, "10.0.0.1"), "{name}");

@@ -25,7 +25,7 @@ pub(super) enum Credentials {
     /// The right password or cookie, given in a header.
     Header,
     /// The right password, given in the URL as `key=…`.
-    Address(Key),
+    Url(Key),
     /// A wrong password.
     Wrong,
     Nothing,
@@ -52,9 +52,9 @@ impl Password {
         if let Some(key) = key
             && is_right(self.is_password(&crate::text::percent_decode(&key[4..]).unwrap_or_default()))
         {
-            return Credentials::Address(Key(key.to_owned()));
+            return Credentials::Url(Key(key.to_owned()));
         }
-        let basic = headers.get(header::AUTHORIZATION).and_then(|value| basic(value.to_str().ok()?));
+        let basic = headers.get(header::AUTHORIZATION).and_then(|value| basic_password(value.to_str().ok()?));
         if basic.is_some_and(|password| is_right(self.is_password(&password))) || self.has_cookie(headers) {
             return Credentials::Header;
         }
@@ -90,7 +90,7 @@ pub(super) fn without_key(uri: &Uri) -> Uri {
 }
 
 /// The password in the header of HTTP Basic.
-fn basic(value: &str) -> Option<String> {
+fn basic_password(value: &str) -> Option<String> {
     let (scheme, text) = value.split_once(' ')?;
     let decoded = BASE64.decode(text.trim().as_bytes()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (_, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
@@ -113,7 +113,7 @@ mod tests {
     fn password_comes_by_basic_address_or_cookie() {
         let basic = |text: &str| format!("Basic {}", BASE64.encode(text.as_bytes()));
         assert_eq!(brought("/watch", &[("authorization", &basic("anybody:a b:c"))]), Credentials::Header);
-        assert_eq!(brought("/watch?key=a%20b:c", &[]), Credentials::Address(Key("key=a%20b:c".to_owned())));
+        assert_eq!(brought("/watch?key=a%20b:c", &[]), Credentials::Url(Key("key=a%20b:c".to_owned())));
         let cookie = Password::new("a b:c", 7070).set_cookie();
         let cookie = cookie.to_str().expect("text").split(';').next().expect("a pair").to_owned();
         assert_eq!(brought("/watch", &[("cookie", &format!("x=y; {cookie}"))]), Credentials::Header);

@@ -1,11 +1,10 @@
 //! `PUT /v1/tracks/{track}/publish`: a request body becomes a track.
 //!
 //! The body is read no faster than the track accepts it, which gives the client backpressure. The track ends with the
-//! body. If the body was video or audio in real time, as from a camera, the end is marked as a pause, since the source
-//! may come back.
+//! body. If the body was live video or audio, as from a camera, the end is marked as a pause: the source may come back.
 //!
-//! A body that breaks off, or cannot be cut into objects, interrupts the publication, and subscribers are told that the
-//! rest is missing. So does the trailer `banyan-end: interrupted`, unless the source may come back.
+//! The publication is interrupted if the body breaks off or cannot be cut into objects. Subscribers are then told that the
+//! rest is missing. The trailer `banyan-end: interrupted` also interrupts the publication, unless the source may come back.
 
 use std::time::{Duration, Instant};
 
@@ -76,7 +75,7 @@ async fn run(
         Ok(None)
     };
     let sent = sent.await;
-    let delivery = sent.map_err(|error| error.after(published.objects))?;
+    let delivery = sent.map_err(|error| error.with_objects(published.objects))?;
     Ok(Delivered::new(published, delivery))
 }
 
@@ -86,7 +85,7 @@ struct Source {
     live: bool,
     /// Whether the client reported that its source failed.
     failed: bool,
-    begun: Instant,
+    started_at: Instant,
     /// The total time spent waiting for the body.
     waited: Duration,
 }
@@ -112,7 +111,7 @@ impl Source {
             cutter,
             live: arguments.mode == Mode::Live,
             failed: false,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             waited: Duration::ZERO,
         }
     }
@@ -124,10 +123,10 @@ impl Source {
         result
     }
 
-    /// Whether the body was live video or audio, whose source may restart: at least half of the time was spent waiting for
-    /// data.
+    /// Whether the source may restart because the body was live video or audio. A body counts as live if at least half of
+    /// the time was spent waiting for data.
     fn may_come_back(&self) -> bool {
-        let lasted = self.begun.elapsed();
+        let lasted = self.started_at.elapsed();
         let media = matches!(&self.cutter, Cutter::Media(cutter) if cutter.container().is_some());
         self.live && media && lasted >= LIVE_DURATION_MIN && 2 * self.waited >= lasted
     }

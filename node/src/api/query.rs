@@ -60,23 +60,27 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
     for (key, value) in pairs {
         match key.as_str() {
             "framing" => publish.framing = framing(&value)?,
-            "mode" => publish.mode = parse_mode(&value).map_err(|error| bad(error, "mode=live or mode=reliable"))?,
+            "mode" => {
+                publish.mode = parse_mode(&value).map_err(|error| invalid_value(error, "mode=live or mode=reliable"))?
+            }
             "integrity" => {
-                publish.integrity =
-                    parse_integrity(&value).map_err(|error| bad(error, "integrity=signed or integrity=none"))?;
+                publish.integrity = parse_integrity(&value)
+                    .map_err(|error| invalid_value(error, "integrity=signed or integrity=none"))?;
             }
             "object_size" => {
-                publish.object_bytes =
-                    Some(parse_object_size(&value).map_err(|error| bad(error, "object_size=65536, for example"))?);
+                publish.object_bytes = Some(
+                    parse_object_size(&value)
+                        .map_err(|error| invalid_value(error, "object_size=65536, for example"))?,
+                );
             }
             "receivers" => {
-                publish.receivers = Some(parse_receivers(&value).map_err(|error| bad(error, "receivers=3"))?)
+                publish.receivers = Some(parse_receivers(&value).map_err(|error| invalid_value(error, "receivers=3"))?)
             }
             "timeout" => {
                 publish.timeout =
-                    Some(parse_timeout(&value).map_err(|error| bad(error, "timeout=5, for five seconds"))?);
+                    Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
             }
-            _ => return Err(unknown(&key, "framing, mode, integrity, object_size, receivers and timeout")),
+            _ => return Err(unknown_parameter(&key, "framing, mode, integrity, object_size, receivers and timeout")),
         }
     }
     Ok(publish)
@@ -90,13 +94,13 @@ pub(super) fn subscribe(uri: &Uri) -> Result<Subscribe, ApiError> {
             "framing" => subscribe.framing = framing(&value)?,
             "from" => {
                 subscribe.from = parse_from(&value)
-                    .map_err(|error| bad(error, "from=latest, from=newest, from=oldest or from=42"))?;
+                    .map_err(|error| invalid_value(error, "from=latest, from=newest, from=oldest or from=42"))?;
             }
             "timeout" => {
                 subscribe.timeout =
-                    Some(parse_timeout(&value).map_err(|error| bad(error, "timeout=5, for five seconds"))?);
+                    Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
             }
-            _ => return Err(unknown(&key, "from, framing and timeout")),
+            _ => return Err(unknown_parameter(&key, "from, framing and timeout")),
         }
     }
     Ok(subscribe)
@@ -116,12 +120,15 @@ pub(super) fn events(uri: &Uri, headers: &HeaderMap) -> Result<Events, ApiError>
     let mut events = Events { since: Since::Now, follow: true };
     for (key, value) in pairs(uri)? {
         match key.as_str() {
-            "since" => events.since = parse_since(&value).map_err(|error| bad(error, "since=42 or since=10m"))?,
-            "follow" => {
-                events.follow =
-                    value.parse().map_err(|_| bad(format!("follow is no {}", quoted(&value)), "follow=false"))?;
+            "since" => {
+                events.since = parse_since(&value).map_err(|error| invalid_value(error, "since=42 or since=10m"))?
             }
-            _ => return Err(unknown(&key, "since and follow")),
+            "follow" => {
+                events.follow = value
+                    .parse()
+                    .map_err(|_| invalid_value(format!("follow is no {}", quoted(&value)), "follow=false"))?;
+            }
+            _ => return Err(unknown_parameter(&key, "since and follow")),
         }
     }
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()).and_then(|id| id.parse().ok());
@@ -147,9 +154,10 @@ pub(super) fn timeout(uri: &Uri) -> Result<Option<Duration>, ApiError> {
     for (key, value) in pairs(uri)? {
         match key.as_str() {
             "timeout" => {
-                timeout = Some(parse_timeout(&value).map_err(|error| bad(error, "timeout=5, for five seconds"))?);
+                timeout =
+                    Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
             }
-            _ => return Err(unknown(&key, "timeout")),
+            _ => return Err(unknown_parameter(&key, "timeout")),
         }
     }
     Ok(timeout)
@@ -161,19 +169,19 @@ pub(super) fn min_peers(uri: &Uri) -> Result<usize, ApiError> {
     for (key, value) in pairs(uri)? {
         match key.as_str() {
             "min_peers" => {
-                let no_number = |_| bad(format!("{} is no number of peers", quoted(&value)), "min_peers=3");
+                let no_number = |_| invalid_value(format!("{} is no number of peers", quoted(&value)), "min_peers=3");
                 peers = value.parse().map_err(no_number)?;
             }
-            _ => return Err(unknown(&key, "min_peers")),
+            _ => return Err(unknown_parameter(&key, "min_peers")),
         }
     }
     Ok(peers)
 }
 
 /// Rejects a request that has any query parameter.
-pub(super) fn none(uri: &Uri) -> Result<(), ApiError> {
+pub(super) fn expect_none(uri: &Uri) -> Result<(), ApiError> {
     match pairs(uri)?.first() {
-        Some((key, _)) => Err(unknown(key, "none")),
+        Some((key, _)) => Err(unknown_parameter(key, "none")),
         None => Ok(()),
     }
 }
@@ -185,14 +193,16 @@ fn pairs(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
 }
 
 fn framing(value: &str) -> Result<Framing, ApiError> {
-    value.parse().map_err(|error: super::framing::UnknownFraming| bad(error.to_string(), "framing=lines, for example"))
+    value
+        .parse()
+        .map_err(|error: super::framing::UnknownFraming| invalid_value(error.to_string(), "framing=lines, for example"))
 }
 
-fn bad(message: String, example: &str) -> ApiError {
+fn invalid_value(message: String, example: &str) -> ApiError {
     ApiError::bad_argument(message, &format!("write {example}"))
 }
 
-pub(super) fn unknown(key: &str, known: &str) -> ApiError {
+pub(super) fn unknown_parameter(key: &str, known: &str) -> ApiError {
     let key: String = key.chars().take(64).collect();
     ApiError::bad_argument(format!("unknown argument {key:?}"), &format!("this route takes {known}"))
 }
@@ -258,7 +268,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// The decoded rest of the path after `beginning`.
-pub(super) fn name(uri: &Uri, beginning: &str) -> Result<String, ApiError> {
+pub(super) fn name_after(uri: &Uri, beginning: &str) -> Result<String, ApiError> {
     let raw = uri.path().strip_prefix(beginning).ok_or_else(|| ApiError::unknown_route(uri.path()))?;
     let name = text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))?;
     if name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
@@ -322,7 +332,7 @@ mod tests {
             assert!(error.view.hint.is_some_and(|hint| !hint.is_empty()), "{}", error.view.message);
             assert!(!error.view.message.contains('\n'));
         }
-        assert!(none(&uri("x=1")).is_err());
+        assert!(expect_none(&uri("x=1")).is_err());
         for query in ["since=yesterday", "since=-1", "since=1w", "since=99999999999999999d", "follow=maybe", "from=1"] {
             let error = events(&uri(query), &HeaderMap::new()).expect_err(query);
             assert_eq!(error.view.code, "invalid_argument", "{query}");

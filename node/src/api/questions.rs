@@ -16,8 +16,10 @@ use futures::stream;
 use super::{
     Shared, body,
     error::ApiError,
-    not_allowed, query, shown,
-    topics::{arguments, content, duration, flag, invalid, line, lines, name_in},
+    json_view, not_allowed, query,
+    topics::{
+        arguments, invalid, json_lines_response, name_in, parse_duration, parse_flag, payload_view, write_json_line,
+    },
 };
 use crate::{
     topics::{AskOptions, Outcome},
@@ -38,8 +40,8 @@ async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Respo
     for (key, value) in arguments(&uri)? {
         options = match &*key {
             "to" => options.to(value.parse().unwrap_or_else(|never| match never {})),
-            "timeout" => options.timeout(duration(&key, &value)?),
-            _ => return Err(query::unknown(&key, "to and timeout")),
+            "timeout" => options.timeout(parse_duration(&key, &value)?),
+            _ => return Err(query::unknown_parameter(&key, "to and timeout")),
         };
     }
     let payload = body::payload(body).await?;
@@ -48,7 +50,7 @@ async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Respo
     let views = stream::unfold(answers, move |mut answers| async move {
         let answer = answers.next().await?;
         let (content, reason) = match &answer.outcome {
-            Outcome::Answered(payload) => (content(payload), None),
+            Outcome::Answered(payload) => (payload_view(payload), None),
             Outcome::Failed(reason) => (Payload::default(), Some(reason.clone())),
             _ => (Payload::default(), None),
         };
@@ -61,35 +63,39 @@ async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Respo
             remaining: answers.remaining(),
         };
         let mut bytes = Vec::new();
-        line(view, &mut bytes);
+        write_json_line(view, &mut bytes);
         Some((bytes, answers))
     });
-    Ok(lines(&shared, views))
+    Ok(json_lines_response(&shared, views))
 }
 
 async fn stream_questions(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let responder = shared.node.answer(&name_in(&uri, "/v1/questions/")?)?;
     let views = stream::unfold(responder, async |mut responder| {
         let question = responder.next().await?;
         let view = QuestionView {
             id: question.id,
             from: question.from.to_string(),
-            content: content(&question.payload),
+            content: payload_view(&question.payload),
             timeout_ms: u64::try_from(question.timeout.as_millis()).unwrap_or(u64::MAX),
         };
         let mut bytes = Vec::new();
-        line(view, &mut bytes);
+        write_json_line(view, &mut bytes);
         Some((bytes, responder))
     });
-    Ok(lines(&shared, views))
+    Ok(json_lines_response(&shared, views))
 }
 
 async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
     let id = name_in(&uri, "/v1/answers/")?;
     let (id, mut failed) = (id.parse().map_err(|_| invalid("id", &id, "the id of the question's line"))?, false);
     for (key, value) in arguments(&uri)? {
-        failed = if key == "failed" { flag(&key, &value)? } else { return Err(query::unknown(&key, "failed")) };
+        failed = if key == "failed" {
+            parse_flag(&key, &value)?
+        } else {
+            return Err(query::unknown_parameter(&key, "failed"));
+        };
     }
     let payload = body::payload(body).await;
     shared.node.topics.with(|topics, now| match &payload {
@@ -98,5 +104,5 @@ async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Res
         // Report the failure at once, so that the asking node does not wait for its timeout.
         Err(error) => topics.reply(now, id, Err(&error.view.message)),
     })?;
-    payload.map(|_| shown(Replied { id }))
+    payload.map(|_| json_view(Replied { id }))
 }

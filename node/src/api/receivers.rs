@@ -14,15 +14,15 @@ use crate::{
     views::delivery::{Delivery, Receiver, ReceiverState},
 };
 
-/// The header (RFC 7240) with which a client requests the list of receivers, to check delivery itself. Nodes of version
-/// 0.1.0 ignore it.
+/// The `Prefer` header (RFC 7240). A client uses it to request the list of receivers, so that it can check delivery itself.
+/// Nodes of version 0.1.0 ignore the header.
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// See [`PREFER`].
 pub(crate) const PREFER_RECEIVERS: &str = "receivers";
 
 /// The default timeout for receivers to subscribe. The server may not notice if the client disconnects during this wait.
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for receivers without progress, if the client has not demanded any receivers.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for receivers without progress, if the request has no `receivers` parameter.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of receivers named in a message.
 const NAMES_MAX: usize = 10;
@@ -33,14 +33,14 @@ pub(super) enum Report {
     None,
     /// The response lists the receivers, after waiting this long for stalled ones.
     List(Duration),
-    /// The response lists the receivers, and is an error if one of them is incomplete.
-    Verdict,
+    /// The response lists the receivers. It is an error if any receiver has not acknowledged every object.
+    RequireComplete,
 }
 
 impl Report {
     pub(super) fn new(arguments: &query::Publish, headers: &HeaderMap) -> Self {
-        match (arguments.receivers, super::lists(headers, PREFER, PREFER_RECEIVERS)) {
-            (Some(_), false) => Self::Verdict,
+        match (arguments.receivers, super::header_contains(headers, PREFER, PREFER_RECEIVERS)) {
+            (Some(_), false) => Self::RequireComplete,
             (Some(_), true) => Self::List(DELIVERY_PATIENCE),
             (None, true) if arguments.mode == Mode::Reliable => Self::List(STALL_TIMEOUT),
             (None, _) => Self::None,
@@ -55,7 +55,8 @@ impl Report {
     ) -> Result<Publisher, ApiError> {
         let options = PublishOptions { mode: arguments.mode, integrity: arguments.integrity };
         let wanted = arguments.receivers.unwrap_or(0);
-        let Ok(waiting) = timeout(arguments.timeout.unwrap_or(TIMEOUT), node.wait_for_receivers(track, wanted)).await
+        let Ok(waiting) =
+            timeout(arguments.timeout.unwrap_or(SUBSCRIBE_TIMEOUT), node.wait_for_receivers(track, wanted)).await
         else {
             let missing = node.missing(&Condition::Receivers(track.clone(), wanted)).await?;
             let message = missing.unwrap_or_else(|| "the receivers came too late".to_owned());
@@ -77,10 +78,10 @@ impl Report {
             Self::None if pauses => return Ok(publisher.pause().await.map(|()| None)?),
             Self::None => return Ok(publisher.finish_unrivalled().await.map(|()| None)?),
             Self::List(patience) => patience,
-            Self::Verdict => DELIVERY_PATIENCE,
+            Self::RequireComplete => DELIVERY_PATIENCE,
         };
         let delivery = publisher.deliver_within(patience, pauses).await?;
-        match shortfall(&delivery.receivers).filter(|_| matches!(self, Self::Verdict)) {
+        match shortfall(&delivery.receivers).filter(|_| matches!(self, Self::RequireComplete)) {
             Some(message) => {
                 let hint = "publish it again; with the header `Prefer: receivers` the answer lists all receivers";
                 Err(ApiError::new(StatusCode::BAD_GATEWAY, "partial", message, hint))

@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{Shared, control::Controls, error::ApiError, http::Http, listener::Listener, router, socket::Socket};
 use crate::Node;
 
-/// Maximum number of excess connections that get an error response at a time. Further ones are closed.
+/// Connections over the limit get an error response, at most this many at a time. Further connections are just closed.
 const REFUSALS_MAX: usize = 16;
 /// The timeout for sending the error response to an excess connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ pub(super) async fn accept_all<L: Listener>(
         match accepted {
             Ok(stream) => match Arc::clone(&connections).try_acquire_owned() {
                 Ok(permit) => {
-                    let connection = connection(stream, router.clone(), permit, stopping.clone());
+                    let connection = serve_connection(stream, router.clone(), permit, stopping.clone());
                     tasks.spawn(cut.clone().run_until_cancelled_owned(connection));
                 }
                 Err(_) => {
@@ -106,7 +106,7 @@ pub(super) async fn accept_all<L: Listener>(
     }
 }
 
-fn http() -> http1::Builder {
+fn http_builder() -> http1::Builder {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
@@ -115,14 +115,14 @@ fn http() -> http1::Builder {
     http
 }
 
-async fn connection(
+async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     router: Router,
     permit: OwnedSemaphorePermit,
     stopping: CancellationToken,
 ) {
     let service = TowerToHyperService::new(router);
-    let mut serving = std::pin::pin!(http().serve_connection(TokioIo::new(stream), service));
+    let mut serving = std::pin::pin!(http_builder().serve_connection(TokioIo::new(stream), service));
     let served = tokio::select! {
         served = &mut serving => served,
         () = stopping.cancelled() => {
@@ -140,7 +140,7 @@ async fn refuse(stream: impl AsyncRead + AsyncWrite + Unpin, permit: OwnedSemaph
     let service = service_fn(async |_: Request<Incoming>| -> Result<Response, Infallible> {
         Ok(ApiError::too_many_connections().into_response())
     });
-    let mut http = http();
+    let mut http = http_builder();
     let refusing = http.keep_alive(false).serve_connection(TokioIo::new(stream), service);
     let _ = timeout(REFUSAL_TIMEOUT, refusing).await;
     drop(permit);

@@ -42,48 +42,48 @@ pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
 pub const INTERRUPTED: &str = "interrupted";
 /// The trailer with the number of missing objects.
 pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing");
-/// The trailer with the number of objects before the start of a subscription from `latest` or `oldest`, if the client
-/// may have wanted them.
+/// The trailer with the number of objects that a subscription from `latest` or `oldest` skipped at its start.
+/// It is sent only if the track may be a file.
 pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
 /// The value of the `Trailer` header, which announces the first two trailers.
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
 /// Available objects are batched into one chunk up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// Payloads from this size on are passed on without being copied, in bytes.
+/// Payloads of more than this many bytes are sent without being copied.
 const COPY_BYTES_MAX: usize = 8 * 1024;
 
 /// How long a subscription waits for an interrupted publisher to publish the track again.
 const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If a new subscription learns within this time that the track has ended, it arrived after the end. It then waits for
-/// the next publication.
+/// If a new subscription learns within this time that the track has ended, assume that the track had ended before. The
+/// subscription then waits for the next publication.
 const LATE_END_WINDOW: Duration = Duration::from_secs(1);
 
-/// Subscribes to a track. `cuts` means that the client can learn of a loss only from an aborted response.
+/// Subscribes to a track. `aborts_on_loss` means that the client can learn of a loss only from an aborted response.
 pub(super) async fn subscribe(
     node: &Node,
     track: TrackName,
     uri: &Uri,
-    cuts: bool,
+    aborts_on_loss: bool,
     request: Body,
 ) -> Result<Response, ApiError> {
     let query::Subscribe { from, framing, timeout } = query::subscribe(uri)?;
     let mut subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
     subscriber.need_confirmation();
-    let (gone, (ended, account)) = (CancellationToken::new(), oneshot::channel());
+    let (gone, (account_sender, account)) = (CancellationToken::new(), oneshot::channel());
     tokio::spawn(confirm(request, account, gone.clone()));
     let feed = Feed {
         subscriber,
         from,
-        ended,
+        account_sender,
         framing,
         timeout,
-        since: Instant::now(),
+        last_object_at: Instant::now(),
         awaits_first_item: from == From::Latest,
         batch: BytesMut::new(),
         large_payload: [None, None],
-        lost: None,
+        publisher_lost_at: None,
         missing: 0,
         end: None,
     };
@@ -93,7 +93,7 @@ pub(super) async fn subscribe(
         (header::TRAILER, HeaderValue::from_static("banyan-end, banyan-missing, banyan-skipped")),
     ];
     let parts = feed.into_stream().take_until(gone.cancelled_owned());
-    let body = if cuts { cut::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
+    let body = if aborts_on_loss { cut::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
     Ok((headers, body).into_response())
 }
 
@@ -131,19 +131,19 @@ struct Feed {
     subscriber: Subscriber,
     from: From,
     /// Passes the subscriber's entry in the delivery ledger to `confirm` when the subscription ends.
-    ended: oneshot::Sender<Account>,
+    account_sender: oneshot::Sender<Account>,
     framing: Framing,
     timeout: Option<Duration>,
     /// When the last object arrived; initially, when the subscription started.
-    since: Instant,
+    last_object_at: Instant,
     /// Whether the subscription began at the live edge and has received nothing yet.
     awaits_first_item: bool,
     /// Output that is ready to be sent.
     batch: BytesMut,
-    /// A large payload to be sent uncopied after the batch, and its suffix.
+    /// A large payload and its newline, if any. Both are sent after the batch, without a copy.
     large_payload: [Option<Bytes>; 2],
     /// The time since which the unfinished track has had no publisher.
-    lost: Option<Instant>,
+    publisher_lost_at: Option<Instant>,
     missing: u64,
     end: Option<&'static str>,
 }
@@ -162,7 +162,7 @@ impl Feed {
     /// The next bytes; `None` at the end.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
-            if let Some(chunk) = self.ready() {
+            if let Some(chunk) = self.take_ready_chunk() {
                 return Some(chunk);
             }
             if self.end.is_some() {
@@ -173,25 +173,27 @@ impl Feed {
                 // Queued items take priority over the timeout, however long the client has stopped reading.
                 biased;
                 item = self.subscriber.next() => item,
-                () = expiry(deadline) => {
-                    self.end = Some(if self.lost.is_some() { end_without_publisher(&self.subscriber) } else { "timeout" });
+                () = sleep_until_deadline(deadline) => {
+                    self.end = Some(if self.publisher_lost_at.is_some() { end_without_publisher(&self.subscriber) } else { "timeout" });
                     continue;
                 }
             };
-            self.take(item);
+            self.handle_item(item);
             while self.has_room() {
                 let Some(item) = self.subscriber.next().now_or_never() else { break };
-                self.take(item);
+                self.handle_item(item);
             }
         }
     }
 
     /// The time at which the subscription ends unless another object arrives.
     fn deadline(&self) -> Option<Instant> {
-        self.timeout.map(|timeout| self.since + timeout).or_else(|| republish_deadline(&self.subscriber, self.lost))
+        self.timeout
+            .map(|timeout| self.last_object_at + timeout)
+            .or_else(|| republish_deadline(&self.subscriber, self.publisher_lost_at))
     }
 
-    fn ready(&mut self) -> Option<Bytes> {
+    fn take_ready_chunk(&mut self) -> Option<Bytes> {
         if !self.batch.is_empty() {
             return Some(self.batch.split().freeze());
         }
@@ -202,23 +204,23 @@ impl Feed {
         self.end.is_none() && self.large_payload[0].is_none() && self.batch.len() < BATCH_BYTES
     }
 
-    fn take(&mut self, item: Item) {
+    fn handle_item(&mut self, item: Item) {
         let awaits_first_item = std::mem::take(&mut self.awaits_first_item);
         match item {
-            Item::End(End::Complete) if awaits_first_item && self.since.elapsed() < LATE_END_WINDOW => {
+            Item::End(End::Complete) if awaits_first_item && self.last_object_at.elapsed() < LATE_END_WINDOW => {
                 self.subscriber.await_next()
             }
             Item::Object { id, payload } => {
-                self.since = Instant::now();
-                self.lost = self.lost.map(|_| Instant::now());
+                self.last_object_at = Instant::now();
+                self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                 self.write(id, payload);
             }
             Item::Gap { from, to } => {
-                self.lost = self.lost.map(|_| Instant::now());
+                self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                 self.missing = self.missing.saturating_add(to.saturating_sub(from));
             }
-            Item::Epoch { .. } => self.lost = None,
-            Item::OriginLost(lost) => self.lost = lost.then(Instant::now),
+            Item::Epoch { .. } => self.publisher_lost_at = None,
+            Item::OriginLost(lost) => self.publisher_lost_at = lost.then(Instant::now),
             Item::End(end) => self.end = Some(end_name(end)),
         }
     }
@@ -255,7 +257,7 @@ impl Feed {
             HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end)), (MISSING_TRAILER, missing.into())]);
         trailers.extend((skipped > 0).then(|| (SKIPPED_TRAILER, HeaderValue::from(skipped))));
         // An error means that the client has gone.
-        let _ = self.ended.send(subscriber.into_account());
+        let _ = self.account_sender.send(subscriber.into_account());
         Part::End { trailers, is_whole }
     }
 }
@@ -275,13 +277,13 @@ pub(super) fn end_without_publisher(subscriber: &Subscriber) -> &'static str {
     if subscriber.is_paused() { "complete" } else { "origin-lost" }
 }
 
-/// The deadline for a new publisher of a track that has had none since `lost`. There is no deadline if the publisher's
-/// node is gone, since it may restart or the network may heal.
+/// The time until which to wait for a new publisher. `lost` is when the last publisher was lost. There is no deadline if the
+/// publisher's node is gone, since it may restart or the network may heal.
 pub(super) fn republish_deadline(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
     lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + REPUBLISH_TIMEOUT)
 }
 
-pub(super) async fn expiry(deadline: Option<Instant>) {
+pub(super) async fn sleep_until_deadline(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => pending().await,

@@ -16,7 +16,7 @@ use data_encoding::BASE64;
 use futures::{Stream, StreamExt, stream};
 use tokio::time::timeout;
 
-use super::{Shared, body, error::ApiError, not_allowed, query, shown};
+use super::{Shared, body, error::ApiError, json_view, not_allowed, query};
 use crate::{
     Node,
     text::{self, percent_decode},
@@ -44,8 +44,8 @@ pub(super) fn routes() -> Router<Shared> {
 }
 
 async fn status(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::none(&uri)?;
-    Ok(shown(view(&shared.node)))
+    query::expect_none(&uri)?;
+    Ok(json_view(view(&shared.node)))
 }
 
 pub(super) fn view(node: &Node) -> TopicsView {
@@ -78,11 +78,11 @@ async fn write(State(shared): State<Shared>, method: Method, uri: Uri, body: Bod
     let (mut retain, mut wait, mut patience) = (removes, 0, RECEIPTS_TIMEOUT);
     for (key, value) in arguments(&uri)? {
         match &*key {
-            "retain" if !removes => retain = flag(&key, &value)?,
+            "retain" if !removes => retain = parse_flag(&key, &value)?,
             "wait" => wait = value.parse().map_err(|_| invalid(&key, &value, "wait=2, for two other nodes"))?,
-            "timeout" => patience = duration(&key, &value)?,
+            "timeout" => patience = parse_duration(&key, &value)?,
             _ => {
-                return Err(query::unknown(
+                return Err(query::unknown_parameter(
                     &key,
                     if removes { "wait and timeout" } else { "retain, wait and timeout" },
                 ));
@@ -93,7 +93,7 @@ async fn write(State(shared): State<Shared>, method: Method, uri: Uri, body: Bod
     let (node, options) = (&shared.node, PutOptions::default().retain(retain));
     if wait == 0 {
         let id = node.put(&topic, payload, options).await?.to_string();
-        return Ok(shown(Written { topic, id, receipts: Vec::new() }));
+        return Ok(json_view(Written { topic, id, receipts: Vec::new() }));
     }
     let (mut receipts, mut peers) = (node.put_with_receipts(&topic, payload, options).await?, Vec::new());
     let _ = timeout(patience, async {
@@ -105,7 +105,7 @@ async fn write(State(shared): State<Shared>, method: Method, uri: Uri, body: Bod
     .await;
     let (id, receipts) = (receipts.id().to_string(), Labels::default().names(node, &peers).await);
     if receipts.len() >= wait {
-        return Ok(shown(Written { topic, id, receipts }));
+        return Ok(json_view(Written { topic, id, receipts }));
     }
     let names: Vec<&str> = receipts.iter().map(|name| name.label.as_deref().unwrap_or(&name.peer_id)).collect();
     let who = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
@@ -123,9 +123,9 @@ async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
     for (key, value) in arguments(&uri)? {
         match &*key {
             "filter" => filters.push(value),
-            "since" => options = options.since(duration(&key, &value)?),
-            "once" => once = flag(&key, &value)?,
-            _ => return Err(query::unknown(&key, "filter, since and once")),
+            "since" => options = options.since(parse_duration(&key, &value)?),
+            "once" => once = parse_flag(&key, &value)?,
+            _ => return Err(query::unknown_parameter(&key, "filter, since and once")),
         }
     }
     if filters.is_empty() {
@@ -137,7 +137,10 @@ async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
     let listener = shared.node.listen(&filters.iter().map(String::as_str).collect::<Vec<_>>(), options)?;
     let reading =
         ListenStream { node: shared.node.clone(), listener, labels: Labels::default(), once, has_ended: false };
-    Ok(lines(&shared, stream::unfold(reading, async |mut reading| Some((reading.batch().await?, reading)))))
+    Ok(json_lines_response(
+        &shared,
+        stream::unfold(reading, async |mut reading| Some((reading.next_batch().await?, reading))),
+    ))
 }
 
 /// The state of `GET /v1/topics`.
@@ -151,15 +154,15 @@ struct ListenStream {
 
 impl ListenStream {
     /// Waits for the next batch of at least one line. Returns `None` at the end of the stream.
-    async fn batch(&mut self) -> Option<Vec<u8>> {
+    async fn next_batch(&mut self) -> Option<Vec<u8>> {
         let mut batch = Vec::new();
         while !self.has_ended && batch.len() < BATCH_BYTES {
             let item = if batch.is_empty() { self.listener.next().await } else { self.listener.try_next() };
             let heard = match item {
                 None if batch.is_empty() => Heard::Shutdown,
                 None => break,
-                Some(Item::Message(message)) => heard(&message, false),
-                Some(Item::Value(message)) => heard(&message, true),
+                Some(Item::Message(message)) => message_view(&message, false),
+                Some(Item::Value(message)) => message_view(&message, true),
                 Some(Item::Synced { unreached }) => {
                     Heard::Synced { unreached: self.labels.names(&self.node, &unreached).await }
                 }
@@ -171,17 +174,17 @@ impl ListenStream {
                 Some(_) => continue,
             };
             self.has_ended = heard == Heard::Shutdown || (self.once && matches!(heard, Heard::Synced { .. }));
-            line(heard, &mut batch);
+            write_json_line(heard, &mut batch);
         }
         (!batch.is_empty()).then_some(batch)
     }
 }
 
-fn heard(message: &Message, last_value: bool) -> Heard {
+fn message_view(message: &Message, last_value: bool) -> Heard {
     Heard::Message {
         topic: message.topic().to_string(),
         id: message.id().to_string(),
-        content: content(message.payload()),
+        content: payload_view(message.payload()),
         retained: message.is_retained(),
         last_value,
         unix_ms: message.unix_us() / 1000,
@@ -215,20 +218,20 @@ impl Labels {
     }
 }
 
-pub(super) fn content(bytes: &[u8]) -> Payload {
+pub(super) fn payload_view(bytes: &[u8]) -> Payload {
     match str::from_utf8(bytes) {
         Ok(text) => Payload { payload: Some(text.to_owned()), payload_base64: None },
         Err(_) => Payload { payload: None, payload_base64: Some(BASE64.encode(bytes)) },
     }
 }
 
-pub(super) fn line(view: impl View, out: &mut Vec<u8>) {
+pub(super) fn write_json_line(view: impl View, out: &mut Vec<u8>) {
     serde_json::to_writer(&mut *out, &view.enveloped()).expect("views have text keys and finite numbers");
     out.push(b'\n');
 }
 
 /// A streaming response of JSON lines. When the server stops, the response ends after the batches that are ready.
-pub(super) fn lines(shared: &Shared, batches: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
+pub(super) fn json_lines_response(shared: &Shared, batches: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
     let state = (Box::pin(batches), shared.stopping.clone());
     let body = stream::unfold(state, async |(mut batches, stopping)| {
         let batch = tokio::select! {
@@ -257,7 +260,7 @@ pub(super) fn arguments(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
     pairs.map(decode).collect()
 }
 
-pub(super) fn flag(key: &str, value: &str) -> Result<bool, ApiError> {
+pub(super) fn parse_flag(key: &str, value: &str) -> Result<bool, ApiError> {
     match value {
         "" | "true" | "1" => Ok(true),
         "false" | "0" => Ok(false),
@@ -265,7 +268,7 @@ pub(super) fn flag(key: &str, value: &str) -> Result<bool, ApiError> {
     }
 }
 
-pub(super) fn duration(key: &str, value: &str) -> Result<Duration, ApiError> {
+pub(super) fn parse_duration(key: &str, value: &str) -> Result<Duration, ApiError> {
     let year = Duration::from_secs(365 * 86_400);
     text::duration(value)
         .map(|time| time.min(year))

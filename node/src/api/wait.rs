@@ -8,8 +8,8 @@ use tokio::time::timeout;
 use super::{
     Shared,
     error::ApiError,
-    query::{self, name},
-    shown,
+    json_view,
+    query::{self, name_after},
 };
 use crate::{NodeError, TrackName, net::wait::Condition, views::checkup::Waited};
 
@@ -35,7 +35,7 @@ pub(crate) fn parse_condition(text: &str) -> Result<Condition, String> {
 }
 
 pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    let text = name(&uri, "/v1/wait/")?;
+    let text = name_after(&uri, "/v1/wait/")?;
     let condition = parse_condition(&text).map_err(|error| ApiError::bad_argument(error, "write /v1/wait/peers=3"))?;
     let limit = query::timeout(&uri)?.unwrap_or(TIMEOUT);
     let waited = tokio::select! {
@@ -49,7 +49,7 @@ pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Respo
         }
         Err(_) => shared.node.missing(&condition).await?,
     };
-    Ok(shown(Waited { condition: text, met: missing.is_none(), missing }))
+    Ok(json_view(Waited { condition: text, met: missing.is_none(), missing }))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The log. A thread of its own writes it to standard error, and the last lines are kept in memory for the API.
+//! The log. A dedicated thread writes it to standard error, and the last lines are kept in memory for the API.
 
 mod spool;
 
@@ -29,21 +29,21 @@ const BYTES_MAX: usize = 512 * 1024;
 const LINE_CHARS_MAX: usize = 1_024;
 
 /// The most recent log lines of the whole process.
-static KEPT: Mutex<Kept> = Mutex::new(Kept { lines: VecDeque::new(), bytes: 0 });
+static RECENT_LINES: Mutex<RecentLines> = Mutex::new(RecentLines { lines: VecDeque::new(), bytes: 0 });
 
-/// Lines on their way to standard error; `None` if no thread could be started for them.
+/// The queue of lines for standard error. `None` if its writer thread could not be started.
 static SPOOL: OnceLock<Option<Arc<Spool>>> = OnceLock::new();
 
 #[derive(Debug)]
-struct Kept {
+struct RecentLines {
     lines: VecDeque<String>,
     bytes: usize,
 }
 
-impl Kept {
+impl RecentLines {
     fn push(&mut self, text: &str) {
         for line in text.lines() {
-            let line = plain(&line.chars().take(LINE_CHARS_MAX).collect::<String>());
+            let line = without_controls(&line.chars().take(LINE_CHARS_MAX).collect::<String>());
             self.bytes += line.len();
             self.lines.push_back(line);
         }
@@ -99,8 +99,8 @@ impl Write for Line {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
         let text = without_secrets(&text);
-        lock(&KEPT).push(&text);
-        let text = self.priority.map(|priority| prioritized(priority, &text)).unwrap_or(text);
+        lock(&RECENT_LINES).push(&text);
+        let text = self.priority.map(|priority| with_priority(priority, &text)).unwrap_or(text);
         match SPOOL.get_or_init(|| Spool::start(io::stderr()).ok()) {
             Some(spool) => spool.push(&text),
             None => io::stderr().write_all(text.as_bytes())?,
@@ -118,29 +118,29 @@ pub(crate) fn drain() -> bool {
     SPOOL.get().and_then(Option::as_ref).is_none_or(|spool| spool.drain())
 }
 
-/// Formats a message from outside the log for standard error.
+/// Formats an error message that is printed directly to standard error, not through the log.
 pub(crate) fn error_text(message: &str) -> String {
     let message = without_secrets(message);
-    if is_journal() { prioritized(ERROR, &message) } else { message }
+    if is_journal() { with_priority(ERROR, &message) } else { message }
 }
 
-/// A text without mesh keys, invitations, and the logins of cameras.
+/// Masks mesh keys, invitations and camera logins in `text`.
 fn without_secrets(text: &str) -> String {
     without_logins(&admission::without_secrets(text)).into_owned()
 }
 
 /// Prefixes each line of `text` with `priority`, in the format of the journal (sd-daemon(3)).
-fn prioritized(priority: u8, text: &str) -> String {
+fn with_priority(priority: u8, text: &str) -> String {
     text.split_inclusive('\n').map(|line| format!("<{priority}>{line}")).collect()
 }
 
 /// The last lines, the oldest first.
 pub(crate) fn lines() -> Vec<String> {
-    lock(&KEPT).lines.iter().cloned().collect()
+    lock(&RECENT_LINES).lines.iter().cloned().collect()
 }
 
 /// A line without colours and other control characters.
-fn plain(line: &str) -> String {
+fn without_controls(line: &str) -> String {
     let mut plain = String::with_capacity(line.len());
     let mut escaped = false;
     for c in line.chars() {
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_kept_within_bounds() {
-        let mut kept = Kept { lines: VecDeque::new(), bytes: 0 };
+        let mut kept = RecentLines { lines: VecDeque::new(), bytes: 0 };
         for nth in 0..5_000 {
             kept.push(&format!("line {nth}\n"));
         }
@@ -174,12 +174,12 @@ mod tests {
 
     #[test]
     fn the_journal_gets_a_priority_a_line() {
-        assert_eq!(prioritized(4, "a\nb\n"), "<4>a\n<4>b\n");
-        assert_eq!(prioritized(3, "a"), "<3>a");
+        assert_eq!(with_priority(4, "a\nb\n"), "<4>a\n<4>b\n");
+        assert_eq!(with_priority(3, "a"), "<3>a");
     }
 
     #[test]
     fn colours_are_not_kept() {
-        assert_eq!(plain("\u{1b}[2m12:00\u{1b}[0m \u{1b}[32m INFO\u{1b}[0m a\tb\u{7}"), "12:00  INFO a b?");
+        assert_eq!(without_controls("\u{1b}[2m12:00\u{1b}[0m \u{1b}[32m INFO\u{1b}[0m a\tb\u{7}"), "12:00  INFO a b?");
     }
 }

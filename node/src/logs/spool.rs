@@ -10,11 +10,11 @@ use std::{
 use crate::net::system::lock;
 
 /// Maximum number of queued bytes, not counting the batch that is being written. Further lines are dropped and counted.
-const WAITING_BYTES_MAX: usize = 2 * 1024 * 1024;
+const QUEUED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// At exit, the program waits this long for the reader to accept another line.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A queue of log lines, which a thread of its own writes to the output.
+/// A queue of log lines, which a dedicated thread writes to the output.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     state: Mutex<State>,
@@ -23,9 +23,9 @@ pub(super) struct Spool {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: String,
+    queued: String,
     /// Bytes that were accepted and are not written yet.
-    unwritten: usize,
+    unwritten_bytes: usize,
     dropped: u64,
 }
 
@@ -41,11 +41,11 @@ impl Spool {
     /// Queues an event. Never waits for the output.
     pub(super) fn push(&self, text: &str) {
         let mut state = lock(&self.state);
-        if state.waiting.len() + text.len() > WAITING_BYTES_MAX {
+        if state.queued.len() + text.len() > QUEUED_BYTES_MAX {
             state.dropped += 1;
         } else {
-            state.waiting.push_str(text);
-            state.unwritten += text.len();
+            state.queued.push_str(text);
+            state.unwritten_bytes += text.len();
         }
         self.changed.notify_all();
     }
@@ -53,9 +53,9 @@ impl Spool {
     /// Waits until all lines are written. Returns `false` if the output stalls.
     pub(super) fn drain(&self) -> bool {
         let mut state = lock(&self.state);
-        while state.unwritten > 0 {
-            let before = state.unwritten;
-            let waited = self.changed.wait_timeout_while(state, DRAIN_TIMEOUT, |state| state.unwritten >= before);
+        while state.unwritten_bytes > 0 {
+            let before = state.unwritten_bytes;
+            let waited = self.changed.wait_timeout_while(state, DRAIN_TIMEOUT, |state| state.unwritten_bytes >= before);
             let (after, wait) = waited.unwrap_or_else(PoisonError::into_inner);
             if wait.timed_out() {
                 return false;
@@ -67,9 +67,9 @@ impl Spool {
 
     fn write_to(&self, mut output: impl Write) {
         loop {
-            let waited = self.changed.wait_while(lock(&self.state), |state| state.waiting.is_empty());
+            let waited = self.changed.wait_while(lock(&self.state), |state| state.queued.is_empty());
             let mut state = waited.unwrap_or_else(PoisonError::into_inner);
-            let (text, dropped) = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.dropped));
+            let (text, dropped) = (std::mem::take(&mut state.queued), std::mem::take(&mut state.dropped));
             drop(state);
             if dropped > 0 {
                 tracing::warn!(dropped, "log lines were dropped, because standard error was not read in time");
@@ -78,7 +78,7 @@ impl Spool {
             for line in text.split_inclusive('\n') {
                 // The node runs on if the output is gone.
                 let _ = output.write_all(line.as_bytes());
-                lock(&self.state).unwritten -= line.len();
+                lock(&self.state).unwritten_bytes -= line.len();
                 self.changed.notify_all();
             }
         }
@@ -95,14 +95,14 @@ mod tests {
     fn an_output_that_nobody_reads_holds_nobody_up_and_gets_the_first_lines_later() {
         let (reader, writer) = io::pipe().expect("a pipe");
         let spool = Spool::start(writer).expect("a thread");
-        let (line, lines) = (|number: usize| format!("{number:01023}"), 4 * WAITING_BYTES_MAX / 1024);
+        let (line, lines) = (|number: usize| format!("{number:01023}"), 4 * QUEUED_BYTES_MAX / 1024);
         (0..lines).for_each(|number| spool.push(&(line(number) + "\n")));
         assert!(!spool.drain());
-        let unwritten = lock(&spool.state).unwritten;
-        assert!(unwritten <= 2 * WAITING_BYTES_MAX && lock(&spool.state).dropped > 0);
+        let unwritten_bytes = lock(&spool.state).unwritten_bytes;
+        assert!(unwritten_bytes <= 2 * QUEUED_BYTES_MAX && lock(&spool.state).dropped > 0);
 
-        let read = BufReader::new(reader).lines().take(WAITING_BYTES_MAX / 1024).map(|line| line.expect("text"));
-        assert!(read.eq((0..WAITING_BYTES_MAX / 1024).map(line)));
+        let read = BufReader::new(reader).lines().take(QUEUED_BYTES_MAX / 1024).map(|line| line.expect("text"));
+        assert!(read.eq((0..QUEUED_BYTES_MAX / 1024).map(line)));
         while !spool.drain() {}
     }
 }

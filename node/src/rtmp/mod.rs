@@ -1,4 +1,4 @@
-//! RTMP as encoders push it: OBS, ffmpeg, cameras with a field for an address and a stream key.
+//! RTMP ingest from encoders: OBS, ffmpeg, and cameras that can push to an address with a stream key.
 //!
 //! [`Session`] is the protocol of one connection without IO. The server publishes each pushed stream as a track of MPEG-TS.
 

@@ -33,7 +33,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// An encoder's rate limit in bytes per second, and its initial burst.
 const BYTES_PER_S: f64 = 25e6;
 const BURST_BYTES: f64 = 25e6;
-/// The timeout for a silent encoder, after which its track is free again. Also the time allowed for sending `publish`.
+/// An encoder that is silent for this long is disconnected, which frees its track. It must also send `publish` in this time.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -149,9 +149,9 @@ struct Encoder {
     key: Option<blake3::Hash>,
     session: Session,
     publication: Option<Publication>,
-    /// Whether the encoder has ended its stream. It must then close the connection itself, or some encoders report an
-    /// error.
-    has_said_goodbye: bool,
+    /// Whether the encoder has ended its stream. The server then waits for the encoder to close the connection: some
+    /// encoders report an error if the server closes first.
+    has_ended_stream: bool,
 }
 
 impl Encoder {
@@ -163,7 +163,7 @@ impl Encoder {
             key,
             session: Session::default(),
             publication: None,
-            has_said_goodbye: false,
+            has_ended_stream: false,
         }
     }
 
@@ -172,7 +172,7 @@ impl Encoder {
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
         self.unpublish().await;
         let Err(error) = result else { return };
-        if self.has_said_goodbye && track.is_none() && !matches!(error, SessionError::Refused(..)) {
+        if self.has_ended_stream && track.is_none() && !matches!(error, SessionError::Refused(..)) {
             return;
         }
         tracing::warn!(from = %self.from, track, "a pushed stream ended: {error}");
@@ -236,7 +236,7 @@ impl Encoder {
                     }
                     Ask::End if self.publication.is_some() => {
                         self.unpublish().await;
-                        (self.has_said_goodbye, idle_since) = (true, Instant::now());
+                        (self.has_ended_stream, idle_since) = (true, Instant::now());
                     }
                     Ask::End => {}
                 }
@@ -253,7 +253,7 @@ impl Encoder {
         if self.publication.is_some() {
             return Err(SessionError::Refused(Refusal::BadName, "one stream a connection".to_owned()));
         }
-        let (track, key) = wanted(path);
+        let (track, key) = split_path(path);
         if !may_push(self.from, self.key, key) {
             let why = "from another machine the stream key needs ?key= and the key of --rtmp-key";
             return Err(SessionError::Refused(Refusal::Denied, why.to_owned()));
@@ -271,7 +271,7 @@ impl Encoder {
 
 /// Splits a path such as `live/cam/1?key=secret` into track and key. The first segment is ignored, since encoders
 /// require an application name.
-fn wanted(path: &str) -> (&str, Option<&str>) {
+fn split_path(path: &str) -> (&str, Option<&str>) {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let track = path.split_once('/').map_or(path, |(_, track)| track);
     (track.trim_matches('/'), query.split('&').find_map(|pair| pair.strip_prefix("key=")))
@@ -288,20 +288,20 @@ struct Publication {
     publisher: Publisher,
     pushed: Pushed,
     /// The number of left-out streams already logged.
-    logged: usize,
+    left_out_logged: usize,
     cutter: Cutter,
 }
 
 impl Publication {
     fn new(track: TrackName, publisher: Publisher) -> Self {
-        Self { track, publisher, pushed: Pushed::default(), logged: 0, cutter: Cutter::new(OBJECT_BYTES) }
+        Self { track, publisher, pushed: Pushed::default(), left_out_logged: 0, cutter: Cutter::new(OBJECT_BYTES) }
     }
 
     /// Publishes the pending output.
     async fn forward(&mut self) -> Result<(), NodeError> {
-        for name in &self.pushed.left_out()[self.logged..] {
+        for name in &self.pushed.left_out()[self.left_out_logged..] {
             tracing::warn!(track = %self.track, "left out of a pushed stream: {name}");
-            self.logged += 1;
+            self.left_out_logged += 1;
         }
         let out = self.pushed.output();
         if !out.is_empty() {
@@ -330,11 +330,11 @@ mod tests {
 
     #[test]
     fn track_is_behind_the_first_part_of_the_path() {
-        assert_eq!(wanted("live/cam/1"), ("cam/1", None));
-        assert_eq!(wanted("live/cam/1?key=a"), ("cam/1", Some("a")));
-        assert_eq!(wanted("live/cam?x=1&key=a=b"), ("cam", Some("a=b")));
-        assert_eq!(wanted("live"), ("live", None));
-        assert_eq!(wanted("/cam"), ("cam", None));
+        assert_eq!(split_path("live/cam/1"), ("cam/1", None));
+        assert_eq!(split_path("live/cam/1?key=a"), ("cam/1", Some("a")));
+        assert_eq!(split_path("live/cam?x=1&key=a=b"), ("cam", Some("a=b")));
+        assert_eq!(split_path("live"), ("live", None));
+        assert_eq!(split_path("/cam"), ("cam", None));
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub struct RtspAddress {
     login: Option<Box<(String, String)>>,
 }
 
-/// The error for an invalid camera address. It does not quote the text.
+/// The error for an invalid camera address. It does not quote the address, which may hold a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is no address of a camera: behind rtsp come HOST/PATH or USER:PASSWORD@HOST/PATH, in a password %40 for @, %2F for / and \

@@ -33,9 +33,9 @@ impl Connection {
         Self { address, stream, session: None, messages, buffer, outgoing: Vec::new(), sequence: 0, login: None }
     }
 
-    /// Sends a request, once more if the camera asks for a login, and waits for the answer. Packets before that answer go
-    /// to `early`.
-    pub(super) async fn ask(
+    /// Sends a request and returns the response. Repeats the request once if the camera asks for a login.
+    /// Packets that arrive before the response are passed to `early`.
+    pub(super) async fn send_request(
         &mut self,
         method: &str,
         url: &str,
@@ -46,7 +46,7 @@ impl Connection {
         self.queue(method, url, headers);
         loop {
             match self.next().await? {
-                Message::Response(response) if std::mem::take(&mut may_log_in) && self.take_challenge(&response) => {
+                Message::Response(response) if std::mem::take(&mut may_log_in) && self.store_challenge(&response) => {
                     self.queue(method, url, headers);
                 }
                 Message::Response(response) => return Ok(response),
@@ -56,7 +56,7 @@ impl Connection {
     }
 
     /// Stores the authentication challenge of `response` for later requests. Returns `false` if it has no supported one.
-    pub(super) fn take_challenge(&mut self, response: &Response) -> bool {
+    pub(super) fn store_challenge(&mut self, response: &Response) -> bool {
         let challenges = response.headers("www-authenticate").filter(|_| response.status == 401);
         let login = challenges.fold(PasswordClient::builder(), |builder, text| builder.challenges(text)).build();
         login.map(|login| self.login = Some(login)).is_ok()
@@ -90,25 +90,25 @@ impl Connection {
         let _ = self.stream.try_write(&self.outgoing);
     }
 
-    /// Writes the queued requests, and gives the next message. Cancel-safe.
+    /// Writes the queued requests, and returns the next message. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Message, RtspError> {
         loop {
             while !self.outgoing.is_empty() {
-                let written = self.stream.write(&self.outgoing).await.map_err(|error| self.broken(&error))?;
+                let written = self.stream.write(&self.outgoing).await.map_err(|error| self.protocol_error(&error))?;
                 self.outgoing.drain(..written);
             }
             let malformed = |error| RtspError::Protocol(self.address.clone(), format!("{error}"));
             if let Some(message) = self.messages.next_message().map_err(malformed)? {
                 return Ok(message);
             }
-            match self.stream.read(&mut self.buffer).await.map_err(|error| self.broken(&error))? {
+            match self.stream.read(&mut self.buffer).await.map_err(|error| self.protocol_error(&error))? {
                 0 => return Err(RtspError::Ended(self.address.clone())),
                 length => self.messages.push(&self.buffer[..length]),
             }
         }
     }
 
-    pub(super) fn broken(&self, error: &io::Error) -> RtspError {
+    pub(super) fn protocol_error(&self, error: &io::Error) -> RtspError {
         RtspError::Protocol(self.address.clone(), error.to_string())
     }
 }

@@ -1,7 +1,7 @@
 //! The RTSP client for cameras.
 //!
-//! Packets are interleaved in the RTSP connection, which passes any firewall that RTSP passes. UDP is used if the
-//! camera refuses that. The packets are converted to MPEG-TS.
+//! RTP packets are interleaved in the RTSP connection, so they need no other open port in a firewall. UDP is used if the
+//! camera refuses interleaving. The packets are converted to MPEG-TS.
 
 mod address;
 mod connection;
@@ -28,7 +28,7 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A camera that sends no video or audio for this long is gone, even if it sends other messages.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The session timeout in seconds, unless the camera names a shorter one (RFC 2326, 12.37).
-const SESSION_S: u64 = 60;
+const SESSION_TIMEOUT_S: u64 = 60;
 /// Maximum number of packets buffered before the response to `PLAY`.
 const EARLY_PACKETS_MAX: usize = 256;
 
@@ -64,13 +64,13 @@ pub struct Camera {
     connection: Connection,
     ip: IpAddr,
     ports: Ports,
-    /// The channel of each stream's RTP. Its RTCP has the next one.
+    /// The RTP channel of each stream. The stream's RTCP uses the next higher channel.
     channels: Vec<u8>,
-    /// The address of the session.
+    /// The control URL of the session.
     url: String,
     receiver: Receiver,
     left_out: Vec<String>,
-    played: Instant,
+    play_started: Instant,
     /// The deadline for the next video or audio packet.
     deadline: Instant,
     /// The keep-alive request: its method, its interval, and the time at which it is next due.
@@ -99,8 +99,9 @@ impl Camera {
 
     async fn begin(mut connection: Connection, ip: IpAddr) -> Result<Self, RtspError> {
         let address = connection.address.clone();
-        let described = connection.ask("DESCRIBE", address.url().as_str(), "Accept: application/sdp\r\n", drop).await?;
-        let described = successful(&address, described)?;
+        let described =
+            connection.send_request("DESCRIBE", address.url().as_str(), "Accept: application/sdp\r\n", drop).await?;
+        let described = require_success(&address, described)?;
         let description =
             Description::read(&described.body).map_err(|codecs| RtspError::Codecs(address.clone(), codecs))?;
         let base = described.header("content-base").or(described.header("content-location"));
@@ -114,9 +115,9 @@ impl Camera {
             url: control_url(&base, description.control.as_deref()),
             receiver: Receiver::new(&description),
             left_out: description.left_out,
-            played: now,
+            play_started: now,
             deadline: now,
-            keep_alive: ("GET_PARAMETER", Duration::from_secs(SESSION_S / 2), now),
+            keep_alive: ("GET_PARAMETER", Duration::from_secs(SESSION_TIMEOUT_S / 2), now),
         };
         for medium in &description.media {
             camera.set_up(&control_url(&base, medium.control.as_deref())).await?;
@@ -130,7 +131,7 @@ impl Camera {
         let (mut channel, mut answer) = (2 * self.channels.len() as u8, None);
         if self.ports.is_empty() {
             let transport = format!("Transport: RTP/AVP/TCP;unicast;interleaved={channel}-{}\r\n", channel + 1);
-            let response = self.connection.ask("SETUP", url, &transport, drop).await?;
+            let response = self.connection.send_request("SETUP", url, &transport, drop).await?;
             answer = Some(response).filter(|response| channel > 0 || matches!(response.status, 200..300 | 401 | 403));
         }
         let response = match answer {
@@ -140,21 +141,24 @@ impl Camera {
                 response
             }
             None => {
-                let local = self.connection.stream.local_addr().map_err(|error| self.connection.broken(&error))?;
-                let port = self.ports.open_pair(local.ip()).await.map_err(|error| self.connection.broken(&error))?;
+                let local =
+                    self.connection.stream.local_addr().map_err(|error| self.connection.protocol_error(&error))?;
+                let port =
+                    self.ports.open_pair(local.ip()).await.map_err(|error| self.connection.protocol_error(&error))?;
                 let transport = format!("Transport: RTP/AVP;unicast;client_port={port}-{}\r\n", port + 1);
-                self.connection.ask("SETUP", url, &transport, drop).await?
+                self.connection.send_request("SETUP", url, &transport, drop).await?
             }
         };
         if response.status == 461 {
             let text = "it sends neither over TCP nor by UDP to one receiver".to_owned();
             return Err(RtspError::Protocol(self.connection.address.clone(), text));
         }
-        let response = successful(&self.connection.address, response)?;
+        let response = require_success(&self.connection.address, response)?;
         if let (Some(session), None) = (response.header("session"), &self.connection.session) {
             self.connection.session = session.split(';').next().map(|id| id.trim().replace(char::is_control, ""));
-            let seconds = parameter(session, "timeout").and_then(|seconds| seconds.parse().ok()).unwrap_or(SESSION_S);
-            self.keep_alive.1 = Duration::from_secs(seconds.clamp(2, SESSION_S)) / 2;
+            let seconds =
+                parameter(session, "timeout").and_then(|seconds| seconds.parse().ok()).unwrap_or(SESSION_TIMEOUT_S);
+            self.keep_alive.1 = Duration::from_secs(seconds.clamp(2, SESSION_TIMEOUT_S)) / 2;
         }
         self.channels.push(channel);
         Ok(())
@@ -163,11 +167,12 @@ impl Camera {
     async fn play(&mut self) -> Result<(), RtspError> {
         let mut early = Vec::new();
         let keep = |packet| early.extend((early.len() < EARLY_PACKETS_MAX).then_some(packet));
-        let response = self.connection.ask("PLAY", &self.url, "Range: npt=0.000-\r\n", keep).await?;
-        let response = successful(&self.connection.address, response)?;
+        let response = self.connection.send_request("PLAY", &self.url, "Range: npt=0.000-\r\n", keep).await?;
+        let response = require_success(&self.connection.address, response)?;
         self.receiver.announce(response.header("rtp-info").unwrap_or_default());
-        self.played = Instant::now();
-        (self.deadline, self.keep_alive.2) = (self.played + SILENCE_TIMEOUT, self.played + self.keep_alive.1);
+        self.play_started = Instant::now();
+        (self.deadline, self.keep_alive.2) =
+            (self.play_started + SILENCE_TIMEOUT, self.play_started + self.keep_alive.1);
         early.into_iter().for_each(|packet| self.handle_message(packet));
         Ok(())
     }
@@ -209,7 +214,7 @@ impl Camera {
         match message {
             // A keep-alive response. Adopt a new challenge, or fall back to `OPTIONS` if the method was rejected.
             Message::Response(response) => {
-                if !self.connection.take_challenge(&response) && response.status >= 400 {
+                if !self.connection.store_challenge(&response) && response.status >= 400 {
                     self.keep_alive.0 = "OPTIONS";
                 }
             }
@@ -217,7 +222,7 @@ impl Camera {
                 let index = |channel| self.channels.iter().position(|known| *known == channel);
                 let had_lost = self.receiver.has_lost();
                 if let Some(index) = index(channel) {
-                    if self.receiver.packet(index, &packet, self.played.elapsed()) {
+                    if self.receiver.packet(index, &packet, self.play_started.elapsed()) {
                         self.deadline = Instant::now() + SILENCE_TIMEOUT;
                     }
                 } else if let Some(index) = index(channel.wrapping_sub(1)) {
@@ -249,7 +254,7 @@ fn control_url(base: &Url, control: Option<&str>) -> String {
 }
 
 /// Returns `response` if its status is 2xx, and otherwise the matching error.
-fn successful(address: &RtspAddress, response: Response) -> Result<Response, RtspError> {
+fn require_success(address: &RtspAddress, response: Response) -> Result<Response, RtspError> {
     match response.status {
         200..300 => Ok(response),
         401 | 403 => Err(RtspError::Denied(address.clone())),

@@ -10,7 +10,7 @@ use std::{
 use socket2::SockRef;
 use tokio::{io::ReadBuf, net::UdpSocket};
 
-/// Attempts to find two free ports in a row.
+/// Maximum number of attempts to find two consecutive free ports.
 const ATTEMPTS: usize = 32;
 /// Receive buffer size in bytes, enough for a key frame's burst. The system may grant less.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
@@ -23,7 +23,7 @@ pub(super) struct Ports {
     sockets: Vec<UdpSocket>,
     buffer: Vec<u8>,
     /// The index of the socket polled last. Polling is round-robin, so that a busy socket cannot starve the others.
-    turn: usize,
+    last_polled: usize,
 }
 
 impl Ports {
@@ -57,11 +57,11 @@ impl Ports {
 
     fn poll(&mut self, context: &mut Context<'_>, camera: IpAddr) -> Poll<Option<(u8, Vec<u8>)>> {
         for _ in 0..self.sockets.len() {
-            self.turn = (self.turn + 1) % self.sockets.len();
+            self.last_polled = (self.last_polled + 1) % self.sockets.len();
             let mut buffer = ReadBuf::new(&mut self.buffer);
-            if let Poll::Ready(from) = self.sockets[self.turn].poll_recv_from(context, &mut buffer) {
+            if let Poll::Ready(from) = self.sockets[self.last_polled].poll_recv_from(context, &mut buffer) {
                 let is_camera = from.is_ok_and(|from| from.ip() == camera);
-                return Poll::Ready(is_camera.then(|| (self.turn as u8, buffer.filled().to_vec())));
+                return Poll::Ready(is_camera.then(|| (self.last_polled as u8, buffer.filled().to_vec())));
             }
         }
         Poll::Pending

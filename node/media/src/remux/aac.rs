@@ -40,7 +40,7 @@ impl Adts {
         let mut data = &frame[if frame[1] & 1 == 1 { HEAD_BYTES } else { HEAD_BYTES + 2 }..];
         let mut config = Bytes::from(vec![object_type << 3 | rate_index >> 1, rate_index << 7 | layout << 3]);
         if layout == 0 {
-            let (mut bits, mut out) = (Bits::new(data), Writer::behind(config.to_vec()));
+            let (mut bits, mut out) = (Bits::new(data), Writer::appending_to(config.to_vec()));
             if bits.number(3) == Some(PCE) && copy_pce(&mut bits, &mut out).is_some() {
                 (data, self.pce_config) = (bits.rest(), Some(out.finish().into()));
             }

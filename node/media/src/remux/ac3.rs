@@ -4,12 +4,12 @@
 use super::{
     bits::{Bits, Writer},
     frames::{Frame, HEAD_BYTES},
-    gather::Gather,
+    gather::EventQueue,
     mp4_out::{put_box, sound_stream},
 };
 
 const RATES: [u32; 3] = [48_000, 44_100, 32_000];
-/// The bit rates of AC-3 in kbit/s, by half of the frame size code.
+/// The bit rates of AC-3 in kbit/s. The index is the frame size code divided by 2.
 const BIT_RATES: [u32; 19] = [32, 40, 48, 56, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 576, 640];
 /// The number of full-range channels, by audio coding mode.
 const CHANNELS: [u16; 8] = [2, 1, 2, 3, 3, 4, 4, 5];
@@ -37,14 +37,14 @@ const fn version(head: &[u8; HEAD_BYTES]) -> u8 {
 
 /// Parses a whole frame. Frames of additional substreams are dropped: the first substream is a complete program of up
 /// to 5.1 channels.
-pub(super) fn frame<'a>(gather: &mut Gather, bytes: &'a [u8]) -> Option<Frame<'a>> {
+pub(super) fn frame<'a>(queue: &mut EventQueue, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let head = bytes.first_chunk()?;
     if version(head) <= 8 {
         return ac3_frame(bytes);
     }
     let (is_dependent, substream) = (head[2] >> 6 == 1, head[2] >> 3 & 7);
     if is_dependent || substream > 0 {
-        gather.leave_out("further channels of E-AC-3 sound");
+        queue.leave_out("further channels of E-AC-3 sound");
         return None;
     }
     eac3_frame(bytes)

@@ -15,8 +15,8 @@ const STAMPS_MAX: usize = 16;
 /// The presentation and decoding timestamps of a picture, in ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
-    pub(super) shown: i64,
-    pub(super) decoded: Option<i64>,
+    pub(super) pts: i64,
+    pub(super) dts: Option<i64>,
 }
 
 /// A picture or field with its preceding NAL units, in annex B format.
@@ -42,7 +42,7 @@ pub(super) struct Splitter {
     stamp: Option<Stamp>,
     /// Timestamps not yet assigned to an access unit, with their offsets in `buffer`.
     stamps: VecDeque<(usize, Stamp)>,
-    newest: Option<Stamp>,
+    last_stamp: Option<Stamp>,
 }
 
 impl Splitter {
@@ -55,14 +55,14 @@ impl Splitter {
             boundary: None,
             stamp: None,
             stamps: VecDeque::new(),
-            newest: None,
+            last_stamp: None,
         }
     }
 
     /// Records a timestamp at the current offset. Ignores repeats: some muxers send the timestamp with each part of a
     /// picture.
     pub(super) fn stamp(&mut self, stamp: Stamp) {
-        if self.newest.replace(stamp) == Some(stamp) {
+        if self.last_stamp.replace(stamp) == Some(stamp) {
             return;
         }
         if self.stamps.len() == STAMPS_MAX {
@@ -84,7 +84,7 @@ impl Splitter {
 
     /// Drops the incomplete access unit.
     pub(super) fn lose(&mut self) {
-        *self = Self { newest: self.newest, ..Self::new(self.codec) };
+        *self = Self { last_stamp: self.last_stamp, ..Self::new(self.codec) };
     }
 
     /// The next access unit whose end is known.
@@ -121,9 +121,9 @@ impl Splitter {
         self.has_slice.then(|| self.split(end, end))
     }
 
-    /// Ends the access unit at offset `end`. The next access unit may take a timestamp up to offset `seen`.
-    fn split(&mut self, end: usize, seen: usize) -> AccessUnit {
-        let next = self.take_stamp(end).or_else(|| self.take_stamp(seen));
+    /// Ends the access unit at offset `end`. The next access unit may take a timestamp up to offset `stamp_limit`.
+    fn split(&mut self, end: usize, stamp_limit: usize) -> AccessUnit {
+        let next = self.take_stamp(end).or_else(|| self.take_stamp(stamp_limit));
         let rest = self.buffer.split_off(end);
         self.stamps.iter_mut().for_each(|(at, _)| *at -= end);
         (self.scanned, self.has_slice, self.boundary) = (0, false, None);

@@ -71,7 +71,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) const fn behind(bytes: Vec<u8>) -> Self {
+    pub(super) const fn appending_to(bytes: Vec<u8>) -> Self {
         Self { bytes, free: 0 }
     }
 

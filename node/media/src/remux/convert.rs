@@ -4,7 +4,7 @@ use super::{
     super::{HEADER_BYTES_MAX, packets::Packets},
     Event, Kind, Mp4Writer, RemuxError, Sample, TsWriter,
     follower::{Follower, Unplayable},
-    look::Look,
+    geometry::Geometry,
 };
 
 /// Duration of a fragment, in ticks: 80 ms. Shorter fragments cost more bytes, longer ones more delay.
@@ -25,8 +25,8 @@ enum Writer {
     Ts { writer: Option<TsWriter>, route: TsRoute, left_out: Vec<String> },
 }
 
-/// The route of MPEG-TS output. A source with unknown codecs is passed through; any other is remuxed onto one time
-/// line.
+/// How MPEG-TS output is produced. A source is passed through if remuxing might lose some of its streams.
+/// Any other source is remuxed onto one time line.
 #[derive(Debug)]
 enum TsRoute {
     /// The program tables have not arrived yet. Holds the bytes received so far.
@@ -35,14 +35,14 @@ enum TsRoute {
     Remux,
 }
 
-/// Writer of events as short fragments of MP4. A key frame begins a fragment.
+/// Writes demuxed events as short MP4 fragments. A key frame begins a fragment.
 #[derive(Debug, Default)]
 pub(super) struct Fragmenter {
     writer: Option<Mp4Writer>,
     held: Vec<Sample>,
     held_bytes: usize,
     /// Whether the audio of a source with video is dropped.
-    is_mute: bool,
+    drops_audio: bool,
 }
 
 impl Converter {
@@ -52,12 +52,12 @@ impl Converter {
         Self { follower: Follower::default(), writer: Writer::Mp4(Fragmenter::default()) }
     }
 
-    /// A converter to fragmented MP4 that drops the audio, for a player that would fail at its codec.
+    /// A converter to fragmented MP4 that drops the audio, for a player that does not support the audio codec.
     #[must_use]
     pub fn to_mute_mp4() -> Self {
         Self {
             follower: Follower::default(),
-            writer: Writer::Mp4(Fragmenter { is_mute: true, ..Fragmenter::default() }),
+            writer: Writer::Mp4(Fragmenter { drops_audio: true, ..Fragmenter::default() }),
         }
     }
 
@@ -142,9 +142,9 @@ impl Converter {
                 _ => *route = TsRoute::Remux,
             }
         }
-        while let Some((event, look)) = self.follower.next() {
+        while let Some((event, geometry)) = self.follower.next() {
             match (&mut self.writer, event) {
-                (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, look),
+                (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, geometry),
                 (Writer::Ts { writer, route: TsRoute::PassThrough(_), .. }, Event::Streams(streams)) => {
                     // The follower does not announce the same streams again for a later source, so create the writer now.
                     *writer = Some(TsWriter::new(streams));
@@ -165,7 +165,7 @@ impl Converter {
                 }
                 (Writer::Ts { writer, .. }, Event::Sample(sample)) => {
                     if let Some(writer) = writer {
-                        writer.look = look;
+                        writer.geometry = geometry;
                         writer.write(out, &sample);
                     }
                 }
@@ -176,11 +176,11 @@ impl Converter {
 }
 
 impl Fragmenter {
-    pub(super) fn write(&mut self, out: &mut Vec<u8>, event: Event, look: Look) {
+    pub(super) fn write(&mut self, out: &mut Vec<u8>, event: Event, geometry: Geometry) {
         match event {
             Event::Streams(mut streams) => {
                 self.flush(out);
-                streams.sound.take_if(|_| self.is_mute && streams.video.is_some());
+                streams.sound.take_if(|_| self.drops_audio && streams.video.is_some());
                 let writer = match &mut self.writer {
                     Some(writer) => {
                         writer.change(streams);
@@ -188,7 +188,7 @@ impl Fragmenter {
                     }
                     none => none.insert(Mp4Writer::new(streams)),
                 };
-                writer.look = look;
+                writer.geometry = geometry;
                 out.extend(writer.header());
             }
             Event::Sample(sample) => {

@@ -8,7 +8,7 @@ use super::{
     super::{fields::u32_at, nal},
     Event, Kind, SAMPLE_BYTES_MAX, Sample, aac,
     frames::{Frames, Framing},
-    gather::Gather,
+    gather::EventQueue,
     opus,
     pictures::{self, Pictures},
     rescale, sound_sample,
@@ -33,7 +33,7 @@ pub struct FlvReader {
     frames: Option<([u8; 4], Frames)>,
     /// The last picture, held until its duration is known. Until then it has the duration of the previous picture.
     last_picture: Option<Sample>,
-    pub(super) gather: Gather,
+    pub(super) queue: EventQueue,
 }
 
 /// The reason why a tag was not used.
@@ -93,6 +93,7 @@ impl FlvReader {
         }
     }
 
+    /// Handles a gap in the input: drops the incomplete tag, and the pictures up to the next key frame.
     pub(super) fn lose(&mut self) {
         self.flush();
         (self.buffer, self.is_out_of_sync) = (BytesMut::new(), true);
@@ -100,17 +101,17 @@ impl FlvReader {
         self.pictures.iter_mut().for_each(Pictures::lose);
     }
 
-    /// Releases the last picture.
+    /// Emits the buffered last picture.
     pub(super) fn flush(&mut self) {
         if let (Some(pictures), Some(last_picture)) = (&mut self.pictures, self.last_picture.take()) {
-            pictures.sample(&mut self.gather, &last_picture);
+            pictures.sample(&mut self.queue, &last_picture);
         }
     }
 
     /// The next event.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
     pub fn next(&mut self) -> Option<Event> {
-        self.gather.next()
+        self.queue.next()
     }
 
     /// Adds an audio message with its timestamp in milliseconds.
@@ -122,7 +123,7 @@ impl FlvReader {
         let (name, packet, data) = match (head >> 4, rest) {
             (10, [packet, data @ ..]) => (*b"mp4a", *packet, data),
             (10, []) => return self.refuse(FlvError::Broken, "broken messages"),
-            (9, _) => match enhanced(head & 0xF, 5, rest) {
+            (9, _) => match parse_enhanced(head & 0xF, 5, rest) {
                 Some(Some(first)) => first,
                 Some(None) => return self.refuse(FlvError::Sound, "further sound").or(Ok(())),
                 None => return self.refuse(FlvError::Broken, "broken messages"),
@@ -137,7 +138,7 @@ impl FlvReader {
                 let framing = if name == *b".mp3" { Framing::Mpeg } else { Framing::Ac3 };
                 let (_, frames) = self.frames.get_or_insert_with(|| (name, Frames::new(framing)));
                 frames.stamp(ticks(time_ms));
-                frames.push(&mut self.gather, data);
+                frames.push(&mut self.queue, data);
                 return Ok(());
             }
             // ffmpeg sends an empty configuration first if its source has none.
@@ -149,15 +150,15 @@ impl FlvReader {
                     aac::from_config(Bytes::copy_from_slice(data))
                 };
                 let Some(stream) = stream else { return self.refuse(FlvError::Broken, "broken messages") };
-                self.gather.stream(Kind::Sound, stream);
+                self.queue.set_stream(Kind::Sound, stream);
                 return Ok(());
             }
-            (b"mp4a", FRAMES) => (aac::FRAME_SAMPLES, self.gather.rate().unwrap_or(48_000)),
+            (b"mp4a", FRAMES) => (aac::FRAME_SAMPLES, self.queue.audio_rate().unwrap_or(48_000)),
             (b"Opus", FRAMES) => (opus::samples(data), opus::RATE),
             (b"mp4a" | b"Opus" | b".mp3" | b"ac-3" | b"ec-3", _) => return Ok(()),
             _ => return self.refuse(FlvError::Sound, "sound of another codec"),
         };
-        self.gather.sample(sound_sample(ticks(time_ms), rescale(samples.into(), rate, 90_000), data));
+        self.queue.push_sample(sound_sample(ticks(time_ms), rescale(samples.into(), rate, 90_000), data));
         Ok(())
     }
 
@@ -169,7 +170,7 @@ impl FlvReader {
         // Frame type 5 is a command.
         let Some((head, rest)) = body.split_first().filter(|(head, _)| *head >> 4 & 7 != 5) else { return Ok(()) };
         let (name, packet, data) = match (head & 0x80 != 0, head & 0xF, rest) {
-            (true, packet, _) => match enhanced(packet, 6, rest) {
+            (true, packet, _) => match parse_enhanced(packet, 6, rest) {
                 Some(Some(first)) => first,
                 Some(None) => return self.refuse(FlvError::Video, "further video").or(Ok(())),
                 None => return self.refuse(FlvError::Broken, "broken messages"),
@@ -193,7 +194,7 @@ impl FlvReader {
         let pictures = self.pictures.get_or_insert_with(|| Pictures::new(codec));
         let (delay_ms, data) = match (packet, data) {
             (_, []) => return Ok(()),
-            (CONFIGURATION, _) if pictures.configure(&mut self.gather, &Bytes::copy_from_slice(data)) => return Ok(()),
+            (CONFIGURATION, _) if pictures.configure(&mut self.queue, &Bytes::copy_from_slice(data)) => return Ok(()),
             _ if data.len() > SAMPLE_BYTES_MAX => return self.refuse(FlvError::Broken, "pictures of more than 8 MiB"),
             (FRAMES, [high, middle, low, data @ ..]) => (i32::from_be_bytes([*high, *middle, *low, 0]) >> 8, data),
             (FRAMES_WITHOUT_DELAY, _) => (0, data),
@@ -211,8 +212,9 @@ impl FlvReader {
         Ok(())
     }
 
+    /// Records `name` as left out, and returns `error`.
     fn refuse(&mut self, error: FlvError, name: &str) -> Result<(), FlvError> {
-        self.gather.leave_out(name);
+        self.queue.leave_out(name);
         Err(error)
     }
 }
@@ -222,7 +224,7 @@ type Packet<'a> = ([u8; 4], u8, &'a [u8]);
 
 /// The packet of track 0 in an enhanced message. `Some(None)` if the message has only other tracks, `None` if it is
 /// malformed. `multitrack` is the packet type of a multitrack message.
-fn enhanced(mut packet: u8, multitrack: u8, mut rest: &[u8]) -> Option<Option<Packet<'_>>> {
+fn parse_enhanced(mut packet: u8, multitrack: u8, mut rest: &[u8]) -> Option<Option<Packet<'_>>> {
     // Skip the modifiers that precede the actual packet type.
     while packet == 7 {
         let (length, behind) = match rest {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Event, Reader, RemuxError, Streams, Timeline, look::Look};
+use super::{Event, Reader, RemuxError, Streams, Timeline, geometry::Geometry};
 
 /// Why a track cannot be played. Its source is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,20 +15,20 @@ pub enum Unplayable {
     IndexLast,
 }
 
-/// Reader of a track's objects.
+/// Demuxes a track's objects into samples on one continuous time line.
 #[derive(Debug, Default)]
 pub struct Follower {
     pub(super) reader: Reader,
-    placer: Placer,
-    events: VecDeque<(Event, Look)>,
+    retimer: Retimer,
+    events: VecDeque<(Event, Geometry)>,
 }
 
-/// A time line that emits a `Streams` event only when the streams change.
+/// Moves samples onto one time line, and drops `Streams` events that change nothing.
 #[derive(Debug, Default)]
-pub(super) struct Placer {
+pub(super) struct Retimer {
     timeline: Timeline,
     /// Whether the current source has announced its streams.
-    has_begun: bool,
+    has_announced: bool,
     streams: Option<Streams>,
 }
 
@@ -49,14 +49,14 @@ impl Follower {
         self.reader.lose();
     }
 
-    /// Releases the last picture, because the source has paused or ended.
+    /// Emits the buffered last picture. Call it when the source has paused or ended.
     ///
     /// # Errors
     /// [`Unplayable`]: the few bytes received are not a known container.
     pub fn flush(&mut self) -> Result<(), Unplayable> {
         self.reader.flush();
         self.drain_reader();
-        let is_unknown = self.placer.streams.is_none() && self.reader.is_undecided();
+        let is_unknown = self.retimer.streams.is_none() && self.reader.is_undecided();
         if is_unknown { Err(RemuxError::Container(None).into()) } else { Ok(()) }
     }
 
@@ -64,7 +64,7 @@ impl Follower {
     pub fn restart(&mut self) {
         let _ = self.flush();
         self.reader = Reader::default();
-        self.placer.restart();
+        self.retimer.restart();
     }
 
     /// The names of the source's streams that are left out.
@@ -74,27 +74,27 @@ impl Follower {
     }
 
     /// The next event, with the video's rotation and aspect ratio at that time.
-    pub(crate) fn next(&mut self) -> Option<(Event, Look)> {
+    pub(crate) fn next(&mut self) -> Option<(Event, Geometry)> {
         self.events.pop_front()
     }
 
     fn drain_reader(&mut self) {
         while let Some(event) = self.reader.next() {
-            self.events.extend(self.placer.place(event).map(|event| (event, self.reader.look())));
+            self.events.extend(self.retimer.place(event).map(|event| (event, self.reader.geometry())));
         }
     }
 }
 
-impl Placer {
+impl Retimer {
     pub(super) const fn restart(&mut self) {
-        self.has_begun = false;
+        self.has_announced = false;
     }
 
     pub(super) fn place(&mut self, event: Event) -> Option<Event> {
         match event {
             Event::Sample(sample) => self.timeline.place(sample).map(Event::Sample),
             Event::Streams(streams) => {
-                if !std::mem::replace(&mut self.has_begun, true) {
+                if !std::mem::replace(&mut self.has_announced, true) {
                     self.timeline.restart(streams.video.is_some());
                 }
                 (self.streams.replace(streams.clone()).as_ref() != Some(&streams)).then_some(Event::Streams(streams))

@@ -4,11 +4,12 @@
 
 use std::borrow::Cow;
 
-use super::{Kind, Stream, aac, ac3, gather::Gather, latm, mpeg_audio, rescale, sound_sample};
+use super::{Kind, Stream, aac, ac3, gather::EventQueue, latm, mpeg_audio, rescale, sound_sample};
 
-/// The number of header bytes that gives the length of a frame in every framing.
+/// The number of header bytes needed to read a frame's length, in any of the formats.
 pub(super) const HEAD_BYTES: usize = 7;
-/// Maximum number of pending timestamps. A frame is confirmed by the next header, which may have a timestamp too.
+/// Maximum number of pending timestamps. Several are needed: a frame may wait for the next header, which has its own
+/// timestamp.
 const STAMPS_MAX: usize = 4;
 
 /// The format of a stream's frames, with the state that lasts from frame to frame.
@@ -63,7 +64,7 @@ impl Frames {
         (self.buffer, self.stamps, self.clock, self.in_sync) = (Vec::new(), Vec::new(), None, false);
     }
 
-    pub(super) fn push(&mut self, gather: &mut Gather, bytes: &[u8]) {
+    pub(super) fn push(&mut self, queue: &mut EventQueue, bytes: &[u8]) {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let mut at = 0;
@@ -75,14 +76,14 @@ impl Frames {
             let Some(frame) = buffer.get(at..at + length) else { break };
             if !self.in_sync {
                 let Some(next) = buffer[at + length..].first_chunk() else { break };
-                if !self.framing.is_next(head, next) {
+                if !self.framing.can_follow(head, next) {
                     at += 1;
                     continue;
                 }
             }
             let due = self.stamps.iter().take_while(|(offset, _)| *offset <= at).count();
             self.clock = self.stamps.drain(..due).next_back().map(|(_, time)| (time, 0)).or(self.clock);
-            self.take(gather, frame);
+            self.emit_frame(queue, frame);
             (at, self.in_sync) = (at + length, true);
         }
         buffer.drain(..at);
@@ -90,19 +91,19 @@ impl Frames {
         self.buffer = buffer;
     }
 
-    fn take(&mut self, gather: &mut Gather, bytes: &[u8]) {
+    fn emit_frame(&mut self, queue: &mut EventQueue, bytes: &[u8]) {
         let frame = match &mut self.framing {
             Framing::Adts(adts) => adts.frame(bytes),
-            Framing::Latm(latm) => latm.frame(gather, bytes),
-            Framing::Mpeg => mpeg_audio::frame(gather, bytes),
-            Framing::Ac3 => ac3::frame(gather, bytes),
+            Framing::Latm(latm) => latm.frame(queue, bytes),
+            Framing::Mpeg => mpeg_audio::frame(queue, bytes),
+            Framing::Ac3 => ac3::frame(queue, bytes),
         };
         let (Some(frame), Some((stamp, samples))) = (frame, &mut self.clock) else { return };
         let ticks = |samples| rescale(samples, frame.stream.rate, 90_000);
         let sample = sound_sample(stamp.saturating_add(ticks(*samples)), ticks(frame.samples.into()), &frame.data);
         *samples += i64::from(frame.samples);
-        gather.stream(Kind::Sound, frame.stream);
-        gather.sample(sample);
+        queue.set_stream(Kind::Sound, frame.stream);
+        queue.push_sample(sample);
     }
 }
 
@@ -119,7 +120,7 @@ impl Framing {
     }
 
     /// Whether `next` is the header of a frame that can follow the one with `head`.
-    fn is_next(&self, head: &[u8; HEAD_BYTES], next: &[u8; HEAD_BYTES]) -> bool {
+    fn can_follow(&self, head: &[u8; HEAD_BYTES], next: &[u8; HEAD_BYTES]) -> bool {
         // The sync word of MPEG audio is weak, so version, layer and sample rate must agree too.
         let agrees = !matches!(self, Self::Mpeg) || (head[1] ^ next[1]) & 0x1E == 0 && (head[2] ^ next[2]) & 0x0C == 0;
         agrees && self.frame_bytes(next).is_some()

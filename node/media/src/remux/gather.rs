@@ -1,14 +1,15 @@
-//! Holding samples back until the set of streams is known.
+//! A demuxer's output queue, which buffers samples until the set of streams is known.
 
 use std::collections::VecDeque;
 
 use super::{Event, Kind, Sample, Stream, Streams, TICKS_PER_S};
 
-/// Timeouts for the first sample of a missing stream, in ticks of the other stream. A player accepts only one header, so
-/// the wait is longer for announced video, and longest for video that only lacks its key frame.
-const WAIT: i64 = TICKS_PER_S;
-const ANNOUNCED_WAIT: i64 = 5 * TICKS_PER_S;
-const KEY_WAIT: i64 = 15 * TICKS_PER_S;
+/// Timeouts for the first sample of a missing stream, in ticks of the other stream. A player accepts only one header, so a
+/// late stream is worth waiting for. The timeout is longer for video that the container announces. It is longest for video
+/// that is arriving but has had no key frame yet.
+const STREAM_TIMEOUT: i64 = TICKS_PER_S;
+const ANNOUNCED_VIDEO_TIMEOUT: i64 = 5 * TICKS_PER_S;
+const KEY_FRAME_TIMEOUT: i64 = 15 * TICKS_PER_S;
 /// Limits on the buffered samples: their total size in bytes, and their number.
 const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const HELD_MAX: usize = 8192;
@@ -17,13 +18,13 @@ const NAMES_MAX: usize = 8;
 
 /// A demuxer's event queue. It buffers samples until the set of streams is known.
 #[derive(Debug, Default)]
-pub(super) struct Gather {
+pub(super) struct EventQueue {
     streams: Streams,
     /// The kinds of streams that the container announces. `None` if it has no such list.
     expected_kinds: Option<Vec<Kind>>,
     is_video_coming: bool,
     /// Whether the wait for the expected kinds is over.
-    has_begun: bool,
+    is_wait_over: bool,
     /// Whether the current streams were announced.
     is_announced: bool,
     held: VecDeque<Sample>,
@@ -34,9 +35,9 @@ pub(super) struct Gather {
     left_out: Vec<String>,
 }
 
-impl Gather {
+impl EventQueue {
     /// Sets the kinds of streams to wait for.
-    pub(super) fn expect(&mut self, mut kinds: Vec<Kind>) {
+    pub(super) fn expect_kinds(&mut self, mut kinds: Vec<Kind>) {
         kinds.sort();
         if self.expected_kinds.as_ref() == Some(&kinds) {
             return;
@@ -47,16 +48,16 @@ impl Gather {
                 self.is_announced = false;
             }
         }
-        (self.expected_kinds, self.has_begun) = (Some(kinds), false);
+        (self.expected_kinds, self.is_wait_over) = (Some(kinds), false);
     }
 
     /// Notes that video is arriving, even if no key frame has come.
-    pub(super) const fn coming(&mut self) {
+    pub(super) const fn note_video(&mut self) {
         self.is_video_coming = true;
     }
 
     /// Sets the stream of `kind` from here on.
-    pub(super) fn stream(&mut self, kind: Kind, stream: Stream) {
+    pub(super) fn set_stream(&mut self, kind: Kind, stream: Stream) {
         if self.streams.of(kind) != Some(&stream) {
             if self.first_times[kind as usize].is_some() {
                 self.flush();
@@ -67,7 +68,7 @@ impl Gather {
     }
 
     /// The audio sample rate, in Hz.
-    pub(super) fn rate(&self) -> Option<u32> {
+    pub(super) fn audio_rate(&self) -> Option<u32> {
         self.streams.sound.as_ref().map(|sound| sound.rate)
     }
 
@@ -79,7 +80,7 @@ impl Gather {
     }
 
     /// Records the expected stream of `kind` as dropped under `name`, and stops waiting for it.
-    pub(super) fn give_up(&mut self, kind: Kind, name: &str) {
+    pub(super) fn abandon_stream(&mut self, kind: Kind, name: &str) {
         self.leave_out(name);
         self.expected_kinds.iter_mut().for_each(|kinds| kinds.retain(|expected| *expected != kind));
     }
@@ -89,18 +90,18 @@ impl Gather {
         &self.left_out
     }
 
-    pub(super) fn sample(&mut self, sample: Sample) {
+    pub(super) fn push_sample(&mut self, sample: Sample) {
         if self.streams.of(sample.kind).is_none() {
             return;
         }
         let waited = sample.time.abs_diff(*self.first_times[sample.kind as usize].get_or_insert(sample.time));
         let other = if sample.kind == Kind::Video { Kind::Sound } else { Kind::Video };
         let timeout = match (other, self.expected_kinds.as_ref().map(|kinds| kinds.contains(&other))) {
-            _ if self.has_begun || self.first_times[other as usize].is_some() => None,
+            _ if self.is_wait_over || self.first_times[other as usize].is_some() => None,
             (_, Some(false)) => None,
-            (Kind::Video, _) if self.is_video_coming => Some(KEY_WAIT),
-            (Kind::Video, Some(true)) => Some(ANNOUNCED_WAIT),
-            _ => Some(WAIT),
+            (Kind::Video, _) if self.is_video_coming => Some(KEY_FRAME_TIMEOUT),
+            (Kind::Video, Some(true)) => Some(ANNOUNCED_VIDEO_TIMEOUT),
+            _ => Some(STREAM_TIMEOUT),
         };
         self.held_bytes += sample.data.len();
         self.held.push_back(sample);
@@ -110,7 +111,7 @@ impl Gather {
         }
     }
 
-    /// Releases the buffered samples. A sample of the stream that begins earlier goes first, to start the time line.
+    /// Emits the buffered samples. The first one comes from the stream that begins earlier, since it starts the time line.
     pub(super) fn flush(&mut self) {
         if self.held.is_empty() {
             return;
@@ -119,13 +120,13 @@ impl Gather {
             self.events.push_back(Event::Streams(self.streams.clone()));
         }
         if let [Some(video), Some(sound)] = std::mem::take(&mut self.first_times)
-            && video.abs_diff(sound) <= KEY_WAIT as u64
+            && video.abs_diff(sound) <= KEY_FRAME_TIMEOUT as u64
         {
             let earlier = if sound < video { Kind::Sound } else { Kind::Video };
             let at = self.held.iter().position(|sample| sample.kind == earlier);
             self.events.extend(at.and_then(|at| self.held.remove(at)).map(Event::Sample));
         }
-        (self.has_begun, self.held_bytes) = (true, 0);
+        (self.is_wait_over, self.held_bytes) = (true, 0);
         self.events.extend(self.held.drain(..).map(Event::Sample));
     }
 

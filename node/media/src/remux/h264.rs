@@ -1,4 +1,4 @@
-//! The parameter sets of H.264 (ITU-T H.264, 7.3.2.1), and the record that MP4 and FLV keep them in
+//! The parameter sets of H.264 (ITU-T H.264, 7.3.2.1), and their configuration record in MP4 and FLV
 //! (ISO/IEC 14496-15).
 
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use super::{
     super::nal::unescaped,
     Codec, Stream,
     bits::Bits,
-    look::read_aspect,
+    geometry::read_aspect,
     nals::{put_units, take_units},
 };
 
@@ -43,7 +43,7 @@ impl Field {
 /// The id of the parameter set `set` of the given `kind`. `None` if the set is malformed.
 pub(super) fn set_id(kind: u8, set: &[u8]) -> Option<u32> {
     match kind {
-        0 => sequence(set).map(|sequence| sequence.id).filter(|id| *id < 32),
+        0 => parse_sps(set).map(|sequence| sequence.id).filter(|id| *id < 32),
         _ => Bits::new(set.get(1..)?).golomb().filter(|id| *id < 256),
     }
 }
@@ -57,7 +57,7 @@ pub(super) fn is_intra(slice: &[u8]) -> bool {
 
 /// The field that `slice` belongs to. `None` for a frame.
 pub(super) fn field(sequence_set: &[u8], slice: &[u8]) -> Option<Field> {
-    let sequence = sequence(sequence_set).filter(|sequence| !sequence.frames_only)?;
+    let sequence = parse_sps(sequence_set).filter(|sequence| !sequence.frames_only)?;
     let header = unescaped(&slice[..slice.len().min(32)]);
     let mut bits = Bits::new(header.get(1..)?);
     (0..3).try_for_each(|_| bits.golomb().map(drop))?;
@@ -70,7 +70,7 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
     // A configuration record holds at most 31 sequence and 255 picture parameter sets.
     let [sequences, pictures] = [(&sets[0], 31), (&sets[1], 255)].map(|(sets, most)| &sets[..sets.len().min(most)]);
     let first = sequences.first()?;
-    let sequence = sequence(first)?;
+    let sequence = parse_sps(first)?;
     if pictures.is_empty() {
         return None;
     }
@@ -86,10 +86,10 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
 
 /// The pixel aspect ratio in a sequence parameter set.
 pub(super) fn aspect(set: &[u8]) -> Option<(u32, u32)> {
-    sequence(set)?.aspect
+    parse_sps(set)?.aspect
 }
 
-/// The parameter sets in a record.
+/// The parameter sets in a configuration record.
 pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
     let mut rest = record.get(6..)?;
     let mut sets = take_units(&mut rest, usize::from(record[5] & 0x1F))?;
@@ -98,7 +98,7 @@ pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
     Some(sets)
 }
 
-fn sequence(unit: &[u8]) -> Option<Sequence> {
+fn parse_sps(unit: &[u8]) -> Option<Sequence> {
     let payload = unescaped(unit.get(..unit.len().min(4096))?);
     let profile = *payload.get(1)?;
     let mut bits = Bits::new(payload.get(4..)?);

@@ -1,4 +1,4 @@
-//! The parameter sets of H.265 (ITU-T H.265, 7.3.2.2), and the record that MP4 keeps them in (ISO/IEC 14496-15).
+//! The parameter sets of H.265 (ITU-T H.265, 7.3.2.2), and their configuration record in MP4 (ISO/IEC 14496-15).
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::{
     super::nal::unescaped,
     Codec, Stream,
     bits::Bits,
-    look::read_aspect,
+    geometry::read_aspect,
     nals::{put_units, take_units},
 };
 
@@ -32,7 +32,7 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
     if sets.iter().any(Vec::is_empty) {
         return None;
     }
-    let sequence = sequence(sets[1].first()?)?;
+    let sequence = parse_sps(sets[1].first()?)?;
     let mut config = vec![1];
     config.extend(sequence.profile);
     config.extend([0xF0, 0, 0xFC, 0xFC | sequence.chroma, 0xF8 | sequence.luma_depth, 0xF8 | sequence.chroma_depth]);
@@ -46,14 +46,14 @@ pub(super) fn stream(sets: &[Vec<Bytes>; 3]) -> Option<Stream> {
 
 /// The pixel aspect ratio in a sequence parameter set.
 pub(super) fn aspect(set: &[u8]) -> Option<(u32, u32)> {
-    sequence(set)?.aspect
+    parse_sps(set)?.aspect
 }
 
 /// The id of the parameter set `set` of the given `kind`. `None` if the set is malformed.
 pub(super) fn set_id(kind: u8, set: &[u8]) -> Option<u32> {
     match kind {
         0 => set.get(2).map(|byte| u32::from(byte >> 4)),
-        1 => sequence(set).map(|sequence| sequence.id).filter(|id| *id < 16),
+        1 => parse_sps(set).map(|sequence| sequence.id).filter(|id| *id < 16),
         _ => Bits::new(set.get(2..)?).golomb().filter(|id| *id < 64),
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn is_skipped_leading(slice: &[u8]) -> bool {
     slice.first().is_some_and(|head| matches!(head >> 1 & 0x3F, 8 | 9))
 }
 
-/// The parameter sets in a record.
+/// The parameter sets in a configuration record.
 pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
     let mut rest = record.get(23..)?;
     let mut sets = Vec::new();
@@ -75,7 +75,7 @@ pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
     Some(sets)
 }
 
-fn sequence(unit: &[u8]) -> Option<Sequence> {
+fn parse_sps(unit: &[u8]) -> Option<Sequence> {
     let payload = unescaped(unit.get(..unit.len().min(4096))?);
     let head = *payload.get(2)?;
     let layers_more = usize::from(head >> 1 & 7);
@@ -117,12 +117,12 @@ fn sequence(unit: &[u8]) -> Option<Sequence> {
         chroma: u8::try_from(chroma).ok()? & 3,
         luma_depth: u8::try_from(bits.golomb()?).ok()? & 7,
         chroma_depth: u8::try_from(bits.golomb()?).ok()? & 7,
-        aspect: skip_to_usability(&mut bits, layers_more).and_then(|()| read_aspect(&mut bits)),
+        aspect: skip_to_vui(&mut bits, layers_more).and_then(|()| read_aspect(&mut bits)),
     })
 }
 
 /// Skips from the bit depths of a sequence parameter set to its video usability information (VUI).
-fn skip_to_usability(bits: &mut Bits<'_>, layers_more: usize) -> Option<()> {
+fn skip_to_vui(bits: &mut Bits<'_>, layers_more: usize) -> Option<()> {
     let skip_numbers = |bits: &mut Bits<'_>, count: usize| (0..count).try_for_each(|_| bits.golomb().map(drop));
     let order_bits = bits.golomb()?.min(12) as usize + 4;
     let layers = if bits.bit()? { layers_more + 1 } else { 1 };

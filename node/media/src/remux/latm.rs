@@ -4,7 +4,7 @@ use super::{
     Stream, aac,
     bits::{Bits, Writer},
     frames::{Frame, HEAD_BYTES},
-    gather::Gather,
+    gather::EventQueue,
 };
 
 /// Maximum size of an `AudioSpecificConfig`, in bytes.
@@ -23,12 +23,12 @@ pub(super) fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
 
 impl Latm {
     /// Parses a whole frame. `None` if it is malformed, or comes before the first configuration.
-    pub(super) fn frame(&mut self, gather: &mut Gather, bytes: &[u8]) -> Option<Frame<'static>> {
+    pub(super) fn frame(&mut self, queue: &mut EventQueue, bytes: &[u8]) -> Option<Frame<'static>> {
         let mut bits = Bits::new(bytes.get(3..)?);
         if !bits.bit()? {
-            self.stream = configuration(&mut bits);
+            self.stream = read_mux_config(&mut bits);
             if self.stream.is_none() {
-                gather.leave_out("AAC sound in an unusual form of LATM");
+                queue.leave_out("AAC sound in an unusual form of LATM");
             }
         }
         let stream = self.stream.clone()?;
@@ -46,27 +46,27 @@ impl Latm {
 }
 
 /// Reads a `StreamMuxConfig`. `None` unless it has one program with one layer, and one AAC frame in each LATM frame.
-fn configuration(bits: &mut Bits<'_>) -> Option<Stream> {
+fn read_mux_config(bits: &mut Bits<'_>) -> Option<Stream> {
     let is_version_1 = bits.bit()?;
     if is_version_1 {
         bits.bit().filter(|is_reserved| !is_reserved)?;
-        value(bits)?;
+        read_value(bits)?;
     }
     bits.skip(1);
     // The counts of additional frames, programs and layers must all be 0.
     bits.number(13).filter(|further| *further == 0)?;
     let config_bits = if is_version_1 {
-        value(bits)? as usize
+        read_value(bits)? as usize
     } else {
-        aac::config_bits(&copy(&mut bits.clone(), 8 * CONFIG_BYTES_MAX))?
+        aac::config_bits(&copy_bits(&mut bits.clone(), 8 * CONFIG_BYTES_MAX))?
     };
-    let config = (config_bits <= 8 * CONFIG_BYTES_MAX).then(|| copy(bits, config_bits))?;
+    let config = (config_bits <= 8 * CONFIG_BYTES_MAX).then(|| copy_bits(bits, config_bits))?;
     bits.number(3).filter(|length_type| *length_type == 0)?;
     // The buffer fullness, the length of other data, and a checksum.
     bits.skip(8);
     if bits.bit()? {
         if is_version_1 {
-            value(bits)?;
+            read_value(bits)?;
         } else {
             while bits.number(9)? >> 8 == 1 {}
         }
@@ -78,13 +78,13 @@ fn configuration(bits: &mut Bits<'_>) -> Option<Stream> {
 }
 
 /// Reads a number of one to four bytes (`LatmGetValue`).
-fn value(bits: &mut Bits<'_>) -> Option<u32> {
+fn read_value(bits: &mut Bits<'_>) -> Option<u32> {
     let bytes = bits.number(2)? + 1;
     bits.number(8 * bytes)
 }
 
 /// Copies up to `count` bits to the beginning of a byte string.
-fn copy(bits: &mut Bits<'_>, count: usize) -> Vec<u8> {
+fn copy_bits(bits: &mut Bits<'_>, count: usize) -> Vec<u8> {
     let mut out = Writer::default();
     std::iter::from_fn(|| bits.bit()).take(count).for_each(|bit| out.put(bit.into(), 1));
     out.finish()

@@ -18,10 +18,10 @@ mod flv;
 pub(crate) mod follower;
 mod frames;
 mod gather;
+pub(crate) mod geometry;
 mod h264;
 mod h265;
 mod latm;
-pub(crate) mod look;
 mod mp4_in;
 mod mp4_out;
 mod mp4_samples;
@@ -88,8 +88,8 @@ pub enum Codec {
     Aac,
     /// Opus. The configuration is the content of a `dOps` box.
     Opus,
-    /// Any other codec. The configuration is its whole MP4 sample entry. MPEG audio, AC-3 and E-AC-3 can also
-    /// be written to MPEG-TS, the rest only to MP4.
+    /// Any other codec. The configuration is its whole MP4 sample entry. MPEG audio, AC-3 and E-AC-3 can be written to MP4
+    /// and MPEG-TS. Other codecs can be written only to MP4.
     Other,
 }
 

@@ -2,11 +2,11 @@
 
 use bytes::BufMut;
 
-use super::{Codec, Kind, Sample, Stream, Streams, look::Look, nals, rescale};
+use super::{Codec, Kind, Sample, Stream, Streams, geometry::Geometry, nals, rescale};
 
 /// The time scale of the video track and of the movie.
 const SCALE: u32 = 90_000;
-/// An audio sample within 1/`JOIN_TOLERANCE_DIVISOR` s of the previous one's end is joined to it, to absorb rounding.
+/// Gaps and overlaps between audio samples of up to 1/`JOIN_TOLERANCE_DIVISOR` s count as rounding errors and are removed.
 const JOIN_TOLERANCE_DIVISOR: u32 = 50;
 /// The sample flags of a sync sample, and of any other sample.
 const SYNC: u32 = 0x0200_0000;
@@ -19,9 +19,9 @@ pub struct Mp4Writer {
     sequence: u32,
     /// The start and end time of the last audio packet, in audio samples.
     last_sound: Option<(i64, i64)>,
-    /// Parameter sets that key frames carry once the streams have changed: some players ignore a second header.
+    /// Parameter sets to prepend to each key frame after the streams have changed. Some players ignore a second header.
     sets: Vec<u8>,
-    pub(crate) look: Look,
+    pub(crate) geometry: Geometry,
 }
 
 impl Mp4Writer {
@@ -34,7 +34,7 @@ impl Mp4Writer {
     /// A writer of these streams.
     #[must_use]
     pub const fn new(streams: Streams) -> Self {
-        Self { streams, sequence: 0, last_sound: None, sets: Vec::new(), look: Look { turns: 0, aspect: None } }
+        Self { streams, sequence: 0, last_sound: None, sets: Vec::new(), geometry: Geometry { turns: 0, aspect: None } }
     }
 
     /// Changes the streams. The following fragments need a new header.
@@ -54,12 +54,12 @@ impl Mp4Writer {
                 // The volume.
                 out.put_u16(0x0100);
                 out.put_bytes(0, 10);
-                Look::default().matrix().into_iter().for_each(|field| out.put_i32(field));
+                Geometry::default().matrix().into_iter().for_each(|field| out.put_i32(field));
                 out.put_bytes(0, 24);
                 out.put_u32(3);
             });
             for (kind, stream) in self.tracks() {
-                put_box(out, b"trak", |out| put_track(out, kind, stream, self.look));
+                put_box(out, b"trak", |out| put_track(out, kind, stream, self.geometry));
             }
             put_box(out, b"mvex", |out| {
                 for (kind, _) in self.tracks() {
@@ -165,15 +165,15 @@ const fn scale(stream: &Stream) -> u32 {
     if stream.rate == 0 { SCALE } else { stream.rate }
 }
 
-fn put_track(out: &mut Vec<u8>, kind: Kind, stream: &Stream, look: Look) {
+fn put_track(out: &mut Vec<u8>, kind: Kind, stream: &Stream, geometry: Geometry) {
     let is_video = matches!(kind, Kind::Video);
-    let look = if is_video { look } else { Look::default() };
-    let aspect = look.aspect_of(stream);
+    let geometry = if is_video { geometry } else { Geometry::default() };
+    let aspect = geometry.aspect_of(stream);
     put_full(out, b"tkhd", 0, 3, |out| {
         [0, 0, track_id(kind), 0, 0, 0, 0, 0].into_iter().for_each(|field| out.put_u32(field));
         out.put_u16(if is_video { 0 } else { 0x0100 });
         out.put_u16(0);
-        look.matrix().into_iter().for_each(|field| out.put_i32(field));
+        geometry.matrix().into_iter().for_each(|field| out.put_i32(field));
         let (across, down) = aspect.unwrap_or((1, 1));
         let width = u64::from(stream.size.0) * u64::from(across) / u64::from(down);
         out.put_u32(u32::from(u16::try_from(width).unwrap_or(stream.size.0)) << 16);
@@ -263,7 +263,7 @@ fn put_descriptors(out: &mut Vec<u8>, config: &[u8]) {
     out.put_slice(&[6, 1, 2]);
 }
 
-/// An audio stream of [`Codec::Other`] with the sample entry `name`, whose child boxes `children` writes.
+/// An audio stream of [`Codec::Other`] with the sample entry `name`. `children` writes the entry's child boxes.
 pub(super) fn sound_stream(name: &[u8; 4], rate: u32, channels: u16, children: impl FnOnce(&mut Vec<u8>)) -> Stream {
     let mut entry = Vec::new();
     put_box(&mut entry, name, |out| {
@@ -282,6 +282,7 @@ pub(super) fn put_box(out: &mut Vec<u8>, kind: &[u8; 4], content: impl FnOnce(&m
     out[begin..begin + 4].copy_from_slice(&length.to_be_bytes());
 }
 
+/// Writes a full box: a box that begins with a version and flags.
 fn put_full(out: &mut Vec<u8>, kind: &[u8; 4], version: u8, flags: u32, content: impl FnOnce(&mut Vec<u8>)) {
     put_box(out, kind, |out| {
         out.put_u32(u32::from(version) << 24 | flags);

@@ -10,13 +10,14 @@ use super::{
     Kind, Sample, rescale,
 };
 
-/// Maximum number of samples in a fragment, and in a track's index. The latter is three days at 60 pictures a second.
+/// Maximum number of samples in a fragment, and in a track's index. The index limit equals three days at 60 pictures a
+/// second.
 const FRAGMENT_SAMPLES_MAX: usize = 1 << 16;
 const INDEX_SAMPLES_MAX: u32 = 1 << 24;
 
 /// A sample's metadata and the location of its data.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct SampleLocation {
     /// The index of the sample's track in the reader.
     pub(super) track: usize,
     pub(super) sample: Sample,
@@ -58,9 +59,9 @@ impl Timing {
 
     /// Shifts decoding times earlier until no composition offset is negative. CMAF allows negative offsets, MPEG-TS
     /// does not.
-    pub(super) fn keep_delays_positive(&mut self, places: &mut [Place]) {
+    pub(super) fn keep_delays_positive(&mut self, places: &mut [SampleLocation]) {
         self.lead = places.iter().map(|place| place.sample.delay.saturating_neg()).fold(self.lead, i32::max);
-        for Place { sample, .. } in places {
+        for SampleLocation { sample, .. } in places {
             (sample.time, sample.delay) =
                 (sample.time.saturating_sub(self.lead.into()), sample.delay.saturating_add(self.lead));
         }
@@ -139,7 +140,7 @@ impl Index {
     }
 
     /// The next sample. `None` at the end, or if the tables are malformed.
-    pub(super) fn next(&mut self, timing: &mut Timing) -> Option<Place> {
+    pub(super) fn next(&mut self, timing: &mut Timing) -> Option<SampleLocation> {
         let at = (self.taken < self.count).then_some(self.taken as usize)?;
         while self.left == 0 {
             let (chunks, width) = &self.chunks;
@@ -165,7 +166,7 @@ impl Index {
             is_key
         });
         let sample = timing.sample(self.durations.next()?, self.delays.next().unwrap_or(0) as i32, key);
-        let mut place = [Place { track: 0, sample, offset: self.offset, length: length as usize }];
+        let mut place = [SampleLocation { track: 0, sample, offset: self.offset, length: length as usize }];
         self.offset = self.offset.checked_add(length.into())?;
         timing.keep_delays_positive(&mut place);
         place.into_iter().next()
@@ -187,9 +188,9 @@ impl Fragment<'_> {
         u32_at(self.tfhd, 0).is_some_and(|options| options & 1 == 1)
     }
 
-    /// Appends the samples to `places`. `None` if the boxes are malformed. `end` moves from the end of the previous
-    /// track's data to the end of this track's.
-    pub(super) fn read(&self, timing: &mut Timing, end: &mut u64, places: &mut Vec<Place>) -> Option<()> {
+    /// Appends the samples to `places`. `None` if the boxes are malformed. On entry, `end` is the end offset of the previous
+    /// track's data. On return, it is the end offset of this track's data.
+    pub(super) fn read(&self, timing: &mut Timing, end: &mut u64, places: &mut Vec<SampleLocation>) -> Option<()> {
         let options = u32_at(self.tfhd, 0)?;
         let mut at = if self.is_absolute() { 16 } else { 8 };
         let [_, duration, size, flags] = [0x02, 0x08, 0x10, 0x20].map(|bit| {
@@ -228,7 +229,7 @@ impl Fragment<'_> {
                 let length = field(0x200)?.unwrap_or(defaults[1]);
                 let flags = first_flags.take().or(field(0x400)?).unwrap_or(defaults[2]);
                 let sample = timing.sample(duration, field(0x800)?.unwrap_or(0) as i32, flags & NON_SYNC == 0);
-                places.push(Place { track: self.track, sample, offset: *end, length: length as usize });
+                places.push(SampleLocation { track: self.track, sample, offset: *end, length: length as usize });
                 *end = end.checked_add(length.into())?;
             }
         }

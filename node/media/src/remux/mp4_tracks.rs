@@ -9,9 +9,9 @@ use super::{
         nal,
     },
     Codec, Kind, Sample, Stream, aac,
-    gather::Gather,
-    look::Look,
-    mp4_samples::{Index, Place, Timing},
+    gather::EventQueue,
+    geometry::Geometry,
+    mp4_samples::{Index, SampleLocation, Timing},
     mpeg_audio::is_mpeg_audio,
     opus,
     pictures::Pictures,
@@ -24,9 +24,9 @@ pub(super) struct Track {
     id: u32,
     coding: Coding,
     pub(super) timing: Timing,
-    pub(super) look: Look,
+    pub(super) geometry: Geometry,
     /// The next sample in the `moov` index, and the cursor after it.
-    index: Option<(Place, Index)>,
+    index: Option<(SampleLocation, Index)>,
 }
 
 #[derive(Debug)]
@@ -43,32 +43,32 @@ impl Track {
     /// The track that `trak`, a part of `moov`, describes.
     pub(super) fn read(moov: &Bytes, trak: &[u8]) -> Option<Self> {
         let (tkhd, mdia) = (child(trak, b"tkhd")?, child(trak, b"mdia")?);
-        let id = versioned(tkhd, 12, 20)?;
-        let scale = versioned(child(mdia, b"mdhd")?, 12, 20).filter(|scale| *scale > 0)?;
-        let movie_scale = child(moov, b"mvhd").and_then(|mvhd| versioned(mvhd, 12, 20)).unwrap_or(1000);
+        let id = versioned_field(tkhd, 12, 20)?;
+        let scale = versioned_field(child(mdia, b"mdhd")?, 12, 20).filter(|scale| *scale > 0)?;
+        let movie_scale = child(moov, b"mvhd").and_then(|mvhd| versioned_field(mvhd, 12, 20)).unwrap_or(1000);
         let edits = child(trak, b"edts").and_then(|edts| child(edts, b"elst"));
         let mut extends = child(moov, b"mvex").into_iter().flat_map(boxes);
         let trex = extends.find(|(kind, trex)| kind == b"trex" && u32_at(trex, 4) == Some(id));
         let mut timing = Timing {
             scale,
-            shift: edits.map_or(0, |elst| shift(elst, scale, movie_scale)),
+            shift: edits.map_or(0, |elst| edit_shift(elst, scale, movie_scale)),
             defaults: [12, 16, 20].map(|at| trex.and_then(|(_, trex)| u32_at(trex, at)).unwrap_or(0)),
             next: 0,
             lead: 0,
         };
         let stbl = child(child(mdia, b"minf")?, b"stbl")?;
         let entries = moov.slice_ref(child(stbl, b"stsd")?.get(8..)?);
-        let matrix = [0, 4, 8, 12, 16].map(|at| versioned(tkhd, 40 + at, 52 + at).unwrap_or(0) as i32);
-        let mut look = Look { turns: Look::turns_of(matrix), aspect: None };
+        let matrix = [0, 4, 8, 12, 16].map(|at| versioned_field(tkhd, 40 + at, 52 + at).unwrap_or(0) as i32);
+        let mut geometry = Geometry { turns: Geometry::turns_of(matrix), aspect: None };
         let coding = match child(mdia, b"hdlr")?.get(8..12)? {
-            b"vide" => Coding::read(Kind::Video, &entries, &mut look),
-            b"soun" => Coding::read(Kind::Sound, &entries, &mut look),
+            b"vide" => Coding::read(Kind::Video, &entries, &mut geometry),
+            b"soun" => Coding::read(Kind::Sound, &entries, &mut geometry),
             _ => None,
         };
         let index = Index::read(moov, stbl, &mut timing)
             .filter(|_| matches!(coding, Some(Coding::Nal(..) | Coding::Plain(..))));
         let index = index.and_then(|mut index| Some((index.next(&mut timing)?, index)));
-        Some(Self { id, coding: coding.unwrap_or(Coding::Ignored), timing, look, index })
+        Some(Self { id, coding: coding.unwrap_or(Coding::Ignored), timing, geometry, index })
     }
 
     /// The kind of the track's samples. `None` if they are ignored.
@@ -80,7 +80,7 @@ impl Track {
         }
     }
 
-    /// The track's rank among several of its kind. The lower it is, the more players and containers support its codec.
+    /// The track's rank among several of its kind. A lower rank means a more widely supported codec.
     pub(super) fn rank(&self) -> u8 {
         match &self.coding {
             Coding::Plain(_, stream) if !stream.fits_ts() => 2,
@@ -90,7 +90,7 @@ impl Track {
     }
 
     /// Whether the box `tfhd` refers to this track.
-    pub(super) fn is_of(&self, tfhd: &[u8]) -> bool {
+    pub(super) fn matches_tfhd(&self, tfhd: &[u8]) -> bool {
         u32_at(tfhd, 4) == Some(self.id)
     }
 
@@ -99,51 +99,51 @@ impl Track {
         (self.coding, self.index) = (Coding::Ignored, None);
     }
 
-    /// Announces the track's stream to `gather`.
-    pub(super) fn describe(&mut self, gather: &mut Gather) {
+    /// Announces the track's stream to `queue`.
+    pub(super) fn announce_stream(&mut self, queue: &mut EventQueue) {
         match &mut self.coding {
             Coding::Nal(pictures, record) => {
                 // Even without a usable record, the samples may carry their own parameter sets.
-                pictures.configure(gather, record);
+                pictures.configure(queue, record);
             }
-            Coding::Plain(kind, stream) => gather.stream(*kind, stream.clone()),
-            Coding::Encrypted => gather.leave_out("an encrypted track"),
+            Coding::Plain(kind, stream) => queue.set_stream(*kind, stream.clone()),
+            Coding::Encrypted => queue.leave_out("an encrypted track"),
             Coding::Ignored => {}
         }
     }
 
     /// The next sample in the header's index.
-    pub(super) fn indexed(&self) -> Option<&Place> {
+    pub(super) fn peek_indexed(&self) -> Option<&SampleLocation> {
         self.index.as_ref().map(|(place, _)| place)
     }
 
-    /// Removes the next indexed sample, and labels it with the index `track`.
-    pub(super) fn take_indexed(&mut self, track: usize) -> Option<Place> {
+    /// Removes the next indexed sample, and returns it with its `track` field set.
+    pub(super) fn take_indexed(&mut self, track: usize) -> Option<SampleLocation> {
         let (place, mut index) = self.index.take()?;
         self.index = index.next(&mut self.timing).map(|next| (next, index));
-        Some(Place { track, ..place })
+        Some(SampleLocation { track, ..place })
     }
 
     /// Drops the rest of the `moov` index, whose data will not arrive.
-    pub(super) fn end_index(&mut self) {
+    pub(super) fn drop_index(&mut self) {
         self.index = None;
     }
 
     /// Reports a gap before the next sample.
     pub(super) fn lose(&mut self) {
-        self.end_index();
+        self.drop_index();
         if let Coding::Nal(pictures, _) = &mut self.coding {
             pictures.lose();
         }
     }
 
-    /// Passes a complete sample on to `gather`, unless the sample is empty or the track is ignored.
-    pub(super) fn take(&mut self, gather: &mut Gather, sample: Sample) {
+    /// Passes a complete sample on to `queue`, unless the sample is empty or the track is ignored.
+    pub(super) fn emit_sample(&mut self, queue: &mut EventQueue, sample: Sample) {
         match &mut self.coding {
             _ if sample.data.is_empty() => {}
-            Coding::Nal(pictures, _) => pictures.sample(gather, &sample),
+            Coding::Nal(pictures, _) => pictures.sample(queue, &sample),
             Coding::Plain(kind, _) => {
-                gather.sample(Sample { kind: *kind, key: sample.key || *kind == Kind::Sound, ..sample })
+                queue.push_sample(Sample { kind: *kind, key: sample.key || *kind == Kind::Sound, ..sample })
             }
             Coding::Encrypted | Coding::Ignored => {}
         }
@@ -151,8 +151,8 @@ impl Track {
 }
 
 impl Coding {
-    /// The codec of the first sample entry. Stores its aspect ratio in `look`.
-    fn read(kind: Kind, entries: &Bytes, look: &mut Look) -> Option<Self> {
+    /// The codec of the first sample entry. Stores its aspect ratio in `geometry`.
+    fn read(kind: Kind, entries: &Bytes, geometry: &mut Geometry) -> Option<Self> {
         let (name, content) = boxes(entries).next()?;
         let head_bytes = match kind {
             Kind::Video => 78,
@@ -163,7 +163,7 @@ impl Coding {
         let config = |kind| {
             child(inner, kind).or_else(|| child(child(inner, b"wave")?, kind)).map(|found| entries.slice_ref(found))
         };
-        look.aspect = child(inner, b"pasp").and_then(|pasp| u32_at(pasp, 0).zip(u32_at(pasp, 4)));
+        geometry.aspect = child(inner, b"pasp").and_then(|pasp| u32_at(pasp, 0).zip(u32_at(pasp, 4)));
         let video = |codec, record| config(record).map(|record| Self::Nal(Box::new(Pictures::new(codec)), record));
         let sound = |stream: Option<Stream>| stream.map(|stream| Self::Plain(Kind::Sound, stream));
         let known = match &name {
@@ -189,12 +189,12 @@ impl Coding {
 }
 
 /// Reads a field at offset `short` in a box of version 0, or at `long` in version 1.
-fn versioned(content: &[u8], short: usize, long: usize) -> Option<u32> {
+fn versioned_field(content: &[u8], short: usize, long: usize) -> Option<u32> {
     u32_at(content, if content.first() == Some(&0) { short } else { long })
 }
 
 /// The time shift of an edit list, in ticks. An empty edit delays the track; the first other edit trims its beginning.
-fn shift(elst: &[u8], scale: u32, movie_scale: u32) -> i64 {
+fn edit_shift(elst: &[u8], scale: u32, movie_scale: u32) -> i64 {
     let is_long = elst.first() == Some(&1);
     let mut shift = 0i64;
     for edit in elst.get(8..).unwrap_or_default().chunks_exact(if is_long { 20 } else { 12 }).take(4) {

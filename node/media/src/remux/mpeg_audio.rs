@@ -1,6 +1,6 @@
 //! MPEG audio of all three layers: MP1, MP2 and MP3 (ISO/IEC 11172-3 and 13818-3).
 //!
-//! Its stream is a [`Codec::Other`] with the sample entry of MP4, which is the same for all layers.
+//! The stream is a [`Codec::Other`]. Its configuration is the MP4 sample entry, which is the same for all layers.
 
 use bytes::BufMut;
 
@@ -8,7 +8,7 @@ use super::{
     super::mp4::{boxes, child},
     Codec, Kind, Stream,
     frames::{Frame, HEAD_BYTES},
-    gather::Gather,
+    gather::EventQueue,
     mp4_out::{put_box, sound_stream},
     mp4_tracks::descriptor,
 };
@@ -62,11 +62,11 @@ pub(super) fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     Header::read(head).map(|header| header.frame_bytes)
 }
 
-/// Parses a whole frame. A frame that the standard forbids is dropped, since it makes Chromium stop the video too.
-pub(super) fn frame<'a>(gather: &mut Gather, bytes: &'a [u8]) -> Option<Frame<'a>> {
+/// Parses a whole frame. Drops a frame that the standard forbids: Chromium would stop both audio and video.
+pub(super) fn frame<'a>(queue: &mut EventQueue, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let header = Header::read(bytes.first_chunk()?)?;
     if !header.is_allowed {
-        gather.give_up(Kind::Sound, "MP2 sound whose bit rate does not fit its channels (try 192 kbit/s)");
+        queue.abandon_stream(Kind::Sound, "MP2 sound whose bit rate does not fit its channels (try 192 kbit/s)");
         return None;
     }
     let stream = sound_stream(b"mp4a", header.rate, header.channels, |out| {

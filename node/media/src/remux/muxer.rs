@@ -11,7 +11,7 @@ pub struct TsMuxer {
 }
 
 impl TsMuxer {
-    /// Lists in the program map the source's streams that are dropped, so that viewers can be told.
+    /// Lists the dropped streams `names` in the program map, so that viewers can be told about them.
     pub(crate) fn name_left_out(&mut self, names: &[&str]) {
         self.descriptors = psi::left_out_descriptor(names);
     }

@@ -4,8 +4,9 @@ use bytes::{BufMut, Bytes};
 
 use super::{
     super::nal::{self, Unit},
-    Codec, Sample, Stream, h264, h265,
-    look::Look,
+    Codec, Sample, Stream,
+    geometry::Geometry,
+    h264, h265,
 };
 
 /// The codec of a stream that is made of NAL units.
@@ -62,7 +63,7 @@ pub(super) fn length_prefixed(mut rest: &[u8], length_bytes: usize) -> (Vec<&[u8
 }
 
 /// Converts a sample to annex B: a delimiter, the parameter sets if it is a key frame, then its NAL units.
-pub(super) fn with_start_codes(codec: nal::Codec, config: &[u8], look: Look, sample: &Sample) -> Vec<u8> {
+pub(super) fn with_start_codes(codec: nal::Codec, config: &[u8], geometry: Geometry, sample: &Sample) -> Vec<u8> {
     let mut out = Vec::with_capacity(sample.data.len() + 256);
     let (sets, length_bytes) = record(codec, config).unwrap_or((Vec::new(), 4));
     let mut put = |unit: &[u8]| {
@@ -73,7 +74,7 @@ pub(super) fn with_start_codes(codec: nal::Codec, config: &[u8], look: Look, sam
     if sample.key {
         sets.iter().for_each(|set| put(set));
     }
-    let mut orientation = look.orientation(codec);
+    let mut orientation = geometry.orientation(codec);
     for unit in length_prefixed(&sample.data, length_bytes).0 {
         if let Some(orientation) = orientation.take_if(|_| matches!(codec.unit(unit[0]), Unit::Slice { .. })) {
             put(&orientation);

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use super::{Codec, Stream};
 
-/// The sample rate of Opus, which is independent of the input's.
+/// The sample rate of Opus, in Hz. It does not depend on the rate of the encoder's input.
 pub(super) const RATE: u32 = 48_000;
 
 /// Streams, coupled streams and their mapping for 3 to 8 channels (RFC 7845, 5.1.1.2).
@@ -28,7 +28,7 @@ pub(super) fn stream(channels: u8) -> Stream {
     from_config(config.into())
 }
 
-/// The stream that an identification header describes (RFC 7845, 5.1), whose numbers are little-endian.
+/// Parses an identification header (RFC 7845, 5.1). The header's numbers are little-endian.
 pub(super) fn from_head(head: &[u8]) -> Option<Stream> {
     let mut config = head.strip_prefix(b"OpusHead").filter(|fields| fields.len() >= 11)?.to_vec();
     config[0] = 0;
@@ -60,7 +60,7 @@ pub(super) fn samples(packet: &[u8]) -> u32 {
 }
 
 /// Removes the next control header from `rest`, and returns the packet that follows it.
-pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn take_packet<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (head, mut behind) = rest.split_first_chunk::<2>()?;
     if head[0] != 0x7F || head[1] & 0xE0 != 0xE0 {
         return None;

@@ -24,7 +24,7 @@ const BLOCKS: [u32; 2] = [0xA1, 0xA3];
 /// Maximum size of an integer element, or of a block's track number and timestamp, in bytes.
 const FIELD_BYTES_MAX: u64 = 10;
 
-/// Cuts a stream into parts, each of which is due at one time.
+/// Cuts a stream into parts, and gives each part the time at which it is to be sent.
 #[derive(Debug)]
 pub(super) struct Pacer {
     format: Format,
@@ -75,9 +75,9 @@ impl Pacer {
     pub(super) fn next(&mut self, out: &mut Vec<u8>) -> Option<i64> {
         let before = out.len();
         let (time, step_max) = match &mut self.format {
-            Format::Ts { packets, programs, pid } => (ts_time(packets, programs, pid, out), STEP_MAX),
+            Format::Ts { packets, programs, pid } => (copy_to_next_stamp(packets, programs, pid, out), STEP_MAX),
             Format::Matroska { held, left, unit_ns, cluster } => {
-                (block_time(held, left, unit_ns, cluster, out), PAUSE_MAX as u64)
+                (copy_to_next_block(held, left, unit_ns, cluster, out), PAUSE_MAX as u64)
             }
         };
         if let Some(time) = time {
@@ -94,16 +94,25 @@ impl Pacer {
 }
 
 /// Copies packets up to the next timestamp of the reference stream.
-fn ts_time(packets: &mut Packets, programs: &mut Programs, pid: &mut Option<u16>, out: &mut Vec<u8>) -> Option<i64> {
+fn copy_to_next_stamp(
+    packets: &mut Packets,
+    programs: &mut Programs,
+    pid: &mut Option<u16>,
+    out: &mut Vec<u8>,
+) -> Option<i64> {
     loop {
         let bytes = packets.next()?;
         out.extend_from_slice(&bytes);
         let Some(packet) = Packet::read(&bytes) else { continue };
-        if programs.has(packet.pid) {
-            *pid = programs.push(&packet).and_then(|map| psi::watched(&map)).map(|watched| watched.pid).or(*pid);
-        } else if packet.begins
+        if programs.is_table_pid(packet.pid) {
+            *pid = programs
+                .push(&packet)
+                .and_then(|map| psi::reference_stream(&map))
+                .map(|reference| reference.pid)
+                .or(*pid);
+        } else if packet.is_unit_start
             && *pid == Some(packet.pid)
-            && let Some(stamp) = Pes::read(packet.payload).and_then(|pes| pes.decoded.or(pes.shown))
+            && let Some(stamp) = Pes::read(packet.payload).and_then(|pes| pes.dts.or(pes.pts))
         {
             return Some(stamp as i64);
         }
@@ -111,7 +120,7 @@ fn ts_time(packets: &mut Packets, programs: &mut Programs, pid: &mut Option<u16>
 }
 
 /// Writes elements up to the beginning of the next block.
-fn block_time(
+fn copy_to_next_block(
     held: &mut BytesMut,
     left: &mut u64,
     unit_ns: &mut u64,

@@ -9,17 +9,17 @@ use super::{
     super::nal::{self, Unit},
     Kind, PAUSE_MAX, PICTURE_TICKS, Sample, Stream,
     access::{AccessUnit, Splitter, Stamp},
-    gather::Gather,
+    gather::EventQueue,
     h264::{self, Field},
     h265, nals,
-    order::Order,
+    order::DtsGenerator,
     sets::Sets,
 };
 
 /// The largest plausible composition offset, in ticks: 20 s.
 const DELAY_MAX: i64 = 1_800_000;
 
-/// Reader of one video.
+/// Turns one H.264 or H.265 stream into samples.
 #[derive(Debug)]
 pub(super) struct Pictures {
     codec: nal::Codec,
@@ -27,7 +27,7 @@ pub(super) struct Pictures {
     sets: Sets,
     /// The size of each NAL unit's length prefix in MP4 and FLV samples, in bytes.
     length_bytes: usize,
-    is_described: bool,
+    is_announced: bool,
     stage: Stage,
     clock: Clock,
     /// The first field of a frame, until the second one comes. MP4 has both in one sample.
@@ -46,10 +46,10 @@ enum Stage {
 /// Assigns times to the access units of a byte stream, including those without a timestamp.
 #[derive(Debug, Default)]
 struct Clock {
-    order: Order,
+    order: DtsGenerator,
     /// Whether the stream has decoding timestamps. If not, they are derived from the order of the pictures.
     has_dts: bool,
-    /// The last stamped decoding time, its composition offset, and the number of access units since.
+    /// The last access unit with a timestamp: its decoding time, its composition offset, and the number of units after it.
     last: Option<(i64, i32, u32)>,
     /// The last measured interval between two access units, in ticks.
     step: Option<u32>,
@@ -73,7 +73,7 @@ impl Pictures {
             splitter: Splitter::new(codec),
             sets: Sets::new(codec),
             length_bytes: 4,
-            is_described: false,
+            is_announced: false,
             stage: Stage::Waiting,
             clock: Clock::default(),
             field: None,
@@ -85,31 +85,31 @@ impl Pictures {
     }
 
     /// Adds parameter sets that arrived out of band.
-    pub(super) fn take_sets(&mut self, sets: &[Bytes]) {
-        self.sets.take(sets.iter().map(|set| &set[..]));
+    pub(super) fn store_sets(&mut self, sets: &[Bytes]) {
+        self.sets.store(sets.iter().map(|set| &set[..]));
     }
 
     /// Applies the configuration record of MP4 or FLV. Returns `false` if it is malformed. A record may have no
     /// parameter sets.
-    pub(super) fn configure(&mut self, gather: &mut Gather, record: &Bytes) -> bool {
-        gather.coming();
+    pub(super) fn configure(&mut self, queue: &mut EventQueue, record: &Bytes) -> bool {
+        queue.note_video();
         if nals::has_start_code(record) {
-            self.sets.take(nals::split(record));
+            self.sets.store(nals::split(record));
             return true;
         }
         let Some((sets, length_bytes)) = nals::record(self.codec, record) else { return false };
         self.length_bytes = length_bytes;
-        self.take_sets(&sets);
+        self.store_sets(&sets);
         if let Some(stream) = self.sets.new_stream() {
             // Prefer the source's own record, which may hold more information than the parameter sets.
             let is_usable = length_bytes == 4 && sets.len() >= self.codec.parameter_kinds().into();
-            self.describe(gather, if is_usable { Stream { config: record.clone(), ..stream } } else { stream });
+            self.announce_stream(queue, if is_usable { Stream { config: record.clone(), ..stream } } else { stream });
         }
         true
     }
 
     /// Adds a complete sample. Its `key` flag is trusted only for an intra picture.
-    pub(super) fn sample(&mut self, gather: &mut Gather, sample: &Sample) {
+    pub(super) fn sample(&mut self, queue: &mut EventQueue, sample: &Sample) {
         let mut units = match nals::length_prefixed(&sample.data, self.length_bytes) {
             (_, false) if nals::has_start_code(&sample.data) => nals::split(&sample.data).collect(),
             (units, _) => units,
@@ -120,9 +120,9 @@ impl Pictures {
         {
             units = nals::split(unit).collect();
         }
-        let content = self.content(&units);
-        if let Some(sample) = self.picture(gather, &units, &content, sample) {
-            gather.sample(sample);
+        let content = self.inspect_units(&units);
+        if let Some(sample) = self.build_sample(queue, &units, &content, sample) {
+            queue.push_sample(sample);
         }
     }
 
@@ -131,20 +131,20 @@ impl Pictures {
         self.splitter.stamp(stamp);
     }
 
-    /// Takes the next bytes of the byte stream.
-    pub(super) fn push(&mut self, gather: &mut Gather, bytes: &[u8]) {
+    /// Adds the next bytes of the byte stream.
+    pub(super) fn push(&mut self, queue: &mut EventQueue, bytes: &[u8]) {
         if !self.splitter.push(bytes) {
-            gather.leave_out("pictures of more than 8 MiB");
+            queue.leave_out("pictures of more than 8 MiB");
         }
         while let Some(unit) = self.splitter.next() {
-            self.access_unit(gather, &unit);
+            self.emit_access_unit(queue, &unit);
         }
     }
 
     /// Marks the buffered access unit as complete.
-    pub(super) fn end(&mut self, gather: &mut Gather) {
+    pub(super) fn end(&mut self, queue: &mut EventQueue) {
         if let Some(unit) = self.splitter.end() {
-            self.access_unit(gather, &unit);
+            self.emit_access_unit(queue, &unit);
         }
     }
 
@@ -160,13 +160,13 @@ impl Pictures {
         (self.stage, self.field) = (Stage::Waiting, None);
     }
 
-    fn access_unit(&mut self, gather: &mut Gather, unit: &AccessUnit) {
+    fn emit_access_unit(&mut self, queue: &mut EventQueue, unit: &AccessUnit) {
         let units: Vec<&[u8]> = nals::split(&unit.data).collect();
-        let content = self.content(&units);
+        let content = self.inspect_units(&units);
         let Some(times) = self.clock.place(unit, content.is_random_access) else {
-            return self.sets.take(units.into_iter());
+            return self.sets.store(units.into_iter());
         };
-        let Some(sample) = self.picture(gather, &units, &content, &times) else { return };
+        let Some(sample) = self.build_sample(queue, &units, &content, &times) else { return };
         let field = match (self.codec, self.sets.sequence(), content.first_slice) {
             (nal::Codec::H264, Some(sequence), Some(slice)) => h264::field(sequence, slice),
             _ => None,
@@ -177,18 +177,18 @@ impl Pictures {
                 first.data = [&first.data[..], &sample.data].concat().into();
                 first.duration = first.duration.saturating_add(sample.duration);
             }
-            gather.sample(first);
+            queue.push_sample(first);
             if is_pair {
                 return;
             }
         }
         match field {
             Some(field) => self.field = Some((field, sample)),
-            None => gather.sample(sample),
+            None => queue.push_sample(sample),
         }
     }
 
-    fn content<'a>(&self, units: &[&'a [u8]]) -> Content<'a> {
+    fn inspect_units<'a>(&self, units: &[&'a [u8]]) -> Content<'a> {
         let mut content = Content { is_intra: self.codec == nal::Codec::H264, ..Content::default() };
         for unit in units {
             match self.codec.base_unit(unit) {
@@ -206,36 +206,36 @@ impl Pictures {
     }
 
     /// Converts an access unit to a sample with the times of `timed`. `None` if it cannot be decoded.
-    fn picture(
+    fn build_sample(
         &mut self,
-        gather: &mut Gather,
+        queue: &mut EventQueue,
         units: &[&[u8]],
         content: &Content<'_>,
         timed: &Sample,
     ) -> Option<Sample> {
-        gather.coming();
-        self.sets.take(units.iter().copied());
+        queue.note_video();
+        self.sets.store(units.iter().copied());
         let slice = content.first_slice.filter(|slice| self.codec.is_first_slice(slice))?;
         let key = content.is_random_access
             || content.has_recovery_point
             || content.is_intra && (content.has_sequence || timed.key);
         if key && let Some(stream) = self.sets.new_stream() {
-            self.describe(gather, stream);
+            self.announce_stream(queue, stream);
         }
-        let shown = timed.time.saturating_add(timed.delay.into());
+        let pts = timed.time.saturating_add(timed.delay.into());
         match self.stage {
-            Stage::Waiting if key && self.is_described => self.stage = Stage::Leading(shown),
+            Stage::Waiting if key && self.is_announced => self.stage = Stage::Leading(pts),
             Stage::Waiting => return None,
-            Stage::Leading(first) if shown < first && !key => {
+            Stage::Leading(first) if pts < first && !key => {
                 if self.codec == nal::Codec::H265 && h265::is_skipped_leading(slice) {
                     return None;
                 }
             }
             Stage::Leading(_) | Stage::Running => self.stage = Stage::Running,
         }
-        let sets = self.sets.in_band(key);
+        let sets = self.sets.take_in_band(key);
         let is_kept = |unit: &&[u8]| {
-            !matches!(self.codec.base_unit(unit), Unit::Parameters(_)) && !self.codec.is_filling(unit[0])
+            !matches!(self.codec.base_unit(unit), Unit::Parameters(_)) && !self.codec.is_delimiter_or_filler(unit[0])
         };
         let mut data = Vec::with_capacity(units.iter().map(|unit| 4 + unit.len()).sum());
         for unit in sets.iter().map(|set| &set[..]).chain(units.iter().copied().filter(is_kept)) {
@@ -245,9 +245,9 @@ impl Pictures {
         Some(Sample { key, data: data.into(), ..timed.clone() })
     }
 
-    fn describe(&mut self, gather: &mut Gather, stream: Stream) {
-        self.is_described = true;
-        gather.stream(Kind::Video, stream);
+    fn announce_stream(&mut self, queue: &mut EventQueue, stream: Stream) {
+        self.is_announced = true;
+        queue.set_stream(Kind::Video, stream);
     }
 }
 
@@ -255,7 +255,7 @@ impl Clock {
     /// Returns the times of `unit` as a sample without data. `None` before the first timestamp.
     fn place(&mut self, unit: &AccessUnit, is_random_access: bool) -> Option<Sample> {
         let (time, delay) = match (unit.stamp, &mut self.last) {
-            (Some(stamp), _) => self.stamped(stamp, is_random_access),
+            (Some(stamp), _) => self.times_from_stamp(stamp, is_random_access),
             (None, Some((time, delay, count))) => {
                 *count = count.saturating_add(1);
                 let step = self.step.unwrap_or(PICTURE_TICKS);
@@ -263,21 +263,21 @@ impl Clock {
             }
             (None, None) => return None,
         };
-        let next = unit.next.and_then(|next| match next.decoded {
+        let next = unit.next.and_then(|next| match next.dts {
             None if !self.has_dts && self.order.reorders() => None,
-            decoded => Some(decoded.unwrap_or(next.shown)),
+            dts => Some(dts.unwrap_or(next.pts)),
         });
         let duration = duration(time, next, self.step);
         Some(Sample { kind: Kind::Video, time, delay, duration, key: false, data: Bytes::new() })
     }
 
-    fn stamped(&mut self, Stamp { shown, decoded }: Stamp, is_random_access: bool) -> (i64, i32) {
-        self.has_dts |= decoded.is_some();
+    fn times_from_stamp(&mut self, Stamp { pts, dts }: Stamp, is_random_access: bool) -> (i64, i32) {
+        self.has_dts |= dts.is_some();
         let (time, delay) = if self.has_dts {
-            let time = decoded.unwrap_or(shown);
-            (time, Some(shown.saturating_sub(time)).filter(|delay| (0..DELAY_MAX).contains(delay)).unwrap_or(0) as i32)
+            let time = dts.unwrap_or(pts);
+            (time, Some(pts.saturating_sub(time)).filter(|delay| (0..DELAY_MAX).contains(delay)).unwrap_or(0) as i32)
         } else {
-            self.order.place(shown, is_random_access)
+            self.order.place(pts, is_random_access)
         };
         if let Some((before, _, count)) = self.last.replace((time, delay, 0)) {
             let step = time.saturating_sub(before) / (i64::from(count) + 1);
@@ -287,7 +287,8 @@ impl Clock {
     }
 }
 
-/// The duration of the picture at `time`: until `next`, or the previous duration `before` if `next` is unknown or jumps.
+/// The duration of the picture at `time`, which lasts until `next`. If `next` is unknown or the clock has jumped, returns
+/// the previous duration, `before`.
 pub(super) fn duration(time: i64, next: Option<i64>, before: Option<u32>) -> u32 {
     match next.map(|next| next.saturating_sub(time)) {
         Some(ticks @ 0..=PAUSE_MAX) => ticks.max(1) as u32,

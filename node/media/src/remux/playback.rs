@@ -18,8 +18,8 @@ use super::{
     },
     Event, FlvReader, PICTURE_TICKS, SAMPLE_BYTES_MAX,
     convert::Fragmenter,
-    follower::Placer,
-    look::Look,
+    follower::Retimer,
+    geometry::Geometry,
     mp4_in::Mp4Reader,
     pace::Pacer,
 };
@@ -51,11 +51,11 @@ pub enum PlaybackError {
 pub struct Playback<R> {
     file: R,
     source: Source,
-    placer: Placer,
+    retimer: Retimer,
     fragmenter: Fragmenter,
     /// The start time of the current pass through the file, and the due time of the last part, in ticks.
-    begun: i64,
-    due: i64,
+    pass_start: i64,
+    due_ticks: i64,
     has_played: bool,
 }
 
@@ -83,8 +83,8 @@ impl<R: Read + Seek> Playback<R> {
     /// [`PlaybackError`].
     pub fn new(mut file: R) -> Result<Self, PlaybackError> {
         let source = Source::open(&mut file)?;
-        let (placer, fragmenter) = Default::default();
-        Ok(Self { file, source, placer, fragmenter, begun: 0, due: 0, has_played: false })
+        let (retimer, fragmenter) = Default::default();
+        Ok(Self { file, source, retimer, fragmenter, pass_start: 0, due_ticks: 0, has_played: false })
     }
 
     /// Restarts the file from its beginning. Timestamps keep increasing.
@@ -93,9 +93,9 @@ impl<R: Read + Seek> Playback<R> {
     /// [`PlaybackError`].
     pub fn rewind(&mut self) -> Result<(), PlaybackError> {
         self.source = Source::open(&mut self.file)?;
-        self.placer.restart();
-        self.due = self.due.saturating_add(PICTURE_TICKS.into());
-        (self.begun, self.has_played) = (self.due, false);
+        self.retimer.restart();
+        self.due_ticks = self.due_ticks.saturating_add(PICTURE_TICKS.into());
+        (self.pass_start, self.has_played) = (self.due_ticks, false);
         Ok(())
     }
 
@@ -103,8 +103,8 @@ impl<R: Read + Seek> Playback<R> {
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         match &self.source {
-            Source::Mp4(reader, _) => reader.gather.left_out(),
-            Source::Flv(reader) => reader.gather.left_out(),
+            Source::Mp4(reader, _) => reader.queue.left_out(),
+            Source::Flv(reader) => reader.queue.left_out(),
             Source::PassThrough(_) | Source::Ended => &[],
         }
     }
@@ -125,29 +125,29 @@ impl<R: Read + Seek> Playback<R> {
                 self.source = Source::Ended;
             }
         }
-        let micros = u64::try_from(i128::from(self.due) * 100 / 9).unwrap_or(u64::MAX);
+        let micros = u64::try_from(i128::from(self.due_ticks) * 100 / 9).unwrap_or(u64::MAX);
         Ok(Some((Duration::from_micros(micros), out.into())))
     }
 
     /// Writes one event or part to `out`. Returns `false` if more input is needed.
     fn write(&mut self, out: &mut Vec<u8>) -> bool {
-        let (event, look) = match &mut self.source {
-            Source::Mp4(reader, _) => (reader.gather.next(), reader.look()),
-            Source::Flv(reader) => (reader.next(), Look::default()),
+        let (event, geometry) = match &mut self.source {
+            Source::Mp4(reader, _) => (reader.queue.next(), reader.geometry()),
+            Source::Flv(reader) => (reader.next(), Geometry::default()),
             Source::PassThrough(pacer) => {
                 let Some(ticks) = pacer.next(out) else { return false };
-                self.due = self.due.max(self.begun.saturating_add(ticks));
+                self.due_ticks = self.due_ticks.max(self.pass_start.saturating_add(ticks));
                 self.has_played |= ticks > 0;
                 return true;
             }
             Source::Ended => return false,
         };
         let Some(event) = event else { return false };
-        if let Some(event) = self.placer.place(event) {
+        if let Some(event) = self.retimer.place(event) {
             if let Event::Sample(sample) = &event {
-                (self.due, self.has_played) = (self.due.max(sample.time), true);
+                (self.due_ticks, self.has_played) = (self.due_ticks.max(sample.time), true);
             }
-            self.fragmenter.write(out, event, look);
+            self.fragmenter.write(out, event, geometry);
         }
         true
     }
@@ -155,10 +155,10 @@ impl<R: Read + Seek> Playback<R> {
 
 impl Source {
     fn open(file: &mut (impl Read + Seek)) -> Result<Self, PlaybackError> {
-        let begun = read_at(file, 0, PROBE_BYTES)?;
+        let first_bytes = read_at(file, 0, PROBE_BYTES)?;
         file.rewind()?;
-        let is_quicktime = matches!(begun.get(4..8), Some(b"moov" | b"mdat" | b"wide" | b"free"));
-        Ok(match guess(&begun) {
+        let is_quicktime = matches!(first_bytes.get(4..8), Some(b"moov" | b"mdat" | b"wide" | b"free"));
+        Ok(match guess(&first_bytes) {
             Guess::Known(Container::Mp4) => Self::mp4(file)?,
             _ if is_quicktime => Self::mp4(file)?,
             Guess::Known(Container::Flv) => Self::Flv(Box::default()),
@@ -166,7 +166,7 @@ impl Source {
             Guess::Known(Container::WebM | Container::Matroska) => Self::PassThrough(Pacer::matroska()),
             Guess::Known(other) => return Err(PlaybackError::Container(Some(other))),
             Guess::More | Guess::Unknown => {
-                Self::PassThrough(Pacer::ts(packets::stride(&begun).ok_or(PlaybackError::Container(None))?))
+                Self::PassThrough(Pacer::ts(packets::stride(&first_bytes).ok_or(PlaybackError::Container(None))?))
             }
         })
     }
@@ -186,7 +186,7 @@ impl Source {
                     IndexStage::WithoutFragments
                 };
                 let mut reader = Mp4Reader::default();
-                reader.header(&moov.into());
+                reader.read_moov(&moov.into());
                 return Ok(Self::Mp4(Box::new(reader), indexed));
             }
             offset = end;
@@ -201,12 +201,12 @@ impl Source {
                 let is_readable = i64::try_from(place.offset).is_ok();
                 let data = if is_readable { read_at(file, place.offset, length)? } else { Vec::new() };
                 if data.len() == place.length {
-                    reader.take(place, data.into());
+                    reader.emit_sample(place, data.into());
                 } else if data.len() == length {
-                    reader.gather.leave_out("pictures of more than 8 MiB");
+                    reader.queue.leave_out("pictures of more than 8 MiB");
                 } else {
-                    reader.gather.leave_out("the end of the file, which is cut off");
-                    reader.end_index(place.track);
+                    reader.queue.leave_out("the end of the file, which is cut off");
+                    reader.drop_index(place.track);
                 }
                 return Ok(true);
             }
@@ -221,12 +221,12 @@ impl Source {
         let is_end = file.take(READ_BYTES as u64).read_to_end(&mut bytes)? == 0;
         match self {
             Self::Mp4(reader, _) if is_end => {
-                reader.release();
-                reader.gather.flush();
+                reader.flush_fragment();
+                reader.queue.flush();
             }
             Self::Flv(reader) if is_end => {
                 reader.flush();
-                reader.gather.flush();
+                reader.queue.flush();
             }
             Self::Mp4(reader, _) => reader.push(&bytes),
             Self::Flv(reader) => reader.push(&bytes),

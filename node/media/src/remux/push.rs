@@ -25,12 +25,12 @@ impl Pushed {
     /// Releases the last picture at the end of the stream.
     pub fn flush(&mut self) {
         self.reader.flush();
-        self.reader.gather.flush();
+        self.reader.queue.flush();
     }
 
     /// Returns the MPEG-TS packets produced since the last call.
     pub fn output(&mut self) -> Vec<u8> {
-        let names = self.reader.gather.left_out().iter().map(String::as_str);
+        let names = self.reader.queue.left_out().iter().map(String::as_str);
         // List only dropped audio streams. The other names describe single dropped messages.
         self.muxer.name_left_out(&names.filter(|name| name.contains("sound")).collect::<Vec<_>>());
         let mut out = Vec::new();
@@ -43,6 +43,6 @@ impl Pushed {
     /// The names of the streams left out, each once, in order of appearance.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
-        self.reader.gather.left_out()
+        self.reader.queue.left_out()
     }
 }

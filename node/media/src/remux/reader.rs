@@ -7,20 +7,20 @@ use super::{
         ts::PACKET_BYTES,
     },
     Event, FlvReader, RemuxError,
-    gather::Gather,
-    look::Look,
+    gather::EventQueue,
+    geometry::Geometry,
     mp4_in::Mp4Reader,
     ts_in::TsReader,
 };
 
-/// Minimum number of bytes needed to reject an all-printable stream as text rather than MPEG-TS.
+/// A stream of only printable bytes is rejected as text once it has this many bytes.
 const TEXT_BYTES: usize = 8;
 
 /// Demuxes MPEG-TS, MP4 or FLV. Push bytes in pieces of any size, then take events until there are none.
 #[derive(Debug, Default)]
 pub struct Reader {
     /// The first bytes, buffered until the container is detected.
-    begun: Vec<u8>,
+    first_bytes: Vec<u8>,
     container: Option<Demuxer>,
 }
 
@@ -39,18 +39,18 @@ impl Reader {
     /// The container or the codecs are unsupported. The stream cannot be read at all.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RemuxError> {
         if self.container.is_none() {
-            self.begun.extend_from_slice(bytes);
-            let found = Demuxer::of(&self.begun);
-            self.container = found.inspect_err(|_| self.begun.truncate(PROBE_BYTES))?;
+            self.first_bytes.extend_from_slice(bytes);
+            let found = Demuxer::of(&self.first_bytes);
+            self.container = found.inspect_err(|_| self.first_bytes.truncate(PROBE_BYTES))?;
             if self.container.is_some() {
-                let begun = std::mem::take(&mut self.begun);
-                self.read(&begun);
+                let first_bytes = std::mem::take(&mut self.first_bytes);
+                self.read(&first_bytes);
             }
         } else {
             self.read(bytes);
         }
         if let Some(Demuxer::Ts(reader, _)) = &self.container
-            && matches!(reader.counts(), Some((0, 1..)))
+            && matches!(reader.stream_counts(), Some((0, 1..)))
         {
             return Err(RemuxError::Codecs);
         }
@@ -61,7 +61,9 @@ impl Reader {
     #[must_use]
     pub fn leaves_out(&self) -> Option<bool> {
         match self.container.as_ref()? {
-            Demuxer::Ts(reader, _) => reader.counts().map(|(_, left_out)| left_out > 0 || reader.has_broadcast_sound()),
+            Demuxer::Ts(reader, _) => {
+                reader.stream_counts().map(|(_, left_out)| left_out > 0 || reader.has_broadcast_sound())
+            }
             Demuxer::Mp4(_) | Demuxer::Flv(_) => Some(false),
         }
     }
@@ -69,7 +71,7 @@ impl Reader {
     /// The next event, or `None` until more bytes come.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
     pub fn next(&mut self) -> Option<Event> {
-        self.gather()?.next()
+        self.queue()?.next()
     }
 
     /// Reports a gap after the bytes given so far. Incomplete samples are dropped.
@@ -86,16 +88,16 @@ impl Reader {
     pub(super) fn flush(&mut self) {
         match &mut self.container {
             Some(Demuxer::Ts(reader, _)) => reader.flush(),
-            Some(Demuxer::Mp4(reader)) => reader.release(),
+            Some(Demuxer::Mp4(reader)) => reader.flush_fragment(),
             Some(Demuxer::Flv(reader)) => reader.flush(),
             None => {}
         }
-        self.gather().map(Gather::flush);
+        self.queue().map(EventQueue::flush);
     }
 
     /// Whether bytes have arrived, but too few to detect the container.
     pub(super) const fn is_undecided(&self) -> bool {
-        !self.begun.is_empty()
+        !self.first_bytes.is_empty()
     }
 
     /// Whether this is MP4 whose data comes before its index.
@@ -108,25 +110,25 @@ impl Reader {
         if let Some(Demuxer::Ts(_, stride)) = self.container { Some(stride) } else { None }
     }
 
-    pub(super) fn look(&self) -> Look {
-        if let Some(Demuxer::Mp4(reader)) = &self.container { reader.look() } else { Look::default() }
+    pub(super) fn geometry(&self) -> Geometry {
+        if let Some(Demuxer::Mp4(reader)) = &self.container { reader.geometry() } else { Geometry::default() }
     }
 
     /// The names of the streams that are left out.
     pub(super) fn left_out(&self) -> &[String] {
         match &self.container {
-            Some(Demuxer::Ts(reader, _)) => reader.gather.left_out(),
-            Some(Demuxer::Mp4(reader)) => reader.gather.left_out(),
-            Some(Demuxer::Flv(reader)) => reader.gather.left_out(),
+            Some(Demuxer::Ts(reader, _)) => reader.queue.left_out(),
+            Some(Demuxer::Mp4(reader)) => reader.queue.left_out(),
+            Some(Demuxer::Flv(reader)) => reader.queue.left_out(),
             None => &[],
         }
     }
 
-    fn gather(&mut self) -> Option<&mut Gather> {
+    fn queue(&mut self) -> Option<&mut EventQueue> {
         Some(match self.container.as_mut()? {
-            Demuxer::Ts(reader, _) => &mut reader.gather,
-            Demuxer::Mp4(reader) => &mut reader.gather,
-            Demuxer::Flv(reader) => &mut reader.gather,
+            Demuxer::Ts(reader, _) => &mut reader.queue,
+            Demuxer::Mp4(reader) => &mut reader.queue,
+            Demuxer::Flv(reader) => &mut reader.queue,
         })
     }
 
@@ -141,19 +143,21 @@ impl Reader {
 }
 
 impl Demuxer {
-    /// The demuxer for a stream that starts with `begun`. `None` if more bytes are needed.
-    fn of(begun: &[u8]) -> Result<Option<Self>, RemuxError> {
+    /// The demuxer for a stream that starts with `first_bytes`. `None` if more bytes are needed.
+    fn of(first_bytes: &[u8]) -> Result<Option<Self>, RemuxError> {
         let ts = |stride| Self::Ts(TsReader::new(stride), stride);
         let is_text = |bytes: &[u8]| bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-        Ok(Some(match guess(begun) {
+        Ok(Some(match guess(first_bytes) {
             Guess::More => return Ok(None),
             Guess::Known(Container::MpegTs) => ts(PACKET_BYTES),
             Guess::Known(Container::Mp4) => Self::Mp4(Mp4Reader::default()),
             Guess::Known(Container::Flv) => Self::Flv(Box::default()),
             Guess::Known(other) => return Err(RemuxError::Container(Some(other))),
-            Guess::Unknown if begun.len() >= TEXT_BYTES && is_text(begun) => return Err(RemuxError::Container(None)),
-            Guess::Unknown if begun.len() < PROBE_BYTES => return Ok(None),
-            Guess::Unknown => ts(packets::stride(begun).ok_or(RemuxError::Container(None))?),
+            Guess::Unknown if first_bytes.len() >= TEXT_BYTES && is_text(first_bytes) => {
+                return Err(RemuxError::Container(None));
+            }
+            Guess::Unknown if first_bytes.len() < PROBE_BYTES => return Ok(None),
+            Guess::Unknown => ts(packets::stride(first_bytes).ok_or(RemuxError::Container(None))?),
         }))
     }
 }

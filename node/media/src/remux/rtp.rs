@@ -6,7 +6,7 @@ use super::{
     super::nal::{self, Unit},
     Event, Kind, Stream, aac,
     access::Stamp,
-    gather::Gather,
+    gather::EventQueue,
     opus,
     pictures::Pictures,
     rescale, sound_sample,
@@ -30,7 +30,7 @@ pub enum RtpFormat {
 /// One packet of a stream.
 #[derive(Debug, Clone, Copy)]
 pub struct RtpPacket<'a> {
-    /// The presentation time, in ticks. All streams share one origin.
+    /// The presentation time, in ticks. All streams count from the same zero point.
     pub time: i64,
     /// The marker bit: whether this packet ends a picture or an audio packet.
     pub ends: bool,
@@ -44,7 +44,7 @@ pub struct RtpPacket<'a> {
 #[derive(Debug)]
 pub struct RtpReader {
     streams: Vec<Payload>,
-    gather: Gather,
+    queue: EventQueue,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ enum Payload {
     /// AAC, with the duration of a frame in ticks, and the frame being reassembled.
     Aac {
         frame_ticks: i64,
-        begun: Vec<u8>,
+        partial: Vec<u8>,
         length: usize,
     },
     Opus,
@@ -76,29 +76,29 @@ impl RtpReader {
     /// A reader of these streams, at most one with video and one with sound.
     #[must_use]
     pub fn new(formats: Vec<RtpFormat>) -> Self {
-        let mut gather = Gather::default();
+        let mut queue = EventQueue::default();
         let kind = |format: &RtpFormat| match format {
             RtpFormat::H264(_) | RtpFormat::H265(_) => Kind::Video,
             RtpFormat::Aac(_) | RtpFormat::Opus(_) => Kind::Sound,
         };
-        gather.expect(formats.iter().map(kind).collect());
-        let streams = formats.into_iter().map(|format| Payload::new(format, &mut gather)).collect();
-        Self { streams, gather }
+        queue.expect_kinds(formats.iter().map(kind).collect());
+        let streams = formats.into_iter().map(|format| Payload::new(format, &mut queue)).collect();
+        Self { streams, queue }
     }
 
     /// Adds the next packet of the stream at `index` in the list of formats.
     pub fn push(&mut self, index: usize, packet: RtpPacket<'_>) {
         match self.streams.get_mut(index) {
-            Some(Payload::Video(video)) => video.push(&mut self.gather, packet),
-            Some(Payload::Aac { frame_ticks, begun, length }) => {
+            Some(Payload::Video(video)) => video.push(&mut self.queue, packet),
+            Some(Payload::Aac { frame_ticks, partial, length }) => {
                 if packet.lost {
-                    begun.clear();
+                    partial.clear();
                 }
-                frames(&mut self.gather, *frame_ticks, (begun, length), packet);
+                read_aac_frames(&mut self.queue, *frame_ticks, (partial, length), packet);
             }
             Some(Payload::Opus) => {
                 let duration = rescale(opus::samples(packet.payload).into(), opus::RATE, 90_000);
-                self.gather.sample(sound_sample(packet.time, duration, packet.payload));
+                self.queue.push_sample(sound_sample(packet.time, duration, packet.payload));
             }
             Some(Payload::Unreadable) | None => {}
         }
@@ -107,13 +107,13 @@ impl RtpReader {
     /// The next event, or `None` until more packets come.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
     pub fn next(&mut self) -> Option<Event> {
-        self.gather.next()
+        self.queue.next()
     }
 }
 
 impl Payload {
-    fn new(format: RtpFormat, gather: &mut Gather) -> Self {
-        let mut sound = |stream: Stream| gather.stream(Kind::Sound, stream);
+    fn new(format: RtpFormat, queue: &mut EventQueue) -> Self {
+        let mut sound = |stream: Stream| queue.set_stream(Kind::Sound, stream);
         match format {
             RtpFormat::H264(sets) => Self::Video(Box::new(Video::new(nal::Codec::H264, &sets))),
             RtpFormat::H265(sets) => Self::Video(Box::new(Video::new(nal::Codec::H265, &sets))),
@@ -121,7 +121,7 @@ impl Payload {
                 let Some(stream) = aac::from_config(config) else { return Self::Unreadable };
                 let frame_ticks = rescale(aac::FRAME_SAMPLES.into(), stream.rate, 90_000);
                 sound(stream);
-                Self::Aac { frame_ticks, begun: Vec::new(), length: 0 }
+                Self::Aac { frame_ticks, partial: Vec::new(), length: 0 }
             }
             RtpFormat::Opus(channels) => {
                 sound(opus::stream(channels.clamp(1, 2)));
@@ -134,38 +134,39 @@ impl Payload {
 impl Video {
     fn new(codec: nal::Codec, sets: &[Bytes]) -> Self {
         let mut pictures = Pictures::new(codec);
-        pictures.take_sets(sets);
+        pictures.store_sets(sets);
         Self { pictures, last: None, marker_ends_picture: None, is_in_unit: false }
     }
 
-    fn push(&mut self, gather: &mut Gather, packet: RtpPacket<'_>) {
+    fn push(&mut self, queue: &mut EventQueue, packet: RtpPacket<'_>) {
         match self.last.replace((packet.time, packet.ends)) {
             Some((time, true)) if time == packet.time => self.marker_ends_picture = Some(false),
             Some((_, true)) => {
                 self.marker_ends_picture.get_or_insert(true);
-                self.pictures.end(gather);
+                self.pictures.end(queue);
             }
             _ => {}
         }
         if packet.lost {
             self.lose();
         }
-        if self.unpack(gather, packet).is_none() {
+        if self.unpack(queue, packet).is_none() {
             self.lose();
         }
         // Without a reliable marker bit, a picture ends only when the next one begins, which adds one picture of delay.
         if packet.ends && self.marker_ends_picture == Some(true) {
-            self.pictures.end(gather);
+            self.pictures.end(queue);
         }
     }
 
+    /// Handles packet loss: drops the incomplete picture.
     fn lose(&mut self) {
         self.pictures.drop_picture();
         self.is_in_unit = false;
     }
 
     /// Forwards the NAL units in a packet. `None` if the packet is malformed.
-    fn unpack(&mut self, gather: &mut Gather, RtpPacket { time, payload, .. }: RtpPacket<'_>) -> Option<()> {
+    fn unpack(&mut self, queue: &mut EventQueue, RtpPacket { time, payload, .. }: RtpPacket<'_>) -> Option<()> {
         let codec = self.pictures.codec();
         let Some(first) = payload.first() else { return Some(()) };
         let (kind, [several, part]) = match codec {
@@ -176,41 +177,44 @@ impl Video {
         if kind == several {
             while let Some((length, behind)) = rest.split_first_chunk::<2>() {
                 let (unit, behind) = behind.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
-                self.begin_unit(gather, time, unit);
+                self.begin_unit(queue, time, unit);
                 rest = behind;
             }
         } else if kind == part {
             let (about, data) = rest.split_first()?;
             if about & 0x80 != 0 {
                 match codec {
-                    nal::Codec::H264 => self.begin_unit(gather, time, &[first & 0xE0 | about & 0x1F]),
-                    nal::Codec::H265 => {
-                        self.begin_unit(gather, time, &[first & 0x81 | (about & 0x3F) << 1, payload[1]])
-                    }
+                    nal::Codec::H264 => self.begin_unit(queue, time, &[first & 0xE0 | about & 0x1F]),
+                    nal::Codec::H265 => self.begin_unit(queue, time, &[first & 0x81 | (about & 0x3F) << 1, payload[1]]),
                 }
             }
-            self.is_in_unit.then(|| self.pictures.push(gather, data))?;
+            self.is_in_unit.then(|| self.pictures.push(queue, data))?;
         } else {
-            self.begin_unit(gather, time, payload);
+            self.begin_unit(queue, time, payload);
         }
         Some(())
     }
 
-    fn begin_unit(&mut self, gather: &mut Gather, time: i64, bytes: &[u8]) {
+    fn begin_unit(&mut self, queue: &mut EventQueue, time: i64, bytes: &[u8]) {
         // Cameras give parameter sets arbitrary timestamps. Some pack the sets and the slice into one unit, with start
         // codes.
         let is_set = matches!(self.pictures.codec().base_unit(bytes), Unit::Parameters(_));
         if !is_set || bytes.len() <= 2 || nal::units(bytes).next().is_some() {
-            self.pictures.stamp(Stamp { shown: time, decoded: None });
+            self.pictures.stamp(Stamp { pts: time, dts: None });
         }
-        self.pictures.push(gather, &START_CODE);
-        self.pictures.push(gather, bytes);
+        self.pictures.push(queue, &START_CODE);
+        self.pictures.push(queue, bytes);
         self.is_in_unit = true;
     }
 }
 
 /// Reads the AAC frames in a packet. They follow a list of headers, each a 13-bit size and a 3-bit index.
-fn frames(gather: &mut Gather, frame_ticks: i64, (begun, length): (&mut Vec<u8>, &mut usize), packet: RtpPacket<'_>) {
+fn read_aac_frames(
+    queue: &mut EventQueue,
+    frame_ticks: i64,
+    (partial, length): (&mut Vec<u8>, &mut usize),
+    packet: RtpPacket<'_>,
+) {
     let Some((bits, rest)) = packet.payload.split_first_chunk::<2>() else { return };
     let Some((heads, mut data)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*bits)).div_ceil(8)) else {
         return;
@@ -218,19 +222,19 @@ fn frames(gather: &mut Gather, frame_ticks: i64, (begun, length): (&mut Vec<u8>,
     let mut time = packet.time;
     for head in heads.as_chunks::<2>().0 {
         let frame_bytes = usize::from(u16::from_be_bytes(*head) >> 3);
-        if !begun.is_empty() && *length == frame_bytes {
-            begun.put_slice(data);
-            if begun.len() >= frame_bytes {
-                gather.sample(sound_sample(time, frame_ticks, &std::mem::take(begun)[..frame_bytes]));
+        if !partial.is_empty() && *length == frame_bytes {
+            partial.put_slice(data);
+            if partial.len() >= frame_bytes {
+                queue.push_sample(sound_sample(time, frame_ticks, &std::mem::take(partial)[..frame_bytes]));
             }
             return;
         }
         let Some((frame, behind)) = data.split_at_checked(frame_bytes) else {
-            (*begun, *length) = (data.to_vec(), frame_bytes);
+            (*partial, *length) = (data.to_vec(), frame_bytes);
             return;
         };
         if !frame.is_empty() {
-            gather.sample(sound_sample(time, frame_ticks, frame));
+            queue.push_sample(sound_sample(time, frame_ticks, frame));
         }
         (data, time) = (behind, time.saturating_add(frame_ticks));
     }

@@ -1,6 +1,7 @@
 //! The parameter sets of a video, kept by kind and id as a decoder keeps them.
 //!
-//! The configuration of a [`Stream`] changes only with a sequence parameter set, since such a change restarts players.
+//! The configuration of a [`Stream`] changes only when a sequence parameter set does, since a new configuration restarts
+//! players.
 //! Other changed sets are sent in band: with the picture that needs them, and from then on with every key frame.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +47,7 @@ impl Sets {
     }
 
     /// Stores the parameter sets found among the NAL units of one access unit.
-    pub(super) fn take<'a>(&mut self, units: impl Iterator<Item = &'a [u8]>) {
+    pub(super) fn store<'a>(&mut self, units: impl Iterator<Item = &'a [u8]>) {
         let came: BTreeMap<Key, &[u8]> = units.filter_map(|unit| Some((self.key(unit)?, trimmed(unit)))).collect();
         let picture_kind = self.codec.parameter_kinds() - 1;
         for (key, unit) in &came {
@@ -90,7 +91,7 @@ impl Sets {
     }
 
     /// The sets that the next sample has to carry.
-    pub(super) fn in_band(&mut self, is_key: bool) -> Vec<Bytes> {
+    pub(super) fn take_in_band(&mut self, is_key: bool) -> Vec<Bytes> {
         let unsent = std::mem::take(&mut self.unsent);
         self.has_diverged |= !unsent.is_empty();
         let all = is_key && self.has_diverged || self.is_sequence_new && !unsent.is_empty();

@@ -23,7 +23,7 @@ pub enum Shortfall {
 /// Inspects one stream.
 #[derive(Debug, Default)]
 pub struct Survey {
-    begun: Vec<u8>,
+    first_bytes: Vec<u8>,
     reader: Reader,
     is_done: bool,
 }
@@ -34,26 +34,28 @@ impl Survey {
         if self.is_done {
             return None;
         }
-        let bytes = &bytes[..bytes.len().min(BYTES_MAX - self.begun.len())];
-        self.begun.extend_from_slice(bytes);
+        let bytes = &bytes[..bytes.len().min(BYTES_MAX - self.first_bytes.len())];
+        self.first_bytes.extend_from_slice(bytes);
         let is_read = self.reader.push(bytes).is_ok();
         // Streams that were dropped before this MPEG-TS was written have been reported already.
-        let names = self.reader.left_out().iter().filter(|name| !name.ends_with(psi::OF_THE_SOURCE));
+        let names = self.reader.left_out().iter().filter(|name| !name.ends_with(psi::SOURCE_SUFFIX));
         let shortfall = match &names.cloned().collect::<Vec<_>>()[..] {
-            _ if is_whole_mp4(&self.begun) => Some(Shortfall::WholeMp4),
+            _ if is_whole_mp4(&self.first_bytes) => Some(Shortfall::WholeMp4),
             [] => None,
             names => Some(Shortfall::LeftOut(names.to_vec())),
         };
-        if shortfall.is_some() || !is_read || self.begun.len() == BYTES_MAX {
+        if shortfall.is_some() || !is_read || self.first_bytes.len() == BYTES_MAX {
             *self = Self { is_done: true, ..Self::default() };
         }
         shortfall
     }
 }
 
-/// Whether `begun` starts an unfragmented MP4 file: it has data without an `mvex` box, or a very large `moov`.
-fn is_whole_mp4(begun: &[u8]) -> bool {
-    let before_data = || boxes(begun).take_while(|(kind, _)| kind != b"mdat");
-    let has_data = boxes(begun).any(|(kind, _)| kind == *b"mdat") || begun.len() == BYTES_MAX;
-    begun.get(4..8) == Some(b"ftyp") && has_data && !before_data().any(|(_, content)| child(content, b"mvex").is_some())
+/// Whether `first_bytes` starts an unfragmented MP4 file: it has data without an `mvex` box, or a very large `moov`.
+fn is_whole_mp4(first_bytes: &[u8]) -> bool {
+    let before_data = || boxes(first_bytes).take_while(|(kind, _)| kind != b"mdat");
+    let has_data = boxes(first_bytes).any(|(kind, _)| kind == *b"mdat") || first_bytes.len() == BYTES_MAX;
+    first_bytes.get(4..8) == Some(b"ftyp")
+        && has_data
+        && !before_data().any(|(_, content)| child(content, b"mvex").is_some())
 }

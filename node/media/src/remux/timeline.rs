@@ -2,11 +2,11 @@
 
 use super::{Kind, Sample, TICKS_PER_S};
 
-/// A forward step longer than this is a clock jump rather than a pause, in ticks.
+/// A forward step of more than this many ticks is a clock jump rather than a pause.
 const STEP_MAX: i64 = 10 * TICKS_PER_S;
-/// A backward step longer than this is a clock jump, in ticks.
+/// A backward step of more than this many ticks is a clock jump.
 const BACK_STEP_MAX: i64 = TICKS_PER_S / 2;
-/// A stream that begins more than this before its source's first sample has a clock of its own, in ticks.
+/// If a stream begins more than this many ticks before its source's first sample, assume that it has a separate clock.
 const EARLY_MAX: i64 = 2 * TICKS_PER_S;
 
 /// Maps samples onto one continuous time line from 0, since players cannot follow a clock that jumps. Only pictures
@@ -15,7 +15,7 @@ const EARLY_MAX: i64 = 2 * TICKS_PER_S;
 pub struct Timeline {
     /// Whether pictures are dropped up to a key frame.
     waits_for_key: bool,
-    /// The offsets added to the current source's times: video, audio. They differ if the two clocks do.
+    /// The offsets added to the current source's times: video, audio. They differ if the streams have separate clocks.
     shifts: [Option<i64>; 2],
     /// The start time of the current source on the time line, in ticks.
     source_start: i64,
@@ -38,7 +38,7 @@ impl Timeline {
                 return None;
             }
         }
-        let shift = self.shift(&sample);
+        let shift = self.choose_shift(&sample);
         let (due, last) = (sample.time.saturating_add(shift), self.last_spans[index]);
         // Overlapping audio packets are placed closer together, so that the audio soon catches up.
         let step = if is_video { 1 } else { i64::from(sample.duration / 4).max(1) };
@@ -61,9 +61,9 @@ impl Timeline {
         Some(sample)
     }
 
-    /// The offset for `sample`: that of its own stream or of the other one, whichever continues better, or else a new
-    /// one.
-    fn shift(&mut self, sample: &Sample) -> i64 {
+    /// Chooses the time offset for `sample`. Takes the video's or the audio's offset, whichever puts the sample nearer to
+    /// its expected time. If neither fits, computes a new offset.
+    fn choose_shift(&mut self, sample: &Sample) -> i64 {
         let index = sample.kind as usize;
         let (own, other) = (self.shifts[index], self.shifts[1 - index]);
         let newest = self.last_spans.iter().flatten().map(|(_, end)| *end).max().unwrap_or(0);
@@ -85,9 +85,9 @@ impl Timeline {
         })
     }
 
-    /// The start time of a restarted source: after all earlier samples and, with audio, two pictures after the last
-    /// picture. Audio usually has a gap there, and after a gap browsers drop pictures up to the next key frame (Media
-    /// Source Extensions, coded frame processing). So the gap must come before the first key frame.
+    /// The start time of a restarted source, which is after all earlier samples. With audio, it is also at least two picture
+    /// durations after the last picture. Audio usually has a gap at a restart. After a gap, browsers drop pictures up to the
+    /// next key frame (Media Source Extensions, coded frame processing). So the gap must come before the first key frame.
     fn next_source_at(&self, newest: i64) -> i64 {
         match self.last_spans {
             [Some((begin, end)), Some(_)] => newest.max(end.saturating_add((2 * (end - begin)).min(TICKS_PER_S))),

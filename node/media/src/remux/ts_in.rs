@@ -12,7 +12,7 @@ use super::{
     aac::Adts,
     access::Stamp,
     frames::{Frames, Framing},
-    gather::Gather,
+    gather::EventQueue,
     latm::Latm,
     opus,
     pictures::Pictures,
@@ -39,7 +39,7 @@ pub(super) struct TsReader {
     left_out: Option<usize>,
     /// The last timestamp, unwrapped.
     clock: Option<i64>,
-    pub(super) gather: Gather,
+    pub(super) queue: EventQueue,
 }
 
 #[derive(Debug)]
@@ -47,11 +47,11 @@ struct ElementaryStream {
     pid: u16,
     /// Stream type and descriptors.
     description: (u8, Vec<u8>),
-    last: Option<[u8; PACKET_BYTES]>,
+    last_packet: Option<[u8; PACKET_BYTES]>,
     /// The incomplete header of a PES packet.
     header: Option<Vec<u8>>,
     /// The bytes that the PES packet still lacks, if it declares its length.
-    missing: Option<usize>,
+    missing_bytes: Option<usize>,
     /// Whether the last packet looked like the end of a PES packet.
     is_at_end: bool,
     coding: Coding,
@@ -74,19 +74,19 @@ impl TsReader {
             streams: Vec::new(),
             left_out: None,
             clock: None,
-            gather: Gather::default(),
+            queue: EventQueue::default(),
         }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.packets.push(bytes);
         while let Some(packet) = self.packets.next() {
-            self.packet(&packet);
+            self.handle_packet(&packet);
         }
     }
 
-    /// The numbers of streams taken and left out. `None` before the tables have arrived.
-    pub(super) fn counts(&self) -> Option<(usize, usize)> {
+    /// The number of streams that are demuxed, and the number left out. `None` before the tables have arrived.
+    pub(super) fn stream_counts(&self) -> Option<(usize, usize)> {
         Some((self.streams.len(), self.left_out?))
     }
 
@@ -96,10 +96,11 @@ impl TsReader {
         self.streams.iter().any(|stream| matches!(&stream.coding, Coding::Frames(frames) if is_broadcast(frames)))
     }
 
+    /// Handles a gap in the input: drops the incomplete packets and frames, and the pictures up to the next key frame.
     pub(super) fn lose(&mut self) {
         self.packets.lose();
         for stream in &mut self.streams {
-            (stream.last, stream.header, stream.missing) = (None, None, None);
+            (stream.last_packet, stream.header, stream.missing_bytes) = (None, None, None);
             match &mut stream.coding {
                 Coding::Video(pictures) => pictures.lose(),
                 sound => sound.drop_frame(),
@@ -109,24 +110,24 @@ impl TsReader {
 
     /// Releases the last picture, unless it is truncated.
     pub(super) fn flush(&mut self) {
-        if let Some(map) = self.programs.settle() {
-            self.map(&map);
+        if let Some(map) = self.programs.force_choice() {
+            self.apply_map(&map);
         }
         for stream in &mut self.streams {
             if let (Coding::Video(pictures), true) = (&mut stream.coding, stream.is_at_end) {
-                pictures.end(&mut self.gather);
+                pictures.end(&mut self.queue);
             }
         }
     }
 
-    fn packet(&mut self, bytes: &[u8; PACKET_BYTES]) {
+    fn handle_packet(&mut self, bytes: &[u8; PACKET_BYTES]) {
         let Some(packet) = Packet::read(bytes).filter(|packet| !packet.payload.is_empty()) else { return };
-        if self.programs.has(packet.pid) {
+        if self.programs.is_table_pid(packet.pid) {
             if let Some(map) = self.programs.push(&packet) {
-                self.map(&map);
+                self.apply_map(&map);
             }
         } else if let Some(stream) = self.streams.iter_mut().find(|stream| stream.pid == packet.pid) {
-            stream.push(&mut self.gather, &mut self.clock, bytes, &packet);
+            stream.push(&mut self.queue, &mut self.clock, bytes, &packet);
         } else if self.left_out.is_none() && packet.pid != NULL_PID {
             if self.early_packets.len() == EARLY_PACKETS_MAX {
                 self.early_packets.pop_front();
@@ -137,10 +138,10 @@ impl TsReader {
 
     /// Applies a program map table: picks the first supported video and audio streams. Unchanged streams keep their
     /// state.
-    fn map(&mut self, section: &[u8]) {
+    fn apply_map(&mut self, section: &[u8]) {
         let mut before = std::mem::take(&mut self.streams);
         let mut left_out = 0;
-        psi::left_out(section).for_each(|name| self.gather.leave_out(&name));
+        psi::left_out(section).for_each(|name| self.queue.leave_out(&name));
         // Of several audio streams, the one that most browsers play is taken.
         let mut entries: Vec<Entry<'_>> = psi::streams(section).collect();
         entries.sort_by_key(|entry| (psi::is_ac3(entry), matches!(entry.stream_type, 0x03 | 0x04)));
@@ -150,20 +151,20 @@ impl TsReader {
             let is_further = |coding: &Coding| self.streams.iter().any(|stream| stream.coding.kind() == coding.kind());
             match coding {
                 Some(coding) if !is_further(&coding) => {
-                    let stays = before.iter().position(|stream| stream.is(&entry));
+                    let stays = before.iter().position(|stream| stream.matches_entry(&entry));
                     self.streams
                         .push(stays.map_or_else(|| ElementaryStream::new(&entry, coding), |at| before.remove(at)));
                 }
                 _ => {
                     left_out += 1;
-                    self.gather.leave_out(&if coding.is_some() { format!("further {name}") } else { name.to_owned() });
+                    self.queue.leave_out(&if coding.is_some() { format!("further {name}") } else { name.to_owned() });
                 }
             }
         }
         self.left_out = Some(left_out);
-        self.gather.expect(self.streams.iter().map(|stream| stream.coding.kind()).collect());
+        self.queue.expect_kinds(self.streams.iter().map(|stream| stream.coding.kind()).collect());
         for packet in std::mem::take(&mut self.early_packets) {
-            self.packet(&packet);
+            self.handle_packet(&packet);
         }
     }
 }
@@ -171,38 +172,52 @@ impl TsReader {
 impl ElementaryStream {
     fn new(entry: &Entry<'_>, coding: Coding) -> Self {
         let description = (entry.stream_type, entry.descriptors.to_vec());
-        Self { pid: entry.pid, description, last: None, header: None, missing: None, is_at_end: false, coding }
+        Self {
+            pid: entry.pid,
+            description,
+            last_packet: None,
+            header: None,
+            missing_bytes: None,
+            is_at_end: false,
+            coding,
+        }
     }
 
-    fn is(&self, entry: &Entry<'_>) -> bool {
+    fn matches_entry(&self, entry: &Entry<'_>) -> bool {
         let (stream_type, descriptors) = &self.description;
-        // Only private data is defined by its descriptors.
+        // Descriptors matter only for private data (stream type 6), whose codec they name.
         (self.pid, *stream_type) == (entry.pid, entry.stream_type)
             && (*stream_type != 6 || descriptors == entry.descriptors)
     }
 
-    fn push(&mut self, gather: &mut Gather, clock: &mut Option<i64>, bytes: &[u8; PACKET_BYTES], packet: &Packet<'_>) {
+    fn push(
+        &mut self,
+        queue: &mut EventQueue,
+        clock: &mut Option<i64>,
+        bytes: &[u8; PACKET_BYTES],
+        packet: &Packet<'_>,
+    ) {
         if bytes[3] & 0xC0 != 0 {
-            return gather.leave_out("scrambled packets");
+            return queue.leave_out("scrambled packets");
         }
         // In concatenated files the continuity counter restarts with a PES packet. A PES packet without a length may have
         // ended without stuffing.
-        let may_count_anew = packet.begins && (self.is_at_end || self.missing.is_none());
-        match self.last.replace(*bytes) {
-            None if !packet.begins => {
-                self.last = None;
+        let may_count_anew = packet.is_unit_start && (self.is_at_end || self.missing_bytes.is_none());
+        match self.last_packet.replace(*bytes) {
+            None if !packet.is_unit_start => {
+                self.last_packet = None;
                 return;
             }
             Some(last) if last[..4] == bytes[..4] && last.ends_with(packet.payload) => return, // Sent twice.
             // A counter step of 0 is no loss: some muxers never increment the counter.
             Some(last) if bytes[3].wrapping_sub(last[3]) & 0xF > 1 && !may_count_anew => {
-                gather.leave_out("frames with lost packets");
+                queue.leave_out("frames with lost packets");
                 self.coding.drop_frame();
-                (self.header, self.missing) = (None, None);
+                (self.header, self.missing_bytes) = (None, None);
             }
             _ => {}
         }
-        if packet.begins {
+        if packet.is_unit_start {
             self.header = Some(Vec::new());
         }
         let whole;
@@ -214,16 +229,16 @@ impl ElementaryStream {
                 self.header = Some(whole).filter(|header| header.len() < Pes::HEADER_BYTES_MAX);
                 return;
             };
-            if let Some(shown) = pes.shown {
-                let decoded = pes.decoded.map(|stamp| unwrapped(clock, stamp));
-                self.coding.stamp(Stamp { shown: unwrapped(clock, shown), decoded });
+            if let Some(pts) = pes.pts {
+                let dts = pes.dts.map(|stamp| unwrapped(clock, stamp));
+                self.coding.stamp(Stamp { pts: unwrapped(clock, pts), dts });
             }
-            (data, self.missing) = (pes.data, pes.data_bytes);
+            (data, self.missing_bytes) = (pes.data, pes.data_bytes);
         }
         // The declared length of a large picture may have overflowed, so it is not used to truncate the data.
-        self.missing = self.missing.and_then(|missing| missing.checked_sub(data.len()));
-        self.is_at_end = self.missing.map_or(packet.is_stuffed, |missing| missing == 0);
-        self.coding.push(gather, data);
+        self.missing_bytes = self.missing_bytes.and_then(|missing_bytes| missing_bytes.checked_sub(data.len()));
+        self.is_at_end = self.missing_bytes.map_or(packet.is_stuffed, |missing_bytes| missing_bytes == 0);
+        self.coding.push(queue, data);
     }
 }
 
@@ -263,22 +278,22 @@ impl Coding {
     fn stamp(&mut self, stamp: Stamp) {
         match self {
             Self::Video(pictures) => pictures.stamp(stamp),
-            Self::Frames(frames) => frames.stamp(stamp.shown),
-            Self::Opus { held, next, .. } => (*held, *next) = (Vec::new(), Some(stamp.shown)),
+            Self::Frames(frames) => frames.stamp(stamp.pts),
+            Self::Opus { held, next, .. } => (*held, *next) = (Vec::new(), Some(stamp.pts)),
         }
     }
 
-    fn push(&mut self, gather: &mut Gather, data: &[u8]) {
+    fn push(&mut self, queue: &mut EventQueue, data: &[u8]) {
         match self {
-            Self::Video(pictures) => pictures.push(gather, data),
-            Self::Frames(frames) => frames.push(gather, data),
+            Self::Video(pictures) => pictures.push(queue, data),
+            Self::Frames(frames) => frames.push(queue, data),
             Self::Opus { stream, held, next: Some(next) } if held.len() < OPUS_BYTES_MAX => {
                 held.extend_from_slice(data);
                 let mut rest = &held[..];
-                while let Some(packet) = opus::take(&mut rest) {
+                while let Some(packet) = opus::take_packet(&mut rest) {
                     let duration = rescale(opus::samples(packet).into(), opus::RATE, 90_000);
-                    gather.stream(Kind::Sound, stream.clone());
-                    gather.sample(sound_sample(*next, duration, packet));
+                    queue.set_stream(Kind::Sound, stream.clone());
+                    queue.push_sample(sound_sample(*next, duration, packet));
                     *next = next.saturating_add(duration);
                 }
                 held.drain(..held.len() - rest.len());

@@ -8,14 +8,14 @@ use super::{
         ts::{PACKET_BYTES, SYNC},
     },
     Codec, Kind, Sample, Stream, Streams, aac,
-    look::Look,
+    geometry::Geometry,
     nals, opus,
 };
 
 const MAP_PID: u16 = 0x1000;
 const VIDEO_PID: u16 = 0x100;
 const SOUND_PID: u16 = 0x101;
-/// The lead of timestamps over the program clock, in ticks: 200 ms of buffer for late data.
+/// Timestamps are this many ticks ahead of the program clock. That gives players 200 ms of buffer for late data.
 const TIMESTAMP_LEAD: i64 = 18_000;
 /// Maximum interval between repeats of the tables, in ticks: 500 ms.
 const TABLES_INTERVAL: i64 = 45_000;
@@ -33,7 +33,7 @@ pub struct TsWriter {
     version: u8,
     /// The descriptors of the program.
     descriptors: Vec<u8>,
-    pub(crate) look: Look,
+    pub(crate) geometry: Geometry,
 }
 
 impl TsWriter {
@@ -55,7 +55,7 @@ impl TsWriter {
             tables_written_at: None,
             version: 0,
             descriptors: Vec::new(),
-            look: Look::default(),
+            geometry: Geometry::default(),
         }
     }
 
@@ -89,21 +89,20 @@ impl TsWriter {
             self.write_tables(out);
             self.tables_written_at = Some(sample.time);
         }
-        let Some((stream_id, data)) = payload(&stream, self.look, sample) else { return };
-        let (shown, decoded) =
-            (sample.time + i64::from(sample.delay.max(0)) + TIMESTAMP_LEAD, sample.time + TIMESTAMP_LEAD);
+        let Some((stream_id, data)) = payload(&stream, self.geometry, sample) else { return };
+        let (pts, dts) = (sample.time + i64::from(sample.delay.max(0)) + TIMESTAMP_LEAD, sample.time + TIMESTAMP_LEAD);
         let mut part = vec![0, 0, 1, stream_id];
-        let head_bytes = if shown == decoded { 8 } else { 13 };
+        let head_bytes = if pts == dts { 8 } else { 13 };
         // A picture may be too long for the length field, so video uses 0, which means unbounded.
         let length = if sample.kind == Kind::Video { 0 } else { u16::try_from(data.len() + head_bytes).unwrap_or(0) };
         part.put_u16(length);
-        if shown == decoded {
+        if pts == dts {
             part.extend([0x84, 0x80, 5]);
-            part.extend(stamp(2, shown));
+            part.extend(stamp(2, pts));
         } else {
             part.extend([0x84, 0xC0, 10]);
-            part.extend(stamp(3, shown));
-            part.extend(stamp(1, decoded));
+            part.extend(stamp(3, pts));
+            part.extend(stamp(1, dts));
         }
         part.extend(data);
         let clock = is_clock.then_some(sample.time);
@@ -146,10 +145,10 @@ impl TsWriter {
 }
 
 /// The PES stream id and the PES payload for `sample`.
-fn payload(stream: &Stream, look: Look, sample: &Sample) -> Option<(u8, Bytes)> {
+fn payload(stream: &Stream, geometry: Geometry, sample: &Sample) -> Option<(u8, Bytes)> {
     Some(match stream.codec {
         Codec::H264 | Codec::H265 => {
-            (0xE0, nals::with_start_codes(nals::codec(stream)?, &stream.config, look, sample).into())
+            (0xE0, nals::with_start_codes(nals::codec(stream)?, &stream.config, geometry, sample).into())
         }
         Codec::Aac => (0xC0, aac::with_head(&stream.config, &sample.data)?.into()),
         Codec::Opus => (0xBD, opus::with_head(&sample.data).into()),

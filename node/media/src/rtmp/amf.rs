@@ -42,32 +42,32 @@ pub(super) fn read(mut bytes: &[u8]) -> Option<Vec<Value>> {
 
 fn value(rest: &mut &[u8], depth: usize) -> Option<Value> {
     let depth = depth.checked_sub(1)?;
-    Some(match take::<1>(rest)?[0] {
-        0 => Value::Number(f64::from_be_bytes(take(rest)?)),
+    Some(match take_bytes::<1>(rest)?[0] {
+        0 => Value::Number(f64::from_be_bytes(take_bytes(rest)?)),
         1 => {
-            take::<1>(rest)?;
+            take_bytes::<1>(rest)?;
             Value::Null
         }
         2 => Value::Text(text(rest)?),
         3 => Value::Object(fields(rest, depth)?),
         5 | 6 => Value::Null,
         8 => {
-            take::<4>(rest)?;
+            take_bytes::<4>(rest)?;
             Value::Object(fields(rest, depth)?)
         }
         10 => {
-            for _ in 0..u32::from_be_bytes(take(rest)?) {
+            for _ in 0..u32::from_be_bytes(take_bytes(rest)?) {
                 value(rest, depth)?;
             }
             Value::Null
         }
         // A date with its time zone.
         11 => {
-            take::<10>(rest)?;
+            take_bytes::<10>(rest)?;
             Value::Null
         }
         12 => {
-            let length = u32::from_be_bytes(take(rest)?) as usize;
+            let length = u32::from_be_bytes(take_bytes(rest)?) as usize;
             let (_, behind) = rest.split_at_checked(length)?;
             *rest = behind;
             Value::Null
@@ -81,7 +81,7 @@ fn fields(rest: &mut &[u8], depth: usize) -> Option<Vec<(String, Value)>> {
     loop {
         let name = text(rest)?;
         if name.is_empty() && rest.first() == Some(&9) {
-            take::<1>(rest)?;
+            take_bytes::<1>(rest)?;
             return Some(fields);
         }
         fields.push((name, value(rest, depth)?));
@@ -89,7 +89,7 @@ fn fields(rest: &mut &[u8], depth: usize) -> Option<Vec<(String, Value)>> {
 }
 
 fn text(rest: &mut &[u8]) -> Option<String> {
-    let length = u16::from_be_bytes(take(rest)?).into();
+    let length = u16::from_be_bytes(take_bytes(rest)?).into();
     let (text, behind) = rest.split_at_checked(length)?;
     *rest = behind;
     Some(String::from_utf8_lossy(text).into_owned())

@@ -37,7 +37,7 @@ pub(super) struct Chunks {
 struct ChunkStream {
     time_ms: u32,
     /// The timestamp field of the last header: absolute, or a delta.
-    field: u32,
+    time_field: u32,
     /// The extended time of the last header, if it had one.
     extended: u32,
     length: usize,
@@ -52,7 +52,7 @@ impl Default for Chunks {
 }
 
 impl Chunks {
-    pub(super) fn resize(&mut self, size: u32) {
+    pub(super) fn set_chunk_size(&mut self, size: u32) {
         self.size = (size as usize).clamp(1, SAMPLE_BYTES_MAX);
     }
 
@@ -63,11 +63,11 @@ impl Chunks {
         }
     }
 
-    /// Removes one chunk from `held`. `None` if the chunk is incomplete; otherwise the message that it completes, if
-    /// any.
-    pub(super) fn take(&mut self, held: &mut BytesMut) -> Result<Option<Option<Message>>, RtmpError> {
-        let mut rest: &[u8] = held;
-        let Some((id, format)) = head(&mut rest) else { return Ok(None) };
+    /// Parses one chunk and removes it from `input`. Returns `None` if more bytes are needed.
+    /// Returns `Some(None)` if the chunk was parsed but its message is still incomplete.
+    pub(super) fn parse_chunk(&mut self, input: &mut BytesMut) -> Result<Option<Option<Message>>, RtmpError> {
+        let mut rest: &[u8] = input;
+        let Some((id, format)) = read_basic_header(&mut rest) else { return Ok(None) };
         let known = self.streams.get(&id);
         // Some encoders begin a chunk stream with a type 1 header, which lacks only the message stream id.
         if known.is_none() && format > 1 {
@@ -77,20 +77,20 @@ impl Chunks {
             return Err(RtmpError::TooLarge);
         }
         let begun = known.map_or(0, |stream| stream.body.len());
-        let (mut time_ms, mut field, mut length, mut kind) =
-            known.map_or((0, 0, 0, 0), |stream| (stream.time_ms, stream.field, stream.length, stream.kind));
+        let (mut time_ms, mut time_field, mut length, mut kind) =
+            known.map_or((0, 0, 0, 0), |stream| (stream.time_ms, stream.time_field, stream.length, stream.kind));
         let fields = [11, 7, 3, 0][usize::from(format)];
         let Some((header, behind)) = rest.split_at_checked(fields) else { return Ok(None) };
         rest = behind;
         if fields >= 3 {
-            field = u32::from_be_bytes([0, header[0], header[1], header[2]]);
+            time_field = u32::from_be_bytes([0, header[0], header[1], header[2]]);
         }
         if fields >= 7 {
             length = u32::from_be_bytes([0, header[3], header[4], header[5]]) as usize;
             kind = header[6];
         }
-        let mut step = field;
-        if field == EXTENDED {
+        let mut step = time_field;
+        if time_field == EXTENDED {
             step = known.map_or(0, |stream| stream.extended);
             let is_repeated = step.to_be_bytes().starts_with(&rest[..rest.len().min(4)]);
             if format < 3 || is_repeated || begun == 0 && !self.omits_extended {
@@ -114,21 +114,21 @@ impl Chunks {
             return Err(RtmpError::TooLarge);
         }
         let stream = self.streams.entry(id).or_default();
-        (stream.time_ms, stream.field, stream.length, stream.kind) = (time_ms, field, length, kind);
+        (stream.time_ms, stream.time_field, stream.length, stream.kind) = (time_ms, time_field, length, kind);
         stream.extended = step;
         stream.body.extend_from_slice(data);
         let message = (stream.body.len() == length).then(|| {
             self.held_bytes -= length;
             Message { kind, time_ms, body: std::mem::take(&mut stream.body).freeze() }
         });
-        let taken = held.len() - rest.len() + data.len();
-        let _ = held.split_to(taken);
+        let taken = input.len() - rest.len() + data.len();
+        let _ = input.split_to(taken);
         Ok(Some(message))
     }
 }
 
 /// Parses a chunk's basic header. Returns the chunk stream id and the type of the message header, 0 to 3.
-fn head(rest: &mut &[u8]) -> Option<(u32, u8)> {
+fn read_basic_header(rest: &mut &[u8]) -> Option<(u32, u8)> {
     let first = *rest.first()?;
     let (id, length) = match first & 0x3F {
         0 => (64 + u32::from(*rest.get(1)?), 2),

@@ -16,7 +16,8 @@ const VERSION: u8 = 3;
 const CHUNK_BYTES: u32 = 4096;
 /// The acknowledgement window, in bytes.
 const WINDOW_BYTES: u32 = 2_500_000;
-/// Maximum size of a command, in bytes. Its values take up to 32 times as much memory, before any key is checked.
+/// Maximum size of a command, in bytes. Its parsed values take up to 32 times as much memory, and are parsed before the
+/// stream key is checked.
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// The message stream id that is assigned to every encoder.
 const STREAM_ID: u32 = 1;
@@ -80,7 +81,7 @@ enum Stage {
 }
 
 impl Session {
-    /// Takes the next bytes.
+    /// Processes the next bytes received from the encoder.
     ///
     /// # Errors
     /// [`RtmpError`]: the connection must be closed.
@@ -107,14 +108,14 @@ impl Session {
             let _ = self.buffer.split_to(HANDSHAKE_BYTES);
             self.stage = Stage::Messages;
         }
-        while let Some(message) = self.chunks.take(&mut self.buffer)? {
+        while let Some(message) = self.chunks.parse_chunk(&mut self.buffer)? {
             if let Some(message) = message {
-                self.message(message)?;
+                self.handle_message(message)?;
             }
         }
         if self.received.wrapping_sub(self.acknowledged) >= WINDOW_BYTES / 2 {
             self.acknowledged = self.received;
-            self.control(3, &self.received.to_be_bytes());
+            self.send_control(3, &self.received.to_be_bytes());
         }
         Ok(())
     }
@@ -132,7 +133,7 @@ impl Session {
 
     /// Lets the encoder publish.
     pub fn accept(&mut self) {
-        self.status("status", "NetStream.Publish.Start", "go on");
+        self.send_status("status", "NetStream.Publish.Start", "go on");
     }
 
     /// Tells the encoder that its stream is refused. Close the connection afterwards.
@@ -143,28 +144,28 @@ impl Session {
             Refusal::Rejected => "NetStream.Publish.Rejected",
         };
         let why: String = why.chars().take(200).collect();
-        self.status("error", code, &why);
+        self.send_status("error", code, &why);
     }
 
-    fn message(&mut self, message: Message) -> Result<(), RtmpError> {
+    fn handle_message(&mut self, message: Message) -> Result<(), RtmpError> {
         let Message { kind, time_ms, body } = message;
         let number = body.first_chunk().map(|number| u32::from_be_bytes(*number));
         match (kind, number) {
-            (1, Some(size)) => self.chunks.resize(size),
+            (1, Some(size)) => self.chunks.set_chunk_size(size),
             (2, Some(id)) => self.chunks.abort(id),
             (8, _) => self.requests.push_back(Ask::Sound { time_ms, body }),
             (9, _) => self.requests.push_back(Ask::Video { time_ms, body }),
-            (22, _) => self.aggregate(time_ms, body),
-            (20, _) => self.command(&body)?,
+            (22, _) => self.handle_aggregate(time_ms, body),
+            (20, _) => self.handle_command(&body)?,
             // An AMF3 command: an AMF0 command after one format byte.
-            (17, _) => self.command(body.get(1..).unwrap_or_default())?,
+            (17, _) => self.handle_command(body.get(1..).unwrap_or_default())?,
             _ => {}
         }
         Ok(())
     }
 
     /// Unpacks an aggregate message, which holds FLV tags. Their times are relative to the first tag's.
-    fn aggregate(&mut self, begun_ms: u32, mut rest: Bytes) {
+    fn handle_aggregate(&mut self, begun_ms: u32, mut rest: Bytes) {
         let mut first_ms = None;
         while let Some(head) = rest.first_chunk::<11>().copied() {
             let end = 11 + u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
@@ -180,7 +181,7 @@ impl Session {
         }
     }
 
-    fn command(&mut self, body: &[u8]) -> Result<(), RtmpError> {
+    fn handle_command(&mut self, body: &[u8]) -> Result<(), RtmpError> {
         if body.len() > COMMAND_BYTES_MAX {
             return Err(RtmpError::TooLarge);
         }
@@ -194,9 +195,9 @@ impl Session {
             "connect" => {
                 let path = values.get(2).and_then(|object| object.field("app")).and_then(Value::text);
                 self.path = path.unwrap_or_default().trim_matches('/').to_owned();
-                self.control(5, &WINDOW_BYTES.to_be_bytes());
-                self.control(6, &[&WINDOW_BYTES.to_be_bytes()[..], &[2]].concat());
-                self.control(1, &CHUNK_BYTES.to_be_bytes());
+                self.send_control(5, &WINDOW_BYTES.to_be_bytes());
+                self.send_control(6, &[&WINDOW_BYTES.to_be_bytes()[..], &[2]].concat());
+                self.send_control(1, &CHUNK_BYTES.to_be_bytes());
                 let status = Value::texts(&[
                     ("level", "status"),
                     ("code", "NetConnection.Connect.Success"),
@@ -211,7 +212,7 @@ impl Session {
             }
             "deleteStream" | "closeStream" | "FCUnpublish" => self.requests.push_back(Ask::End),
             // This server does not support playback.
-            "play" => self.status("error", "NetStream.Play.StreamNotFound", "this node takes streams alone"),
+            "play" => self.send_status("error", "NetStream.Play.StreamNotFound", "this node takes streams alone"),
             _ if call > 0.0 => self.respond("_result", call, &[Value::Null, Value::Null]),
             _ => {}
         }
@@ -223,13 +224,13 @@ impl Session {
         chunks::put(&mut self.out, 3, 20, 0, &body);
     }
 
-    fn status(&mut self, level: &str, code: &str, description: &str) {
+    fn send_status(&mut self, level: &str, code: &str, description: &str) {
         let status = Value::texts(&[("level", level), ("code", code), ("description", description)]);
         let body = amf::write(&[Value::Text("onStatus".to_owned()), Value::Number(0.0), Value::Null, status]);
         chunks::put(&mut self.out, 5, 20, STREAM_ID, &body);
     }
 
-    fn control(&mut self, kind: u8, body: &[u8]) {
+    fn send_control(&mut self, kind: u8, body: &[u8]) {
         chunks::put(&mut self.out, 2, kind, 0, body);
     }
 }

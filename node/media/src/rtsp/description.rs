@@ -36,7 +36,7 @@ impl Description {
     /// Parses an SDP session description.
     ///
     /// # Errors
-    /// The names of the camera's codecs, if none of its video codecs is supported, or if it has no supported stream at all.
+    /// The camera has video only in unsupported codecs, or has no supported stream at all. The error names its codecs.
     pub fn read(text: &str) -> Result<Self, String> {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         let sections = || lines.chunk_by(|_, next| !next.starts_with("m=")).take(MEDIA_MAX);

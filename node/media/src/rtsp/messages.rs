@@ -59,7 +59,7 @@ pub fn parameter<'a>(list: &'a str, name: &str) -> Option<&'a str> {
 }
 
 impl Messages {
-    /// Takes the next bytes.
+    /// Adds the next bytes received from the camera.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -82,7 +82,7 @@ impl Messages {
                 (self.buffer.len() >= end)
                     .then(|| Message::Packet(channel, self.buffer.split_to(end).freeze().slice(4..)))
             }
-            [b'R', ..] => self.response()?.map(Message::Response),
+            [b'R', ..] => self.parse_response()?.map(Message::Response),
             _ => None,
         };
         if message.is_some() {
@@ -91,7 +91,7 @@ impl Messages {
         Ok(message)
     }
 
-    fn response(&mut self) -> Result<Option<Response>, Malformed> {
+    fn parse_response(&mut self) -> Result<Option<Response>, Malformed> {
         let is_end = |end: &usize| self.buffer[..*end].ends_with(b"\n\r\n") || self.buffer[..*end].ends_with(b"\n\n");
         let Some(end) = (0..=self.buffer.len().min(PART_BYTES_MAX)).find(is_end) else {
             return if self.buffer.len() < PART_BYTES_MAX { Ok(None) } else { Err(Malformed) };

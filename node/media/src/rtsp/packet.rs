@@ -41,7 +41,7 @@ pub(super) fn sender_report(bytes: &[u8]) -> Option<(i64, u32)> {
     Some((((u128::from(wall) * 90_000) >> 32) as i64, u32_at(bytes, 16)?))
 }
 
-/// The MPEG-TS in a datagram: its payload if it is RTP with whole packets (RFC 2250), else all of it.
+/// Strips the RTP header from a datagram that carries whole MPEG-TS packets (RFC 2250). Returns other datagrams unchanged.
 #[must_use]
 pub fn without_rtp(datagram: &[u8]) -> &[u8] {
     let is_ts = |payload: &&[u8]| {

@@ -1,7 +1,7 @@
-//! The packets of a camera's streams as one MPEG-TS.
+//! Converts the RTP packets of a camera's streams to one MPEG-TS.
 //!
-//! Each stream has a clock with an origin of its own. The origins come from `RTP-Info` if that is plausible, else from
-//! the arrival of the first packets; the first sender reports of both streams then correct them once.
+//! Each stream's clock has its own offset. The offsets come from `RTP-Info` if that header is plausible, else from the
+//! arrival times of the first packets. The first sender reports of both streams then correct the offsets once.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const CORRECTION_MIN: u64 = 1_800;
 /// A packet at most this many sequence numbers behind the newest one is late or a duplicate.
 const LATE_MAX: u16 = 64;
 
-/// Receiver of the streams of a [`Description`], which are told apart by their index in it.
+/// Receives the streams of a [`Description`]. A stream is identified by its index in the description.
 #[derive(Debug)]
 pub struct Receiver {
     streams: Vec<Stream>,
@@ -37,7 +37,7 @@ struct Stream {
     payload_type: u8,
     rate: u32,
     /// The RTP timestamp at the moment of `PLAY`, from `RTP-Info`.
-    announced: Option<u32>,
+    play_stamp: Option<u32>,
     /// The last sender report: its wall clock time in ticks, and its RTP timestamp.
     report: Option<(i64, u32)>,
     /// The newest packet: its sequence number, its timestamp, and the clock units since the first packet.
@@ -66,15 +66,15 @@ impl Receiver {
 
     /// Applies the `RTP-Info` header of the `PLAY` response. The header is ignored unless it lists all streams.
     pub fn announce(&mut self, info: &str) {
-        let announced = |stream: &Stream| {
+        let play_stamp = |stream: &Stream| {
             let is_own = |entry: &&str| parameter(entry, "url").is_some_and(|url| url.ends_with(&stream.control));
             parameter(info.split(',').find(is_own)?, "rtptime")?.parse().ok()
         };
-        let stamps: Option<Vec<u32>> = self.streams.iter().map(announced).collect();
+        let stamps: Option<Vec<u32>> = self.streams.iter().map(play_stamp).collect();
         self.streams
             .iter_mut()
             .zip(stamps.unwrap_or_default())
-            .for_each(|(stream, stamp)| stream.announced = Some(stamp));
+            .for_each(|(stream, stamp)| stream.play_stamp = Some(stamp));
     }
 
     /// Adds an RTCP packet of stream `index`. Only sender reports are used.
@@ -93,8 +93,8 @@ impl Receiver {
         let Some(lost) = stream.advance(&packet, arrived) else { return true };
         self.has_lost |= lost;
         // If `RTP-Info` is wrong for one stream, do not trust it for the others.
-        if stream.announced.is_none() {
-            self.streams.iter_mut().for_each(|stream| stream.announced = None);
+        if stream.play_stamp.is_none() {
+            self.streams.iter_mut().for_each(|stream| stream.play_stamp = None);
         }
         self.correct_skew();
         let Some(reader) = &mut self.reader else {
@@ -120,8 +120,8 @@ impl Receiver {
         self.has_lost
     }
 
-    /// Delays the stream that the sender reports show to be early. Moving the other stream back would overlap earlier
-    /// output.
+    /// Compares the sender reports of both streams, and delays the stream that is early. Moving the other stream back would
+    /// overlap earlier output.
     fn correct_skew(&mut self) {
         let [first, second] = &mut self.streams[..] else { return };
         let wall_at_zero =
@@ -143,8 +143,8 @@ impl Stream {
         let Some((sequence, stamp, units)) = self.last else {
             let arrived = i64::try_from(arrived.as_micros() * 9 / 100).unwrap_or(0);
             let origin = |stamp| self.ticks(stamp_difference(stamp, packet.stamp));
-            let announced = self.announced.filter(|stamp| origin(*stamp).abs_diff(arrived) < SKEW_MAX);
-            (self.origin, self.announced) = (announced.map_or(arrived, origin), announced);
+            let play_stamp = self.play_stamp.filter(|stamp| origin(*stamp).abs_diff(arrived) < SKEW_MAX);
+            (self.origin, self.play_stamp) = (play_stamp.map_or(arrived, origin), play_stamp);
             self.last = Some((packet.sequence, packet.stamp, 0));
             return Some(false);
         };

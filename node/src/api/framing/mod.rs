@@ -2,12 +2,12 @@
 //!
 //! | framing | publishing | subscribing |
 //! |---|---|---|
-//! | `bytes` | cut as it is read, never waiting for a full object | payloads, one after the other |
-//! | `lines` | an object a line, without its newline; a last line needs none | payload and newline |
+//! | `bytes` | each read is published at once, without waiting for a full object | payloads, one after the other |
+//! | `lines` | one object per line, without the newline; the last line may lack one | payload and newline |
 //! | `length` | `[length: u32 BE][payload]` | `[object id: u64 BE][length: u32 BE][payload]` |
 //!
-//! Publishing with `length` framing, the two highest bits of the length are a mark: [`START_BIT`], [`HEADER_BIT`]. Streams of
-//! video and sound in `bytes` framing are cut by [`crate::media`] instead.
+//! When a client publishes with `length` framing, the two highest bits of the length mark the object: [`START_BIT`],
+//! [`HEADER_BIT`]. Streams of video and sound in `bytes` framing are cut by [`crate::media`] instead.
 //!
 //! `lines` and `length` give the same objects however the stream is cut into chunks.
 
@@ -238,7 +238,7 @@ pub struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// Takes the next chunk of the stream.
+    /// Adds the next chunk of the stream.
     pub fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
     }
@@ -262,7 +262,7 @@ impl ObjectReader {
         Ok(Some((id, self.buffer.split_to(length).freeze())))
     }
 
-    /// Whether the stream ends here without cutting an object short.
+    /// Whether the bytes received so far end at an object boundary.
     #[must_use]
     pub fn is_at_boundary(&self) -> bool {
         self.buffer.is_empty()

@@ -9,14 +9,14 @@ use tokio::time::Instant;
 
 use super::super::{
     error::ApiError,
-    subscribe::{end_name, end_without_publisher, expiry, republish_deadline},
+    subscribe::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
 };
 use crate::{Item, Node, Start, SubscribeOptions, Subscriber};
 
 /// The timeout for the first picture, after which the player gets an error.
 pub(super) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
-/// An unpublished track counts as paused after this long without an object. Its last objects may arrive after the news
-/// that the publisher is gone.
+/// A track without a publisher counts as paused after this long without an object. The delay is needed because its last
+/// objects may arrive after the notice that the publisher is gone.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
@@ -24,9 +24,9 @@ const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Source {
     subscriber: Subscriber,
     /// The time since which the track has had no publisher.
-    lost: Option<Instant>,
+    publisher_lost_at: Option<Instant>,
     /// Whether objects have come since the last pause.
-    has_run: bool,
+    has_new_objects: bool,
     /// The reason why the subscription ended, as in the `banyan-end` trailer.
     pub(super) end: &'static str,
 }
@@ -46,42 +46,42 @@ pub(super) enum SourceEvent {
 impl Source {
     pub(super) async fn open(node: &Node, track: TrackName, from: Start) -> Result<Self, ApiError> {
         let subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
-        Ok(Self { subscriber, lost: None, has_run: false, end: "shutdown" })
+        Ok(Self { subscriber, publisher_lost_at: None, has_new_objects: false, end: "shutdown" })
     }
 
     /// The next object or notice. Cancel-safe.
     pub(super) async fn next(&mut self) -> SourceEvent {
         loop {
-            let deadline = republish_deadline(&self.subscriber, self.lost);
-            let pause = self.lost.filter(|_| self.has_run).map(|lost| lost + PAUSE_TIMEOUT);
+            let deadline = republish_deadline(&self.subscriber, self.publisher_lost_at);
+            let pause = self.publisher_lost_at.filter(|_| self.has_new_objects).map(|lost| lost + PAUSE_TIMEOUT);
             let item = tokio::select! {
                 // Queued items take priority over the timeouts, however long the client has stopped reading.
                 biased;
                 item = self.subscriber.next() => item,
-                () = expiry(pause) => {
-                    self.has_run = false;
+                () = sleep_until_deadline(pause) => {
+                    self.has_new_objects = false;
                     return SourceEvent::Pause;
                 }
-                () = expiry(deadline) => {
+                () = sleep_until_deadline(deadline) => {
                     self.end = end_without_publisher(&self.subscriber);
                     return SourceEvent::End;
                 }
             };
             match item {
                 Item::Object { payload, .. } => {
-                    self.lost = self.lost.map(|_| Instant::now());
-                    self.has_run = true;
+                    self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
+                    self.has_new_objects = true;
                     return SourceEvent::Object(payload);
                 }
                 Item::Gap { .. } => {
-                    self.lost = self.lost.map(|_| Instant::now());
+                    self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                     return SourceEvent::Gap;
                 }
                 Item::Epoch { .. } => {
-                    self.lost = None;
+                    self.publisher_lost_at = None;
                     return SourceEvent::Restart;
                 }
-                Item::OriginLost(lost) => self.lost = lost.then(Instant::now),
+                Item::OriginLost(lost) => self.publisher_lost_at = lost.then(Instant::now),
                 Item::End(end) => {
                     self.end = end_name(end);
                     return SourceEvent::End;

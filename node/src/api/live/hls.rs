@@ -17,9 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{Shared, error::ApiError},
-    answer,
     follow::{Source, SourceEvent, unplayable},
-    with_left_out_header,
+    media_response, with_left_out_header,
 };
 use crate::Start;
 
@@ -29,8 +28,8 @@ const PLAYLISTS_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The last segments are kept for this long after a track ends.
 const ENDED_LINGER: Duration = Duration::from_secs(15);
-/// The wait after the first segment, during which the buffered objects arrive, so that viewers start with the newest
-/// segments.
+/// The delay between the first segment and the first playlist. The track's buffered objects arrive in this time, so viewers
+/// start with the newest segments.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(200);
 /// The timeout for the first segment: the longest key frame interval expected of a camera.
 const FIRST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(25);
@@ -43,7 +42,7 @@ pub(in super::super) struct Playlists(Arc<Mutex<Inner>>);
 struct Inner {
     playlists: BTreeMap<TrackName, Arc<Playlist>>,
     /// The next unused segment number. A track that is watched again must not reuse numbers.
-    next: u64,
+    next_segment: u64,
 }
 
 #[derive(Debug)]
@@ -68,7 +67,7 @@ impl Playlists {
 
     fn remove(&self, track: &TrackName, playlist: &Arc<Playlist>) {
         let mut inner = self.lock();
-        inner.next = inner.next.max(playlist.lock().segments.next_number());
+        inner.next_segment = inner.next_segment.max(playlist.lock().segments.next_number());
         if inner.playlists.get(track).is_some_and(|known| Arc::ptr_eq(known, playlist)) {
             inner.playlists.remove(track);
         }
@@ -85,8 +84,8 @@ impl Playlist {
         let mut follower = Follower::default();
         loop {
             let idle = self.lock().last_request + IDLE_TIMEOUT;
-            let turn = tokio::select! {
-                turn = source.next() => turn,
+            let event = tokio::select! {
+                event = source.next() => event,
                 () = sleep_until(idle) => {
                     if self.lock().last_request.elapsed() >= IDLE_TIMEOUT {
                         return;
@@ -95,7 +94,7 @@ impl Playlist {
                 }
             };
             let mut taken = Ok(());
-            match &turn {
+            match &event {
                 SourceEvent::Object(payload) => taken = follower.push(payload),
                 SourceEvent::Gap => follower.lose(),
                 SourceEvent::Restart => follower.restart(),
@@ -111,10 +110,10 @@ impl Playlist {
             if state.left_out != follower.left_out() {
                 state.left_out = follower.left_out().to_vec();
             }
-            if matches!(turn, SourceEvent::Pause) {
+            if matches!(event, SourceEvent::Pause) {
                 state.segments.flush();
             }
-            if matches!(turn, SourceEvent::End) {
+            if matches!(event, SourceEvent::End) {
                 state.segments.end();
                 break;
             }
@@ -146,11 +145,11 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, quer
         return Err(ApiError::nothing_to_play(&track));
     }
     let text = state.segments.playlist(&format!("{root}{}", segments_path(&track)), query);
-    Ok(with_left_out_header(answer("application/vnd.apple.mpegurl", text.into()), &state.left_out))
+    Ok(with_left_out_header(media_response("application/vnd.apple.mpegurl", text.into()), &state.left_out))
 }
 
-/// The URL path prefix of a track's segments. Clients remove a `.` component from a path, even if it is percent-encoded, so
-/// the slashes of a track name with such a component are encoded.
+/// The URL path prefix of a track's segments. Clients remove a `.` component from a path, even if it is percent-encoded. So
+/// if the track name has such a component, its slashes are encoded.
 fn segments_path(track: &TrackName) -> String {
     let has_dot_part = track.as_str().split('/').any(|part| part == ".");
     let slash = if has_dot_part { "%2F" } else { "/" };
@@ -166,7 +165,7 @@ pub(super) fn segment(shared: &Shared, track: &TrackName, name: &str) -> Result<
         state.segments.file(name)
     });
     let (content_type, data) = file.ok_or_else(|| ApiError::segment_gone(track))?;
-    Ok(answer(content_type, data.into()))
+    Ok(media_response(content_type, data.into()))
 }
 
 /// The playlist of a track. Starts its segmenter if none is running.
@@ -184,8 +183,12 @@ async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiEr
     if inner.playlists.len() >= PLAYLISTS_MAX {
         return Err(ApiError::too_many_playlists());
     }
-    let state =
-        State { segments: Segments::new(inner.next), last_request: Instant::now(), failed: None, left_out: Vec::new() };
+    let state = State {
+        segments: Segments::new(inner.next_segment),
+        last_request: Instant::now(),
+        failed: None,
+        left_out: Vec::new(),
+    };
     let playlist = Arc::new(Playlist { state: Mutex::new(state), ready: watch::Sender::new(false) });
     inner.playlists.insert(track.clone(), Arc::clone(&playlist));
     let (playlists, task, track) = (shared.playlists.clone(), Arc::clone(&playlist), track.clone());

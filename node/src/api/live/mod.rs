@@ -5,8 +5,8 @@
 //! | `GET /live/{track}.mp4` | fragmented MP4 without an end; with `?sound=none` only its video |
 //! | `GET /live/{track}.ts` | MPEG-TS without an end |
 //! | `GET /live/{track}.webm` | a track that is WebM or Matroska, as it is |
-//! | `GET /live/{track}.m3u8` | a playlist of HLS |
-//! | `GET /segments/{track}/{number}.ts`, `.m4s`, `.mp4` | what it names |
+//! | `GET /live/{track}.m3u8` | an HLS playlist |
+//! | `GET /segments/{track}/{number}.ts`, `.m4s`, `.mp4` | a segment that the playlist lists |
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //!
 //! The serving node remuxes the stream into the requested container without decoding it. Every format starts at the newest
@@ -59,21 +59,21 @@ async fn live(
         "webm" => Form::WebM,
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
-            return hls::playlist(&shared, parse_track(track)?, &root(&uri), &query).await;
+            return hls::playlist(&shared, parse_track(track)?, &path_to_root(&uri), &query).await;
         }
         _ => return Err(unknown()),
     };
     let track = parse_track(track)?;
     // Players probe the content type with HEAD. Leave the length unknown: length 0 would mean an empty stream.
     if method == Method::HEAD {
-        return Ok(answer(
+        return Ok(media_response(
             form.content_type(),
             Body::new(StreamBody::new(stream::empty::<Result<Frame<Bytes>, Infallible>>())),
         ));
     }
     let pour = Progressive::begin(&shared, track, form).await?;
     let left_out = pour.left_out();
-    let mut response = with_left_out_header(answer(pour.content_type(), pour.into_body()), &left_out);
+    let mut response = with_left_out_header(media_response(pour.content_type(), pour.into_body()), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));
     Ok(response)
 }
@@ -92,7 +92,7 @@ fn parse_track(track: &str) -> Result<TrackName, ApiError> {
 }
 
 /// The relative path from `uri` to the server's root.
-fn root(uri: &Uri) -> String {
+fn path_to_root(uri: &Uri) -> String {
     "../".repeat(uri.path().matches('/').count().saturating_sub(1))
 }
 
@@ -103,7 +103,7 @@ fn with_left_out_header(mut response: Response, names: &[String]) -> Response {
     response
 }
 
-fn answer(content_type: &'static str, body: Body) -> Response {
+fn media_response(content_type: &'static str, body: Body) -> Response {
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),

@@ -7,13 +7,13 @@ use super::{
         Shared,
         page::{SCRIPT, file},
     },
-    root,
+    path_to_root,
 };
 
 const PAGE: &str = include_str!("../page/viewer.html");
 
 pub(super) fn routes() -> Router<Shared> {
-    let page = || get(async |uri: Uri| file("text/html; charset=utf-8", PAGE.replace("ROOT/", &root(&uri))));
+    let page = || get(async |uri: Uri| file("text/html; charset=utf-8", PAGE.replace("ROOT/", &path_to_root(&uri))));
     let part = |kind, text: &'static str| get(async move || file(kind, text));
     Router::new()
         .route("/watch", page())

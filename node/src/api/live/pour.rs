@@ -71,7 +71,7 @@ impl Progressive {
             has_ended: false,
             stopping: shared.stopping.clone(),
         };
-        match timeout(FIRST_PICTURE_TIMEOUT, pour.fill()).await {
+        match timeout(FIRST_PICTURE_TIMEOUT, pour.wait_for_output()).await {
             Ok(Ok(true)) => Ok(pour),
             Ok(Err(error)) => Err(unplayable(&track, &error)),
             Ok(Ok(false)) | Err(_) => Err(ApiError::nothing_to_play(&track)),
@@ -102,7 +102,7 @@ impl Progressive {
         stream::unfold(Some(self), |pour| async move {
             let mut pour = pour?;
             let stopping = pour.stopping.clone();
-            match stopping.run_until_cancelled(pour.fill()).await {
+            match stopping.run_until_cancelled(pour.wait_for_output()).await {
                 Some(Ok(true)) => Some((Ok(Frame::data(std::mem::take(&mut pour.ready).into())), Some(pour))),
                 Some(Err(_)) => None,
                 Some(Ok(false)) | None => {
@@ -114,11 +114,11 @@ impl Progressive {
     }
 
     /// Waits until output is ready. Returns `false` at the end of the stream.
-    async fn fill(&mut self) -> Result<bool, Unplayable> {
+    async fn wait_for_output(&mut self) -> Result<bool, Unplayable> {
         while self.ready.is_empty() && !self.has_ended {
-            let (turn, out) = (self.source.next().await, &mut self.ready);
-            self.has_ended = matches!(turn, SourceEvent::End);
-            match (&mut self.writer, turn) {
+            let (event, out) = (self.source.next().await, &mut self.ready);
+            self.has_ended = matches!(event, SourceEvent::End);
+            match (&mut self.writer, event) {
                 (Writer::Converted(_, converter), SourceEvent::Object(payload)) => converter.push(out, &payload)?,
                 (Writer::Converted(_, converter), SourceEvent::Gap) => converter.lose(),
                 (Writer::Converted(_, converter), SourceEvent::Restart) => converter.restart(out),

@@ -14,7 +14,7 @@ use blake3::Hash;
 pub(super) const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// The page closes after this long without a request.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Maximum number of open tickets, of admitted browsers, and of their users. New ones replace the oldest.
+/// Maximum numbers of unused tickets, of tokens (one per browser), and of users. At a limit, a new entry evicts an old one.
 const TICKETS_MAX: usize = 16;
 const TOKENS_MAX: usize = 32;
 const USERS_MAX: usize = 16;
@@ -42,7 +42,7 @@ impl Gate {
     }
 
     /// Registers a ticket for the local user `uid`. Returns `false` if the page has closed.
-    pub(super) fn admit(&mut self, ticket: &str, uid: u32, now: Instant) -> bool {
+    pub(super) fn add_ticket(&mut self, ticket: &str, uid: u32, now: Instant) -> bool {
         if self.closed {
             return false;
         }
@@ -104,7 +104,7 @@ mod tests {
         let now = Instant::now();
         let mut gate = Gate::new(now);
         assert!(!gate.redeem("ticket", "token", now) && !gate.allows("token", now));
-        assert!(gate.admit("ticket", 1000, now));
+        assert!(gate.add_ticket("ticket", 1000, now));
         assert!(!gate.redeem("Ticket", "x", now));
         assert!(gate.redeem("ticket", "token", now));
         assert!(!gate.redeem("ticket", "other", now), "it is good once");
@@ -119,8 +119,8 @@ mod tests {
     fn ticket_expires() {
         let now = Instant::now();
         let mut gate = Gate::new(now);
-        gate.admit("late", 1, now);
-        gate.admit("early", 1, now);
+        gate.add_ticket("late", 1, now);
+        gate.add_ticket("early", 1, now);
         assert!(gate.redeem("early", "a", now + TICKET_LIFETIME - Duration::from_secs(1)));
         assert!(!gate.redeem("late", "b", now + TICKET_LIFETIME));
     }
@@ -129,14 +129,14 @@ mod tests {
     fn page_closes_for_good_when_nobody_uses_it() {
         let now = Instant::now();
         let mut gate = Gate::new(now);
-        gate.admit("ticket", 1, now);
+        gate.add_ticket("ticket", 1, now);
         gate.redeem("ticket", "token", now);
         let later = now + IDLE_TIMEOUT / 2;
         assert!(gate.allows("token", later));
         assert!(!gate.allows("wrong", later + IDLE_TIMEOUT / 4), "that is no use");
         assert_eq!(gate.close_if_idle(now + IDLE_TIMEOUT), Some(later + IDLE_TIMEOUT));
         assert_eq!(gate.close_if_idle(later + IDLE_TIMEOUT), None);
-        assert!(!gate.allows("token", later) && !gate.admit("next", 1, later));
+        assert!(!gate.allows("token", later) && !gate.add_ticket("next", 1, later));
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
         let now = Instant::now();
         let mut gate = Gate::new(now);
         for number in 0..100 {
-            gate.admit(&format!("ticket {number}"), number, now);
+            gate.add_ticket(&format!("ticket {number}"), number, now);
             if number % 2 == 0 {
                 assert!(gate.redeem(&format!("ticket {number}"), &format!("token {number}"), now));
             }

@@ -2,7 +2,7 @@
 //!
 //! Any web page can make its visitor's browser send requests to this machine. So a request must use the loopback
 //! address as its host (against DNS rebinding), must come from the library's page, and must carry its token. The token
-//! is a header rather than a cookie, since browsers send the cookies of one port to all others.
+//! is a header rather than a cookie, since browsers share cookies among all ports of a machine.
 
 use std::{sync::Arc, time::Instant};
 
@@ -20,8 +20,8 @@ use super::{
 use crate::net::system::lock;
 
 /// Middleware that passes on only requests that satisfy all checks.
-pub(super) async fn guarded(page: Arc<Page>, request: Request<Body>, next: Next) -> Response {
-    let mut response = match check(&request, |token| lock(&page.gate).allows(token, Instant::now())) {
+pub(super) async fn guard_request(page: Arc<Page>, request: Request<Body>, next: Next) -> Response {
+    let mut response = match check_request(&request, |token| lock(&page.gate).allows(token, Instant::now())) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };
@@ -37,7 +37,7 @@ pub(super) async fn guarded(page: Arc<Page>, request: Request<Body>, next: Next)
     response
 }
 
-fn check<T>(request: &Request<T>, allows: impl FnOnce(&str) -> bool) -> Result<(), ApiError> {
+fn check_request<T>(request: &Request<T>, allows: impl FnOnce(&str) -> bool) -> Result<(), ApiError> {
     let (headers, path) = (request.headers(), request.uri().path());
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let host = single_header(headers, &header::HOST).filter(|host| is_loopback(host)).ok_or_else(foreign_host)?;
@@ -134,7 +134,7 @@ mod tests {
             request = request.header(*name, *value);
         }
         let request = request.body(()).expect("it is a request");
-        check(&request, |token| token == "good").map_err(|error| error.view.code)
+        check_request(&request, |token| token == "good").map_err(|error| error.view.code)
     }
 
     #[test]

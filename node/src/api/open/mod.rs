@@ -1,8 +1,8 @@
 //! The library's page, on which the local user gets, installs, updates and removes packages.
 //!
-//! Unlike the [read-only port](super::http), this page changes state. So the node serves it only on a loopback address, from
-//! a `POST /v1/open` on the unix socket until an idle timeout. Every API request must carry a token issued by the [gate] and
-//! must come from the page itself ([guard]).
+//! Unlike the [read-only port](super::http), this page changes state. So the node serves it only on a loopback address. A
+//! `POST /v1/open` on the unix socket opens the page, and an idle timeout closes it. Every API request must carry a token
+//! issued by the [gate] and must come from the page itself ([guard]).
 //!
 //! | route | answer |
 //! |---|---|
@@ -39,12 +39,12 @@ use super::{
     body::read,
     control::Controls,
     error::ApiError,
+    json_view,
     listener::Listener,
     not_allowed,
     page::{SCRIPT, file},
     query,
     server::accept_all,
-    shown,
 };
 use crate::{
     net::system::{lock, random},
@@ -85,22 +85,22 @@ pub(super) fn routes() -> Router<Shared> {
 }
 
 async fn open(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    query::none(&uri)?;
+    query::expect_none(&uri)?;
     let OpenRequest { uid } = read(body, "{}").await?;
     let uid = uid.unwrap_or_else(users::own);
-    let ticket = secret().map_err(|error| open_failed(&error))?;
+    let ticket = new_secret().map_err(|error| open_failed(&error))?;
     let mut opened = shared.pages.0.lock().await;
     let page = match &*opened {
-        Some(page) if lock(&page.gate).admit(&ticket, uid, Instant::now()) => Arc::clone(page),
+        Some(page) if lock(&page.gate).add_ticket(&ticket, uid, Instant::now()) => Arc::clone(page),
         _ => {
             let page = start(&shared).await.map_err(|error| open_failed(&error))?;
-            lock(&page.gate).admit(&ticket, uid, Instant::now());
+            lock(&page.gate).add_ticket(&ticket, uid, Instant::now());
             *opened = Some(Arc::clone(&page));
             page
         }
     };
     let url = format!("http://{}/#{ticket}", page.address);
-    Ok(shown(Opened { url, expires_s: gate::TICKET_LIFETIME.as_secs() }))
+    Ok(json_view(Opened { url, expires_s: gate::TICKET_LIFETIME.as_secs() }))
 }
 
 /// Listens on a free port until the page is idle or the node's API stops.
@@ -164,7 +164,7 @@ impl Listener for Port {
             .route("/session", post(move |body: Body| create_session(page, body)))
             .method_not_allowed_fallback(async || not_allowed("GET"))
             .fallback_service(api)
-            .layer(middleware::from_fn(move |request, next| guard::guarded(Arc::clone(&guarded), request, next)))
+            .layer(middleware::from_fn(move |request, next| guard::guard_request(Arc::clone(&guarded), request, next)))
     }
 }
 
@@ -189,16 +189,16 @@ impl View for Session {
 
 async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiError> {
     let Ticket { ticket } = read(body, r#"{"ticket":"…"}"#).await?;
-    let token = secret().map_err(|error| open_failed(&error))?;
+    let token = new_secret().map_err(|error| open_failed(&error))?;
     if !lock(&page.gate).redeem(&ticket, &token, Instant::now()) {
         return Err(guard::unauthorized());
     }
     let home = env::home_dir().filter(|home| home.is_absolute()).map(|home| home.display().to_string());
-    Ok(shown(Session { token, home }))
+    Ok(json_view(Session { token, home }))
 }
 
 /// 256 random bits as URL-safe text.
-fn secret() -> io::Result<String> {
+fn new_secret() -> io::Result<String> {
     Ok(bs58::encode(random()?).into_string())
 }
 

@@ -5,9 +5,9 @@ use super::{
         bits::Writer,
         convert::Converter,
         frames::{Frames, Framing},
-        gather::Gather,
+        gather::EventQueue,
+        geometry::Geometry,
         latm::Latm,
-        look::Look,
         pictures::Pictures,
         push::Pushed,
         survey::Survey,
@@ -97,14 +97,14 @@ fn sound_that_rtmp_drops_is_named_to_viewers() {
 #[test]
 fn h265_keeps_its_aspect_ratio_in_mp4() {
     let wide = include_bytes!("../../../../tests/media/h265-wide.ts");
-    let aspect = |ts| Look::default().aspect_of(&parted(events(ts, &[])).0.video.expect("it has video"));
+    let aspect = |ts| Geometry::default().aspect_of(&parted(events(ts, &[])).0.video.expect("it has video"));
     assert_eq!([aspect(wide), aspect(SAMPLES[1].1)], [Some((7, 5)), None]);
     assert!(contains(&converted(Converter::to_mp4(), wide).0, b"pasp\0\0\0\x07\0\0\0\x05"));
 }
 
 /// A NAL unit of H.264 with a start code. Each field is a value and its number of bits; 0 bits mean Exp-Golomb.
 fn unit(head: u8, fields: &[(u32, u32)]) -> Vec<u8> {
-    let mut out = Writer::behind(vec![0, 0, 1, head]);
+    let mut out = Writer::appending_to(vec![0, 0, 1, head]);
     for (value, bits) in fields {
         match bits {
             0 => out.put(value + 1, 2 * (value + 1).ilog2() + 1),
@@ -128,17 +128,17 @@ fn the_two_fields_of_a_frame_become_one_sample() {
     };
     let (top, bottom, whole) = ((0b10, 2), (0b11, 2), (0, 1));
     let order = [(0, top), (0, bottom), (1, whole), (2, bottom), (2, top), (3, top), (4, top), (4, bottom), (5, whole)];
-    let (mut pictures, mut gather) = (Pictures::new(crate::nal::Codec::H264), Gather::default());
-    pictures.take_sets(&[unit(0x67, &sequence), unit(0x68, &[(0, 0), (0, 0)])].map(|set| set[3..].to_vec().into()));
+    let (mut pictures, mut queue) = (Pictures::new(crate::nal::Codec::H264), EventQueue::default());
+    pictures.store_sets(&[unit(0x67, &sequence), unit(0x68, &[(0, 0), (0, 0)])].map(|set| set[3..].to_vec().into()));
     let mut shown = 0;
     for (frame, structure) in order {
-        pictures.stamp(super::super::access::Stamp { shown, decoded: None });
-        pictures.push(&mut gather, &slice(frame, structure));
+        pictures.stamp(super::super::access::Stamp { pts: shown, dts: None });
+        pictures.push(&mut queue, &slice(frame, structure));
         shown += if structure == whole { 3_600 } else { 1_800 };
     }
-    pictures.end(&mut gather);
-    gather.flush();
-    let (streams, samples) = parted(std::iter::from_fn(|| gather.next()).collect());
+    pictures.end(&mut queue);
+    queue.flush();
+    let (streams, samples) = parted(std::iter::from_fn(|| queue.next()).collect());
     assert_eq!(streams.video.map(|video| video.size), Some((64, 64)));
     let slices = |sample: &Sample| super::super::nals::length_prefixed(&sample.data, 4).0.len();
     let found: Vec<_> = samples.iter().map(|sample| (sample.time, slices(sample))).collect();
@@ -161,11 +161,11 @@ fn pictures_with_start_codes_inside_a_prefix_unit_are_found() {
 #[test]
 fn a_clock_that_stands_still_does_not_pile_up_pictures() {
     let (mut fragmenter, mut out) = (super::super::convert::Fragmenter::default(), Vec::new());
-    fragmenter.write(&mut out, Event::Streams(parted(events(SAMPLES[0].1, &[])).0), Look::default());
+    fragmenter.write(&mut out, Event::Streams(parted(events(SAMPLES[0].1, &[])).0), Geometry::default());
     let data = Bytes::from(vec![1; 1 << 20]);
     for time in 0..10 {
         let picture = Sample { kind: Kind::Video, time, delay: 0, duration: 1, key: time == 0, data: data.clone() };
-        fragmenter.write(&mut out, Event::Sample(picture), Look::default());
+        fragmenter.write(&mut out, Event::Sample(picture), Geometry::default());
     }
     assert!(out.len() > 6 << 20);
 }
@@ -189,11 +189,11 @@ proptest! {
                 "latm" => Framing::Latm(Latm::default()),
                 _ => Framing::Ac3,
             });
-            let mut gather = Gather::default();
+            let mut queue = EventQueue::default();
             frames.stamp(0);
-            bytes.chunks(size).for_each(|part| frames.push(&mut gather, part));
-            gather.flush();
-            std::iter::from_fn(|| gather.next()).collect::<Vec<_>>()
+            bytes.chunks(size).for_each(|part| frames.push(&mut queue, part));
+            queue.flush();
+            std::iter::from_fn(|| queue.next()).collect::<Vec<_>>()
         };
         prop_assert!(read(size) == read(usize::MAX), "{name}");
     }

@@ -8,7 +8,7 @@ use super::{
         aac,
         convert::Converter,
         follower::{Follower, Unplayable},
-        look::Look,
+        geometry::Geometry,
         playback::{Playback, PlaybackError},
         survey::{Shortfall, Survey},
     },
@@ -170,8 +170,8 @@ fn film_keeps_its_channels_aspect_and_rotation_through_both_containers() {
     let mp4 = played(FILM, 1).expect("it plays").0;
     let mut follower = Follower::default();
     follower.push(&mp4).expect("it is known");
-    let Some((Event::Streams(streams), look)) = follower.next() else { panic!("streams come first") };
-    assert_eq!(look, Look { turns: 3, aspect: Some((4, 3)) });
+    let Some((Event::Streams(streams), geometry)) = follower.next() else { panic!("streams come first") };
+    assert_eq!(geometry, Geometry { turns: 3, aspect: Some((4, 3)) });
     let ts = converted(Converter::to_ts(), &mp4).0;
     assert!(contains(&ts, &[0, 0, 1, 6, 47, 3, 8]), "a quarter turn anticlockwise");
     let (again, samples) = parted(events(&ts, &[]));

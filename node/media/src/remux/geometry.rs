@@ -3,7 +3,7 @@
 use super::{super::nal, Stream, bits::Bits, h264, h265, nals};
 
 const ONE: i32 = 0x1_0000;
-/// The first five fields of a track's matrix in MP4, by quarter turns clockwise.
+/// The first five fields of a track's matrix in MP4, indexed by the number of quarter turns clockwise.
 const TURNS: [[i32; 5]; 4] = [[ONE, 0, 0, 0, ONE], [0, ONE, 0, -ONE, 0], [-ONE, 0, 0, 0, -ONE], [0, -ONE, 0, ONE, 0]];
 /// Pixel aspect ratios by `aspect_ratio_idc` from 1 on (ITU-T H.264, table E-1).
 #[rustfmt::skip]
@@ -14,14 +14,14 @@ const ASPECTS: [(u32, u32); 16] = [
 
 /// The rotation and pixel aspect ratio that a container declares for a video, in addition to its [`Stream`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Look {
+pub(crate) struct Geometry {
     /// Quarter turns clockwise, 0 to 3.
     pub(crate) turns: u8,
     /// Width and height of a pixel.
     pub(crate) aspect: Option<(u32, u32)>,
 }
 
-impl Look {
+impl Geometry {
     /// The rotation that an MP4 track matrix describes, in quarter turns clockwise.
     pub(super) fn turns_of(matrix: [i32; 5]) -> u8 {
         TURNS.iter().position(|turn| turn.map(i32::signum) == matrix.map(i32::signum)).unwrap_or(0) as u8
