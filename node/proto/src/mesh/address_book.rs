@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{MeshName, PeerId, row::ADDRESSES_MAX, table::PeerTable};
 
-/// Most peers in a book.
+/// Maximum number of peers in an address book.
 pub const CONTACTS_MAX: usize = 32;
-/// Addresses kept of a peer in addition to those in its row: one at which this node reached it (a forwarded port, for
-/// example), and a former one.
+/// Number of addresses kept for a peer in addition to those in its row. There is room for the address at which this node
+/// reached the peer (a forwarded port, for example), and for a former address.
 const EXTRA_ADDRESSES_MAX: usize = 2;
 /// Longest address that is kept, in bytes.
 const ADDRESS_BYTES_MAX: usize = 128;
-/// First word of the text; the name of the mesh follows.
+/// The format tag that begins the saved book; the name of the mesh follows.
 const KIND: &str = "banyan-peers-v1";
 
 /// The peers and addresses that a node remembers over restarts.
@@ -41,7 +41,7 @@ impl AddressBook {
         Self { contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect() }
     }
 
-    /// A line for each peer: its id and its addresses.
+    /// Formats the book as text: a header, then one line for each peer with its id and its addresses.
     #[must_use]
     pub fn to_text(&self, mesh: &MeshName) -> String {
         let mut text = format!("{KIND} {mesh}\n");

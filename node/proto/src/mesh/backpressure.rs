@@ -1,4 +1,4 @@
-//! Backpressure for gossip: no rows are added to a link that has a queue.
+//! Backpressure for gossip: rows are not sent on a congested link.
 //!
 //! Each row reaches a node over several links. While a tree is rebuilt, those copies can exceed a narrow link, and queue for
 //! many seconds in front of the messages that would end the rebuilding. So after every few rows a node sends a ping as a
@@ -14,7 +14,7 @@ use banyan_gossip::{Message, PeerId, op::SignedOp};
 
 use super::{Control, Mesh};
 
-/// Ops between two markers: about 2 KB.
+/// Number of gossip ops sent between two markers: about 2 KB.
 const OPS_PER_MARKER: usize = 4;
 /// A link has a queue if its marker takes this much longer than the link's least round-trip time.
 const MARKER_LATE: Duration = Duration::from_millis(100);
@@ -29,13 +29,13 @@ pub(super) type Backpressure = BTreeMap<PeerId, Outgoing>;
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     /// Ops sent since the last marker.
-    unmarked: usize,
+    ops_since_marker: usize,
     /// The nonce of the pending marker, and the time from which the marker is late.
     marker: Option<(u32, Instant)>,
-    /// This node's newest row, which waits for the marker.
+    /// This node's newest row, held back until the marker is answered.
     own_row: Option<SignedOp>,
     /// Whether rows of other nodes were dropped.
-    has_dropped: bool,
+    has_dropped_rows: bool,
 }
 
 impl Mesh {
@@ -53,14 +53,15 @@ impl Mesh {
                 if row.routine_row_author() == Some(self.me) {
                     outgoing.own_row = Some(row);
                 } else {
-                    outgoing.has_dropped = true;
+                    outgoing.has_dropped_rows = true;
                 }
             }
         }
-        outgoing.unmarked += ops.len();
-        let nonce = (outgoing.marker.is_none() && outgoing.unmarked >= OPS_PER_MARKER).then(|| self.rng.u32(..));
+        outgoing.ops_since_marker += ops.len();
+        let nonce =
+            (outgoing.marker.is_none() && outgoing.ops_since_marker >= OPS_PER_MARKER).then(|| self.rng.u32(..));
         if let Some(nonce) = nonce {
-            (outgoing.marker, outgoing.unmarked) = (Some((nonce, late_at)), 0);
+            (outgoing.marker, outgoing.ops_since_marker) = (Some((nonce, late_at)), 0);
         }
         if !ops.is_empty() {
             self.send(peer, Control::Gossip(Message::Ops(ops)));
@@ -72,7 +73,7 @@ impl Mesh {
 
     /// Resets the state of a link that has replaced an earlier one, on which a marker may be lost.
     pub(super) fn reset_backpressure(&mut self, now: Instant, peer: PeerId) {
-        if self.backpressure.remove(&peer).is_some_and(|outgoing| outgoing.has_dropped) {
+        if self.backpressure.remove(&peer).is_some_and(|outgoing| outgoing.has_dropped_rows) {
             self.gossip.queue_comparison(now, peer);
         }
     }
@@ -84,12 +85,12 @@ impl Mesh {
         {
             return;
         }
-        if std::mem::take(&mut outgoing.has_dropped) {
+        if std::mem::take(&mut outgoing.has_dropped_rows) {
             self.gossip.queue_comparison(now, peer);
         }
         if let Some(row) = outgoing.own_row.take() {
             // The queue may still be there, so a marker follows the row at once.
-            outgoing.unmarked = OPS_PER_MARKER;
+            outgoing.ops_since_marker = OPS_PER_MARKER;
             self.send_ops(now, peer, vec![row]);
         }
     }

@@ -25,11 +25,13 @@ use crate::relay::Mode;
 /// A row becomes sparse when live peers times followed tracks exceeds this. It becomes complete again at three quarters of
 /// this.
 pub(super) const ENTRIES_MAX: usize = 24;
-/// Target number of advertised free slots for a track whose origin is full, and the maximum number of rows that advertise them.
+/// Target number of advertised free slots for a track whose origin is full.
 const ADVERTISED_SLOTS: usize = 16;
+/// Maximum number of rows that advertise free slots for one track.
 const ADVERTISERS_MAX: usize = 8;
-/// A node that lost its parent is listed after 1 to 2 times this delay. Most repairs finish sooner; its data is kept for 1.5 s.
-const ORPHAN_AFTER: Duration = Duration::from_millis(400);
+/// An orphan lists the track after 1 to 2 times this delay. Most repairs finish sooner, and the orphan's unacknowledged objects
+/// are kept for 1.5 s.
+const ORPHAN_LISTING_DELAY: Duration = Duration::from_millis(400);
 /// Maximum number of orphans (nodes that have lost their parent) that list themselves for one track.
 const ORPHANS_MAX: usize = 4;
 /// Time for a roll call (the origin's request that all members list the track) to spread, and for their rows to come back.
@@ -38,8 +40,11 @@ const ROLL_CALL_WAIT: Duration = Duration::from_millis(400);
 /// Why a row lists a followed track although the row is sparse (omits most followed tracks).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reason {
+    /// This node advertises its free slots.
     Advertised,
+    /// This node is its site's entry: its parent is in another site.
     Entry,
+    /// This node has lost its parent on a reliable track.
     Orphan,
     /// Required by the origin's roll call (all members must list the track), or by a node of version 0.1.0.
     Demanded,
@@ -50,7 +55,8 @@ enum Reason {
 pub(super) struct Budget {
     sparse: bool,
     listed: BTreeMap<TrackName, Reason>,
-    /// Entries that are due to be listed, each with its reason and time. Cancelled if other nodes list theirs first.
+    /// Tracks that will be listed later, each with the reason and the time. Cancelled if enough other nodes list the track
+    /// first.
     pending: BTreeMap<TrackName, (Reason, Instant)>,
     /// This node's publications with a roll call (all members must list their entries), each with the call's start time.
     roll_calls: BTreeMap<TrackName, (Source, Instant)>,
@@ -64,7 +70,7 @@ impl Budget {
     }
 
     /// Whether row updates that only change depths and counts may be delayed by seconds.
-    pub(super) fn is_relaxed(&self) -> bool {
+    pub(super) fn may_delay_row_updates(&self) -> bool {
         self.sparse && self.roll_calls.is_empty() && !self.listed.values().any(|reason| *reason == Reason::Demanded)
     }
 
@@ -107,7 +113,7 @@ impl Mesh {
     }
 
     /// Decides from the mesh size and the number of tracks whether the row is sparse (omits most followed tracks).
-    pub(super) fn review_size(&mut self) {
+    pub(super) fn update_sparse(&mut self) {
         let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);
         let peers = self.table().live_len();
         let most = if self.budget.sparse { ENTRIES_MAX * 3 / 4 } else { ENTRIES_MAX };
@@ -116,7 +122,7 @@ impl Mesh {
     }
 
     /// Recomputes which member entries are listed. Returns when to call again; also call it after each change of the table.
-    pub(super) fn review_budget(&mut self, now: Instant) -> Option<Instant> {
+    pub(super) fn update_listed_tracks(&mut self, now: Instant) -> Option<Instant> {
         let (trees, calls) = (&self.trees, self.budget.roll_calls.len());
         let is_published = |tree: &Tree, source| tree.state() == State::Origin && tree.source() == Some(source);
         self.budget
@@ -152,7 +158,7 @@ impl Mesh {
     fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree, legacy: &Legacy<'_>) -> Option<Reason> {
         let (table, listed) = (self.table(), self.budget.listed.get(track).copied());
         let is_called = |source: Source| table.extension(&source.origin).is_some_and(|of| of.calls_roll(key));
-        if legacy.has_part(track) || tree.source().is_some_and(is_called) {
+        if legacy.takes_part_in(track) || tree.source().is_some_and(is_called) {
             return Some(Reason::Demanded);
         }
         if tree.is_entry(table) {
@@ -160,7 +166,7 @@ impl Mesh {
         }
         let (source, entry) = tree.source().zip(tree.entry())?;
         if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {
-            // An advertiser withdraws only in favour of shallower ones; otherwise all at one depth would withdraw at once.
+            // An advertiser yields only to advertisers nearer the origin; otherwise all at one depth would withdraw at once.
             let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
             return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
         }
@@ -191,7 +197,7 @@ impl Mesh {
     /// [`DOUBLING`] interval, and the number doubles with each further interval.
     fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
         let Some(depth) = tree.depth().filter(|_| reason == Reason::Advertised) else {
-            return ORPHAN_AFTER.mul_f64(1.0 + rng.f64());
+            return ORPHAN_LISTING_DELAY.mul_f64(1.0 + rng.f64());
         };
         let fan_out = f64::from(self.slots.capacity().clamp(2, CAPACITY_CEILING));
         let candidates = fan_out.powi(depth.into()).min(self.table().live_len() as f64);
@@ -250,12 +256,13 @@ impl Mesh {
 #[derive(Debug, Default)]
 struct Legacy<'a> {
     listed: BTreeSet<&'a TrackName>,
-    /// Whether such a node has more tracks than its row lists. It may then await any track, since digests omit awaited tracks.
+    /// Whether a 0.1.0 node has more tracks than its row lists. Such a node may be waiting for any track, because a digest
+    /// omits the tracks that have no parent yet.
     has_digest: bool,
 }
 
 impl Legacy<'_> {
-    fn has_part(&self, track: &TrackName) -> bool {
+    fn takes_part_in(&self, track: &TrackName) -> bool {
         self.has_digest || self.listed.contains(track)
     }
 }

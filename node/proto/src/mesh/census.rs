@@ -22,22 +22,24 @@ use super::{
     search::has_digest,
 };
 
-/// How long a node batches responses. Later ones are forwarded as they arrive, so that a frozen peer does not delay the others.
+/// How long a node batches responses. Later responses are forwarded as they arrive, so a frozen peer delays no others.
 const BATCH_TIME: Duration = Duration::from_millis(300);
-/// How long the initiator waits for the last responses, and how long every node remembers a census.
+/// How long the initiator waits for the last responses.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long every node remembers a census.
 const CENSUS_LIFETIME: Duration = Duration::from_secs(3);
-/// Most censuses that a node takes part in at a time, and most results that it keeps.
+/// Maximum number of concurrent censuses at a node; also the maximum number of cached results.
 pub(super) const CENSUSES_MAX: usize = 64;
-/// Maximum number of concurrent inquiries (censuses answered by the drivers); they have a limit of their own.
+/// Maximum number of concurrent inquiries (censuses answered by the drivers). Inquiries are counted apart from other censuses.
 pub(super) const INQUIRIES_MAX: usize = 256;
-/// Maximum number of node answers in one inquiry, and in one message. An answer has at most 2 KiB.
+/// Maximum number of statements (one node's answer, at most 2 KiB) in one inquiry.
 const STATEMENTS_MAX: usize = 4_096;
+/// Maximum number of statements in one message.
 const MESSAGE_STATEMENTS: usize = 128;
 /// Maximum number of items in the merged responses to one census: about 12 MiB. Further items are dropped.
 pub(super) const RETURNS_MAX: usize = 65_536;
-/// A result is cached for this time per live peer, multiplied by one plus the number of other nodes' recent censuses, and
-/// clamped to [`CACHE_TIME_RANGE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
+/// Cache time of a result, per live peer. Each recent census of another node adds the same time again. The total is clamped to
+/// [`CACHE_TIME_RANGE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
 const CACHE_TIME_PER_PEER: Duration = Duration::from_millis(10);
 const CACHE_TIME_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 /// How long an expired result is still shown.
@@ -109,20 +111,21 @@ impl Returns {
 
 /// This node's state for one running census.
 #[derive(Debug)]
-struct Wave {
+struct CensusState {
     question: Question,
     /// The peer that delivered the question; `None` at the initiator.
     upstream: Option<PeerId>,
     began: Instant,
     /// Peers whose final response is pending.
-    awaited: BTreeSet<PeerId>,
+    pending_peers: BTreeSet<PeerId>,
     returns: Returns,
-    /// Whether [`BATCH_TIME`] is over, and whether the last responses have been forwarded.
+    /// Whether [`BATCH_TIME`] is over, so that responses are forwarded as they arrive.
     streaming: bool,
+    /// Whether the last responses have been forwarded, or stored as the result.
     done: bool,
 }
 
-impl Wave {
+impl CensusState {
     const fn is_inquiry(&self) -> bool {
         matches!(self.question, Question::Inquiry(_))
     }
@@ -147,33 +150,33 @@ struct CachedResult {
 /// The censuses under way, and the last results.
 #[derive(Debug, Default)]
 pub(super) struct Census {
-    waves: BTreeMap<u64, Wave>,
-    counts: BTreeMap<Question, CachedResult>,
+    running: BTreeMap<u64, CensusState>,
+    results: BTreeMap<Question, CachedResult>,
     /// Results of this node's inquiries, queued for the driver.
-    pub(super) answered: VecDeque<(u64, Statements)>,
+    pub(super) finished_inquiries: VecDeque<(u64, Statements)>,
 }
 
 impl Census {
     /// Whether census `id` is new to this node, and the limit for its kind of question is not reached.
     pub(super) fn admits(&self, id: u64, question: &Question) -> bool {
-        !self.waves.contains_key(&id) && self.has_room(question)
+        !self.running.contains_key(&id) && self.has_room(question)
     }
 
     fn has_room(&self, question: &Question) -> bool {
-        let inquiries = self.waves.values().filter(|wave| wave.is_inquiry()).count();
+        let inquiries = self.running.values().filter(|state| state.is_inquiry()).count();
         match question {
             Question::Inquiry(inquiry) => inquiry.is_bounded() && inquiries < INQUIRIES_MAX,
-            _ => self.waves.len() - inquiries < CENSUSES_MAX,
+            _ => self.running.len() - inquiries < CENSUSES_MAX,
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let counts = self.counts.values().map(|count| count.fresh_until + STALE_GRACE);
-        self.waves.values().map(Wave::deadline).chain(counts).min()
+        let counts = self.results.values().map(|count| count.fresh_until + STALE_GRACE);
+        self.running.values().map(CensusState::deadline).chain(counts).min()
     }
 }
 
-/// Whether a row leaves tracks out, and its owner answers a census.
+/// Whether `row` omits some tracks and belongs to a node that supports censuses.
 pub(super) fn is_partial(table: &PeerTable, row: &Row) -> bool {
     table.extension(&row.peer).is_some_and(|extension| extension.is_sparse() || has_digest(row))
 }
@@ -191,10 +194,10 @@ impl Mesh {
             Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
             Question::Inquiry(_) => false,
         };
-        let is_known = self.census.counts.get(question).is_some_and(|count| now < count.fresh_until);
+        let is_known = self.census.results.get(question).is_some_and(|count| now < count.fresh_until);
         if is_needed && !is_known && !self.is_counting(question) && self.census.has_room(question) {
             let id = self.rng.u64(..);
-            self.join_wave(now, None, id, question.clone(), Returns::default());
+            self.join_census(now, None, id, question.clone(), Returns::default());
         }
     }
 
@@ -202,97 +205,101 @@ impl Mesh {
     #[doc(hidden)]
     #[must_use]
     pub fn is_counting(&self, question: &Question) -> bool {
-        self.census.waves.values().any(|wave| wave.upstream.is_none() && !wave.done && wave.question == *question)
+        self.census.running.values().any(|state| state.upstream.is_none() && !state.done && state.question == *question)
     }
 
     /// Whether another node has asked for the newest object of a track within the last 3 s.
     #[doc(hidden)]
     #[must_use]
     pub fn is_newest_sought(&self, track: &TrackName) -> bool {
-        let mut others = self.census.waves.values().filter(|wave| wave.upstream.is_some());
-        others.any(|wave| matches!(&wave.question, Question::Inquiry(Inquiry::Newest(of)) if of.contains(track)))
+        let mut others = self.census.running.values().filter(|state| state.upstream.is_some());
+        others.any(|state| matches!(&state.question, Question::Inquiry(Inquiry::Newest(of)) if of.contains(track)))
     }
 
     pub(super) fn begin_inquiry(&mut self, now: Instant, id: u64, inquiry: Inquiry, own: Statement) {
         let (question, statements) = (Question::Inquiry(inquiry), Statements::from([(self.me, own)]));
         if self.census.admits(id, &question) {
-            self.join_wave(now, None, id, question, Returns { statements, ..Returns::default() });
+            self.join_census(now, None, id, question, Returns { statements, ..Returns::default() });
         } else {
-            self.census.answered.push_back((id, statements));
+            self.census.finished_inquiries.push_back((id, statements));
         }
     }
 
     /// Handles a census request. `statement` is this node's answer if the question is an inquiry.
     pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question, statement: Statement) {
-        match self.census.waves.get(&id) {
+        match self.census.running.get(&id) {
             // Both ends sent the question at the same time; each takes the other's request as an empty response.
-            Some(wave) if wave.awaited.contains(&from) => self.on_returns(now, from, id, Returns::default(), true),
+            Some(state) if state.pending_peers.contains(&from) => {
+                self.on_returns(now, from, id, Returns::default(), true);
+            }
             None if self.census.has_room(&question) => {
                 let mut own = self.own_returns(&question);
                 if let Question::Inquiry(_) = question {
                     own.statements.insert(self.me, statement);
                 }
-                self.join_wave(now, Some(from), id, question, own);
+                self.join_census(now, Some(from), id, question, own);
             }
             _ => self.send_extension(from, Extension::Returns(id, Returns::default(), true)),
         }
     }
 
-    fn join_wave(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, question: Question, returns: Returns) {
+    fn join_census(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, question: Question, returns: Returns) {
         let answers = self.links.iter().filter(|(_, link)| link.unanswered_for(now).is_none()).map(|(peer, _)| *peer);
-        let awaited: BTreeSet<PeerId> =
+        let pending_peers: BTreeSet<PeerId> =
             answers.filter(|peer| Some(*peer) != upstream && self.speaks_extensions(peer)).collect();
-        for peer in &awaited {
+        for peer in &pending_peers {
             self.send_extension(*peer, Extension::Census(id, question.clone()));
         }
-        let wave = Wave { question, upstream, began: now, awaited, returns, streaming: false, done: false };
-        self.census.waves.insert(id, wave);
-        self.advance_wave(now, id);
+        let state =
+            CensusState { question, upstream, began: now, pending_peers, returns, streaming: false, done: false };
+        self.census.running.insert(id, state);
+        self.advance_census(now, id);
     }
 
     pub(super) fn on_returns(&mut self, now: Instant, from: PeerId, id: u64, returns: Returns, last: bool) {
-        if let Some(wave) = self.census.waves.get_mut(&id).filter(|wave| wave.awaited.contains(&from)) {
-            wave.returns.merge(returns);
+        if let Some(state) = self.census.running.get_mut(&id).filter(|state| state.pending_peers.contains(&from)) {
+            state.returns.merge(returns);
             if last {
-                wave.awaited.remove(&from);
+                state.pending_peers.remove(&from);
             }
-            self.advance_wave(now, id);
+            self.advance_census(now, id);
         }
     }
 
     pub(super) fn on_census_link_down(&mut self, now: Instant, peer: PeerId) {
-        for id in self.census.waves.keys().copied().collect::<Vec<_>>() {
+        for id in self.census.running.keys().copied().collect::<Vec<_>>() {
             self.on_returns(now, peer, id, Returns::default(), true);
         }
     }
 
     pub(super) fn on_census_timeout(&mut self, now: Instant) {
-        self.census.counts.retain(|_, count| now < count.fresh_until + STALE_GRACE);
-        let due = self.census.waves.iter_mut().filter(|(_, wave)| wave.deadline() <= now);
-        let due = due.map(|(id, wave)| {
-            wave.streaming = true;
+        self.census.results.retain(|_, count| now < count.fresh_until + STALE_GRACE);
+        let due = self.census.running.iter_mut().filter(|(_, state)| state.deadline() <= now);
+        let due = due.map(|(id, state)| {
+            state.streaming = true;
             *id
         });
         for id in due.collect::<Vec<_>>() {
-            self.advance_wave(now, id);
+            self.advance_census(now, id);
         }
-        self.census.waves.retain(|_, wave| now < wave.began + CENSUS_LIFETIME);
+        self.census.running.retain(|_, state| now < state.began + CENSUS_LIFETIME);
     }
 
-    /// Once the responses are complete or due, forwards them upstream or, at the initiator, stores them as the result.
-    fn advance_wave(&mut self, now: Instant, id: u64) {
-        let Some(wave) = self.census.waves.get_mut(&id).filter(|wave| !wave.done) else { return };
-        let complete = wave.awaited.is_empty();
-        if !complete && !wave.streaming {
+    /// Forwards the responses upstream once all have arrived or the wait is over. The initiator stores them as the result
+    /// instead.
+    fn advance_census(&mut self, now: Instant, id: u64) {
+        let Some(state) = self.census.running.get_mut(&id).filter(|state| !state.done) else { return };
+        let complete = state.pending_peers.is_empty();
+        if !complete && !state.streaming {
             return;
         }
-        let mut returns = std::mem::take(&mut wave.returns);
-        wave.done = complete || wave.upstream.is_none();
-        let Some(upstream) = wave.upstream else {
-            if wave.is_inquiry() {
-                return self.census.answered.push_back((id, returns.statements));
+        let mut returns = std::mem::take(&mut state.returns);
+        state.done = complete || state.upstream.is_none();
+        let Some(upstream) = state.upstream else {
+            if state.is_inquiry() {
+                return self.census.finished_inquiries.push_back((id, returns.statements));
             }
-            let question = wave.question.clone();
+            let question = state.question.clone();
             return self.cache_result(now, question, returns);
         };
         loop {
@@ -309,14 +316,14 @@ impl Mesh {
 
     fn cache_result(&mut self, now: Instant, question: Question, returns: Returns) {
         let others =
-            self.census.waves.values().filter(|wave| wave.upstream.is_some() && !wave.is_inquiry()).count() as u32;
+            self.census.running.values().filter(|state| state.upstream.is_some() && !state.is_inquiry()).count() as u32;
         let peers = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
         let reuse =
             (CACHE_TIME_PER_PEER.saturating_mul(peers).max(CACHE_TIME_RANGE.0) * (1 + others)).min(CACHE_TIME_RANGE.1);
-        if self.census.counts.len() >= CENSUSES_MAX {
-            self.census.counts.pop_last();
+        if self.census.results.len() >= CENSUSES_MAX {
+            self.census.results.pop_last();
         }
-        self.census.counts.insert(question, CachedResult { returns, fresh_until: now + reuse });
+        self.census.results.insert(question, CachedResult { returns, fresh_until: now + reuse });
     }
 
     fn own_returns(&self, question: &Question) -> Returns {
@@ -345,8 +352,8 @@ impl Mesh {
     // --- Results -----------------------------------------------------------------------------
 
     /// The peer table, extended with the tree positions that the last census of `question` found.
-    pub(super) fn counted_table(&self, question: &Question) -> Cow<'_, PeerTable> {
-        let Some(count) = self.census.counts.get(question) else { return Cow::Borrowed(self.table()) };
+    pub(super) fn table_with_census(&self, question: &Question) -> Cow<'_, PeerTable> {
+        let Some(count) = self.census.results.get(question) else { return Cow::Borrowed(self.table()) };
         let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
         for (peer, track, entry) in count.returns.places.iter().filter(|(peer, ..)| *peer != self.me).cloned() {
             of_peers.entry(peer).or_default().push((track, entry));
@@ -359,13 +366,13 @@ impl Mesh {
     }
 
     /// Member counts by track from the last census, if any. They cover only other peers whose rows [are partial](is_partial).
-    pub(super) fn counted_members(&self) -> Option<&BTreeMap<TrackName, u32>> {
-        self.census.counts.get(&Question::Tracks).map(|count| &count.returns.members)
+    pub(super) fn census_member_counts(&self) -> Option<&BTreeMap<TrackName, u32>> {
+        self.census.results.get(&Question::Tracks).map(|count| &count.returns.members)
     }
 
     /// The free slots of the peer of `row`: from the last census of `question` if it has them, otherwise from the row.
-    pub(super) fn counted_slots(&self, question: &Question, row: &Row) -> u16 {
-        let counted = self.census.counts.get(question).and_then(|count| count.returns.slots.get(&row.peer));
+    pub(super) fn free_slots_of(&self, question: &Question, row: &Row) -> u16 {
+        let counted = self.census.results.get(question).and_then(|count| count.returns.slots.get(&row.peer));
         if row.peer == self.me { self.slots.free() } else { counted.copied().unwrap_or(row.free) }
     }
 }

@@ -16,19 +16,19 @@ use super::{AddressBook, Link, Links};
 /// Settings for dialling peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectorConfig {
-    /// Links kept to random members, in addition to the links of trees; 0 switches them off.
+    /// Number of links to keep to random members, in addition to the links of trees; 0 disables random links.
     pub max_links: usize,
     /// Initial and maximum backoff after a failed dial.
     pub backoff: (Duration, Duration),
     /// Maximum number of concurrent dials; dials for trees are exempt.
     pub dials_max: usize,
-    /// Interval between liveness probes of a random unlinked member: (normal, during `alarm` after many deaths). Only a probe
-    /// detects a node that has died together with all its neighbours.
+    /// Intervals between liveness probes of a random unlinked member. The first is the normal interval; the second applies for
+    /// `alarm` after many deaths. Only a probe detects a node that has died together with all its neighbours.
     pub probe: (Duration, Duration),
     /// How long the faster probe interval applies after many deaths.
     pub alarm: Duration,
-    /// Interval between dials of dead members, and the unit of the interval for redialling a bootstrap address. In a large mesh
-    /// the nodes share this work, and each waits longer.
+    /// Interval between dials of dead members. A bootstrap address is redialled at a multiple of this interval. In a large mesh
+    /// the nodes share the redials, so each node waits longer.
     pub revisit: Duration,
 }
 
@@ -47,9 +47,9 @@ impl Default for ConnectorConfig {
 
 /// Size limit of each of three maps: discovered peers that are not in the table, backoffs, and dead peers.
 const REMEMBERED_MAX: usize = 1024;
-/// Random samples from the table for each missing link; a sample may be a peer that is already linked.
+/// Number of random peers drawn from the table for each missing link. A drawn peer may already be linked.
 const SAMPLES_PER_LINK: usize = 4;
-/// Time for which a node that has other links keeps redialling a dead member.
+/// A dead member is redialled for this long. A node without any link ignores this limit.
 const REDIAL_GONE_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Maximum concurrent dials of gone members by a node that has just started or has no link. Dialling a machine that is switched
 /// off takes seconds.
@@ -62,7 +62,7 @@ const REDIALLERS_MAX: usize = 16;
 const ALONE_LONG: Duration = Duration::from_secs(60);
 /// Range of the interval between redials of a bootstrap address, in units of [`ConnectorConfig::revisit`].
 /// The interval grows with the mesh, so that the bootstrap node's load stays constant.
-const VISIT_AFTER: (u32, u32) = (30, 300);
+const BOOTSTRAP_REDIAL_RANGE: (u32, u32) = (30, 300);
 /// A link that breaks sooner than this counts as a dial that failed. Two nodes with one identity, for example, take each
 /// other's links away.
 const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
@@ -70,10 +70,10 @@ const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Probing speeds up when the expected number of members that died with all their neighbours reaches this.
 const UNNOTICED_DEATHS_ALARM: f64 = 0.01;
-/// Mean interval between dials of discovered peers that are not in the table: while the dialler lacks links, and once it has
-/// enough. The rate applies both to all nodes dialling one such peer and to one node dialling many. After the first link,
-/// gossip supplies the other peers.
-const STRANGER_SPACING: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// Mean intervals between dials of discovered peers that are not in the table. The first applies while this node lacks links,
+/// the second once it has enough. The interval holds both when many nodes dial one peer and when one node dials many. After the
+/// first link, gossip supplies the other peers.
+const DISCOVERED_DIAL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 #[derive(Debug, Clone, Copy)]
 struct Backoff {
@@ -83,7 +83,7 @@ struct Backoff {
 
 /// A member that is gone. Kept here because a partition may outlast the member's tombstone in the table.
 #[derive(Debug)]
-struct Lost {
+struct GonePeer {
     addresses: Vec<String>,
     since: Instant,
     /// Whether the member left gracefully.
@@ -92,15 +92,15 @@ struct Lost {
 
 /// A peer that discovery has found and that the table does not list.
 #[derive(Debug)]
-struct Stranger {
+struct DiscoveredPeer {
     addresses: Vec<String>,
     since: Instant,
-    /// Random fraction from 0 to 1: when this peer is dialled within the period over which such dials are spread.
+    /// Dials of discovered peers are spread over a period. This peer is dialled after this random fraction (0 to 1) of it.
     rank: f64,
 }
 
-impl Stranger {
-    fn due(&self, span: Duration) -> Instant {
+impl DiscoveredPeer {
+    fn dial_time(&self, span: Duration) -> Instant {
         self.since + span.mul_f64(self.rank)
     }
 }
@@ -110,14 +110,14 @@ struct Bootstrap {
     peer: Option<PeerId>,
     dialling: bool,
     backoff: Option<Backoff>,
-    next: Instant,
-    /// The peer found at this address, once the node has joined through it. Redials detect a partition of the mesh.
-    visit: Option<PeerId>,
+    next_dial: Instant,
+    /// The peer through which this node joined at this address. The address is still redialled, to detect a partition.
+    joined_through: Option<PeerId>,
 }
 
 impl Bootstrap {
     const fn new(now: Instant) -> Self {
-        Self { peer: None, dialling: false, backoff: None, next: now, visit: None }
+        Self { peer: None, dialling: false, backoff: None, next_dial: now, joined_through: None }
     }
 }
 
@@ -137,28 +137,28 @@ pub(crate) struct Connector {
     config: ConnectorConfig,
     rng: fastrand::Rng,
     bootstraps: Vec<Bootstrap>,
-    discovered: BTreeMap<PeerId, Stranger>,
+    discovered: BTreeMap<PeerId, DiscoveredPeer>,
     dialling: BTreeMap<PeerId, Instant>,
     backoffs: BTreeMap<PeerId, Backoff>,
-    /// Members that were dead or had left when they were added; some may be back.
-    dead: BTreeMap<PeerId, Lost>,
+    /// Members that have died or left. Some may have come back since.
+    gone: BTreeMap<PeerId, GonePeer>,
     /// Earliest time of the next dial of a dead member.
     revisit_at: Instant,
     /// End of the start phase.
-    started_until: Instant,
-    /// Time since which the node has no link.
-    alone: Option<Instant>,
+    start_phase_end: Instant,
+    /// When this node lost its last link; `None` while it has a link.
+    alone_since: Option<Instant>,
     /// Pending dials of gone members; they do not count against the limit for other dials.
     redials: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
-    /// The number of deaths that came within [`ConnectorConfig::alarm`] of each other, and the time of the last one.
+    /// The number of recent deaths, each within [`ConnectorConfig::alarm`] of the previous one, and the time of the last death.
     deaths: (u32, Instant),
     /// Consecutive successful probes since the alarm began. Each doubles the probe interval: most deaths are isolated.
-    answered: u32,
+    answered_probes: u32,
     /// Pending dials that are liveness probes.
     probes: BTreeSet<PeerId>,
-    next_pass: Option<Instant>,
+    next_reconcile: Option<Instant>,
 }
 
 impl Connector {
@@ -171,7 +171,7 @@ impl Connector {
         now: Instant,
     ) -> Self {
         let bootstraps = vec![Bootstrap::new(now); bootstraps];
-        let lost = |addresses: &[String]| Lost { addresses: addresses.to_owned(), since: now, left: false };
+        let lost = |addresses: &[String]| GonePeer { addresses: addresses.to_owned(), since: now, left: false };
         Self {
             me,
             config,
@@ -180,39 +180,39 @@ impl Connector {
             discovered: BTreeMap::new(),
             dialling: BTreeMap::new(),
             backoffs: BTreeMap::new(),
-            dead: book.contacts().map(|(peer, addresses)| (peer, lost(addresses))).collect(),
+            gone: book.contacts().map(|(peer, addresses)| (peer, lost(addresses))).collect(),
             revisit_at: now,
-            started_until: now + START_PHASE,
-            alone: Some(now),
+            start_phase_end: now + START_PHASE,
+            alone_since: Some(now),
             redials: BTreeSet::new(),
             probe_at: now,
             alarmed_until: now,
             deaths: (0, now),
-            answered: 0,
+            answered_probes: 0,
             probes: BTreeSet::new(),
-            next_pass: Some(now),
+            next_reconcile: Some(now),
         }
     }
 
     pub(crate) const fn deadline(&self) -> Option<Instant> {
-        self.next_pass
+        self.next_reconcile
     }
 
     /// Schedules the next `reconcile` for `now`, unless it is due sooner.
     pub(crate) fn wake(&mut self, now: Instant) {
-        self.next_pass = Some(self.next_pass.map_or(now, |at| at.min(now)));
+        self.next_reconcile = Some(self.next_reconcile.map_or(now, |at| at.min(now)));
     }
 
-    /// Records a peer to dial. `by_all`: all members discovered it at once, so the dial is delayed by a random time.
-    pub(crate) fn discovered(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>, by_all: bool) {
+    /// Records a peer to dial. If all members have discovered the peer at once (`by_all`), the dial is delayed at random.
+    pub(crate) fn on_discovered(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>, by_all: bool) {
         if peer == self.me || (self.discovered.len() >= REMEMBERED_MAX && !self.discovered.contains_key(&peer)) {
             return;
         }
-        let new = || Stranger { addresses: Vec::new(), since: now, rank: self.rng.f64() };
-        let stranger = self.discovered.entry(peer).or_insert_with(new);
-        stranger.addresses = addresses;
+        let new = || DiscoveredPeer { addresses: Vec::new(), since: now, rank: self.rng.f64() };
+        let candidate = self.discovered.entry(peer).or_insert_with(new);
+        candidate.addresses = addresses;
         if !by_all {
-            stranger.rank = 0.0;
+            candidate.rank = 0.0;
         }
         self.wake(now);
     }
@@ -229,8 +229,8 @@ impl Connector {
     }
 
     /// Whether `peer` is a gone member that is still redialled.
-    pub(crate) fn seeks(&self, peer: &PeerId) -> bool {
-        self.dead.contains_key(peer)
+    pub(crate) fn is_redialled(&self, peer: &PeerId) -> bool {
+        self.gone.contains_key(peer)
     }
 
     /// The number of consecutive failed dials of `peer`, and the remaining backoff.
@@ -240,58 +240,59 @@ impl Connector {
         (backoff.map_or(0, |backoff| backoff.failures), left.filter(|left| !left.is_zero()))
     }
 
-    /// Records a new link. Returns whether it was only a liveness probe, or a bootstrap redial that reached a `known` peer.
-    pub(crate) fn linked(&mut self, now: Instant, peer: PeerId, bootstrap: Option<usize>, known: bool) -> bool {
+    /// Records a new link. Returns `true` if the dial was only a check: a liveness probe, or a bootstrap redial that reached a
+    /// `known` peer.
+    pub(crate) fn on_link_up(&mut self, now: Instant, peer: PeerId, bootstrap: Option<usize>, known: bool) -> bool {
         self.dialling.remove(&peer);
         self.discovered.remove(&peer);
         let mut visit = false;
         if let Some(entry) = bootstrap.and_then(|index| self.bootstraps.get_mut(index)) {
-            visit = entry.visit.is_some() && known;
+            visit = entry.joined_through.is_some() && known;
             *entry = Bootstrap { peer: Some(peer), backoff: entry.backoff, ..Bootstrap::new(now) };
         }
         self.wake(now);
         let probe = self.probes.remove(&peer);
-        self.answered = self.answered.saturating_add(probe.into());
+        self.answered_probes = self.answered_probes.saturating_add(probe.into());
         probe || visit
     }
 
     /// Records that a member has left gracefully.
-    pub(crate) fn departed(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
+    pub(crate) fn on_peer_left(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.remember_gone(now, peers, peer, true);
     }
 
     fn remember_gone(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, left: bool) {
         let addresses = peers.row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
-        if self.dead.len() < REMEMBERED_MAX || self.dead.contains_key(&peer) {
-            self.dead.insert(peer, Lost { addresses, since: now, left });
+        if self.gone.len() < REMEMBERED_MAX || self.gone.contains_key(&peer) {
+            self.gone.insert(peer, GonePeer { addresses, since: now, left });
         }
     }
 
-    /// Records a member's death. It is redialled at intervals; after many deaths, probes look for further ones.
-    pub(crate) fn died(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
+    /// Records a member's death, so that the member is redialled at intervals. After many deaths, probing speeds up.
+    pub(crate) fn on_peer_died(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) {
         self.remember_gone(now, peers, peer, false);
         self.wake(now);
         let (before, last) = self.deaths;
         self.deaths = (if now < last + self.config.alarm { before.saturating_add(1) } else { 1 }, now);
-        // Links lead to random members, so the share of the dead is the chance that one neighbour is dead.
+        // Links lead to random members, so the fraction of dead members is the probability that a given neighbour is dead.
         let (dead, live) = (f64::from(self.deaths.0), peers.live_len() as f64);
         if live * (dead / (dead + live)).powf(self.config.max_links as f64) < UNNOTICED_DEATHS_ALARM {
             return;
         }
         if self.alarmed_until <= now {
-            (self.probe_at, self.answered) = (now, 0);
+            (self.probe_at, self.answered_probes) = (now, 0);
         }
         self.alarmed_until = now + self.config.alarm;
     }
 
     /// Records the loss of the link to `peer`, and starts a backoff.
-    pub(crate) fn unlinked(&mut self, now: Instant, peer: PeerId, link: &Link) {
+    pub(crate) fn on_link_down(&mut self, now: Instant, peer: PeerId, link: &Link) {
         let lasted = now.saturating_duration_since(link.since) >= STABLE_LINK_AGE;
         if lasted || link.graceful {
             self.backoffs.remove(&peer);
         } else {
             // After a short-lived link, keep counting the node as isolated, and do not redial gone members at once.
-            self.alone.get_or_insert(now);
+            self.alone_since.get_or_insert(now);
             self.revisit_at = self.revisit_at.max(now + self.config.revisit / 2);
         }
         for index in 0..self.bootstraps.len() {
@@ -309,10 +310,10 @@ impl Connector {
         self.wake(now);
     }
 
-    pub(crate) fn peer_failed(&mut self, now: Instant, peer: PeerId) {
+    pub(crate) fn on_dial_failed(&mut self, now: Instant, peer: PeerId) {
         self.dialling.remove(&peer);
         if self.probes.remove(&peer) {
-            (self.probe_at, self.answered) = (self.probe_at.min(now + self.config.probe.1), 0);
+            (self.probe_at, self.answered_probes) = (self.probe_at.min(now + self.config.probe.1), 0);
         }
         self.discovered.remove(&peer);
         self.start_backoff(now, peer);
@@ -325,11 +326,11 @@ impl Connector {
         };
         let backoff = self.next_backoff(now, failures);
         let entry = &mut self.bootstraps[index];
-        (entry.dialling, entry.backoff, entry.next) = (false, Some(backoff), backoff.until);
+        (entry.dialling, entry.backoff, entry.next_dial) = (false, Some(backoff), backoff.until);
         self.wake(now);
     }
 
-    /// Replaces the bootstrap addresses by `bootstraps` new ones. Dials of the former ones are forgotten.
+    /// Replaces the bootstrap addresses; `bootstraps` is their new number. Pending dials of the old addresses are forgotten.
     pub(crate) fn set_bootstraps(&mut self, now: Instant, bootstraps: usize) {
         self.bootstraps = vec![Bootstrap::new(now); bootstraps];
         self.wake(now);
@@ -362,8 +363,8 @@ impl Connector {
 
     fn addresses(&self, peers: &PeerTable, peer: &PeerId) -> Option<Vec<String>> {
         let row = peers.row(peer).map(|row| row.addresses.clone()).filter(|addresses| !addresses.is_empty());
-        let found = self.discovered.get(peer).map(|stranger| &stranger.addresses);
-        let known = || found.or_else(|| self.dead.get(peer).map(|lost| &lost.addresses)).cloned();
+        let found = self.discovered.get(peer).map(|candidate| &candidate.addresses);
+        let known = || found.or_else(|| self.gone.get(peer).map(|lost| &lost.addresses)).cloned();
         row.or_else(known).filter(|addresses| !addresses.is_empty())
     }
 
@@ -377,35 +378,35 @@ impl Connector {
         self.dial_bootstraps(now, peers, links, &mut dials);
         self.dial_discovered(now, peers, links, &mut dials);
         self.dial_members(now, peers, links, random, &mut dials);
-        self.dial_dead(now, peers, links, &mut dials);
+        self.dial_gone(now, peers, links, &mut dials);
         self.probe(now, peers, links, &mut dials);
         // Backoffs end and dials time out without an event of their own.
         let again = now + Duration::from_secs(1);
         let probes = self.config.max_links > 0;
         let next = if probes { self.probe_at.clamp(now, again) } else { again };
-        let span = self.stranger_span(peers, links);
-        let strangers = self.discovered.values().map(|stranger| stranger.due(span)).filter(|due| *due > now);
-        self.next_pass = Some(strangers.fold(next, Instant::min));
+        let span = self.discovery_spread(peers, links);
+        let candidates = self.discovered.values().map(|candidate| candidate.dial_time(span)).filter(|due| *due > now);
+        self.next_reconcile = Some(candidates.fold(next, Instant::min));
         dials
     }
 
     fn dial_bootstraps(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
-        let (least, most) = VISIT_AFTER;
+        let (least, most) = BOOTSTRAP_REDIAL_RANGE;
         let pause = self.config.revisit * u32::try_from(peers.live_len()).unwrap_or(most).clamp(least, most);
         for (index, entry) in self.bootstraps.iter_mut().enumerate() {
             // A second connection would replace the link and interrupt the tracks that depend on it.
-            if let Some(peer) = entry.visit.take_if(|peer| !entry.dialling && links.link(peer).is_some()) {
-                (entry.peer, entry.next) = (Some(peer), now);
+            if let Some(peer) = entry.joined_through.take_if(|peer| !entry.dialling && links.link(peer).is_some()) {
+                (entry.peer, entry.next_dial) = (Some(peer), now);
             }
             let there = entry.peer.is_some_and(|peer| peer == self.me || links.link(&peer).is_some());
-            if there || entry.dialling || entry.next > now {
+            if there || entry.dialling || entry.next_dial > now {
                 continue;
             }
             // After the join, the bootstrap node is an ordinary peer and is redialled only occasionally.
             if entry.peer.is_some() && !links.is_empty() {
                 // Jitter, so that nodes that joined together do not redial together.
-                entry.next = now + pause / 2 + pause.mul_f64(self.rng.f64());
-                (entry.visit, entry.backoff) = (entry.peer.take(), None);
+                entry.next_dial = now + pause / 2 + pause.mul_f64(self.rng.f64());
+                (entry.joined_through, entry.backoff) = (entry.peer.take(), None);
                 continue;
             }
             entry.dialling = true;
@@ -413,9 +414,9 @@ impl Connector {
         }
     }
 
-    /// The period over which dials of discovered peers are spread, because all members discover the same peers.
-    fn stranger_span(&self, peers: &PeerTable, links: &Links) -> Duration {
-        let (lacking, enough) = STRANGER_SPACING;
+    /// The period over which dials of discovered peers are spread. Otherwise all members would dial the same peer at once.
+    fn discovery_spread(&self, peers: &PeerTable, links: &Links) -> Duration {
+        let (lacking, enough) = DISCOVERED_DIAL_INTERVAL;
         let has_enough = links.len() + self.dialling.len() - self.redials.len() >= self.config.max_links.max(1);
         let others = (peers.live_len() + self.discovered.len()).saturating_sub(2);
         (if has_enough { enough } else { lacking }).mul_f64(others as f64)
@@ -423,11 +424,11 @@ impl Connector {
 
     fn dial_discovered(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
         self.discovered.retain(|peer, _| peers.live(peer).is_none() && links.link(peer).is_none());
-        let span = self.stranger_span(peers, links);
-        let due = self.discovered.iter().filter(|(_, stranger)| stranger.due(span) <= now);
-        let mut strangers: Vec<PeerId> = due.map(|(peer, _)| *peer).collect();
-        self.rng.shuffle(&mut strangers);
-        for peer in strangers {
+        let span = self.discovery_spread(peers, links);
+        let due = self.discovered.iter().filter(|(_, candidate)| candidate.dial_time(span) <= now);
+        let mut candidates: Vec<PeerId> = due.map(|(peer, _)| *peer).collect();
+        self.rng.shuffle(&mut candidates);
+        for peer in candidates {
             self.dial_if_due(now, peers, peer, dials);
         }
     }
@@ -445,22 +446,22 @@ impl Connector {
         }
     }
 
-    /// Samples one live member; `None` if it is this node or already linked, even though other members may qualify.
+    /// Draws one random live member. Returns `None`, without drawing again, if that member is this node or is already linked.
     fn sample_unlinked(&mut self, peers: &PeerTable, links: &Links) -> Option<PeerId> {
         let peer = peers.sample_live(&mut self.rng)?.peer;
         (peer != self.me && links.link(&peer).is_none()).then_some(peer)
     }
 
     /// Redials gone members. After a partition or a power cut, peers consider each other dead, so one of them must dial anyway.
-    fn dial_dead(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
-        if links.is_empty() && self.alone.is_none() {
+    fn dial_gone(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
+        if links.is_empty() && self.alone_since.is_none() {
             self.revisit_at = now;
         }
-        self.alone = links.is_empty().then(|| self.alone.unwrap_or(now));
-        if now < self.revisit_at || (self.config.max_links == 0 && self.alone.is_none()) {
+        self.alone_since = links.is_empty().then(|| self.alone_since.unwrap_or(now));
+        if now < self.revisit_at || (self.config.max_links == 0 && self.alone_since.is_none()) {
             return;
         }
-        let pause = match self.alone {
+        let pause = match self.alone_since {
             Some(since) if now.saturating_duration_since(since) < ALONE_LONG => self.config.revisit,
             Some(_) => self.config.revisit * 4,
             None => {
@@ -469,17 +470,17 @@ impl Connector {
             }
         };
         self.revisit_at = now + pause / 2 + pause.mul_f64(self.rng.f64());
-        let alone = self.alone.is_some();
-        self.dead.retain(|peer, lost| {
+        let alone = self.alone_since.is_some();
+        self.gone.retain(|peer, lost| {
             let young = now.saturating_duration_since(lost.since) < REDIAL_GONE_FOR;
             (young || alone) && peers.live(peer).is_none()
         });
         // Peers that left gracefully are dialled only by a node without links: they may be back and know other peers.
         let is_free = |peer: &PeerId| links.link(peer).is_none() && !self.dialling.contains_key(peer);
-        let candidates = self.dead.iter().filter(|(peer, lost)| (alone || !lost.left) && is_free(peer));
+        let candidates = self.gone.iter().filter(|(peer, lost)| (alone || !lost.left) && is_free(peer));
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut candidates);
-        let many = alone || now < self.started_until;
+        let many = alone || now < self.start_phase_end;
         let calls = if many { GONE_DIALS_MAX.saturating_sub(self.redials.len()) } else { 1 };
         for peer in candidates.into_iter().take(calls) {
             if let Some(addresses) = self.addresses(peers, &peer) {
@@ -495,7 +496,7 @@ impl Connector {
             return;
         }
         let (calm, alarmed) = self.config.probe;
-        let interval = if now < self.alarmed_until { backoff((alarmed, calm), self.answered) } else { calm };
+        let interval = if now < self.alarmed_until { backoff((alarmed, calm), self.answered_probes) } else { calm };
         self.probe_at = now + interval / 2 + interval.mul_f64(self.rng.f64());
         if let Some(peer) = (0..SAMPLES_PER_LINK).find_map(|_| self.sample_unlinked(peers, links)) {
             let before = dials.len();

@@ -12,18 +12,18 @@ use banyan_tree::{Message, Source, Tree};
 use super::{Control, Mesh, Output};
 use crate::relay::Terms;
 
-/// The deeds (signed proofs of publication) of a track: for the publication that its tree follows, and for the next candidate.
-pub(super) type Deeds = BTreeMap<Source, Known>;
+/// A track's deeds (signed proofs of publication). At most two: of the followed publication, and of the one offered last.
+pub(super) type Deeds = BTreeMap<Source, DatedDeed>;
 
 /// The deed and the age of a publication.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Known {
+pub(super) struct DatedDeed {
     deed: Deed,
     /// The publication's age, and the local time at which that age was recorded. Clocks of two nodes are never compared.
     age: Option<(Duration, Instant)>,
 }
 
-impl Known {
+impl DatedDeed {
     fn age(&self, now: Instant) -> Option<Duration> {
         self.age.map(|(age, at)| age.saturating_add(now.saturating_duration_since(at)))
     }
@@ -33,14 +33,14 @@ impl Mesh {
     /// Signs and stores the deed for this node's publication, which began `age` ago.
     pub(super) fn sign_deed(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) {
         let deed = Deed::sign(&*self.keys, &self.config.mesh, track, epoch, terms.bits());
-        let known = Known { deed, age: Some((age, now)) };
+        let known = DatedDeed { deed, age: Some((age, now)) };
         self.deeds.insert(track.clone(), [(Source { epoch, origin: self.me }, known)].into());
     }
 
     /// Wraps a tree message for sending; an `Accept` gets the publication's deed and age.
     pub(super) fn with_deed(&self, now: Instant, track: TrackName, message: Message) -> Control {
         let known = match &message {
-            Message::Accept { source, .. } => self.known(&track, *source),
+            Message::Accept { source, .. } => self.deed_of(&track, *source),
             _ => None,
         };
         let age = known.and_then(|known| known.age(now));
@@ -48,22 +48,22 @@ impl Mesh {
         Control::Tree { track, message, deed: known.map(|known| known.deed), age_ms }
     }
 
-    fn known(&self, track: &TrackName, source: Source) -> Option<&Known> {
+    fn deed_of(&self, track: &TrackName, source: Source) -> Option<&DatedDeed> {
         self.deeds.get(track)?.get(&source)
     }
 
     /// How long ago a publication began, if that is known.
     pub(super) fn age_of(&self, now: Instant, track: &TrackName, source: Source) -> Option<Duration> {
-        self.known(track, source)?.age(now)
+        self.deed_of(track, source)?.age(now)
     }
 
     /// The publication's mode and integrity setting as signed by its origin, or the defaults if there is no deed.
     pub(super) fn terms_of(&self, track: &TrackName, source: Source) -> Terms {
-        self.known(track, source).and_then(|known| Terms::from_bits(known.deed.terms)).unwrap_or_default()
+        self.deed_of(track, source).and_then(|known| Terms::from_bits(known.deed.terms)).unwrap_or_default()
     }
 
     /// Verifies and stores the deed of an `Accept`. Returns whether the message may be passed to the tree.
-    pub(super) fn take_deed(
+    pub(super) fn verify_deed(
         &mut self,
         now: Instant,
         from: PeerId,
@@ -78,14 +78,14 @@ impl Mesh {
         let Some(tree) = self.trees.get(track) else {
             return true;
         };
-        let known = self.known(track, *source).copied();
+        let known = self.deed_of(track, *source).copied();
         let is_signed = deed.is_some_and(|deed| {
             known.is_some_and(|known| known.deed == deed)
                 || Terms::from_bits(deed.terms).is_some()
                     && deed.is_of(&*self.keys, &self.config.mesh, track, source.epoch, &source.origin)
         });
         let Some(deed) = deed.filter(|_| is_signed) else {
-            self.on_lie(now, track, from);
+            self.on_forgery(now, track, from);
             return false;
         };
         // Keep the greater of the reported and the known age: transit delay only makes an age too low.
@@ -94,12 +94,13 @@ impl Mesh {
         let followed = Tree::source(tree);
         let deeds = self.deeds.entry(track.clone()).or_default();
         deeds.retain(|source, _| Some(*source) == followed);
-        deeds.insert(*source, Known { deed, age });
+        deeds.insert(*source, DatedDeed { deed, age });
         true
     }
 
-    /// Reports that `peer` offered or forwarded something that the origin has not signed, and informs all trees.
-    pub(super) fn on_lie(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
+    /// Handles a forgery: `peer` offered or forwarded data that the origin has not signed. Emits an event and informs all
+    /// trees.
+    pub(super) fn on_forgery(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
         self.outputs.push_back(Output::Event(super::Event::Liar(track.clone(), peer)));
         self.all_trees(now, || banyan_tree::Input::Lied { peer });
     }

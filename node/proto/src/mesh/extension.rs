@@ -1,5 +1,5 @@
-//! Control messages in addition to [`Control`](super::Control). They share its stream, as a map with the key `x`, and go only to
-//! peers whose rows have an extension: a node of version 0.1.0 would close the link.
+//! Control messages in addition to [`Control`](super::Control). They use the same stream, and are encoded as a map with the key
+//! `x`. They are sent only to peers whose rows have an extension, because a node of version 0.1.0 would close the link.
 
 use std::time::Instant;
 
@@ -16,13 +16,14 @@ use super::{
 
 /// The prefix of each extension message: a CBOR map of one entry whose key is `x`.
 const PREFIX: [u8; 3] = [0xA1, 0x61, b'x'];
-/// Most messages that wait for [`Mesh::poll_extension`]. A driver that never calls it loses the oldest.
+/// Maximum number of messages queued for [`Mesh::poll_extension`]. When the queue is full, the oldest is dropped.
 const QUEUED_MAX: usize = 16_384;
 
 /// An extension message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Extension {
-    /// A census (mesh-wide query) request: forward it, and respond for all peers that receive it from you first.
+    /// A census (mesh-wide query) request: the receiver forwards it, and responds for itself and for the peers that it reaches
+    /// first.
     #[serde(rename = "c")]
     Census(u64, Question),
     /// A census response: the census id, the merged results, and whether this is the sender's last response.
@@ -31,19 +32,21 @@ pub enum Extension {
     /// The sender finds every slot of this track taken: ask a child to vacate its slot.
     #[serde(rename = "s")]
     Starving(TrackName),
-    /// To a child: get your tracks from your other parents if you can.
+    /// Asks a child to free its slot by moving its tracks to its other parents, if it can.
     #[serde(rename = "v")]
     Vacate,
     /// User events that the sender knows of. The driver compares them with its [`History`](super::history::History).
     #[serde(rename = "h")]
     History(Ages),
-    /// A request to measure the round-trip time for site detection: (round, hops). Respond at once; if hops > 0, measure too.
+    /// A request to measure the round-trip time for site detection: (round, hops). The receiver responds at once. If hops > 0,
+    /// it also starts its own survey.
     #[serde(rename = "e")]
     Echo(u32, u8),
     /// The answer to an echo: its round, and the sender's least round-trip time to any peer, in microseconds.
     #[serde(rename = "f")]
     Echoed(u32, Option<u32>),
-    /// To a parent, for the origin: the path between these two members carries only this many bytes a second of the track.
+    /// A report of a narrow link, passed up to the origin: the track, the link's two ends, and the bytes a second that get
+    /// through.
     #[serde(rename = "n")]
     Narrow(TrackName, [PeerId; 2], u64),
 }

@@ -19,10 +19,10 @@ const VACATE_PAUSE: Duration = Duration::from_millis(100);
 /// Timers that limit the rate of slot requests and vacate requests.
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
-    /// Since when some track has found no slot, and the time of the next slot request.
+    /// While some track finds no free slot: the start of that wait, and the time of the next slot request.
     starving: Option<(Instant, Instant)>,
-    asked_child: Option<Instant>,
-    vacated: Option<Instant>,
+    vacate_sent_at: Option<Instant>,
+    vacate_obeyed_at: Option<Instant>,
 }
 
 /// Rate limiter: sets `last` to `now` and returns `true`, unless `last` is less than [`VACATE_PAUSE`] ago.
@@ -33,7 +33,7 @@ fn pass_rate_limit(last: &mut Option<Instant>, now: Instant) -> bool {
 }
 
 impl Mesh {
-    /// If due, asks a member without free slots to free one, for a track that has no parent here. Returns when to call again.
+    /// If a track has no parent here and a request is due, asks a full member to free a slot. Returns when to call again.
     pub(super) fn request_slot(&mut self, now: Instant) -> Option<Instant> {
         let starves = |tree: &Tree| {
             matches!(
@@ -66,10 +66,11 @@ impl Mesh {
         Some(next)
     }
 
+    /// Handles a slot request from `from`: if this node is full, asks a random child to vacate its slot.
     pub(super) fn on_starving(&mut self, now: Instant, from: PeerId, track: &TrackName) {
         let is_full = self.slots.free_for_joins(self.config.tree.repair_slots) == 0 && !self.slots.is_held_by(&from);
         let may_follow = self.trees.contains_key(track) && self.allows(banyan_tree::Right::Subscribe, track, &from);
-        if is_full && may_follow && pass_rate_limit(&mut self.fairness.asked_child, now) {
+        if is_full && may_follow && pass_rate_limit(&mut self.fairness.vacate_sent_at, now) {
             let holders = self.links.iter().map(|(peer, _)| *peer).filter(|peer| self.slots.is_held_by(peer));
             if let Some(child) = self.rng.choice(holders.collect::<Vec<_>>()) {
                 self.send_extension(child, Extension::Vacate);
@@ -78,7 +79,7 @@ impl Mesh {
     }
 
     pub(super) fn on_vacate(&mut self, now: Instant, parent: PeerId) {
-        if !pass_rate_limit(&mut self.fairness.vacated, now) {
+        if !pass_rate_limit(&mut self.fairness.vacate_obeyed_at, now) {
             return;
         }
         let fed = self.trees.iter().filter(|(_, tree)| tree.parent() == Some(parent));

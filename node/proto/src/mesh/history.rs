@@ -1,15 +1,15 @@
 //! The ids of recent user events, used to suppress duplicates and to detect missed events.
 //!
-//! Gossip keeps an event for 30 s. For a peer that was away for longer there is only this history: the peer compares the ids with
-//! its own. Times are the driver's wall clock in milliseconds, which also counts while a machine sleeps; only ages are sent.
+//! Gossip keeps an event for 30 s. A peer that was away for longer detects missed events by comparing this history with its
+//! own. Times are the driver's wall clock in milliseconds, which also counts while a machine sleeps; only ages are sent.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use banyan_gossip::op::OpId;
 
-/// Most ids in a history and in a message: about 25 KiB.
+/// Maximum number of event ids in a history or in a message. That many take roughly 25 KiB.
 const HISTORY_MAX: usize = 256;
-/// How long to wait for an event whose id a peer has reported, before it counts as missed.
+/// After a peer has reported an unknown event id, the event counts as missed unless it arrives within this time.
 const GRACE_MS: u64 = 2_000;
 
 /// Ids of events, each with its age in milliseconds.
@@ -18,7 +18,7 @@ pub type Ages = Vec<(OpId, u64)>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Shown,
-    /// Missed, unless the event arrives by this time.
+    /// The event has not arrived yet; it counts as missed after this time.
     Awaited(u64),
     Missed,
 }
@@ -26,7 +26,7 @@ enum State {
 /// The recent user events, each shown, missed or still awaited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
-    /// Events before this time are not counted as missed: the node did not exist, or has forgotten which it has shown.
+    /// Events before this time are not counted as missed: the node did not exist, or has evicted their ids.
     since_ms: u64,
     /// The time and the state of each event.
     events: BTreeMap<OpId, (u64, State)>,

@@ -20,17 +20,17 @@ impl Mesh {
             }
             Input::Message { from, message } => self.on_message(now, from, message),
             Input::DialFailed { peer, unreachable } => {
-                self.connector.peer_failed(now, peer);
+                self.connector.on_dial_failed(now, peer);
                 if unreachable {
                     self.gossip.handle_input(now, banyan_gossip::Input::Unreachable { peer });
                 }
-                if self.wanted.remove(&peer) {
+                if self.wanted_links.remove(&peer) {
                     self.all_trees(now, || banyan_tree::Input::ConnectFailed { peer });
                 }
             }
             Input::BootstrapFailed { index, to_self: true } => self.connector.bootstrap_is_me(index),
             Input::BootstrapFailed { index, to_self: false } => self.connector.bootstrap_failed(now, index),
-            Input::Discovered { peer, addresses } => self.connector.discovered(now, peer, addresses, false),
+            Input::Discovered { peer, addresses } => self.connector.on_discovered(now, peer, addresses, false),
             Input::Addresses(addresses) => {
                 self.row_changed |= self.addresses != addresses;
                 self.addresses = addresses;
@@ -57,7 +57,7 @@ impl Mesh {
             Input::ParentOpened { track, peer, ticket } => {
                 self.tree_input(now, &track, banyan_tree::Input::ParentOpened { peer, ticket });
             }
-            Input::ParentLied { track, peer } => self.on_lie(now, &track, peer),
+            Input::ParentLied { track, peer } => self.on_forgery(now, &track, peer),
             Input::ParentClosed { track, peer, ticket, reason } => {
                 self.tree_input(now, &track, banyan_tree::Input::ParentClosed { peer, ticket, reason });
             }
@@ -68,17 +68,17 @@ impl Mesh {
     /// Like [`Input::Discovered`], for a multicast announcement. All members receive it, so the dial is delayed at random.
     #[doc(hidden)]
     pub fn handle_announcement(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>) {
-        self.connector.discovered(now, peer, addresses, true);
+        self.connector.on_discovered(now, peer, addresses, true);
     }
 
     fn on_link_up(&mut self, now: Instant, peer: PeerId, dialer: bool, bootstrap: Option<usize>) {
-        // A known live peer, newly linked while other links exist: this link reveals no new part of the mesh.
+        // The link reveals no new part of the mesh if the peer is known to be live and this node already has other links.
         let known = self.links.link(&peer).is_none() && !self.links.is_empty() && self.table().live(&peer).is_some();
         self.links.up(now, peer, dialer);
         self.reset_backpressure(now, peer);
-        let probe = self.connector.linked(now, peer, bootstrap, known);
-        let needed = dialer || self.wanted.contains(&peer);
-        self.wanted.remove(&peer);
+        let probe = self.connector.on_link_up(now, peer, bootstrap, known);
+        let needed = dialer || self.wanted_links.contains(&peer);
+        self.wanted_links.remove(&peer);
         self.outputs.push_back(Output::Event(Event::LinkUp(peer)));
         if self.links.len() > self.config.links_total_max && !needed {
             self.close_link(peer, ByeReason::Busy, "too many links");
@@ -87,7 +87,7 @@ impl Mesh {
         self.gossip.handle_input(now, banyan_gossip::Input::LinkUp { peer });
         self.on_parts_link_up(now, peer);
         self.all_trees(now, || banyan_tree::Input::LinkUp { peer });
-        if probe && !self.in_use().contains(&peer) {
+        if probe && !self.links_in_use().contains(&peer) {
             self.send(peer, Control::Release);
         }
     }
@@ -96,8 +96,8 @@ impl Mesh {
         let Some(link) = self.links.down(&peer) else {
             return;
         };
-        let why = self.why_closed.remove(&peer).unwrap_or("connection closed");
-        self.connector.unlinked(now, peer, &link);
+        let why = self.close_reasons.remove(&peer).unwrap_or("connection closed");
+        self.connector.on_link_down(now, peer, &link);
         self.backpressure.remove(&peer);
         self.on_parts_link_down(now, peer);
         self.on_census_link_down(now, peer);
@@ -122,7 +122,7 @@ impl Mesh {
                 self.gossip.handle_input(now, banyan_gossip::Input::Message { from, message });
             }
             Control::Tree { track, message, deed, age_ms } => {
-                if self.take_deed(now, from, &track, &message, deed, age_ms) {
+                if self.verify_deed(now, from, &track, &message, deed, age_ms) {
                     self.on_tree_message(now, from, track, message);
                 }
             }
@@ -138,7 +138,7 @@ impl Mesh {
             // The driver answers probes, because the response needs the wall clock.
             Control::Probe(_) => {}
             Control::Probed(probed) => self.on_probed(now, from, &probed),
-            Control::Release if !self.in_use().contains(&from) => {
+            Control::Release if !self.links_in_use().contains(&from) => {
                 self.close_link(from, ByeReason::Surplus, "not needed");
             }
             Control::Release => {}
@@ -146,7 +146,7 @@ impl Mesh {
                 if let Some(link) = self.links.link_mut(&from) {
                     link.graceful = true;
                 }
-                self.why_closed.entry(from).or_insert("closed by the peer");
+                self.close_reasons.entry(from).or_insert("closed by the peer");
                 self.outputs.push_back(Output::CloseLink { peer: from, reason: "closed by the peer" });
             }
         }

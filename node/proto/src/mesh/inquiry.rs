@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mesh, census::Question, extension::Extension};
 
-/// Most publications or tracks in one inquiry.
+/// Maximum number of publications or tracks in one inquiry.
 pub const SUBJECTS_MAX: usize = 32;
 
 /// The question of an inquiry.
@@ -19,7 +19,7 @@ pub enum Inquiry {
     /// Asks how much of these publications each node's subscribers have received.
     #[serde(rename = "r")]
     Receipts(Vec<Subject>),
-    /// Asks each node for the age of the newest object that it has published and still holds, for each of these tracks.
+    /// For each of these tracks, asks every node for the age of the newest object that the node has published and still holds.
     #[serde(rename = "n")]
     Newest(Vec<TrackName>),
     /// Asks each listed peer to serve its last publication of the paired track again.
@@ -33,7 +33,7 @@ pub struct Subject {
     /// The track.
     #[serde(rename = "t")]
     pub track: TrackName,
-    /// `None`: the publication has not begun.
+    /// The publication's epoch; `None` if the publication has not begun.
     #[serde(rename = "e")]
     pub epoch: Option<u64>,
     /// Objects published so far.
@@ -73,11 +73,11 @@ pub struct Statement {
     /// Subjects whose tracks this node also publishes, with an equal or greater epoch.
     #[serde(rename = "v", default, skip_serializing_if = "Vec::is_empty")]
     pub rival_of: Vec<u8>,
-    /// For each subject whose track this node has published too: the time since that publication ended.
+    /// For each subject whose track this node has also published: the time since this node's publication ended.
     #[serde(rename = "e", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rival_ended_ms: BTreeMap<u8, u64>,
-    /// For each subject: the time since a subscriber here was *diverted*, that is, ended with another publication of the
-    /// track without having read the subject.
+    /// For each subject: the time since a subscriber here was *diverted*. A diverted subscriber ended with another publication
+    /// of the track, and never read the subject.
     #[serde(rename = "d", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub diverted_ms: BTreeMap<u8, u64>,
     /// The answers to [`Inquiry::Newest`]; 0 while the node serves the track.
@@ -119,7 +119,7 @@ impl Mesh {
     /// Returns the id and the result of the next finished inquiry that this node started.
     #[doc(hidden)]
     pub fn poll_statements(&mut self) -> Option<(u64, Statements)> {
-        self.census.answered.pop_front()
+        self.census.finished_inquiries.pop_front()
     }
 
     /// The inquiry in `message`, if it is new. If so, call [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
@@ -134,7 +134,7 @@ impl Mesh {
         }
     }
 
-    /// Dials a live peer without a link, so that the next inquiry reaches it.
+    /// Dials `peer` if there is no link to it, so that the next inquiry reaches it.
     #[doc(hidden)]
     pub fn reach_for(&mut self, now: Instant, peer: PeerId) {
         let was_held = self.held.contains(&peer);

@@ -68,7 +68,7 @@ pub fn peers(mesh: &Mesh) -> Peers {
             state: self::state(state).to_owned(),
             addresses: row.addresses.clone(),
             capacity: row.capacity,
-            slots_free: mesh.counted_slots(&Question::Slots, row),
+            slots_free: mesh.free_slots_of(&Question::Slots, row),
             linked: mesh.links().link(&row.peer).is_some(),
             rtt_ms: rtt.map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
         }
@@ -92,7 +92,7 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
         mesh.trees().filter_map(|(track, tree)| Some((track, tree.entry()?))).collect();
     let mut entries: BTreeMap<&TrackName, Vec<(PeerId, &TrackEntry)>> =
         own.iter().map(|(track, entry)| (*track, vec![(mesh.me(), entry)])).collect();
-    let (table, counted) = (mesh.counted_table(&Question::Tracks), mesh.counted_members());
+    let (table, counted) = (mesh.table_with_census(&Question::Tracks), mesh.census_member_counts());
     for row in table.iter_live().filter(|row| row.peer != mesh.me()) {
         let is_counted = counted.is_some() && is_partial(&table, row);
         for (track, entry) in row.tracks.iter().filter(|(_, entry)| !is_counted || entry.role != Role::Member) {
@@ -189,7 +189,7 @@ pub(super) const fn role(entry: &TrackEntry) -> &'static str {
 /// The tree of a track, from this node's table and its last census; `None` if no node takes part in the track.
 #[must_use]
 pub fn tree(mesh: &Mesh, track: &TrackName) -> Option<TreeView> {
-    let table = mesh.counted_table(&Question::Track(track.clone()));
+    let table = mesh.table_with_census(&Question::Track(track.clone()));
     let rows = || table.iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
     rows().next()?;
     let origin = origin(mesh, &table, track);
@@ -221,7 +221,7 @@ fn node(row: &Row, entry: &TrackEntry) -> TreeNode {
 #[doc(hidden)]
 #[must_use]
 pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
-    let counted = only.map(|track| mesh.counted_table(&Question::Track(track.clone())));
+    let counted = only.map(|track| mesh.table_with_census(&Question::Track(track.clone())));
     let (table, places) = (mesh.table(), counted.as_deref().unwrap_or(mesh.table()));
     let takes_part =
         |peer: &&PeerId| only.is_none_or(|track| places.live(peer).is_some_and(|row| row.tracks.contains_key(track)));

@@ -42,7 +42,7 @@ pub struct Config {
     pub links: LinkConfig,
     /// The settings for dialling.
     pub connector: ConnectorConfig,
-    /// Most links, dialled and accepted together.
+    /// Maximum number of links, counting both dialled and accepted ones.
     pub links_total_max: usize,
     /// Idle time after which this node proposes to the peer to close an unused link.
     pub link_idle: Duration,
@@ -82,7 +82,7 @@ pub enum Input {
         peer: PeerId,
         /// Whether this node dialled it.
         dialer: bool,
-        /// The bootstrap address that led to it.
+        /// The index of the bootstrap address that was dialled, if any.
         bootstrap: Option<usize>,
     },
     /// A linked peer's greeting says that it does not support track queries ([`Control::Ask`]).
@@ -122,7 +122,7 @@ pub enum Input {
     BootstrapFailed {
         /// The index of the bootstrap address.
         index: usize,
-        /// Whether it leads to this node itself.
+        /// Whether the address leads to this node itself.
         to_self: bool,
     },
     /// Discovery found a peer.
@@ -140,7 +140,7 @@ pub enum Input {
         track: TrackName,
         /// Oldest object held.
         oldest: u64,
-        /// The object that comes next.
+        /// The id of the next object to arrive.
         next: u64,
     },
     /// The data stream from a parent has delivered objects up to `next`. Used while a new parent is compared with the old one.
@@ -270,7 +270,8 @@ pub enum Output {
         parent: PeerId,
         /// The ticket of the session.
         ticket: u64,
-        /// Whether this node may still need data from the parent; if not, tell the parent so before closing.
+        /// Whether the parent must keep this node's claim (its unacknowledged objects). If `false`, release the claim before
+        /// closing the stream.
         owed: bool,
     },
     /// Feed a child.
@@ -323,8 +324,8 @@ pub enum Event {
     UplinkFull(u64, usize),
     /// The link of a child is too slow for the track.
     SlowChild(TrackName, PeerId),
-    /// A subscriber finds no parent in a track that this node publishes. Fields: the track, its rate, and the rate that the
-    /// mesh's uplinks can deliver to all subscribers, in bytes a second.
+    /// A track that this node publishes needs more bandwidth than the mesh has. Fields: the track, its rate, and the rate that
+    /// the mesh's uplinks can deliver to all subscribers, in bytes a second.
     TooMuch(TrackName, u64, u64),
     /// A link is up.
     LinkUp(PeerId),

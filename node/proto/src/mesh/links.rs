@@ -4,9 +4,9 @@
 //! pings are sent only after silence. A silent parent is replaced long before its link is closed, because a stalled peer need
 //! not be dead (see `docs/decisions/0002`).
 //!
-//! The silence before a ping depends on the traffic: 20 ms for a parent that sends an object every 5 ms, 1.25 s for one whose
-//! tracks are all idle. If the parent responds, the interval doubles. So a link has one heartbeat, at the pace of its fastest
-//! track.
+//! The silence before a ping depends on the traffic. It is 20 ms for a parent that sends an object every 5 ms, and 1.25 s for a
+//! parent whose tracks are all idle. Each answered ping doubles that interval. So a link has one heartbeat, at the pace of its
+//! fastest track.
 //!
 //! A node that was starved of CPU time does not blame its peers (the self-awareness of Lifeguard,
 //! <https://arxiv.org/abs/1707.00788>): if its own timer fires late, all peers' timeouts are extended by that delay.
@@ -28,13 +28,13 @@ pub struct LinkConfig {
     pub parent_ping_soonest: Duration,
     /// Interval between pings to a parent that stays silent.
     pub parent_ping_again: Duration,
-    /// Silence after which the dialling end pings a peer that is not a parent, and the interval of repeats. The other end waits
-    /// a quarter longer. A node with more than 12 links pings idle ones less often.
+    /// Silence after which the dialling end pings a peer that is not a parent; also the interval between retries. The other end
+    /// waits a quarter longer. A node with more than 12 links pings idle ones less often.
     pub ping: Duration,
     /// Interval of the pings that measure the round-trip time, even on a busy link.
     pub measure: Duration,
-    /// Ping timeout for a parent, in addition to the round-trip time; then a backup parent is tried. A late response doubles
-    /// the timeout for half a minute, up to three times this value.
+    /// Ping timeout for a parent, in addition to the round-trip time. When it expires, a backup parent is tried. A late
+    /// response doubles the timeout for half a minute, up to three times this value.
     pub parent_answer: Duration,
     /// Silence after which the trees drop the parent of a fast track. The link stays open.
     pub parent_lost: Duration,
@@ -64,17 +64,18 @@ impl Default for LinkConfig {
 const MISSED_OBJECTS_MAX: u32 = 4;
 /// Upper limit of the estimated interval between a parent's objects.
 const PACE_MAX: Duration = Duration::from_millis(625);
-/// Time that a peer other than a parent has to answer, in addition to the round trip.
+/// Ping timeout for a peer that is not a parent, in addition to the round-trip time.
 const PING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a parent's ping timeout stays raised after a false alarm (a response that was only late).
 const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(30);
 
-/// A node pings at most this many idle links per [`LinkConfig::ping`], but stretches that interval by at most [`STRETCH_MAX`].
-/// A peer with many links is monitored by many nodes, so its death is still detected quickly.
-const PINGED_MAX: u32 = 12;
+/// Maximum number of pings on idle links per [`LinkConfig::ping`]. With more links the interval grows, at most by the factor
+/// [`STRETCH_MAX`]. A peer with many links is monitored by many nodes, so its death is still detected quickly.
+const IDLE_PINGS_MAX: u32 = 12;
 const STRETCH_MAX: u32 = 3;
-/// How many dials for trees are remembered, and how long each counts as recent.
+/// Number of dials for trees that are remembered.
 const DIALS_REMEMBERED: usize = 8;
+/// A dial counts as recent for this long.
 const RECENT_DIAL_AGE: Duration = Duration::from_secs(1);
 
 /// One link.
@@ -88,21 +89,24 @@ pub struct Link {
     pub used: Instant,
     /// Whether the peer said that it closes the link on purpose.
     pub graceful: bool,
+    /// Time of the last sign of life from the peer.
     heard: Instant,
-    /// Smoothed interval between reads on data streams, and the time of the last one.
+    /// Smoothed interval between reads on data streams.
     pace: Duration,
+    /// Time of the last read on a data stream.
     data_at: Option<Instant>,
-    /// The time of the last false alarm, and the ping timeout that applies since.
+    /// The time of the last false alarm (a response that was only late), and the raised ping timeout.
     false_alarm: Option<(Instant, Duration)>,
+    /// Time of the last ping.
     pinged: Option<Instant>,
-    /// The first ping after which nothing was heard.
-    unanswered: Option<Instant>,
+    /// Send time of the first ping since the peer was last heard.
+    unanswered_since: Option<Instant>,
     /// Nonce and send time of the pending ping that measures the round-trip time.
     pending_ping: Option<(u32, Instant)>,
     rtt: Option<Duration>,
     least_rtt: Option<Duration>,
     silence: Silence,
-    /// Extra silence allowed, compared with the parent of a fast track; follows from `pace`.
+    /// How much longer the peer may be silent than the parent of a fast track. Derived from `pace`.
     slack: Duration,
     /// Silence after which the dialling end pings, while the link carries no fast track.
     idle_ping: Duration,
@@ -139,12 +143,12 @@ impl Link {
     /// How long the peer has been silent, if a ping has timed out. The extra silence allowed on a slow link is not counted.
     #[must_use]
     pub fn unanswered_for(&self, now: Instant) -> Option<Duration> {
-        let due = self.unanswered? + PING_TIMEOUT + self.rtt.unwrap_or_default();
+        let due = self.unanswered_since? + PING_TIMEOUT + self.rtt.unwrap_or_default();
         (due <= now).then(|| now.saturating_duration_since(self.heard + self.slack))
     }
 
     fn hear(&mut self, config: &LinkConfig, now: Instant) {
-        if self.unanswered.take().is_some() {
+        if self.unanswered_since.take().is_some() {
             self.set_pace(config, self.pace * 2);
         }
         self.heard = self.heard.max(now);
@@ -160,11 +164,11 @@ impl Link {
 
     fn set_pace(&mut self, config: &LinkConfig, pace: Duration) {
         self.pace = pace.min(PACE_MAX);
-        self.slack = self.quiet(config, true).saturating_sub(config.parent_ping) * 3 / 2;
+        self.slack = self.silence_before_ping(config, true).saturating_sub(config.parent_ping) * 3 / 2;
     }
 
     /// The silence after which the peer is pinged.
-    fn quiet(&self, config: &LinkConfig, parent: bool) -> Duration {
+    fn silence_before_ping(&self, config: &LinkConfig, parent: bool) -> Duration {
         let ping = if self.slack.is_zero() { config.ping } else { self.idle_ping };
         match (parent, self.dialer) {
             (true, _) => (self.pace * MISSED_OBJECTS_MAX)
@@ -181,48 +185,54 @@ impl Link {
             return self.since;
         };
         let again = if parent { config.parent_ping_again + self.slack } else { config.ping };
-        let due = if self.unanswered.is_some() { pinged + again } else { self.heard + self.quiet(config, parent) };
+        let due = if self.unanswered_since.is_some() {
+            pinged + again
+        } else {
+            self.heard + self.silence_before_ping(config, parent)
+        };
         due.min(pinged + config.measure)
     }
 
     /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: a busy machine would
     /// trigger repairs for pauses that no user notices.
     fn backup_deadline(&self, config: &LinkConfig) -> Option<Instant> {
-        let asked =
-            self.unanswered.filter(|_| self.slack < config.parent_lost)?.max(self.heard + self.quiet(config, true));
-        Some(asked + self.answer(config, asked) + self.rtt.unwrap_or_default())
+        let asked = self
+            .unanswered_since
+            .filter(|_| self.slack < config.parent_lost)?
+            .max(self.heard + self.silence_before_ping(config, true));
+        Some(asked + self.ping_timeout(config, asked) + self.rtt.unwrap_or_default())
     }
 
     /// The current ping timeout for a parent, without the round-trip time.
-    fn answer(&self, config: &LinkConfig, now: Instant) -> Duration {
+    fn ping_timeout(&self, config: &LinkConfig, now: Instant) -> Duration {
         let lately = self.false_alarm.filter(|(at, _)| now.saturating_duration_since(*at) < FALSE_ALARM_MEMORY);
         lately.map_or(config.parent_answer, |(_, answer)| answer)
     }
 
     /// Doubles the ping timeout, because the parent was only late. A busy machine will be late again.
     fn note_false_alarm(&mut self, config: &LinkConfig) {
-        let answer = 2 * self.answer(config, self.heard);
+        let answer = 2 * self.ping_timeout(config, self.heard);
         self.false_alarm = Some((self.heard, answer.min(3 * config.parent_answer)));
     }
 
-    fn given_up_at(&self, config: &LinkConfig) -> Instant {
+    fn give_up_deadline(&self, config: &LinkConfig) -> Instant {
         self.heard + config.parent_lost + self.slack
     }
 
     fn deadline(&self, config: &LinkConfig, parent: bool) -> Instant {
         let left = match (parent, self.silence) {
-            (true, Silence::None) => self.backup_deadline(config).or(Some(self.given_up_at(config))),
-            (true, Silence::Noticed) => Some(self.given_up_at(config)),
+            (true, Silence::None) => self.backup_deadline(config).or(Some(self.give_up_deadline(config))),
+            (true, Silence::Noticed) => Some(self.give_up_deadline(config)),
             (true, Silence::GivenUp) | (false, _) => None,
         };
-        let lost = self.unanswered.map(|pinged| pinged + config.lost);
+        let lost = self.unanswered_since.map(|pinged| pinged + config.lost);
         left.into_iter().chain(lost).fold(self.next_ping(config, parent), Instant::min)
     }
 }
 
 /// A result of [`Links::watch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub(crate) enum WatchEvent {
     /// Send this ping.
     Ping(PeerId, u32),
     /// A parent is silent.
@@ -244,10 +254,10 @@ pub struct Links {
     /// Time of the next [`Links::watch`]; may be too early.
     next: Option<Instant>,
     /// Whether `next` must be recomputed.
-    stale: bool,
+    must_reschedule: bool,
     nonce: u32,
     /// Times of the trees' last dials, the newest at the back.
-    dialled: VecDeque<Instant>,
+    tree_dials: VecDeque<Instant>,
 }
 
 impl Links {
@@ -258,9 +268,9 @@ impl Links {
             parents: BTreeSet::new(),
             feeders: Vec::new(),
             next: None,
-            stale: false,
+            must_reschedule: false,
             nonce: 0,
-            dialled: VecDeque::new(),
+            tree_dials: VecDeque::new(),
         }
     }
 
@@ -294,33 +304,33 @@ impl Links {
             used: now,
             graceful: false,
             heard: now,
-            // Start with the pace of a fast track; it is still fast after the first pong has doubled it.
+            // Start with the interval of a fast track. Even after the first pong has doubled it, the track counts as fast.
             pace: self.config.parent_ping / MISSED_OBJECTS_MAX,
             data_at: None,
             slack: Duration::ZERO,
             idle_ping: self.config.ping,
             false_alarm: None,
             pinged: None,
-            unanswered: None,
+            unanswered_since: None,
             pending_ping: None,
             rtt: None,
             least_rtt: None,
             silence: Silence::None,
         };
         self.links.insert(peer, link);
-        self.stale = true;
+        self.must_reschedule = true;
     }
 
     /// Records a dial that a tree has requested.
     pub(crate) fn note_dial(&mut self, now: Instant) {
-        if self.dialled.len() == DIALS_REMEMBERED {
-            self.dialled.pop_front();
+        if self.tree_dials.len() == DIALS_REMEMBERED {
+            self.tree_dials.pop_front();
         }
-        self.dialled.push_back(now);
+        self.tree_dials.push_back(now);
     }
 
     pub(crate) fn down(&mut self, peer: &PeerId) -> Option<Link> {
-        self.stale = true;
+        self.must_reschedule = true;
         self.links.remove(peer)
     }
 
@@ -332,41 +342,41 @@ impl Links {
     pub(crate) fn set_parents(&mut self, now: Instant, parents: BTreeSet<PeerId>) {
         for peer in parents.difference(&self.parents) {
             if let Some(link) = self.links.get_mut(peer) {
-                // Restart the silence timer: as an ordinary peer, it may have been idle for a second.
+                // Restart the silence timer: before it became a parent, the peer may have been idle for a second.
                 link.hear(&self.config, now);
             }
         }
         self.feeders = parents.iter().copied().collect();
         self.parents = parents;
-        self.stale = true;
+        self.must_reschedule = true;
     }
 
     /// Records a sign of life from `peer`. Returns whether the peer had been marked as silent.
     pub(crate) fn heard(&mut self, now: Instant, peer: &PeerId) -> bool {
-        self.note(peer, |link, config| link.hear(config, now))
+        self.record_sign_of_life(peer, |link, config| link.hear(config, now))
     }
 
     /// Like [`Links::heard`], for `times` reads on data streams.
     pub(crate) fn heard_data(&mut self, at: Instant, times: u32, peer: &PeerId) -> bool {
-        self.note(peer, |link, config| link.hear_data(config, at, times))
+        self.record_sign_of_life(peer, |link, config| link.hear_data(config, at, times))
     }
 
     /// Records a tree's `Pulse` that is sent at the full heartbeat rate: `peer` is then monitored as the parent of a fast track.
     pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
-        self.note(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
+        self.record_sign_of_life(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
     }
 
-    fn note(&mut self, peer: &PeerId, hear: impl FnOnce(&mut Link, &LinkConfig)) -> bool {
+    fn record_sign_of_life(&mut self, peer: &PeerId, hear: impl FnOnce(&mut Link, &LinkConfig)) -> bool {
         let Some(link) = self.links.get_mut(peer) else {
             return false;
         };
         // A sign of life usually only postpones the deadline, so keep the old one and let [`Links::watch`] run early once. On a
-        // slow link that would cost a wake-up for each object, so recompute it there.
-        let before = link.quiet(&self.config, true);
-        self.stale |=
+        // slow link that would cost a wake-up for each object, so recompute the deadline there.
+        let before = link.silence_before_ping(&self.config, true);
+        self.must_reschedule |=
             !link.slack.is_zero() && self.next == Some(link.deadline(&self.config, self.parents.contains(peer)));
         hear(link, &self.config);
-        self.stale |= link.quiet(&self.config, true) < before;
+        self.must_reschedule |= link.silence_before_ping(&self.config, true) < before;
         let silence = std::mem::replace(&mut link.silence, Silence::None);
         if silence == Silence::Noticed {
             link.note_false_alarm(&self.config);
@@ -387,50 +397,50 @@ impl Links {
     }
 
     /// Checks the timers of all links. Returns the pings and timeouts that are due, ordered by peer id.
-    pub(crate) fn watch(&mut self, now: Instant) -> Vec<Finding> {
+    pub(crate) fn watch(&mut self, now: Instant) -> Vec<WatchEvent> {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.saturating_duration_since(deadline));
         let grant = if late > self.config.starved { late } else { Duration::ZERO };
         let config = &self.config;
-        let count = (self.links.len() as u32).clamp(PINGED_MAX, PINGED_MAX * STRETCH_MAX);
+        let count = (self.links.len() as u32).clamp(IDLE_PINGS_MAX, IDLE_PINGS_MAX * STRETCH_MAX);
         let mut findings = Vec::new();
         for (peer, link) in &mut self.links {
-            link.idle_ping = config.ping * count / PINGED_MAX;
+            link.idle_ping = config.ping * count / IDLE_PINGS_MAX;
             let parent = self.parents.contains(peer);
             link.heard = (link.heard + grant).min(now);
-            link.unanswered = link.unanswered.map(|pinged| (pinged + grant).min(now));
-            if link.unanswered.is_some_and(|pinged| now.saturating_duration_since(pinged) >= config.lost) {
-                findings.push(Finding::Lost(*peer));
+            link.unanswered_since = link.unanswered_since.map(|pinged| (pinged + grant).min(now));
+            if link.unanswered_since.is_some_and(|pinged| now.saturating_duration_since(pinged) >= config.lost) {
+                findings.push(WatchEvent::Lost(*peer));
                 continue;
             }
-            if parent && now >= link.given_up_at(config) && link.silence < Silence::GivenUp {
+            if parent && now >= link.give_up_deadline(config) && link.silence < Silence::GivenUp {
                 link.silence = Silence::GivenUp;
-                findings.push(Finding::GivenUp(*peer));
+                findings.push(WatchEvent::GivenUp(*peer));
             } else if parent
                 && link.silence < Silence::Noticed
                 && link.backup_deadline(config).is_some_and(|at| at <= now)
             {
                 link.silence = Silence::Noticed;
-                findings.push(Finding::Silent(*peer));
+                findings.push(WatchEvent::Silent(*peer));
             }
             if now >= link.next_ping(config, parent) {
                 link.pinged = Some(now);
-                link.unanswered.get_or_insert(now);
+                link.unanswered_since.get_or_insert(now);
                 self.nonce = self.nonce.wrapping_add(1);
                 // Reuse the nonce of a pending ping, so that its late response still gives a valid round-trip time.
                 if link.pending_ping.is_none_or(|(_, sent)| now.saturating_duration_since(sent) > config.lost) {
                     link.pending_ping = Some((self.nonce, now));
                 }
-                findings.push(Finding::Ping(*peer, link.pending_ping.map_or(self.nonce, |(nonce, _)| nonce)));
+                findings.push(WatchEvent::Ping(*peer, link.pending_ping.map_or(self.nonce, |(nonce, _)| nonce)));
             }
         }
-        self.stale = true;
+        self.must_reschedule = true;
         self.schedule();
         findings
     }
 
     /// Recomputes the time of the next [`Links::watch`]. Call it after changes.
     pub(crate) fn schedule(&mut self) {
-        if std::mem::take(&mut self.stale) {
+        if std::mem::take(&mut self.must_reschedule) {
             let deadlines =
                 self.links.iter().map(|(peer, link)| link.deadline(&self.config, self.parents.contains(peer)));
             self.next = deadlines.min();
@@ -460,7 +470,7 @@ impl banyan_tree::Links for Links {
     }
 
     fn recent_dials(&self, now: Instant) -> u32 {
-        self.dialled.iter().filter(|at| now < **at + RECENT_DIAL_AGE).count() as u32
+        self.tree_dials.iter().filter(|at| now < **at + RECENT_DIAL_AGE).count() as u32
     }
 
     fn rtt(&self, peer: &PeerId) -> Option<Duration> {
@@ -483,13 +493,13 @@ mod tests {
         let mut links = Links::new(LinkConfig::default());
         links.up(now, PARENT, true);
         links.set_parents(now, BTreeSet::from([PARENT]));
-        assert!(matches!(links.watch(now)[..], [Finding::Ping(..)]));
+        assert!(matches!(links.watch(now)[..], [WatchEvent::Ping(..)]));
         links.heard(now, &PARENT);
         links
     }
 
     /// What is found next, and when, if nothing is heard; the watch is called when it wants to be, and `late`.
-    fn next(links: &mut Links, late: Duration) -> (Instant, Finding) {
+    fn next(links: &mut Links, late: Duration) -> (Instant, WatchEvent) {
         loop {
             links.schedule();
             let now = links.deadline().expect("a link is watched") + late;
@@ -507,7 +517,7 @@ mod tests {
             if links.deadline().is_some_and(|due| due <= now) {
                 // Now and then the round trip is measured.
                 let findings = links.watch(now);
-                assert!(matches!(findings[..], [] | [Finding::Ping(..)]), "data is a sign of life: {findings:?}");
+                assert!(matches!(findings[..], [] | [WatchEvent::Ping(..)]), "data is a sign of life: {findings:?}");
             }
         }
         at(times)
@@ -520,14 +530,14 @@ mod tests {
             let mut links = linked(start);
             let last = stream(&mut links, start, ms(pace), 20);
             let (at, finding) = next(&mut links, Duration::ZERO);
-            assert!(matches!(finding, Finding::Ping(..)));
+            assert!(matches!(finding, WatchEvent::Ping(..)));
             let off = (at - last).abs_diff(ms(asked));
             assert!(off < ms(2), "pace {pace}: {:?}", at - last);
             let (silent, finding) = next(&mut links, Duration::ZERO);
             if asked <= 110 {
-                assert_eq!((silent - at, finding), (ms(30), Finding::Silent(PARENT)));
+                assert_eq!((silent - at, finding), (ms(30), WatchEvent::Silent(PARENT)));
             } else {
-                assert!(finding == Finding::GivenUp(PARENT) && silent - at >= ms(300), "pace {pace}: {finding:?}");
+                assert!(finding == WatchEvent::GivenUp(PARENT) && silent - at >= ms(300), "pace {pace}: {finding:?}");
             }
         }
     }
@@ -540,7 +550,7 @@ mod tests {
         let mut pings = 0;
         for _ in 0..20 {
             let (at, finding) = next(&mut links, Duration::ZERO);
-            assert!(matches!(finding, Finding::Ping(..)), "{finding:?}");
+            assert!(matches!(finding, WatchEvent::Ping(..)), "{finding:?}");
             pings += 1;
             links.heard(at, &PARENT);
             last = at;
@@ -562,7 +572,7 @@ mod tests {
             stream(&mut links, now, ms(5), 40);
             let (at, _) = next(&mut links, Duration::ZERO);
             let mut found = next(&mut links, Duration::ZERO);
-            while found.1 != Finding::Silent(PARENT) {
+            while found.1 != WatchEvent::Silent(PARENT) {
                 found = next(&mut links, Duration::ZERO);
             }
             assert_eq!(found.0 - at, ms(answer));
@@ -571,7 +581,7 @@ mod tests {
         }
         stream(&mut links, now, ms(5), 8_000);
         let (at, _) = next(&mut links, Duration::ZERO);
-        assert!(matches!(next(&mut links, Duration::ZERO), (silent, Finding::Silent(_)) if silent - at == ms(30)));
+        assert!(matches!(next(&mut links, Duration::ZERO), (silent, WatchEvent::Silent(_)) if silent - at == ms(30)));
     }
 
     /// For a child, which is asked after a second of silence.
@@ -581,7 +591,7 @@ mod tests {
         let mut links = linked(start);
         links.set_parents(start, BTreeSet::new());
         let (asked, finding) = next(&mut links, Duration::ZERO);
-        assert!(matches!(finding, Finding::Ping(..)));
+        assert!(matches!(finding, WatchEvent::Ping(..)));
         let silence = |links: &Links, now| links.link(&PARENT).expect("linked").unanswered_for(now);
         assert_eq!(silence(&links, asked + PING_TIMEOUT - ms(1)), None);
         assert_eq!(silence(&links, asked + PING_TIMEOUT), Some(asked + PING_TIMEOUT - start));
@@ -596,7 +606,7 @@ mod tests {
         stream(&mut links, start, ms(5), 20);
         for _ in 0..3 {
             let (at, finding) = next(&mut links, ms(400));
-            assert!(matches!(finding, Finding::Ping(..)), "{finding:?}");
+            assert!(matches!(finding, WatchEvent::Ping(..)), "{finding:?}");
             links.heard(at, &PARENT);
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES};
 
-/// Number of most recently begun or ended publications that get priority in the row: half of what a row holds.
+/// This many publications get priority in the row after they begin or end. That is half of the tracks that a row holds.
 const RECENT_MAX: usize = 6;
 
 /// Which tracks this node's row currently lists.
@@ -41,9 +41,9 @@ impl Listing {
         self.recent.push_back(track.clone());
     }
 
-    /// Returns the entries to list and the digest. Priority: tracks `needed` by peers of older versions, recent ones, published
-    /// ones, those with a parent, the rest. Within each class, tracks already listed come first, so that the row changes
-    /// little.
+    /// Returns the entries to list and the digest. The order of priority is: tracks `needed` by peers of older versions, recent
+    /// publications, other published tracks, tracks with a parent, all others. Within each class, tracks already listed come
+    /// first, so that the row changes little.
     pub(super) fn choose(
         &mut self,
         parts: Vec<Part>,

@@ -70,7 +70,7 @@ pub enum Control {
     /// The sender no longer needs this link. The receiver closes it unless it needs the link itself.
     #[serde(rename = "r")]
     Release,
-    /// The sender, whose id is the greater, asks the other end to open the multiplexed stream that carries the typed streams.
+    /// Asks the receiver to open the multiplexed stream that carries the typed streams. Sent by the peer with the greater id.
     #[serde(rename = "s")]
     Streams,
     /// The sender closes this link on purpose.
@@ -109,7 +109,7 @@ pub struct Probed {
     pub reached: Vec<(String, bool)>,
 }
 
-/// Most addresses that are dialled back for a probe.
+/// Maximum number of addresses that are dialled back for a probe.
 pub const REACHED_MAX: usize = 4;
 
 /// Why a link is closed on purpose.

@@ -8,8 +8,8 @@
 //! 2. take every [`Output`] from [`Mesh::poll_output`] and carry it out, in order;
 //! 3. sleep until the next input or timeout.
 //!
-//! Requests of the local user ([`Mesh::publish`] and so on) are methods that return at once; their effects appear as outputs
-//! too. All other methods are read-only.
+//! Requests of the local user ([`Mesh::publish`] and so on) are methods that return at once; their effects appear as outputs.
+//! All other methods are read-only.
 
 mod address_book;
 mod backpressure;
@@ -65,7 +65,7 @@ use deeds::Deeds;
 use extension::Extension;
 use fairness::Fairness;
 pub use io::{CAPACITY_CEILING, Config, Event, Input, Output, RequestError, TRACKS_MAX};
-use links::Finding;
+use links::WatchEvent;
 pub use links::{Link, LinkConfig, Links};
 use listing::Listing;
 pub use message::{ByeReason, Control};
@@ -76,7 +76,7 @@ pub use session::{Session, supersedes};
 use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
-use volunteer::Askers;
+use volunteer::SummonLimiter;
 pub use whereabouts::Whereabouts;
 
 /// Items for the drivers of this workspace: the node and the simulator. They may change in any version.
@@ -122,23 +122,25 @@ pub struct Mesh {
     links: Links,
     connector: Connector,
     addresses: Vec<String>,
-    /// Links that trees asked for and that are being dialled.
-    wanted: BTreeSet<PeerId>,
+    /// Peers that are being dialled because a tree needs a link to them.
+    wanted_links: BTreeSet<PeerId>,
     /// Peers whose links the local user keeps open.
     held: BTreeSet<PeerId>,
     /// The encoded summary of this node's topics, for its row.
     topics: Vec<u8>,
-    why_closed: BTreeMap<PeerId, &'static str>,
-    table_seen: u64,
+    close_reasons: BTreeMap<PeerId, &'static str>,
+    seen_table_revision: u64,
     row_changed: bool,
     /// When the own row was last rebuilt.
-    row_made: Instant,
+    row_rebuilt_at: Instant,
     /// The digest of the library that this node offers.
     library: Option<LibraryDigest>,
     /// The number of free slots when the own row was last rebuilt.
     free_at_rebuild: u16,
-    askers: Askers,
+    summon_limiter: SummonLimiter,
+    /// The deadline for leaving the mesh; `None` unless this node is leaving.
     leaving: Option<Instant>,
+    /// Whether this node has finished leaving the mesh.
     left: bool,
     next_idle_check: Instant,
     outputs: VecDeque<Output>,
@@ -183,16 +185,16 @@ impl Mesh {
             links: Links::new(config.links),
             connector,
             addresses: Vec::new(),
-            wanted: BTreeSet::new(),
+            wanted_links: BTreeSet::new(),
             held: BTreeSet::new(),
             topics: Vec::new(),
-            why_closed: BTreeMap::new(),
-            table_seen: 0,
+            close_reasons: BTreeMap::new(),
+            seen_table_revision: 0,
             row_changed: true,
-            row_made: now,
+            row_rebuilt_at: now,
             library: None,
             free_at_rebuild: capacity,
-            askers: Askers::new(now),
+            summon_limiter: SummonLimiter::new(now),
             leaving: None,
             left: false,
             next_idle_check: now + config.link_idle / seek::IDLE_CHECKS,
@@ -256,7 +258,7 @@ impl Mesh {
     /// Updates `book` and returns whether it changed. `reached` gives the address at which a peer was dialled.
     pub fn refresh_book(&mut self, book: &mut AddressBook, reached: impl Fn(&PeerId) -> Option<String>) -> bool {
         let connector = &self.connector;
-        book.refresh(self.me, self.gossip.table(), &mut self.rng, reached, |peer| connector.seeks(peer))
+        book.refresh(self.me, self.gossip.table(), &mut self.rng, reached, |peer| connector.is_redialled(peer))
     }
 
     // --- Time --------------------------------------------------------------------------------
@@ -267,9 +269,9 @@ impl Mesh {
         if self.left {
             return None;
         }
-        // A node that leaves dials nobody any more.
+        // A node that is leaving dials no peers.
         let connector = self.connector.deadline().filter(|_| self.leaving.is_none());
-        let trees = [self.trees.next_wake(), self.parts.at, self.row_due(), self.census.deadline()];
+        let trees = [self.trees.next_timeout(), self.parts.at, self.row_rebuild_deadline(), self.census.deadline()];
         let own = [
             self.gossip.poll_timeout(),
             self.links.deadline(),
@@ -286,11 +288,11 @@ impl Mesh {
         if self.links.deadline().is_some_and(|at| at <= now) {
             for finding in self.links.watch(now) {
                 match finding {
-                    Finding::Ping(peer, nonce) => self.send(peer, Control::Ping(nonce)),
-                    Finding::Silent(peer) => self.all_trees(now, || banyan_tree::Input::Silent { peer }),
-                    Finding::GivenUp(peer) => self.all_trees(now, || banyan_tree::Input::Lost { peer }),
-                    Finding::Lost(peer) => {
-                        self.why_closed.insert(peer, "silent for too long");
+                    WatchEvent::Ping(peer, nonce) => self.send(peer, Control::Ping(nonce)),
+                    WatchEvent::Silent(peer) => self.all_trees(now, || banyan_tree::Input::Silent { peer }),
+                    WatchEvent::GivenUp(peer) => self.all_trees(now, || banyan_tree::Input::Lost { peer }),
+                    WatchEvent::Lost(peer) => {
+                        self.close_reasons.insert(peer, "silent for too long");
                         self.outputs.push_back(Output::CloseLink { peer, reason: "silent for too long" });
                         self.on_link_down(now, peer);
                     }
@@ -300,7 +302,7 @@ impl Mesh {
         if self.gossip.poll_timeout().is_some_and(|at| at <= now) {
             self.gossip.handle_timeout(now);
         }
-        for track in self.trees.due(now) {
+        for track in self.trees.expired_tracks(now) {
             self.with_tree(&track, |tree, cx| tree.handle_timeout(now, cx));
         }
         if self.parts.at.is_some_and(|at| at <= now) {
@@ -334,7 +336,7 @@ impl Mesh {
     fn close_link(&mut self, peer: PeerId, bye: ByeReason, reason: &'static str) {
         if let Some(link) = self.links.link_mut(&peer) {
             link.graceful = true;
-            self.why_closed.insert(peer, reason);
+            self.close_reasons.insert(peer, reason);
             self.send(peer, Control::Bye(bye));
             self.outputs.push_back(Output::CloseLink { peer, reason });
         }

@@ -4,7 +4,8 @@
 //! parent, together with its children's reports. So the origin knows all relays, and any other node its subtree. A
 //! report replaces the known values; after a relay's restart, its new totals are added to those of its earlier runs.
 //!
-//! The connection authenticates the sender's own totals. Those of relays further down are unverified, and are only displayed.
+//! The connection authenticates the sender's own totals. The totals of relays further down are unverified, and are only
+//! displayed.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ByeReason, Control, Mesh};
 
-/// Maximum number of totals (one per relay and one per child) in a report, about 48 bytes each. Also limits a relay's children.
+/// Maximum number of *shares* in a report. A share is the total of one relay or of one child, and takes about 48 bytes. This
+/// also limits the children listed for a relay.
 pub const REPORT_SHARES_MAX: usize = 512;
-/// Maximum number of totals stored for a track, about 600 KiB. Totals of further relays are dropped.
+/// Maximum number of totals stored for a track. That many take roughly 600 KiB. Totals of further relays are dropped.
 const SHARES_MAX: usize = 8192;
 
 /// An amount of forwarded data.
@@ -53,6 +55,7 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
+    /// The number of totals: one for the relay and one for each child.
     fn shares(&self) -> usize {
         1 + self.children.len()
     }
@@ -79,7 +82,7 @@ pub struct TooLong;
 struct RelayTotals {
     now: Forwarded,
     /// The sum over the relay's earlier runs.
-    before: Volume,
+    earlier_runs: Volume,
     /// Whether the current totals have been reported to the parent.
     reported: bool,
 }
@@ -88,15 +91,16 @@ struct RelayTotals {
 #[derive(Debug, Default)]
 pub(crate) struct Offload {
     relays: BTreeMap<PeerId, RelayTotals>,
+    /// The number of totals stored in `relays`.
     shares: usize,
     /// The parent to which the totals were last reported.
     parent: Option<PeerId>,
 }
 
 impl Offload {
-    /// Notes what this node itself has forwarded.
+    /// Records this node's own forwarding totals.
     pub(crate) fn set_own(&mut self, me: PeerId, own: Forwarded) {
-        self.note(me, own);
+        self.update_relay(me, own);
     }
 
     /// Merges a child's report into the known totals.
@@ -106,15 +110,15 @@ impl Offload {
             return Err(TooLong);
         }
         if let Some(own) = report.own {
-            self.note(child, own);
+            self.update_relay(child, own);
         }
         for (relay, forwarded) in report.below.into_iter().filter(|(relay, _)| *relay != me && *relay != child) {
-            self.note(relay, forwarded);
+            self.update_relay(relay, forwarded);
         }
         Ok(())
     }
 
-    fn note(&mut self, relay: PeerId, mut new: Forwarded) {
+    fn update_relay(&mut self, relay: PeerId, mut new: Forwarded) {
         new.children.truncate(REPORT_SHARES_MAX - 1);
         let known = self.relays.get(&relay);
         // Ignore stale totals, which may arrive late by another path.
@@ -128,7 +132,7 @@ impl Offload {
         self.shares = shares;
         let known = self.relays.entry(relay).or_default();
         if new.life > known.now.life {
-            known.before = known.before.plus(known.now.total);
+            known.earlier_runs = known.earlier_runs.plus(known.now.total);
         }
         (known.now, known.reported) = (new, false);
     }
@@ -153,7 +157,9 @@ impl Offload {
 
     /// Each relay with its total over all its runs, and its totals by child in the current run.
     pub(crate) fn relays(&self) -> impl Iterator<Item = (PeerId, Volume, &[(PeerId, Volume)])> {
-        self.relays.iter().map(|(relay, known)| (*relay, known.before.plus(known.now.total), &*known.now.children))
+        self.relays
+            .iter()
+            .map(|(relay, known)| (*relay, known.earlier_runs.plus(known.now.total), &*known.now.children))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The repair log: why a parent was dropped, how soon another one delivered data, and how many objects were missed.
 //!
-//! The log is fed with tree events and keeps the last [`REPAIRS_MAX`] repairs. A repair begins when a parent is lost, or is
-//! replaced just before that, and ends with the first object from the new parent.
+//! The log is fed with tree events and keeps the last [`REPAIRS_MAX`] repairs. A repair begins when a parent is lost, or when a
+//! failing parent is replaced. It ends with the first object from the new parent.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,10 +17,10 @@ use crate::views::{
     repairs::{Repair, Repairs},
 };
 
-/// Repairs that are remembered: less than 300 KiB with the longest track names.
+/// Maximum number of repairs in the log. They take less than 300 KiB, even with the longest track names.
 pub const REPAIRS_MAX: usize = 1_000;
 
-/// Time after a new parent's stream opened in which missing objects count as caused by the repair.
+/// After a new parent's stream has opened, missing objects are attributed to the repair for this long.
 const MISSING_FOR: Duration = Duration::from_secs(5);
 
 /// A newly found parent, and how the search went.
@@ -122,8 +122,8 @@ impl RepairLog {
         }
     }
 
-    /// Notes the first object from a new `parent`, `gap` after the last one from the former parent. The node may have
-    /// moved again since the repair.
+    /// Records the first object from a new `parent`. `gap` is the time since the last object from the former parent. The node
+    /// may have moved again since the repair.
     pub fn flows(&mut self, track: &TrackName, parent: PeerId, gap: Duration) {
         let is_new = |entry: &&mut Entry| {
             entry.found.is_some_and(|(found, _)| found.parent == parent || entry.from != Some(parent))

@@ -44,7 +44,8 @@ impl Mesh {
         let seen = others().map(|(_, entry)| entry.epoch).filter(|epoch| *epoch > self.last_epoch);
         let seen = seen.filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
         let above = seen + self.rng.u64(1..=EPOCH_STEP_MAX);
-        // Exceed the own last epoch by just one: epochs must stay near the clock, which is the lower bound after a restart.
+        // Add only 1 to this node's last epoch. Epochs must stay near the clock, because a restarted node begins from the
+        // clock.
         let epoch = self.incarnation().max(above).max(self.last_epoch + 1);
         self.open_tree(now, track)?;
         self.last_epoch = epoch;
@@ -55,8 +56,8 @@ impl Mesh {
         Ok(epoch)
     }
 
-    /// Serves an ended and withdrawn publication of this node again; it began `age` ago. Returns `false` if that is not
-    /// possible, for example because the track has another origin.
+    /// Serves one of this node's publications again after it has ended and was withdrawn. `age` is the time since it began.
+    /// Returns `false` if that is not possible, for example because the track has another origin.
     #[doc(hidden)]
     pub fn serve_again(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) -> bool {
         let may = self.leaving.is_none() && self.check_right(Right::Publish, track).is_ok();
@@ -69,8 +70,8 @@ impl Mesh {
         true
     }
 
-    /// Whether another live peer has a publication of `track` that subscribers prefer. An ended publication counts only if this
-    /// node's has ended too, because the other one may have been brief.
+    /// Whether another live peer has a publication of `track` that subscribers prefer. The peer's publication may have been
+    /// brief, so it still counts after its end, but only if this node's publication has also ended.
     #[must_use]
     pub fn is_overtaken(&self, track: &TrackName) -> bool {
         let Some(entry) = self.own_entry(track).filter(|entry| entry.role != Role::Member) else {
@@ -94,7 +95,7 @@ impl Mesh {
             entry.role == Role::Member && !entry.volunteer && (entry.epoch != epoch || entry.depth.is_none())
         };
         let mut others = self.table().iter_live().filter(|row| row.peer != self.me);
-        self.is_asked_by_waiting(track, epoch)
+        self.has_waiting_asker(track, epoch)
             || others
                 .any(|row| row.tracks.get(track).is_some_and(waits) && self.allows(Right::Subscribe, track, &row.peer))
     }
@@ -180,8 +181,8 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Replaces the access rules. Peers' sessions that they forbid are ended; this node's own publications and subscriptions
-    /// continue until they end or have no parent.
+    /// Replaces the access rules, and ends the peers' sessions that the new rules forbid. This node's own publications and
+    /// subscriptions continue until they end or have no parent.
     pub fn set_rules(&mut self, now: Instant, rules: Arc<Rules>) {
         self.config.tree.rules = Arc::clone(&rules);
         self.all_trees(now, || banyan_tree::Input::Rules(Arc::clone(&rules)));

@@ -1,5 +1,5 @@
-//! The search for peers whose digests (the rows' summaries of unlisted tracks) match a track: first its publisher, then members
-//! of its tree. These peers are dialled and asked for their entries ([`super::parts`]).
+//! The search for peers that take part in a track: first its publisher, then members of its tree. They are found by their
+//! digests (the rows' summaries of unlisted tracks), and are then dialled and asked for their entries ([`super::parts`]).
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ const DIALS_PER_SEARCH: usize = 2;
 const FALSE_POSITIVES_MAX: usize = 32;
 /// Interval between two searches for another publisher of this node's tracks.
 const RIVAL_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which peers are asked about a track that a user has looked up and that has no tree here.
+/// After a user has looked up a track that has no tree here, peers are queried about the track for this long.
 const LOOKUP_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The searches of a node.
@@ -31,7 +31,7 @@ pub(super) struct Searches {
     /// Tracks that a user has asked about and for which this node has no tree, each with its key and its expiry time.
     /// At most [`TRACKS_MAX`].
     pub(super) lookups: BTreeMap<TrackName, (TrackKey, Instant)>,
-    rivals_sought: Instant,
+    last_rival_search: Instant,
 }
 
 /// The state of the search for peers in one track.
@@ -40,26 +40,26 @@ struct Search {
     attempts: u32,
     next: Option<Instant>,
     /// Peers whose digests match although they are not in the track, each with the digest's `mark` at that time.
-    absent: BTreeMap<PeerId, u64>,
+    false_positives: BTreeMap<PeerId, u64>,
 }
 
 impl Searches {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { tracks: BTreeMap::new(), lookups: BTreeMap::new(), rivals_sought: now }
+        Self { tracks: BTreeMap::new(), lookups: BTreeMap::new(), last_rival_search: now }
     }
 
     /// Records that the peer of `row` has reported that it is not in `track`, although its digest may match.
     pub(super) fn note_absent(&mut self, track: &TrackName, row: &Row) {
         if let (Some(search), Some(more)) = (self.tracks.get_mut(track), &row.more)
-            && (search.absent.len() < FALSE_POSITIVES_MAX || search.absent.contains_key(&row.peer))
+            && (search.false_positives.len() < FALSE_POSITIVES_MAX || search.false_positives.contains_key(&row.peer))
         {
-            search.absent.insert(row.peer, more.mark());
+            search.false_positives.insert(row.peer, more.mark());
         }
     }
 }
 
 impl Mesh {
-    /// Queries the peers that may be in `track` for some seconds, because a user has looked the track up.
+    /// Handles a user's lookup of `track`: for some seconds, queries the peers that may take part in the track.
     pub fn look_for(&mut self, now: Instant, track: TrackName) {
         let known = self.searches.lookups.contains_key(&track);
         let unlisted = self.table().digests() > 0 && !self.trees.contains_key(&track);
@@ -67,13 +67,13 @@ impl Mesh {
             let key = TrackKey::of(&track);
             self.searches.lookups.insert(track, (key, now + LOOKUP_LIFETIME));
             if !known {
-                self.parts.choose_anew(now);
+                self.parts.recompute_queries(now);
             }
         }
     }
 
-    /// Queries the peers whose digests suggest that they publish `track`. Returns whether a response is pending; a new
-    /// publication should wait until then, or it could take over another peer's track.
+    /// Queries the peers whose digests suggest that they publish `track`. Returns whether a response is pending. A new
+    /// publication should wait for all responses; otherwise it could take over another peer's track.
     #[doc(hidden)]
     pub fn checks_rivals(&mut self, now: Instant, track: &TrackName) -> bool {
         let (key, table) = (TrackKey::of(track), self.table());
@@ -91,7 +91,7 @@ impl Mesh {
     }
 
     /// Learns an unknown origin from the entry of a linked `member`, if the origin's digest matches the track. That saves
-    /// dialling the origin. The origin's signature in an `Accept` verifies it later.
+    /// dialling the origin. The origin is verified later, by its signature in an `Accept`.
     pub(super) fn learn_origin(&mut self, now: Instant, track: TrackName, member: Option<TrackEntry>) {
         let Some(TrackEntry { role: Role::Member, origin: Some(origin), epoch, depth: Some(_), .. }) = member else {
             return;
@@ -116,12 +116,13 @@ impl Mesh {
         }
     }
 
-    /// Dials possible parents for trees without one, and possible rival publishers of own tracks. Returns when to call again.
+    /// Dials possible parents for trees that lack a parent, and peers that may also publish this node's tracks. Returns when to
+    /// call again.
     pub(super) fn search(&mut self, now: Instant) -> Option<Instant> {
         let trees = &self.trees;
-        let is_hungry = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
-        let rivals = now.saturating_duration_since(self.searches.rivals_sought) >= RIVAL_SEARCH_INTERVAL;
-        let seeks = |tree: &Tree| is_hungry(tree) || tree.state() == State::Origin;
+        let needs_parent = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
+        let rivals = now.saturating_duration_since(self.searches.last_rival_search) >= RIVAL_SEARCH_INTERVAL;
+        let seeks = |tree: &Tree| needs_parent(tree) || tree.state() == State::Origin;
         let lookups = &self.searches.lookups;
         let is_sought = |track: &TrackName| lookups.contains_key(track) || trees.get(track).is_some_and(seeks);
         self.searches.tracks.retain(|track, _| is_sought(track));
@@ -138,7 +139,7 @@ impl Mesh {
         let trees = trees.keyed().map(|(track, key, tree)| (track, key, Some(tree)));
         for (track, key, tree) in trees.chain(lookups.iter().map(|(track, (key, _))| (track, *key, None))) {
             let origin = tree.is_some_and(|tree| tree.state() == State::Origin);
-            if !(tree.is_none_or(is_hungry) || (origin && rivals && dialled.is_empty())) {
+            if !(tree.is_none_or(needs_parent) || (origin && rivals && dialled.is_empty())) {
                 continue;
             }
             let search = self.searches.tracks.entry(track.clone()).or_default();
@@ -157,7 +158,8 @@ impl Mesh {
             }
             let said = if known { Said::Here } else { Said::Published };
             let mut found = matching_peers(&rows, key, said, |row| {
-                let is_absent = || row.more.as_ref().map(|more| more.mark()) == search.absent.get(&row.peer).copied();
+                let is_absent =
+                    || row.more.as_ref().map(|more| more.mark()) == search.false_positives.get(&row.peer).copied();
                 self.links.link(&row.peer).is_none() && !is_absent()
             });
             if found.is_empty() && !known && !origin {
@@ -185,7 +187,7 @@ impl Mesh {
             }
         }
         if rivals {
-            self.searches.rivals_sought = now;
+            self.searches.last_rival_search = now;
         }
         for (peer, track) in dialled {
             self.connect(now, &track, peer);

@@ -9,7 +9,7 @@ use super::{Control, Link, Mesh, Output, connector::Dial};
 
 /// Number of scans for idle links in each [`link_idle`](super::Config::link_idle).
 pub(super) const IDLE_CHECKS: u32 = 12;
-/// Divisor of the idle timeout while a node has more than twice as many unused links as it may keep.
+/// The idle timeout is divided by this while a node has more than twice as many unused links as it may keep.
 const CROWDED_IDLE_DIVISOR: u32 = 6;
 
 impl Mesh {
@@ -19,9 +19,9 @@ impl Mesh {
             return;
         }
         if self.connector.is_dialling(&peer) {
-            self.wanted.insert(peer);
+            self.wanted_links.insert(peer);
         } else if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
-            self.wanted.insert(peer);
+            self.wanted_links.insert(peer);
             self.links.note_dial(now);
             self.outputs.push_back(Output::Dial { peer, addresses });
         } else {
@@ -30,8 +30,9 @@ impl Mesh {
     }
 
     pub(super) fn reconcile(&mut self, now: Instant) {
-        // In a large mesh, trees grow along the random links. Replacing each link that they use would end in a full mesh.
-        let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.in_use() };
+        // In a large mesh, trees use the random links. If each used link were replaced by a new one, all nodes would end up
+        // linked.
+        let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.links_in_use() };
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
         for dial in self.connector.reconcile(now, self.gossip.table(), &self.links, random) {
             self.outputs.push_back(match dial {
@@ -42,10 +43,10 @@ impl Mesh {
     }
 
     /// Proposes to close surplus idle links; otherwise a bootstrap node would keep a link to every peer. With many links the
-    /// timeout is shorter: each link costs both ends a ping a second, and this node one more copy of each broadcast.
+    /// timeout is shorter: each link costs both ends a ping a second, and adds one more copy of each broadcast.
     pub(super) fn release_idle_links(&mut self, now: Instant) {
         self.next_idle_check = now + self.config.link_idle / IDLE_CHECKS;
-        let in_use = self.in_use();
+        let in_use = self.links_in_use();
         for peer in &in_use {
             if let Some(link) = self.links.link_mut(peer) {
                 link.used = now;
@@ -65,7 +66,7 @@ impl Mesh {
     }
 
     /// The peers whose links are used by a tree or held by the local user.
-    pub(super) fn in_use(&self) -> BTreeSet<PeerId> {
+    pub(super) fn links_in_use(&self) -> BTreeSet<PeerId> {
         self.trees.values().flat_map(Tree::link_peers).chain(self.held.iter().copied()).collect()
     }
 }

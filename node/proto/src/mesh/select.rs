@@ -8,7 +8,7 @@ use crate::views::peers::PeerName;
 /// Minimum length of an id prefix or suffix.
 const ID_PART_CHARS_MIN: usize = 3;
 
-/// Most peers that are listed when a name may mean several.
+/// Maximum number of peers listed for an ambiguous name.
 const LISTED_MAX: usize = 16;
 
 /// The error for a name that does not identify exactly one peer.

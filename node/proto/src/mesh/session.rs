@@ -13,9 +13,9 @@ pub struct Session {
     pub dialer: bool,
 }
 
-/// Whether the `new` connection replaces the `old` one; both ends get the same result. After a restart of the peer, the new one
-/// wins unless its incarnation is lower. Otherwise the one dialled by the smaller id wins, or the new one if one end dialled
-/// both.
+/// Whether the `new` connection replaces the `old` one; both ends get the same result. If the peer has restarted, `new` wins
+/// unless its incarnation is lower. If one end dialled both connections, `new` wins. Otherwise the connection dialled by the
+/// smaller id wins.
 #[must_use]
 pub fn supersedes(me: PeerId, peer: PeerId, old: Session, new: Session) -> bool {
     if old.instance != new.instance {

@@ -20,25 +20,25 @@ impl Mesh {
     pub(super) fn settle(&mut self, now: Instant) {
         loop {
             self.collect_gossip(now);
-            if self.gossip.table().revision() != self.table_seen {
-                self.table_seen = self.gossip.table().revision();
+            if self.gossip.table().revision() != self.seen_table_revision {
+                self.seen_table_revision = self.gossip.table().revision();
                 self.connector.wake(now + Duration::from_millis(20));
-                self.review_size();
+                self.update_sparse();
                 self.all_trees(now, || banyan_tree::Input::TableChanged);
             }
             self.collect_trees(now);
             // The number of free slots can change without any tree's entry changing, when a slot is reserved for a repair.
             let free = self.slots.free();
-            if self.row_due().is_none_or(|at| at > now) {
+            if self.row_rebuild_deadline().is_none_or(|at| at > now) {
                 break;
             }
-            (self.row_changed, self.row_made, self.free_at_rebuild) = (false, now, free);
-            self.review_size();
+            (self.row_changed, self.row_rebuilt_at, self.free_at_rebuild) = (false, now, free);
+            self.update_sparse();
             let body = self.row_body();
             let extension = self.budget.extension().with_site(self.sites.own()).with_topics(&self.topics);
-            self.gossip.update_extended(now, body, extension, self.budget.is_relaxed());
+            self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
         }
-        if let Some(feeders) = self.trees.take_feeders() {
+        if let Some(feeders) = self.trees.take_changed_parents() {
             self.links.set_parents(now, feeders);
         }
         self.links.schedule();
@@ -47,9 +47,9 @@ impl Mesh {
     }
 
     /// The time at which the own row must be rebuilt; `None` if it is current.
-    pub(super) fn row_due(&self) -> Option<Instant> {
+    pub(super) fn row_rebuild_deadline(&self) -> Option<Instant> {
         let pause = if self.trees.len() > FEW_TRACKS { ROW_PAUSE } else { Duration::ZERO };
-        (self.row_changed || self.slots.free() != self.free_at_rebuild).then(|| self.row_made + pause)
+        (self.row_changed || self.slots.free() != self.free_at_rebuild).then(|| self.row_rebuilt_at + pause)
     }
 
     pub(super) fn collect_gossip(&mut self, now: Instant) {
@@ -61,10 +61,10 @@ impl Mesh {
                 banyan_gossip::Output::Send { to, message } => self.send(to, Control::Gossip(message)),
                 banyan_gossip::Output::Event(event) => {
                     if let banyan_gossip::Event::Left { peer } = event {
-                        self.connector.departed(now, self.gossip.table(), peer);
+                        self.connector.on_peer_left(now, self.gossip.table(), peer);
                     }
                     if let banyan_gossip::Event::Died { peer, .. } = event {
-                        self.connector.died(now, self.gossip.table(), peer);
+                        self.connector.on_peer_died(now, self.gossip.table(), peer);
                     }
                     self.outputs.push_back(Output::Event(Event::Gossip(event)));
                     if let banyan_gossip::Event::Misbehaved { peer, offence: Offence::ForgedOp } = event {

@@ -16,9 +16,9 @@ use super::{
 };
 use crate::views::delivery::{Delivery, Receiver, ReceiverState};
 
-/// Most receivers in a list: as many as a table has rows. About 150 bytes each.
+/// Maximum number of receivers in a list, equal to the peer table's limit. Each takes about 150 bytes.
 pub const RECEIVERS_MAX: usize = 4_096;
-/// Time allowed for a track's end marker to follow its last object down the tree, to receivers that send no receipts.
+/// Time allowed for a track's end marker to reach the receivers that send no receipts, after the last object was relayed.
 const END_MARKER_DELAY: Duration = Duration::from_millis(300);
 
 /// Nodes answer an inquiry within this time of its start. The inquiry itself may last longer, if it waits for a stalled node.
@@ -58,24 +58,26 @@ struct Entry {
 pub struct Tally {
     entries: BTreeMap<PeerId, Entry>,
     /// The number of objects, once the publication has ended.
-    end: Option<u64>,
+    object_count: Option<u64>,
     overtaken: bool,
     /// The start of the last inquiry.
     asked: Instant,
-    /// By the last inquiry: the latest time at which another origin ended a publication of the track, and at which a
-    /// subscriber was diverted. The time in transit makes both appear a little later than they were.
-    rival_ended: Option<Instant>,
-    diverted: Option<Instant>,
+    /// When another origin last ended a publication of the track, according to the last inquiry. Transit delay can make this
+    /// time a little too late.
+    rival_ended_at: Option<Instant>,
+    /// When a subscriber last ended with another publication instead of this one. Has the same error as `rival_ended_at`.
+    diverted_at: Option<Instant>,
     /// When a receiver last made progress.
     moved: Instant,
-    /// The first object that not all subscribers have consumed, and since when the origin's children have had all objects.
+    /// The first object that not all subscribers have consumed.
     stable: u64,
-    relayed: Option<Instant>,
+    /// Since when the origin's children have had all objects.
+    relayed_since: Option<Instant>,
 }
 
 impl Entry {
-    fn has_all(&self, end: Option<u64>) -> bool {
-        self.receipt.is_some_and(|receipt| !receipt.open && end.is_some() && receipt.consumed >= end)
+    fn has_all(&self, object_count: Option<u64>) -> bool {
+        self.receipt.is_some_and(|receipt| !receipt.open && object_count.is_some() && receipt.consumed >= object_count)
     }
 
     fn has_reached(&self, goal: Goal) -> bool {
@@ -87,9 +89,9 @@ impl Entry {
         })
     }
 
-    fn state(&self, end: Option<u64>) -> ReceiverState {
+    fn state(&self, object_count: Option<u64>) -> ReceiverState {
         match self.presence {
-            _ if self.has_all(end) => ReceiverState::Complete,
+            _ if self.has_all(object_count) => ReceiverState::Complete,
             _ if self.has_reached(Goal::Consumed) => ReceiverState::Incomplete,
             Presence::Answers => ReceiverState::Stalled,
             Presence::Silent => ReceiverState::Silent,
@@ -105,14 +107,14 @@ impl Tally {
     pub const fn new(now: Instant) -> Self {
         Self {
             entries: BTreeMap::new(),
-            end: None,
+            object_count: None,
             overtaken: false,
             asked: now,
-            rival_ended: None,
-            diverted: None,
+            rival_ended_at: None,
+            diverted_at: None,
             moved: now,
             stable: 0,
-            relayed: None,
+            relayed_since: None,
         }
     }
 
@@ -124,15 +126,15 @@ impl Tally {
     /// Updates the list from the peer table and from the `statements` of an inquiry, in which `subject` had position `index`.
     pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), statements: &Statements) {
         let (table, track) = (mesh.table(), &subject.track);
-        self.end = subject.ended_ms.map(|_| subject.objects);
+        self.object_count = subject.ended_ms.map(|_| subject.objects);
         let is_rival = |peer: &PeerId| *peer != mesh.me && mesh.allows(Right::Publish, track, peer);
         self.overtaken |= statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(peer));
         let answered = now.min(self.asked + ANSWERED_WITHIN);
         let time = |ages: &BTreeMap<u8, u64>| answered.checked_sub(Duration::from_millis(*ages.get(&index)?));
         let rivals = statements.iter().filter(|(peer, _)| is_rival(peer));
-        self.rival_ended = rivals.filter_map(|(_, of)| time(&of.rival_ended_ms)).max();
+        self.rival_ended_at = rivals.filter_map(|(_, of)| time(&of.rival_ended_ms)).max();
         let readers = statements.iter().filter(|(peer, _)| mesh.allows(Right::Subscribe, track, peer));
-        self.diverted = readers.filter_map(|(_, of)| time(&of.diverted_ms)).max();
+        self.diverted_at = readers.filter_map(|(_, of)| time(&of.diverted_ms)).max();
 
         let place = |row: &Row| {
             row.tracks
@@ -141,7 +143,7 @@ impl Tally {
                 .map(|entry| entry.epoch)
         };
         let listed = table.iter().filter(|(status, row)| match status {
-            Status::Dead => self.end.is_some() && place(row) == subject.epoch,
+            Status::Dead => self.object_count.is_some() && place(row) == subject.epoch,
             status => status.is_live() && place(row).is_some(),
         });
         let stated = statements.iter().filter(|(_, of)| of.receipts.contains_key(&index)).map(|(peer, _)| *peer);
@@ -162,7 +164,7 @@ impl Tally {
                 Some(_) if table.extension(peer).is_some() => Presence::Silent,
                 Some(_) => Presence::Legacy(table.row(peer).and_then(place).is_some()),
             };
-            let Some(statement) = statement.filter(|_| !entry.has_all(self.end)) else { return true };
+            let Some(statement) = statement.filter(|_| !entry.has_all(self.object_count)) else { return true };
             let receipt = match (statement.receipts.get(&index), entry.receipt) {
                 (Some(receipt), _) => *receipt,
                 (None, Some(last)) if !last.open => last,
@@ -183,7 +185,7 @@ impl Tally {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.moved = now;
         }
-        self.relayed = is_relayed.then(|| self.relayed.unwrap_or(now));
+        self.relayed_since = is_relayed.then(|| self.relayed_since.unwrap_or(now));
     }
 
     /// Before a publication begins: removes all receivers except those known to be waiting, and returns how many remain.
@@ -214,14 +216,14 @@ impl Tally {
     /// end a subscription before the subscriber's node hears of the greater one.
     #[must_use]
     pub fn has_lost_to_rival(&self, begun: Instant) -> bool {
-        self.diverted >= Some(begun) && (self.overtaken || self.rival_ended >= Some(begun))
+        self.diverted_at >= Some(begun) && (self.overtaken || self.rival_ended_at >= Some(begun))
     }
 
     fn is_done(&self, now: Instant, entry: &Entry, goal: Goal) -> bool {
         match entry.presence {
             Presence::Left | Presence::Legacy(false) => true,
             Presence::Legacy(true) => {
-                goal == Goal::Begun || self.relayed.is_some_and(|at| now >= at + END_MARKER_DELAY)
+                goal == Goal::Begun || self.relayed_since.is_some_and(|at| now >= at + END_MARKER_DELAY)
             }
             _ => entry.has_reached(goal),
         }
@@ -256,6 +258,11 @@ impl Tally {
 
     fn view(&self, (peer, entry): (&PeerId, &Entry)) -> Receiver {
         let objects = entry.receipt.and_then(|receipt| receipt.consumed).unwrap_or(0);
-        Receiver { peer_id: peer.to_string(), label: entry.label.clone(), state: entry.state(self.end), objects }
+        Receiver {
+            peer_id: peer.to_string(),
+            label: entry.label.clone(),
+            state: entry.state(self.object_count),
+            objects,
+        }
     }
 }

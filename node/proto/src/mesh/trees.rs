@@ -17,10 +17,10 @@ pub(super) struct Trees {
     trees: BTreeMap<TrackName, CachedTree>,
     /// Trees that have received an input and may have pending outputs.
     touched: BTreeSet<TrackName>,
-    wakes: BTreeSet<(Instant, TrackName)>,
+    timeouts: BTreeSet<(Instant, TrackName)>,
     /// This node's parents, each with its number of tracks.
-    feeders: BTreeMap<PeerId, usize>,
-    feeders_changed: bool,
+    parents: BTreeMap<PeerId, usize>,
+    parents_changed: bool,
     revision: u64,
 }
 
@@ -29,14 +29,14 @@ pub(super) struct Trees {
 struct CachedTree {
     tree: Tree,
     key: TrackKey,
-    wake: Option<Instant>,
+    timeout: Option<Instant>,
     parent: Option<PeerId>,
     offers: Offers,
 }
 
 impl Trees {
     pub(super) fn get(&self, track: &TrackName) -> Option<&Tree> {
-        self.trees.get(track).map(|place| &place.tree)
+        self.trees.get(track).map(|cached| &cached.tree)
     }
 
     pub(super) fn contains_key(&self, track: &TrackName) -> bool {
@@ -56,11 +56,11 @@ impl Trees {
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &Tree> {
-        self.trees.values().map(|place| &place.tree)
+        self.trees.values().map(|cached| &cached.tree)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&TrackName, &Tree)> {
-        self.trees.iter().map(|(track, place)| (track, &place.tree))
+        self.trees.iter().map(|(track, cached)| (track, &cached.tree))
     }
 
     /// The trees of `tracks`, in their order.
@@ -70,7 +70,7 @@ impl Trees {
 
     /// Each tree with its track's name and digest key.
     pub(super) fn keyed(&self) -> impl Iterator<Item = (&TrackName, TrackKey, &Tree)> {
-        self.trees.iter().map(|(track, place)| (track, place.key, &place.tree))
+        self.trees.iter().map(|(track, cached)| (track, cached.key, &cached.tree))
     }
 
     /// A counter that grows whenever a tree is added or removed, or needs different [`Offers`].
@@ -82,24 +82,24 @@ impl Trees {
         self.revision += 1;
         self.touched.insert(track.clone());
         let key = TrackKey::of(&track);
-        self.trees.insert(track, CachedTree { tree, key, wake: None, parent: None, offers: Offers::None });
+        self.trees.insert(track, CachedTree { tree, key, timeout: None, parent: None, offers: Offers::None });
     }
 
     pub(super) fn remove(&mut self, track: &TrackName) {
-        if let Some(place) = self.trees.remove(track) {
+        if let Some(cached) = self.trees.remove(track) {
             self.revision += 1;
-            self.update_indexes(track, (place.wake, place.parent), (None, None));
+            self.update_indexes(track, (cached.timeout, cached.parent), (None, None));
             self.touched.remove(track);
         }
     }
 
     /// Returns the tree of `track` for an input, and marks it for polling.
     pub(super) fn touch(&mut self, track: &TrackName) -> Option<&mut Tree> {
-        let place = self.trees.get_mut(track)?;
+        let cached = self.trees.get_mut(track)?;
         if !self.touched.contains(track) {
             self.touched.insert(track.clone());
         }
-        Some(&mut place.tree)
+        Some(&mut cached.tree)
     }
 
     /// Returns all trees for an input, and marks them for polling.
@@ -107,20 +107,20 @@ impl Trees {
         if self.touched.len() < self.trees.len() {
             self.touched = self.trees.keys().cloned().collect();
         }
-        self.trees.values_mut().map(|place| &mut place.tree)
+        self.trees.values_mut().map(|cached| &mut cached.tree)
     }
 
     /// The next output of any tree, in track order.
     pub(super) fn poll_output(&mut self) -> Option<(TrackName, Output)> {
         while let Some(track) = self.touched.first() {
-            let place = self.trees.get_mut(track).expect("a tree that is gone is not touched");
-            if let Some(output) = place.tree.poll_output() {
+            let cached = self.trees.get_mut(track).expect("a tree that is gone is not touched");
+            if let Some(output) = cached.tree.poll_output() {
                 return Some((track.clone(), output));
             }
-            let offers = place.tree.offers();
-            self.revision += u64::from(std::mem::replace(&mut place.offers, offers) != offers);
-            let now = (place.tree.poll_timeout(), place.tree.parent());
-            let before = (std::mem::replace(&mut place.wake, now.0), std::mem::replace(&mut place.parent, now.1));
+            let offers = cached.tree.offers();
+            self.revision += u64::from(std::mem::replace(&mut cached.offers, offers) != offers);
+            let now = (cached.tree.poll_timeout(), cached.tree.parent());
+            let before = (std::mem::replace(&mut cached.timeout, now.0), std::mem::replace(&mut cached.parent, now.1));
             let track = self.touched.pop_first().expect("there is one");
             self.update_indexes(&track, before, now);
         }
@@ -135,38 +135,38 @@ impl Trees {
         now: (Option<Instant>, Option<PeerId>),
     ) {
         if before.0 != now.0 {
-            before.0.map(|at| self.wakes.remove(&(at, track.clone())));
-            now.0.map(|at| self.wakes.insert((at, track.clone())));
+            before.0.map(|at| self.timeouts.remove(&(at, track.clone())));
+            now.0.map(|at| self.timeouts.insert((at, track.clone())));
         }
         if before.1 == now.1 {
             return;
         }
         if let Some(parent) = now.1 {
-            let tracks = self.feeders.entry(parent).or_default();
+            let tracks = self.parents.entry(parent).or_default();
             *tracks += 1;
-            self.feeders_changed |= *tracks == 1;
+            self.parents_changed |= *tracks == 1;
         }
-        if let Some(tracks) = before.1.and_then(|parent| self.feeders.get_mut(&parent)) {
+        if let Some(tracks) = before.1.and_then(|parent| self.parents.get_mut(&parent)) {
             *tracks -= 1;
             if *tracks == 0 {
-                self.feeders.retain(|_, tracks| *tracks > 0);
-                self.feeders_changed = true;
+                self.parents.retain(|_, tracks| *tracks > 0);
+                self.parents_changed = true;
             }
         }
     }
 
     /// This node's parents, if they have changed since the last call.
-    pub(super) fn take_feeders(&mut self) -> Option<BTreeSet<PeerId>> {
-        std::mem::take(&mut self.feeders_changed).then(|| self.feeders.keys().copied().collect())
+    pub(super) fn take_changed_parents(&mut self) -> Option<BTreeSet<PeerId>> {
+        std::mem::take(&mut self.parents_changed).then(|| self.parents.keys().copied().collect())
     }
 
     /// The earliest timeout of all trees. Call it after all outputs were taken.
-    pub(super) fn next_wake(&self) -> Option<Instant> {
-        self.wakes.first().map(|(at, _)| *at)
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.timeouts.first().map(|(at, _)| *at)
     }
 
     /// The tracks whose timeouts have expired.
-    pub(super) fn due(&self, now: Instant) -> BTreeSet<TrackName> {
-        self.wakes.iter().take_while(|(at, _)| *at <= now).map(|(_, track)| track.clone()).collect()
+    pub(super) fn expired_tracks(&self, now: Instant) -> BTreeSet<TrackName> {
+        self.timeouts.iter().take_while(|(at, _)| *at <= now).map(|(_, track)| track.clone()).collect()
     }
 }

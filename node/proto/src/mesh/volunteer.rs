@@ -16,19 +16,19 @@ const VOLUNTEERED_MAX: usize = 256;
 const SUMMONS_MAX: u16 = 512;
 /// The period of the rate limit [`SUMMONS_MAX`].
 const RATE_WINDOW: Duration = Duration::from_secs(60);
-/// Most peers that may ask in a window; about 40 bytes each.
-const ASKERS_MAX: usize = 1024;
+/// Maximum number of peers that may send relay requests in one `RATE_WINDOW`. Each takes about 40 bytes.
+const SUMMONERS_MAX: usize = 1024;
 
 /// The per-peer rate limiter for relay requests (`Summon`).
 #[derive(Debug)]
-pub(super) struct Askers {
+pub(super) struct SummonLimiter {
     since: Instant,
-    asks: BTreeMap<PeerId, u16>,
+    requests: BTreeMap<PeerId, u16>,
 }
 
-impl Askers {
+impl SummonLimiter {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { since: now, asks: BTreeMap::new() }
+        Self { since: now, requests: BTreeMap::new() }
     }
 
     /// Counts a request from `peer`. Returns `false` if it exceeds a limit.
@@ -36,12 +36,12 @@ impl Askers {
         if now.saturating_duration_since(self.since) >= RATE_WINDOW {
             *self = Self::new(now);
         }
-        if self.asks.len() >= ASKERS_MAX && !self.asks.contains_key(&peer) {
+        if self.requests.len() >= SUMMONERS_MAX && !self.requests.contains_key(&peer) {
             return false;
         }
-        let asks = self.asks.entry(peer).or_default();
-        *asks = asks.saturating_add(1);
-        *asks <= SUMMONS_MAX
+        let requests = self.requests.entry(peer).or_default();
+        *requests = requests.saturating_add(1);
+        *requests <= SUMMONS_MAX
     }
 }
 
@@ -71,7 +71,7 @@ impl Mesh {
             Some(Unwilling::Leaving)
         } else if self.table().live(&from).is_none() {
             Some(Unwilling::Stranger)
-        } else if !self.askers.admit(now, from) {
+        } else if !self.summon_limiter.admit(now, from) {
             Some(Unwilling::TooOften)
         } else if !allowed {
             Some(Unwilling::Forbidden)

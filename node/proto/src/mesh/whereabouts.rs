@@ -1,4 +1,5 @@
-//! Tracks orphans (nodes that have lost their parent) in the peer table, to decide which followers a reliable track waits for.
+//! Watches the peer table for orphans (nodes that have lost their parent), to decide which followers a reliable track waits
+//! for.
 //!
 //! A parent keeps a lost child's *claim* (its unacknowledged objects) for a fixed time, since it cannot tell whether the child
 //! is still alive. But the row of a live child shows whether that child has a parent. The origin waits for a child that has
@@ -17,28 +18,28 @@ use crate::relay::{Mode, Track, epochs::YOUNG};
 
 /// Maximum time that the origin waits for one node that has lost its parent.
 const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Time budget for all waits together, so that followers that come and go cannot stall a track. Time spent waiting is
-/// regained `REFILL_DIVISOR` times more slowly.
-const WAITED_MAX: Duration = Duration::from_secs(20);
+/// Time budget for all waits together, so that followers that come and go cannot stall a track. The budget refills
+/// `REFILL_DIVISOR` times more slowly than waiting uses it up.
+const WAIT_BUDGET: Duration = Duration::from_secs(20);
 const REFILL_DIVISOR: u32 = 3;
 /// Longest time for which a new tree counts as being built.
 const FORMING_MAX: Duration = Duration::from_secs(2);
 
-/// The state of the followers of one track.
+/// Which followers of one track have lost their parent, and how long the origin waits for them.
 #[derive(Debug, Default)]
 pub struct Whereabouts {
     /// The epoch and the table's revision when the table was last read.
-    seen: (u64, u64),
-    /// Followers that have had a parent, each with the time at which it lost the parent, if it has.
+    last_read: (u64, u64),
+    /// Followers that have had a parent. The value is the time at which the parent was lost; `None` while attached.
     placed: BTreeMap<PeerId, Option<Instant>>,
     /// End of the last wait for an orphan.
-    until: Option<Instant>,
+    wait_until: Option<Instant>,
     /// The used part of the budget.
-    waited: Duration,
+    budget_used: Duration,
     /// Whether the budget ran out. The origin then waits for no orphan until the budget covers a whole wait again.
     is_exhausted: bool,
     /// The time and the result of the last decision whether to wait.
-    decided: Option<(Instant, bool)>,
+    last_decision: Option<(Instant, bool)>,
 }
 
 impl Whereabouts {
@@ -53,7 +54,7 @@ impl Whereabouts {
         let (age, mut news) = (mesh.age_of(now, name, source).unwrap_or(Duration::MAX), false);
         if tree.state() == State::Origin {
             self.read_table(now, mesh, name, epoch);
-            news |= track.set_orphans(self.waits(now));
+            news |= track.set_orphans(self.should_wait(now));
             let sends_on = tree.children().count() > usize::from(tree.staying());
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
@@ -80,29 +81,32 @@ impl Whereabouts {
         news
     }
 
-    fn waits(&mut self, now: Instant) -> bool {
-        if let Some((at, waited)) = self.decided {
+    fn should_wait(&mut self, now: Instant) -> bool {
+        if let Some((at, waited)) = self.last_decision {
             let passed = now.saturating_duration_since(at);
-            self.waited =
-                if waited { self.waited + passed } else { self.waited.saturating_sub(passed / REFILL_DIVISOR) };
+            self.budget_used = if waited {
+                self.budget_used + passed
+            } else {
+                self.budget_used.saturating_sub(passed / REFILL_DIVISOR)
+            };
         }
-        self.waited = self.waited.min(WAITED_MAX);
+        self.budget_used = self.budget_used.min(WAIT_BUDGET);
         self.is_exhausted =
-            self.waited == WAITED_MAX || self.is_exhausted && self.waited + ORPHAN_WAIT_MAX > WAITED_MAX;
-        let waits = !self.is_exhausted && self.until.is_some_and(|until| now < until);
-        self.decided = Some((now, waits));
-        waits
+            self.budget_used == WAIT_BUDGET || self.is_exhausted && self.budget_used + ORPHAN_WAIT_MAX > WAIT_BUDGET;
+        let should_wait = !self.is_exhausted && self.wait_until.is_some_and(|wait_until| now < wait_until);
+        self.last_decision = Some((now, should_wait));
+        should_wait
     }
 
     fn read_table(&mut self, now: Instant, mesh: &Mesh, track: &TrackName, epoch: u64) {
-        let seen = (epoch, mesh.table().revision());
-        match std::mem::replace(&mut self.seen, seen) {
-            last if last == seen => return,
-            (last, _) if last != epoch => *self = Self { seen, ..Self::default() },
+        let last_read = (epoch, mesh.table().revision());
+        match std::mem::replace(&mut self.last_read, last_read) {
+            last if last == last_read => return,
+            (last, _) if last != epoch => *self = Self { last_read, ..Self::default() },
             _ => {}
         }
         let before = std::mem::take(&mut self.placed);
-        self.until = None;
+        self.wait_until = None;
         for row in mesh.table().iter_live() {
             let entry = row.tracks.get(track).filter(|entry| entry.role == Role::Member && entry.epoch == epoch);
             let Some(entry) = entry.filter(|entry| !entry.volunteer || entry.children > 0) else { continue };
@@ -113,7 +117,7 @@ impl Whereabouts {
                 let since = before.get(&row.peer).copied().flatten().unwrap_or(now);
                 self.placed.insert(row.peer, Some(since));
                 if mesh.allows(Right::Subscribe, track, &row.peer) {
-                    self.until = self.until.max(Some(since + ORPHAN_WAIT_MAX));
+                    self.wait_until = self.wait_until.max(Some(since + ORPHAN_WAIT_MAX));
                 }
             }
         }
@@ -127,12 +131,12 @@ mod tests {
     /// The tenths of a second of an hour in which the origin waits, if there are orphans in some seconds.
     fn waited(has_orphans: impl Fn(u64) -> bool) -> Vec<u64> {
         let (mut whereabouts, start) = (Whereabouts::default(), Instant::now());
-        let waits = |tenth: &u64| {
+        let should_wait = |tenth: &u64| {
             let now = start + Duration::from_millis(100 * tenth);
-            whereabouts.until = has_orphans(tenth / 10).then(|| now + ORPHAN_WAIT_MAX);
-            whereabouts.waits(now)
+            whereabouts.wait_until = has_orphans(tenth / 10).then(|| now + ORPHAN_WAIT_MAX);
+            whereabouts.should_wait(now)
         };
-        (0..36_000).filter(waits).collect()
+        (0..36_000).filter(should_wait).collect()
     }
 
     #[test]

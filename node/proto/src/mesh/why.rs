@@ -68,7 +68,7 @@ pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
             moves: Vec::new(),
         });
     };
-    let table = mesh.counted_table(&Question::Track(name.clone()));
+    let table = mesh.table_with_census(&Question::Track(name.clone()));
     let explained =
         tree.explain(now, &Context { peers: &table, slots: &mut mesh.slots().clone(), links: mesh.links() });
     let past = |(ago, event)| Past { ago_ms: ms(ago), event: event_view(name, event) };
@@ -138,7 +138,7 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
 /// [`NotOne::Unknown`] if its row is not known.
 pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, NotOne> {
     let question = Question::Peer(*peer);
-    let table = mesh.counted_table(&question);
+    let table = mesh.table_with_census(&question);
     let (row, status) = table.row(peer).zip(table.status(peer)).ok_or(NotOne::Unknown)?;
     let suspicion = mesh.gossip.suspicion(peer).map(|suspicion| Suspicion {
         by: suspicion.accusers.iter().map(|peer| inspect::name(mesh, peer)).collect(),
@@ -156,7 +156,7 @@ pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, No
         addresses: row.addresses.clone(),
         tags: row.tags.clone(),
         capacity: row.capacity,
-        slots_free: mesh.counted_slots(&question, row),
+        slots_free: mesh.free_slots_of(&question, row),
         relay: row.relay.as_str().to_owned(),
         uplink_bytes_per_s: row.uplink,
         suspicion,

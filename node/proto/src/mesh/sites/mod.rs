@@ -1,8 +1,8 @@
 //! This node's site: the nodes that it reaches without crossing a narrow link.
 //!
-//! A site is declared, as a name or a subnet. While heavy traffic flows, nodes [survey] their round-trip times, which show a
-//! full link, and correct their sites by a [vote]. The row tells the site, and trees and downloads go by the rows
-//! (`docs/decisions/0018-sites.md`).
+//! A site is declared, as a name or a subnet. While heavy traffic flows, nodes [survey] their round-trip times to detect
+//! saturated (*full*) links. They then correct their sites by a [vote]. Each row names its node's site, and trees and downloads
+//! use the sites in the rows (`docs/decisions/0018-sites.md`).
 
 mod survey;
 #[cfg(test)]
@@ -16,29 +16,30 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{State, Tree};
-use survey::{Distance, Finding, MARGIN, Survey, stands_out};
+use survey::{Distance, Finding, MARGIN, Survey, indicates_queue};
 use vote::Ballot;
 
 use super::{Mesh, Output, connector::Dial, extension::Extension};
 
 /// Hop limit of a survey. Nodes at the last hop only report their floors (least round-trip times).
-const HOPS: u8 = 2;
-/// First and longest pause between surveys that this node begins while nothing changes.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
+const SURVEY_HOPS_MAX: u8 = 2;
+/// Initial and maximum backoff between the surveys that this node starts while nothing changes.
+const SURVEY_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
 /// Initial and maximum backoff for joining or spreading surveys while they find no far peer. Busy processors look like a full
 /// link at first, and surveys add load. The backoff stays short, because a survey needs its peers to join.
 const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 /// After this time without a survey request, the next request resets the backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
-/// Duration of the vote after a survey, and the mean interval of its steps: time for a few changed rows to arrive.
-const VOTE_FOR: Duration = Duration::from_secs(2);
+/// Duration of the vote after a survey.
+const VOTE_DURATION: Duration = Duration::from_secs(2);
+/// Mean interval between the steps of a vote: enough time for a few changed rows to arrive.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
-/// A node that finds fewer near peers than this dials [`DIALS`] more peers for the next survey.
+/// A node that finds fewer near peers than this dials [`SURVEY_DIALS`] more peers for the next survey.
 const NEAR_MIN: usize = 2;
-const DIALS: usize = 4;
-/// Most far peers that are remembered.
+const SURVEY_DIALS: usize = 4;
+/// Maximum number of far peers that are remembered.
 const FAR_MAX: usize = 256;
-/// Most notices that wait for [`Mesh::poll_notice`]. A driver that never calls it loses the oldest.
+/// Maximum number of notices queued for [`Mesh::poll_notice`]. When the queue is full, the oldest is dropped.
 const NOTICES_MAX: usize = 64;
 
 /// News about sites, for logs and users.
@@ -64,9 +65,9 @@ pub enum Notice {
 /// How far a survey spreads. A mesh-wide survey is expensive, so it spreads only from nodes that see signs of a full link.
 #[derive(Debug, Clone, Copy)]
 enum Reach {
-    /// This node only looks for signs. If there are any, it begins a survey that spreads.
+    /// A local check for signs of a full link. If it finds any, this node begins a survey that spreads.
     Screening,
-    /// This node has seen signs, and its peers are to survey too.
+    /// This node has seen signs of a full link, and asks its peers to run their own surveys.
     Begun,
     /// This node has joined a peer's survey, which may spread by this many more links.
     Joined(u8),
@@ -88,16 +89,16 @@ pub(super) struct Sites {
     learned: Option<String>,
     survey: Option<(Survey, Reach)>,
     last: Option<SurveyResult>,
-    /// The end of the last screening that found no signs.
+    /// When a screening (a local check) last ended without signs of a full link.
     screened_at: Option<Instant>,
-    /// Peers that were found far. A link is full only until the trees avoid it, so later surveys do not show them as far.
+    /// Peers that any survey has found far. Later surveys may miss them, because a link is full only until the trees avoid it.
     far: BTreeSet<PeerId>,
     /// The time of the vote's next step, and the time at which the vote ends.
     vote: Option<(Instant, Instant)>,
     pause: Backoff,
     join_pause: Backoff,
-    /// The time of the last survey request, and the [`Mesh::situation`] at that time.
-    wanted: Option<(Instant, [usize; 2])>,
+    /// The time of the last survey request, and the [`Mesh::topology_summary`] at that time.
+    last_request: Option<(Instant, [usize; 2])>,
     notices: VecDeque<Notice>,
 }
 
@@ -111,9 +112,9 @@ impl Default for Sites {
             screened_at: None,
             far: BTreeSet::new(),
             vote: None,
-            pause: Backoff::new(PAUSE),
+            pause: Backoff::new(SURVEY_PAUSE),
             join_pause: Backoff::new(JOIN_PAUSE),
-            wanted: None,
+            last_request: None,
             notices: VecDeque::new(),
         }
     }
@@ -136,10 +137,10 @@ impl Sites {
     /// Whether the last survey has found a queue at a peer's own link, and none at this node's.
     pub(super) fn is_congested(&self, peer: &PeerId) -> bool {
         let floors = self.last.as_ref().map(|last| last.floor).zip(self.finding(peer));
-        floors.is_some_and(|(own, finding)| stands_out(finding.floor, own))
+        floors.is_some_and(|(own, finding)| indicates_queue(finding.floor, own))
     }
 
-    fn has_rested(&self, now: Instant, pause: Duration) -> bool {
+    fn has_been_idle_for(&self, now: Instant, pause: Duration) -> bool {
         self.survey.is_none() && self.last.as_ref().is_none_or(|last| now >= last.ended + pause)
     }
 
@@ -174,22 +175,23 @@ impl Mesh {
 
     /// Requests a survey for full links. Call it repeatedly while heavy traffic flows: surveys back off by themselves.
     pub fn survey_sites(&mut self, now: Instant) {
-        let situation = self.situation();
-        let before = self.sites.wanted.replace((now, situation));
+        let topology_summary = self.topology_summary();
+        let before = self.sites.last_request.replace((now, topology_summary));
         // Do not reset the backoff if this node has recently joined a peer's survey.
         let is_new = before.is_none_or(|(at, _)| now > at + BACKOFF_RESET_AFTER)
-            && self.sites.has_rested(now, BACKOFF_RESET_AFTER);
-        if is_new || before.is_some_and(|(_, before)| before != situation) {
+            && self.sites.has_been_idle_for(now, BACKOFF_RESET_AFTER);
+        if is_new || before.is_some_and(|(_, before)| before != topology_summary) {
             self.sites.pause.reset();
         }
         let pause = self.sites.pause.wait().max(self.sites.join_pause.wait());
-        if self.sites.has_rested(now, pause) && self.sites.screened_at.is_none_or(|at| now >= at + pause) {
+        if self.sites.has_been_idle_for(now, pause) && self.sites.screened_at.is_none_or(|at| now >= at + pause) {
             self.sites.pause.fail();
             self.begin_survey(now, Reach::Screening);
         }
     }
 
-    /// Whether the last survey has found a queue between this node's link and that of `peer`, or of another node in its site.
+    /// Whether the last survey found a queue on the path to `peer`, apart from the two nodes' own links. If `peer` was not
+    /// surveyed, another node of its site is used instead. `None` if there is no measurement.
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
         let last = self.sites.last.as_ref()?;
@@ -208,7 +210,7 @@ impl Mesh {
 impl Mesh {
     /// The number of sites, and the summed tree heights of this node's unpaced tracks. A change in either may fill another
     /// link.
-    fn situation(&self) -> [usize; 2] {
+    fn topology_summary(&self) -> [usize; 2] {
         let unpaced = self.trees.values().filter(|tree| tree.state() == State::Origin && tree.load().takes_all());
         [self.table().sites().count(), unpaced.map(Tree::height).map(usize::from).sum()]
     }
@@ -235,7 +237,7 @@ impl Mesh {
         let count = peers.len();
         let mut is_sampled = |peer: &PeerId| (0..NEAR_MIN).any(|nth| sampled.insert((table.site(peer), nth)));
         peers.retain(|peer| !is_known(peer) || is_sampled(peer) || is_child(peer));
-        // Two sites of two nodes are the least that a survey can tell apart.
+        // A survey needs at least four nodes: two sites of two nodes each.
         if count >= 3 {
             self.sites.survey = Some((Survey::new(self.rng.u32(..), peers), reach));
             self.step_survey(now);
@@ -244,10 +246,10 @@ impl Mesh {
 
     pub(super) fn on_echo(&mut self, now: Instant, from: PeerId, round: u32, hops: u8) {
         let current = self.sites.survey.as_ref().and_then(|(survey, _)| survey.floor());
-        let recent = self.sites.last.as_ref().filter(|last| now < last.ended + PAUSE.0).map(|last| last.floor);
+        let recent = self.sites.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
         let floor = current.or(recent).map(|floor| u32::try_from(floor.as_micros()).unwrap_or(u32::MAX));
         self.send_extension(from, Extension::Echoed(round, floor));
-        let Some(hops) = hops.min(HOPS).checked_sub(1) else { return };
+        let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.sites.may_join(now) {
             return;
         }
@@ -273,23 +275,23 @@ impl Mesh {
             // Jitter, so that neighbours do not swap their sites in step.
             let next = now + VOTE_INTERVAL.mul_f64(0.5 + self.rng.f64());
             self.sites.vote = (next < until).then_some((next, until));
-            self.vote(now + VOTE_FOR / 2 >= until);
+            self.vote(now + VOTE_DURATION / 2 >= until);
         }
     }
 
     /// Sends the next round of echoes, or ends the survey.
     fn step_survey(&mut self, now: Instant) {
         let Some((mut survey, reach)) = self.sites.survey.take() else { return };
-        // A single late peer may just have a slow link. Count it only if it is far, where the link between sites could be
-        // blamed.
+        // A single late peer may just have a slow link. Count it only if it is far, since the link between the sites may then
+        // be the cause.
         let is_sign = |late: Vec<PeerId>| late.len() >= 2 || late.iter().any(|peer| self.is_far(peer));
-        let hops = match (reach, survey.signs(now).map(is_sign)) {
+        let hops = match (reach, survey.late_peers(now).map(is_sign)) {
             (Reach::Screening, Some(true)) => return self.begin_survey(now, Reach::Begun),
             (Reach::Screening, Some(false)) => {
                 self.sites.screened_at = Some(now);
                 return;
             }
-            (Reach::Begun, _) => HOPS,
+            (Reach::Begun, _) => SURVEY_HOPS_MAX,
             (Reach::Joined(hops), Some(true)) => hops,
             _ => 0,
         };
@@ -314,19 +316,19 @@ impl Mesh {
         let room = FAR_MAX.saturating_sub(sites.far.len());
         sites.far.extend(at(Distance::Far).take(room));
         let has_far = at(Distance::Far).next().is_some();
-        // A node whose links all cross a full link has that link's queue in its floor.
+        // If all paths to this node's peers cross one full link, this node's floor includes that link's queueing delay.
         let lacks_near = if has_far {
             at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN
         } else {
-            survey.usual_floor().is_some_and(|usual| stands_out(floor, usual)) && self.slots.used() == 0
+            survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual)) && self.slots.used() == 0
         };
-        if has_far || sites.has_rested(now, 2 * BACKOFF_RESET_AFTER) {
+        if has_far || sites.has_been_idle_for(now, 2 * BACKOFF_RESET_AFTER) {
             sites.join_pause.reset();
         }
         if !has_far {
             sites.join_pause.fail();
         }
-        sites.vote = has_far.then_some((now, now + VOTE_FOR));
+        sites.vote = has_far.then_some((now, now + VOTE_DURATION));
         sites.last = Some(SurveyResult { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(now);
@@ -359,12 +361,13 @@ impl Mesh {
     fn dial_for_survey(&mut self, now: Instant) {
         let (table, links) = (self.gossip.table(), &self.links);
         let unlinked = table.sites().filter(|(_, members)| members.iter().all(|peer| links.link(peer).is_none()));
-        let mut peers: Vec<PeerId> = unlinked.take(DIALS).filter_map(|(_, of)| self.rng.choice(of).copied()).collect();
-        peers.extend((0..4 * DIALS).filter_map(|_| Some(table.sample_live(&mut self.rng)?.peer)));
+        let mut peers: Vec<PeerId> =
+            unlinked.take(SURVEY_DIALS).filter_map(|(_, of)| self.rng.choice(of).copied()).collect();
+        peers.extend((0..4 * SURVEY_DIALS).filter_map(|_| Some(table.sample_live(&mut self.rng)?.peer)));
         let mut seen = BTreeSet::from([self.me]);
         peers.retain(|peer| seen.insert(*peer) && links.link(peer).is_none() && !self.sites.far.contains(peer));
         peers.retain(|peer| !self.connector.is_dialling(peer));
-        for peer in peers.into_iter().take(DIALS) {
+        for peer in peers.into_iter().take(SURVEY_DIALS) {
             if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
                 self.outputs.push_back(Output::Dial { peer, addresses });
             }

@@ -1,8 +1,9 @@
-//! A survey: a few rounds of echoes to the linked peers, which tell whether a full link lies between this node and each of them.
+//! A survey: a few rounds of echo requests to the linked peers. It shows for each peer whether a full link lies on the path.
 //!
-//! The round-trip time between two nodes is the sum of the queues at their own links and those in between. A node's *floor*, its
-//! least round-trip time to any peer, holds the queues of its own link, and the delay of a busy processor or of Wi-Fi. Answers
-//! carry the floor. A peer is *far* if the two floors do not explain its round-trip time.
+//! The round-trip time between two nodes is the sum of the queues at their own links and those in between. A node's *floor* is
+//! its least round-trip time to any peer. The floor includes the queues of the node's own link, and the delay of a busy
+//! processor or of Wi-Fi. Each answer carries its sender's floor. A peer is *far* if the two floors do not explain its
+//! round-trip time.
 
 use std::{
     collections::BTreeMap,
@@ -14,18 +15,19 @@ use banyan_gossip::PeerId;
 /// Rounds of a survey, and their interval. Together they outlast the 200 ms for which BBR drains a queue.
 const ROUNDS: usize = 6;
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// Rounds after which a peer that was late in each counts as a sign of a full link.
+/// A peer that answers late in each of this many rounds is a sign of a full link.
 const ROUNDS_FOR_SIGN: usize = 3;
 /// Timeout for the answers to the last round.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_millis(150);
-/// Most peers in a survey.
+/// Maximum number of peers in a survey.
 pub(super) const PEERS_MAX: usize = 16;
-/// A peer is far if its delay behind the quickest peer exceeds this factor times its floor, plus half this node's floor, plus
-/// the margin. Queues vary by about their own length (this node's less within a round), and scheduling adds a few milliseconds.
+/// A peer is far if its delay behind the quickest peer exceeds `FAR_FACTOR * its floor + own floor / 2 + MARGIN`. A queue
+/// varies by about its own length, but this node's queue varies less within one round.
 const FAR_FACTOR: u32 = 2;
+/// Allowance for scheduling delays.
 pub(super) const MARGIN: Duration = Duration::from_millis(3);
-/// A far peer's delay also exceeds this many times the median floor of all peers. High floors everywhere mean busy processors or
-/// a crowded radio cell: 60 nodes on two saturated cores rarely exceed this factor.
+/// To count as far, a peer's delay must also exceed this many times the median floor of all peers. High floors everywhere mean
+/// busy processors or a crowded radio cell: 60 nodes on two saturated cores rarely exceed this factor.
 const NOISE_FACTOR: u32 = 6;
 /// A peer is near if its delay is less than the median far peer's delay divided by this.
 const NEAR_FACTOR: u32 = 3;
@@ -34,7 +36,7 @@ const NEAR_FACTOR: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Survey {
     /// The number of the first round; later rounds count up from it.
-    first: u32,
+    first_round: u32,
     /// The time of each round so far.
     sent: Vec<Instant>,
     peers: BTreeMap<PeerId, Answers>,
@@ -68,9 +70,9 @@ pub(super) struct Finding {
 }
 
 impl Survey {
-    pub(super) fn new(first: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
+    pub(super) fn new(first_round: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
-        Self { first, sent: Vec::new(), peers }
+        Self { first_round, sent: Vec::new(), peers }
     }
 
     /// The time of the next round, or of the end; `None` before the first round.
@@ -86,30 +88,30 @@ impl Survey {
 
     /// Begins the next round. Returns its number and its peers; `None` after the last round.
     pub(super) fn next_round(&mut self, now: Instant) -> Option<(u32, Vec<PeerId>)> {
-        let round = (self.sent.len() < ROUNDS).then(|| self.first.wrapping_add(self.sent.len() as u32))?;
+        let round = (self.sent.len() < ROUNDS).then(|| self.first_round.wrapping_add(self.sent.len() as u32))?;
         self.sent.push(now);
         Some((round, self.peers.keys().copied().collect()))
     }
 
     pub(super) fn on_answer(&mut self, now: Instant, from: &PeerId, round: u32, floor: Option<Duration>) {
-        let round = round.wrapping_sub(self.first) as usize;
+        let round = round.wrapping_sub(self.first_round) as usize;
         if let Some((answers, sent)) = self.peers.get_mut(from).zip(self.sent.get(round)) {
             answers.rtts[round].get_or_insert(now.saturating_duration_since(*sent));
             answers.floor = floor.or(answers.floor);
         }
     }
 
-    /// This node's floor: the lower quartile, over the rounds so far, of the least round-trip time.
+    /// This node's floor. Takes the least round-trip time of each round so far, and returns their lower quartile.
     pub(super) fn floor(&self) -> Option<Duration> {
-        quantile((0..ROUNDS).filter_map(|round| self.least(round)).collect(), 4)
+        quantile((0..ROUNDS).filter_map(|round| self.least_rtt(round)).collect(), 4)
     }
 
     /// The median of the peers' floors.
-    pub(super) fn usual_floor(&self) -> Option<Duration> {
+    pub(super) fn median_floor(&self) -> Option<Duration> {
         quantile(self.peers.values().filter_map(|answers| answers.floor).collect(), 2)
     }
 
-    fn least(&self, round: usize) -> Option<Duration> {
+    fn least_rtt(&self, round: usize) -> Option<Duration> {
         self.peers.values().filter_map(|answers| answers.rtts[round]).min()
     }
 
@@ -117,7 +119,7 @@ impl Survey {
     fn delays(&self, now: Instant, answers: &Answers) -> Vec<Duration> {
         let delay = |(round, sent): (usize, &Instant)| {
             let rtt = answers.rtts[round].unwrap_or(now.saturating_duration_since(*sent));
-            Some(rtt.saturating_sub(self.least(round)?))
+            Some(rtt.saturating_sub(self.least_rtt(round)?))
         };
         self.sent.iter().enumerate().filter_map(delay).collect()
     }
@@ -125,15 +127,15 @@ impl Survey {
     /// Whether a peer answers clearly later than the quickest one, by the rounds so far.
     pub(super) fn is_late(&self, peer: &PeerId) -> bool {
         let least = self.peers.get(peer).map(|answers| answers.rtts.iter().flatten().min());
-        least.zip(self.floor()).is_some_and(|(least, floor)| least.is_none_or(|least| stands_out(*least, floor)))
+        least.zip(self.floor()).is_some_and(|(least, floor)| least.is_none_or(|least| indicates_queue(*least, floor)))
     }
 
     /// The peers that have answered each round clearly later than the quickest peer; `None` while there are too few rounds.
     /// A queue at this node's own link delays all answers alike, and makes no peer late.
-    pub(super) fn signs(&self, now: Instant) -> Option<Vec<PeerId>> {
+    pub(super) fn late_peers(&self, now: Instant) -> Option<Vec<PeerId>> {
         let floor = self.floor().unwrap_or_default();
         let least = |answers: &Answers| self.delays(now, answers).into_iter().min();
-        let is_late = |answers: &Answers| least(answers).is_some_and(|delay| stands_out(delay, floor));
+        let is_late = |answers: &Answers| least(answers).is_some_and(|delay| indicates_queue(delay, floor));
         let late = self.peers.iter().filter(|(_, answers)| is_late(answers)).map(|(peer, _)| *peer);
         (self.sent.len() >= ROUNDS_FOR_SIGN).then(|| late.collect())
     }
@@ -141,7 +143,7 @@ impl Survey {
     /// The result for each peer that has reported its floor.
     pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
         let own = self.floor().unwrap_or_default();
-        let usual = self.usual_floor().unwrap_or_default();
+        let usual = self.median_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
             let (delay, floor) = quantile(self.delays(now, answers), 4).zip(answers.floor)?;
             let is_far = delay > FAR_FACTOR * floor + own / 2 + MARGIN && delay > NOISE_FACTOR * usual;
@@ -161,7 +163,7 @@ impl Survey {
 }
 
 /// Whether `delay` exceeds `usual` by so much that it indicates a queue.
-pub(super) fn stands_out(delay: Duration, usual: Duration) -> bool {
+pub(super) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
     delay > 4 * usual + MARGIN
 }
 

@@ -143,9 +143,9 @@ fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
 
 #[test]
 fn a_screening_finds_signs_only_in_peers_that_are_late_round_after_round() {
-    let signs = |rounds, delay_ms| {
+    let late_peers = |rounds, delay_ms| {
         let (survey, now) = surveyed(rounds, Duration::ZERO, 2, Duration::from_millis(delay_ms));
-        survey.signs(now).map(|late| late.len())
+        survey.late_peers(now).map(|late| late.len())
     };
-    assert_eq!([signs(2, 20), signs(3, 20), signs(3, 2)], [None, Some(2), Some(0)]);
+    assert_eq!([late_peers(2, 20), late_peers(3, 20), late_peers(3, 2)], [None, Some(2), Some(0)]);
 }

@@ -1,4 +1,4 @@
-//! The choice of a site from what a survey has found: label propagation (Raghavan and others, 2007), in which far peers vote
+//! The choice of a site from a survey's results, by label propagation (Raghavan and others, 2007), in which far peers vote
 //! against their sites.
 //!
 //! A node stays in its site unless a large part of that site is far. Then it joins the site of its near peers, or founds one.
@@ -10,13 +10,13 @@ use banyan_gossip::{PeerId, unstable::SITE_BYTES_MAX};
 
 use super::survey::Distance;
 
-/// Vote weights: a near peer votes for its site, a far peer against it. A node leaves a site of which two fifths are far; with
-/// a threshold of half, both sides of an even split might stay.
-const FOR: i32 = 2;
-const AGAINST: i32 = 3;
-/// Far peers needed to found a site.
+/// Vote weights: a near peer votes for its site, a far peer against it. With these weights, a node leaves its site if two
+/// fifths of the site are far. With a threshold of half, both sides of an even split might stay.
+const WEIGHT_FOR: i32 = 2;
+const WEIGHT_AGAINST: i32 = 3;
+/// Minimum number of far peers for creating a new site.
 const FAR_MIN: usize = 2;
-/// Bytes of the `~` and the tag of a learned site.
+/// Length in bytes of a learned site's suffix: `~` and a hash.
 const TAG_BYTES: usize = 7;
 
 /// One peer's vote.
@@ -34,12 +34,12 @@ fn base(site: &str) -> &str {
 
 /// The site to which node `me` moves from `own`; `None` if it stays. A new site is created only if `may_found`.
 pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_found: bool) -> Option<String> {
-    let mut scores: BTreeMap<&str, i32> = own.map(|own| (own, FOR)).into_iter().collect();
+    let mut scores: BTreeMap<&str, i32> = own.map(|own| (own, WEIGHT_FOR)).into_iter().collect();
     for (ballot, site) in ballots.iter().filter_map(|ballot| Some((ballot, ballot.site?))) {
         *scores.entry(site).or_default() += match ballot.distance {
-            Distance::Near => FOR,
-            Distance::Far => -AGAINST,
-            Distance::Unclear if own == Some(site) => FOR,
+            Distance::Near => WEIGHT_FOR,
+            Distance::Far => -WEIGHT_AGAINST,
+            Distance::Unclear if own == Some(site) => WEIGHT_FOR,
             Distance::Unclear => 0,
         };
     }
@@ -48,8 +48,9 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     let is_refuted = own.is_none_or(|own| scores[own] <= 0) && at(Distance::Far).count() >= FAR_MIN;
     // Declared names and subnets may mark links that are costly without being full. So a node leaves one only if the vote
     // refutes it, and only for a site that at least two peers support.
-    let is_open =
-        |site: &str, score| if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > FOR };
+    let is_open = |site: &str, score| {
+        if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > WEIGHT_FOR }
+    };
     let open = scores.iter().filter(|(site, score)| is_open(site, **score));
     let chosen = match open.min_by_key(|(site, score)| (-**score, **site)) {
         Some((site, _)) => (*site).to_owned(),
@@ -59,7 +60,7 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     (own != Some(&chosen)).then_some(chosen)
 }
 
-/// The site with the most near peers, for a node whose findings no other node shares.
+/// Returns the site with the most near peers. Used by a node that has ended up alone in its learned site.
 pub(super) fn rejoin(ballots: &[Ballot<'_>]) -> Option<String> {
     let near = || ballots.iter().filter(|ballot| ballot.distance == Distance::Near).filter_map(|ballot| ballot.site);
     near().max_by_key(|site| near().filter(|other| other == site).count()).map(str::to_owned)

@@ -1,7 +1,8 @@
 //! The estimate of the uplink: a rate with its source and its age, and the time at which it is probed again.
 //!
 //! Noise can make an uplink look slower than it is, but never faster. So only a full uplink lowers the estimate, and a doubtful
-//! estimate is probed again: while a track needs it, and once when the last such track has ended.
+//! estimate is probed again. Probes repeat while a track needs the estimate, and a final one follows when the last such track
+//! has ended.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,13 @@ use banyan_gossip::unstable::Backoff;
 /// Factors by which observed traffic and a probe must exceed the estimate to raise it. Probes are less precise.
 const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
 const PROBE_RAISE_FACTOR: f64 = 1.5;
-/// An estimate is doubtful if this uplink's peak, or the estimate inherited from upstream nodes, exceeds it by these factors.
-/// Rates differ more between hosts than over time on one host.
+/// An estimate is doubtful if this uplink's peak rate exceeds it by this factor.
 const BELOW_PEAK: f64 = 1.5;
+/// An estimate is also doubtful if the estimate inherited from upstream nodes exceeds it by this factor. The factor is greater,
+/// because rates differ more between hosts than over time on one host.
 const BELOW_INHERITED: u64 = 3;
-/// First and longest age at which a doubtful estimate is probed again.
-const RETRY: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
+/// Initial and maximum backoff before a doubtful estimate is probed again.
+const REPROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
 /// After this many probes have confirmed a lowered estimate, the earlier peak is forgotten.
 const AGREEING_MAX: u32 = 8;
 
@@ -46,7 +48,7 @@ pub(super) struct Capacity {
     /// The greatest rate that the uplink has carried.
     peak: u64,
     /// Probes in a row that have agreed with the estimate.
-    agreeing: u32,
+    agreeing_probes: u32,
     retry: Backoff,
     /// The inherited estimate at the last probe. Only a much greater one is a new reason for doubt.
     inherited: u64,
@@ -56,7 +58,14 @@ pub(super) struct Capacity {
 
 impl Default for Capacity {
     fn default() -> Self {
-        Self { estimate: None, peak: 0, agreeing: 0, retry: Backoff::new(RETRY), inherited: 0, is_outdated: false }
+        Self {
+            estimate: None,
+            peak: 0,
+            agreeing_probes: 0,
+            retry: Backoff::new(REPROBE_BACKOFF),
+            inherited: 0,
+            is_outdated: false,
+        }
     }
 }
 
@@ -83,15 +92,15 @@ impl Capacity {
             self.peak = self.peak.max(rate);
         }
         if is_taken {
-            (self.estimate, self.agreeing) = (Some(Estimate { rate, source, at: now }), 0);
-            if !self.has_fallen() {
+            (self.estimate, self.agreeing_probes) = (Some(Estimate { rate, source, at: now }), 0);
+            if !self.is_below_peak() {
                 self.retry.reset();
             }
         } else if let Some(estimate) = self.estimate.as_mut().filter(|_| source == Source::Probed) {
             estimate.at = now;
-            self.agreeing += 1;
+            self.agreeing_probes += 1;
             self.retry.fail();
-            if self.agreeing >= AGREEING_MAX {
+            if self.agreeing_probes >= AGREEING_MAX {
                 self.peak = estimate.rate;
             }
         }
@@ -104,17 +113,17 @@ impl Capacity {
     }
 
     /// Makes the estimate due for a probe: this node has learned of a narrow link beyond its own.
-    pub(super) const fn outdate(&mut self) {
+    pub(super) const fn mark_outdated(&mut self) {
         self.is_outdated = self.estimate.is_some();
     }
 
-    fn has_fallen(&self) -> bool {
+    fn is_below_peak(&self) -> bool {
         self.rate().is_some_and(|rate| self.peak as f64 > BELOW_PEAK * rate as f64)
     }
 
     /// Whether a probe has agreed with the estimate, and the uplink has never carried much more.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.agreeing > 0 && !self.has_fallen()
+        self.agreeing_probes > 0 && !self.is_below_peak()
     }
 
     /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
@@ -123,10 +132,10 @@ impl Capacity {
         let is_below =
             inherited.is_some_and(|above| above / BELOW_INHERITED > estimate.rate && above / 2 > self.inherited);
         let age = now.saturating_duration_since(estimate.at);
-        self.is_outdated || is_below && age >= RETRY.0 || self.has_fallen() && age >= self.retry.wait()
+        self.is_outdated || is_below && age >= REPROBE_BACKOFF.0 || self.is_below_peak() && age >= self.retry.wait()
     }
 
-    /// Notes that a probe begins. Returns the rate that would end the doubt, if there is an estimate.
+    /// Records the start of a probe. Returns the rate that the probe should test for; `None` if there is no estimate.
     pub(super) fn begin_probe(&mut self, inherited: Option<u64>) -> Option<u64> {
         self.inherited = inherited.unwrap_or(self.inherited);
         Some(self.rate()?.saturating_mul(2).max(self.peak).max(self.inherited))

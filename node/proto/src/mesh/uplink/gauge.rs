@@ -15,20 +15,24 @@ use super::{
     recent::Recent,
 };
 
-/// Time for which most children must lag before the uplink counts as full; the shorter one if an estimate predicts that.
+/// The uplink counts as full once most children have lagged for this long.
 const FULL_FOR: Duration = Duration::from_millis(750);
+/// Replaces `FULL_FOR` if an estimate already predicts a full uplink.
 const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
-/// Gossip about a new tree layout competes with the children for the uplink: for this time per mesh node, up to the maximum.
+/// Gossip about a new tree layout competes with the children for the uplink. It is assumed to last this long per node of the
+/// mesh, up to `GOSSIP_TIME_MAX`.
 const GOSSIP_TIME_PER_NODE: Duration = Duration::from_millis(15);
 const GOSSIP_TIME_MAX: Duration = Duration::from_secs(3);
-/// The span over which the traffic of an uplink that is not full is averaged.
+/// Averaging window for the traffic of an uplink that is not full.
 const AVERAGED_OVER: Duration = Duration::from_millis(500);
 /// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
 /// the current estimate is ignored.
 const SETTLING: Duration = Duration::from_secs(3);
-/// How long some children must lag before a probe tests for spare bandwidth. A full uplink starves some of many children at
-/// once, far ones first. With few near children it would make most lag, so the longer time lets a short lag pass.
+/// How long some children must lag before a probe tests for spare bandwidth. With many children, a full uplink may starve only
+/// some of them, far ones first.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
+/// Replaces `PROBE_AFTER` for a near child if there are at most `FEW_CHILDREN`. A full uplink would make most of those lag, so
+/// there is time to let a short lag pass.
 const PROBE_AFTER_OF_FEW: Duration = Duration::from_millis(1_200);
 const FEW_CHILDREN: usize = 4;
 /// A child that lags for this long although the uplink has room has a slow path.
@@ -44,8 +48,8 @@ pub(super) enum Verdict {
     Clear,
     /// The uplink is full with this many bytes a second.
     Full(u64),
-    /// The children need far more than the inherited estimate. Shed by that estimate; the remaining ones will show the true
-    /// rate.
+    /// The children need far more than the inherited estimate. Shed children until the rest fit that estimate; their traffic
+    /// will then show the true rate.
     Overbooked,
     /// Some children lag, and only a probe can tell whether the uplink has room.
     Ambiguous(Laggards),
@@ -56,8 +60,9 @@ pub(super) enum Verdict {
 /// The measurements behind an [ambiguous](Verdict::Ambiguous) verdict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Laggards {
-    /// Bytes a second: the total to all children, and the average to one late child.
+    /// Bytes a second sent to all children.
     pub(super) out: u64,
+    /// Average bytes a second sent to one late child.
     pub(super) each: u64,
     pub(super) late: BTreeSet<PeerId>,
     pub(super) in_time: Vec<PeerId>,
@@ -93,7 +98,7 @@ pub(super) struct Prior {
     pub(super) own: Option<u64>,
     /// The uplink estimate inherited from upstream nodes.
     pub(super) inherited: Option<u64>,
-    /// The usual estimate of the children, if most have one. Then it is known which of them can feed the others.
+    /// The children's typical uplink estimate, if most children have an estimate. It is then known which children can relay.
     pub(super) of_children: Option<u64>,
     /// Bytes a second that the children need.
     pub(super) needs: u64,
@@ -110,7 +115,7 @@ impl Prior {
         GOSSIP_TIME_PER_NODE.saturating_mul(self.nodes).min(GOSSIP_TIME_MAX)
     }
 
-    /// How long most children must lag for a full uplink. Zero if they need more than 1.5 times the estimate.
+    /// How long most children must lag before the uplink counts as full. Zero if they need more than 1.5 times the estimate.
     fn full_for(&self) -> Duration {
         match self.rate() {
             Some(rate) if self.needs / 3 > rate / 2 => Duration::ZERO,
@@ -120,13 +125,13 @@ impl Prior {
         }
     }
 
-    /// Whether gossip may explain a low `measured` rate: the children should fit, and it is at least 2/5 of the estimate.
+    /// Whether gossip may explain a low `measured` rate: the children fit the estimate, and `measured` is at least 2/5 of it.
     fn may_be_gossip(&self, measured: u64) -> bool {
         self.rate().is_some_and(|rate| self.needs as f64 <= SHARE * rate as f64 && measured / 2 >= rate / 5)
     }
 
-    /// The rate to use. Buffers make a measurement over a short `time` imprecise, so a prior within a factor of about 1.5 is
-    /// kept.
+    /// Returns `measured`, or the prior estimate if `time` is short and the two differ by less than a factor of about 1.5.
+    /// Buffers make a short measurement imprecise.
     fn refine(&self, time: Duration, measured: u64) -> u64 {
         let is_alike = |rate: &u64| measured / 3 > rate / 5 && measured / 3 < rate / 2;
         self.rate().or(self.of_children).filter(|rate| time < FULL_FOR && is_alike(rate)).unwrap_or(measured)
@@ -136,7 +141,7 @@ impl Prior {
 /// The recent history of the uplink.
 #[derive(Debug)]
 pub(super) struct Gauge {
-    sampled: Instant,
+    sampled_at: Instant,
     out: SentBytes,
     /// The part of the last second's traffic that belongs to unpaced tracks.
     unpaced: Recent<u64, 1_000>,
@@ -153,7 +158,7 @@ pub(super) struct Gauge {
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
         let (out, unpaced, lags, paces) = Default::default();
-        Self { sampled: now, out, unpaced, lags, paces, full_since: None, lagged_at: now, cut_at: None }
+        Self { sampled_at: now, out, unpaced, lags, paces, full_since: None, lagged_at: now, cut_at: None }
     }
 
     pub(super) fn pace(&self, track: &TrackName) -> Option<&Pace> {
@@ -168,7 +173,7 @@ impl Gauge {
         need: impl Fn(&TrackName) -> Option<u64>,
         is_far: impl Fn(&PeerId) -> bool,
     ) {
-        let since = std::mem::replace(&mut self.sampled, now);
+        let since = std::mem::replace(&mut self.sampled_at, now);
         let (mut paces, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
         let mut unpaced = 0;
         for carried in &traffic.tracks {
@@ -196,25 +201,25 @@ impl Gauge {
             self.lagged_at = now;
         }
         // Full if three quarters of the near children lag, or half of many: TCP lets a few lucky ones keep up.
-        let (lagging, children) = self.count(|lag| !lag.is_far);
+        let (lagging, children) = self.count_lagging(|lag| !lag.is_far);
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && 2 * lagging >= children;
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
 
     /// Counts the children that `counts` selects; returns (lagging, all).
-    fn count(&self, counts: impl Fn(&Lag) -> bool) -> (usize, usize) {
+    fn count_lagging(&self, counts: impl Fn(&Lag) -> bool) -> (usize, usize) {
         let lags = self.lags.values().filter(|lag| counts(lag));
         lags.fold((0, 0), |(lagging, all), lag| (lagging + usize::from(lag.since.is_some()), all + 1))
     }
 
     /// Whether at least two children, and a third of all, lag, so that some may soon be shed.
-    pub(super) fn is_strained(&self) -> bool {
-        let (lagging, children) = self.count(|_| true);
+    pub(super) fn has_many_lagging(&self) -> bool {
+        let (lagging, children) = self.count_lagging(|_| true);
         lagging >= 2 && 3 * lagging >= children
     }
 
     /// Whether any child is at least half of `LATE` behind, on a track that `counts` selects.
-    pub(super) fn is_slipping(&self, counts: impl Fn(&TrackName) -> bool) -> bool {
+    pub(super) fn is_any_child_behind(&self, counts: impl Fn(&TrackName) -> bool) -> bool {
         self.lags.iter().any(|((track, _), lag)| lag.behind() >= LATE / 2 && counts(track))
     }
 
@@ -223,15 +228,15 @@ impl Gauge {
         self.rate_out(now, AVERAGED_OVER) / if self.lagged_at == now { 2 } else { 1 }
     }
 
-    /// Estimates the traffic concurrent with a probe that reached `rate`: that rate for a lagging near child, at most that for
-    /// others.
-    pub(super) fn beside_probe(&self, rate: u64) -> u64 {
+    /// Estimates the other traffic during a probe that reached `rate`. A lagging near child counts as `rate`; any other child
+    /// counts with its own rate, capped at `rate`.
+    pub(super) fn traffic_during_probe(&self, rate: u64) -> u64 {
         let takes = |lag: &Lag| if lag.since.is_some() && !lag.is_far { rate } else { rate.min(lag.rate()) };
         self.lags.values().map(takes).sum::<u64>() + rate.min(self.unpaced.sum())
     }
 
     /// The total outgoing rate if any of it belongs to an unpaced track; otherwise 0.
-    pub(super) fn beside_unpaced(&self, now: Instant) -> u64 {
+    pub(super) fn total_rate_if_unpaced(&self, now: Instant) -> u64 {
         if self.unpaced.sum() > 0 { self.rate_out(now, SentBytes::SPAN) } else { 0 }
     }
 
@@ -272,8 +277,8 @@ impl Gauge {
         let time = lasted + LATE;
         let span = time.min(SentBytes::SPAN);
         // With many children on a slow uplink, their sockets may accept no bytes for the whole span.
-        let unseen = self.lags.values().map(Lag::unseen).sum::<u64>() as f64 / span.as_secs_f64();
-        let rate = prior.refine(time, self.rate_out(now, span).max(unseen as u64));
+        let uncounted_rate = self.lags.values().map(Lag::uncounted_bytes).sum::<u64>() as f64 / span.as_secs_f64();
+        let rate = prior.refine(time, self.rate_out(now, span).max(uncounted_rate as u64));
         let is_settling = self.was_cut_within(now, SETTLING) && prior.own.is_some_and(|own| rate <= own);
         let may_be_gossip = prior.may_be_gossip(rate) && time < prior.gossip_time();
         // A rate of 0 means that the children are still waiting for their first bytes.
@@ -311,7 +316,7 @@ impl Gauge {
         self.cut_at.is_some_and(|at| now.saturating_duration_since(at) < time)
     }
 
-    /// Records that children were shed, and resets the lag timers: the remaining ones need time to catch up.
+    /// Records a *cut* (children were shed). Resets the lag timers, because the remaining children need time to catch up.
     pub(super) fn on_cut(&mut self, now: Instant, was_measured: bool) {
         self.cut_at = was_measured.then_some(now).or(self.cut_at);
         self.lags.values_mut().for_each(|lag| lag.since = None);

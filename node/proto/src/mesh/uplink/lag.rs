@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::{Flow, recent::Recent};
 use crate::relay::allowance::Allowance;
 
-/// A child that is this far behind is late: more than a key frame or a retransmission causes.
+/// A child that is this far behind is late. A key frame or a retransmission causes less delay than this.
 pub(super) const LATE: Duration = Duration::from_millis(200);
 /// A late child counts as catching up if its lag shrank by this much in the last 500 ms (3 %).
 const CATCH_UP_MIN: Duration = Duration::from_millis(15);
@@ -21,8 +21,9 @@ pub(super) struct Lag {
     sent: Recent<u64, 1_000>,
     /// Time since which the child lags.
     pub(super) since: Option<Instant>,
-    /// Whether the child is in another site, so that its lag may be that of a link in between.
+    /// Whether the child is in another site. A link between the sites may then cause its lag.
     pub(super) is_far: bool,
+    /// Bytes attributed to the connection's buffers so far, up to `BUFFER_BYTES`.
     buffered: u64,
 }
 
@@ -59,7 +60,7 @@ impl Lag {
     }
 
     /// Estimated bytes sent but not yet counted: a full socket accepts more only after half of its buffer has drained.
-    pub(super) const fn unseen(&self) -> u64 {
+    pub(super) const fn uncounted_bytes(&self) -> u64 {
         if self.since.is_some() && self.buffered >= BUFFER_BYTES / 2 { BUFFER_BYTES / 4 } else { 0 }
     }
 

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The bandwidth is measured, not configured. Ten times a second the driver reports how far behind each child is. The gauge
-//! finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. Then as many
-//! children stay as fit, and the rest move below them ([`banyan_tree::Input::Fit`]). See
+//! finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. The children
+//! that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
 //! `docs/decisions/0013-trees-fit-uplinks.md`.
 
 mod estimate;
@@ -63,7 +63,7 @@ pub struct Carried {
     pub held: Duration,
     /// The traffic to each child.
     pub flows: Vec<Flow>,
-    /// Bytes that were lent to nodes further down.
+    /// Bytes of stripes sent to nodes further down the tree.
     pub lent: u64,
 }
 
@@ -74,7 +74,7 @@ pub struct Flow {
     pub child: PeerId,
     /// Bytes given to its connection.
     pub bytes: u64,
-    /// The age of the oldest object here that the child was not sent yet.
+    /// The age of the oldest local object that has not been sent to the child yet.
     pub behind: Duration,
     /// The age at which the ring drops objects; `None` if it drops none that the child needs.
     pub reach: Option<Duration>,
@@ -87,7 +87,7 @@ pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const CHAINING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Whether a paced track is so heavy that uplinks, and not slots, may limit the children of a node.
-fn strains(load: &Load) -> bool {
+fn is_uplink_limited(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
 }
 
@@ -99,19 +99,20 @@ pub(super) struct Uplink {
     prober: Prober,
     shares: Shares,
     warnings: Warnings,
-    /// The time of the probe that follows the last heavy track, and this node's wait before it.
-    closing_at: Option<Instant>,
-    closing_wait: Option<Duration>,
-    /// The pause after far children were sent to other sites, and its end.
-    chaining: Backoff,
-    chains_from: Instant,
+    /// When to run the final probe, which follows the end of the last heavy track.
+    final_probe_at: Option<Instant>,
+    /// This node's random delay before the final probe.
+    final_probe_delay: Option<Duration>,
+    /// The backoff after far children were sent to other sites.
+    chaining_backoff: Backoff,
+    next_chaining_at: Instant,
     /// The child limit and the uplink estimate last given to each tree.
-    told: BTreeMap<TrackName, (u16, Option<u64>)>,
+    last_fits: BTreeMap<TrackName, (u16, Option<u64>)>,
 }
 
 impl Uplink {
     pub(super) fn new(now: Instant) -> Self {
-        let (capacity, prober, warnings, told) = Default::default();
+        let (capacity, prober, warnings, last_fits) = Default::default();
         let (gauge, shares) = (Gauge::new(now), Shares::new(now));
         Self {
             gauge,
@@ -119,21 +120,21 @@ impl Uplink {
             prober,
             shares,
             warnings,
-            closing_at: None,
-            closing_wait: None,
-            chaining: Backoff::new(CHAINING_PAUSE),
-            chains_from: now,
-            told,
+            final_probe_at: None,
+            final_probe_delay: None,
+            chaining_backoff: Backoff::new(CHAINING_PAUSE),
+            next_chaining_at: now,
+            last_fits,
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.prober.deadline().into_iter().chain(self.closing_at).min()
+        self.prober.deadline().into_iter().chain(self.final_probe_at).min()
     }
 
-    /// This node has learned of a narrow link beyond its uplink, which the estimate may have measured.
+    /// Marks the estimate as outdated: it may have measured a newly found narrow link instead of the uplink.
     pub(super) const fn on_site_learned(&mut self) {
-        self.capacity.outdate();
+        self.capacity.mark_outdated();
     }
 }
 
@@ -169,7 +170,7 @@ impl Mesh {
         self.note_sample(now, traffic);
         self.update_estimate(now, self.uplink.gauge.carried(now), Source::Carried);
         match self.uplink.gauge.judge(now, &prior, self.uplink.prober.room(now)) {
-            Verdict::Clear => self.uplink.prober.on_calm(now),
+            Verdict::Clear => self.uplink.prober.on_no_lag(now),
             Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
             Verdict::Overbooked => {
                 self.uplink.gauge.on_cut(now, false);
@@ -212,7 +213,7 @@ impl Mesh {
             let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
             load(track).is_some_and(|load| !load.is_light() || seen() >= LIGHT_BYTES_PER_S)
         };
-        if traffic.tracks.iter().any(is_unpaced) || self.uplink.gauge.is_slipping(is_heavy) {
+        if traffic.tracks.iter().any(is_unpaced) || self.uplink.gauge.is_any_child_behind(is_heavy) {
             self.survey_sites(now);
         }
     }
@@ -236,7 +237,7 @@ impl Mesh {
 
     fn on_slow_path(&mut self, now: Instant, path: SlowPath) {
         let SlowPath { track, child, .. } = &path;
-        // Children that the tree has not called yet lag by design.
+        // While followers are being called to their places in a striped tree, children lag by design.
         let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling()) else { return };
         if path.is_far && !self.sites.is_congested(child) {
             let mut is_relieved = false;
@@ -255,12 +256,12 @@ impl Mesh {
     /// While an unpaced track flows, arranges the sites of paced tracks in a chain. Each copy to a far child shares this site's
     /// outgoing link and slows the unpaced track, without any child lagging.
     fn chain_sites_beside_unpaced(&mut self, now: Instant, tracks: &[TrackName]) {
-        if !self.table().has_sites() || now < self.uplink.chains_from {
+        if !self.table().has_sites() || now < self.uplink.next_chaining_at {
             return;
         }
         let is_unpaced = |tree: &Tree| tree.load().takes_all();
         if !self.trees.of(tracks).any(|(_, tree)| is_unpaced(tree)) {
-            return self.uplink.chaining.reset();
+            return self.uplink.chaining_backoff.reset();
         }
         let mut is_moved = false;
         for track in tracks {
@@ -273,16 +274,18 @@ impl Mesh {
             }
         }
         if is_moved {
-            self.uplink.chains_from = now + self.uplink.chaining.wait();
-            self.uplink.chaining.fail();
+            self.uplink.next_chaining_at = now + self.uplink.chaining_backoff.wait();
+            self.uplink.chaining_backoff.fail();
         }
     }
 
     /// For a track that this node publishes: updates the tree's load, and lets the tree regroup by sites.
     fn shape_tree(&mut self, now: Instant, track: &TrackName) {
-        let Some(load) = self.load_of(now, track).filter(|load| self.is_ready_for(now, track, load)) else { return };
+        let Some(load) = self.load_of(now, track).filter(|load| self.may_announce_load(now, track, load)) else {
+            return;
+        };
         self.tree_input(now, track, banyan_tree::Input::Load(load));
-        if self.table().has_sites() && self.is_fitted(&load) && self.call_roll(now, track) {
+        if self.table().has_sites() && self.is_shaped_by_uplinks(&load) && self.call_roll(now, track) {
             let live = self.is_live(track);
             self.with_tree(track, |tree, cx| tree.regroup(now, cx, live));
         }
@@ -296,11 +299,11 @@ impl Mesh {
         let (fitting, is_cut) = self.uplink.shares.divide(now, &uses, uplink, self.uplink.gauge.lagged_at);
         for (track, children_max) in tracks.iter().zip(fitting) {
             let fit = (children_max, uplink);
-            if self.uplink.told.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
+            if self.uplink.last_fits.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
                 self.tree_input(now, track, banyan_tree::Input::Fit { children_max, uplink });
             }
         }
-        self.uplink.told.retain(|track, _| self.trees.contains_key(track));
+        self.uplink.last_fits.retain(|track, _| self.trees.contains_key(track));
         let moved = before.saturating_sub(staying(&self.trees));
         if let Some(carries) = uplink.filter(|_| is_cut && moved > 0) {
             self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
@@ -308,8 +311,8 @@ impl Mesh {
     }
 
     /// Whether uplinks decide the shape of the tree of a track that this node publishes.
-    fn is_fitted(&self, load: &Load) -> bool {
-        load.takes_all() || load.stripes.is_some() || strains(&Load { uplink: self.uplink(), ..*load })
+    fn is_shaped_by_uplinks(&self, load: &Load) -> bool {
+        load.takes_all() || load.stripes.is_some() || is_uplink_limited(&Load { uplink: self.uplink(), ..*load })
     }
 
     fn is_live(&self, track: &TrackName) -> bool {
@@ -321,9 +324,9 @@ impl Mesh {
 
     /// Whether the origin may announce `load` yet. Starts a roll call if the track fills uplinks, since its tree is laid out
     /// from the members' rows. A chain or stripes must wait for those rows: their shape depends on the number of members.
-    fn is_ready_for(&mut self, now: Instant, track: &TrackName, load: &Load) -> bool {
+    fn may_announce_load(&mut self, now: Instant, track: &TrackName, load: &Load) -> bool {
         let is_shaped = load.takes_all() || load.stripes.is_some();
-        !self.is_fitted(load) || self.call_roll(now, track) || !is_shaped
+        !self.is_shaped_by_uplinks(load) || self.call_roll(now, track) || !is_shaped
     }
 
     fn prior(&self, now: Instant, tracks: &[TrackName]) -> Prior {
@@ -348,19 +351,20 @@ impl Mesh {
         let striped = |lenders| Stripes { lenders, live: self.is_live(track), ..Stripes::default() };
         let lenders = tree.lenders_of_forks();
         if pace.is_unpaced {
-            let (children, lenders) = followers(&Load::default()).flat_out(lenders);
+            let (children, lenders) = followers(&Load::default()).unpaced_shape(lenders);
             return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
         }
         // Ignore small changes, but not a rise of a few percent: it may decide whether another child fits.
         let rate = pace.rate(now);
         let is_news = if rate.max(before.rate) < LIGHT_BYTES_PER_S {
-            // Each change costs a pulse on every edge, so a light track ignores all but large changes, and pauses.
+            // Each change costs a pulse on every edge, so a light track reports only large changes. It also ignores a rate of
+            // 0.
             rate > before.rate * 2 || rate > 0 && rate * 4 < before.rate
         } else {
             rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9
         };
         let rate = if is_news { rate } else { before.rate };
-        let full = before.full || self.uplink.gauge.is_strained() && rate >= LIGHT_BYTES_PER_S;
+        let full = before.full || self.uplink.gauge.has_many_lagging() && rate >= LIGHT_BYTES_PER_S;
         let load = Load { rate, full, ..Load::default() };
         // Most tracks are too light for stripes; skip counting their followers.
         let own = self.uplink().filter(|own| rate > own / u64::from(CAPACITY_CEILING));

@@ -7,13 +7,13 @@ use std::{
 
 use super::{Carried, recent::Recent};
 
-/// A track is unpaced if its publisher waits for this long in half a second.
+/// A track is unpaced if its publisher is blocked for at least this long within half a second.
 const UNPACED_WAIT_MIN: Duration = Duration::from_millis(250);
 /// An unpaced track is paced again once its publisher has waited less than this in each half second for [`PACED_AFTER`].
 const PACED_WAIT_MAX: Duration = Duration::from_millis(50);
 const PACED_AFTER: Duration = Duration::from_secs(10);
-/// A track's rate is that of the busiest of this many seconds: most encoders send a key frame within them.
-const SECONDS: usize = 10;
+/// A track's rate is that of the busiest second in a window of this many seconds. Most encoders send a key frame that often.
+const RATE_WINDOW_SECONDS: usize = 10;
 /// The current second counts once it has lasted this long.
 const PARTIAL_SECOND_MIN: Duration = Duration::from_millis(500);
 
@@ -28,13 +28,15 @@ pub(super) struct Pace {
     newest: Newest,
     /// The publisher's waits of the last half second.
     held: Recent<Duration, 499>,
-    /// Whether the track is published as fast as possible, and when the publisher last had to wait.
+    /// Whether the track is published as fast as possible.
     pub(super) is_unpaced: bool,
+    /// When the publisher last had to wait.
     held_at: Option<Instant>,
-    /// Most children that the track had here.
+    /// The greatest number of children that the track has had at this node.
     children_max: u64,
-    /// Bytes sent to all children in the current second, and in the busiest one.
+    /// Bytes sent to all children in the current second.
     sent: u64,
+    /// The greatest value of `sent` so far.
     sent_max: u64,
 }
 
@@ -49,7 +51,7 @@ impl Pace {
             // The first second begins with the first object.
             None if carried.arrived == 0 => {}
             _ => {
-                if self.seconds.len() == SECONDS {
+                if self.seconds.len() == RATE_WINDOW_SECONDS {
                     self.seconds.pop_front();
                 }
                 self.seconds.push_back((since, carried.arrived));

@@ -1,12 +1,12 @@
 //! The prober: sends one [`Train`] at a time, for one of two purposes.
 //!
-//! *Capacity.* Before children are sent to a node, the node measures its uplink. Otherwise a node that can feed nobody would be
-//! found out only after it had children, which would fall behind meanwhile.
+//! *Capacity.* Before children are sent to a node, the node measures its uplink. Otherwise an uplink that is too slow would be
+//! noticed only after the children had fallen behind.
 //!
-//! *Headroom.* Some children lag. Their own links may be slow, or a link between sites; but TCP also lets a few connections
-//! starve on an uplink that is just full. A train to another peer tells these causes apart.
+//! *Headroom.* Some children lag. The cause may be their own links or a link between sites. But TCP also lets a few connections
+//! starve on an uplink that is barely full. A train to another peer tells these causes apart.
 //!
-//! The peer's own link may be slow too, so a poor result is tried again with a second peer.
+//! The probed peer may itself have a slow link, so after a poor result a second peer is probed.
 
 use std::time::{Duration, Instant};
 
@@ -24,15 +24,15 @@ pub(super) const PEERS_MAX: usize = 2;
 const GOOD_RATE_FRACTION: f64 = 0.8;
 /// An uplink has room if a train exceeds this fraction of its traffic, or the traffic of this many children, whichever is less:
 /// a child's link may be far slower than the uplink. Both values come from the case `class` of `e2e links`.
-const ROOM: f64 = 0.2;
+const ROOM_FRACTION: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
-/// If several children are late and the train is queued for this long, the threshold is multiplied by this factor: a train can
-/// displace other connections and take a third of a full link.
+/// If several children are late and the train is queued for this long, the threshold for room is multiplied by
+/// `CROWDED_FACTOR`. A train can displace other connections and take a third of a full link.
 const CROWDED_QUEUE_DELAY: Duration = Duration::from_millis(8);
 const CROWDED_FACTOR: u64 = 3;
 /// The train must also be this many times as fast as a late child. On a full uplink both would be about equal.
 const LATE_CHILD_FACTOR: f64 = 1.5;
-/// First and longest pause between probes while their reason lasts.
+/// Initial and maximum backoff between probes that are repeated for the same reason.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
 /// The question that a probe answers.
@@ -69,7 +69,7 @@ impl Purpose {
             Self::Capacity(expected) => return train.rate() as f64 >= GOOD_RATE_FRACTION * *expected as f64,
             Self::Headroom(laggards) => laggards,
         };
-        let room = laggards.out as f64 * ROOM.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
+        let room = laggards.out as f64 * ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
         let is_crowded = laggards.late.len() > 1 && train.queued() >= CROWDED_QUEUE_DELAY;
         let room = room as u64 * if is_crowded { CROWDED_FACTOR } else { 1 };
         train.rate() > room.max((LATE_CHILD_FACTOR * laggards.each as f64) as u64)
@@ -94,12 +94,12 @@ pub(super) struct Prober {
     room: Option<(Instant, bool)>,
     pause: Backoff,
     /// The end of the pause after a capacity probe.
-    measures_from: Option<Instant>,
+    next_capacity_probe: Option<Instant>,
 }
 
 impl Default for Prober {
     fn default() -> Self {
-        Self { probe: None, room: None, pause: Backoff::new(PAUSE), measures_from: None }
+        Self { probe: None, room: None, pause: Backoff::new(PAUSE), next_capacity_probe: None }
     }
 }
 
@@ -118,10 +118,10 @@ impl Prober {
 
     /// Whether a capacity probe may begin.
     pub(super) fn may_measure(&self, now: Instant) -> bool {
-        self.is_idle() && self.measures_from.is_none_or(|at| now >= at)
+        self.is_idle() && self.next_capacity_probe.is_none_or(|at| now >= at)
     }
 
-    /// The time at which the current train is over at the latest.
+    /// The deadline of the current train.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.probe.as_ref().map(|probe| probe.train.deadline())
     }
@@ -146,7 +146,7 @@ impl Prober {
     }
 
     /// Cancels a running headroom probe, because no child is late any more.
-    pub(super) fn on_calm(&mut self, now: Instant) {
+    pub(super) fn on_no_lag(&mut self, now: Instant) {
         self.probe.take_if(|probe| matches!(probe.purpose, Purpose::Headroom(_)));
         if self.room.take_if(|(until, _)| now >= *until + PAUSE.0).is_some() {
             self.pause.reset();
@@ -180,7 +180,7 @@ impl Prober {
 
     fn note(&mut self, now: Instant, outcome: Outcome) {
         match outcome {
-            Outcome::Rate(0) => self.measures_from = Some(now + PAUSE.1),
+            Outcome::Rate(0) => self.next_capacity_probe = Some(now + PAUSE.1),
             Outcome::Rate(_) => {}
             Outcome::Room | Outcome::Full(_) => {
                 self.room = Some((now + self.pause.wait(), outcome == Outcome::Room));
@@ -244,7 +244,7 @@ mod tests {
         let (mut prober, mut rng, now) = (Prober::default(), fastrand::Rng::with_seed(1), Instant::now());
         prober.begin(now, Purpose::Headroom(laggards(1, 20)), vec![peer(1), peer(2)], &mut rng);
         assert_eq!(prober.room(now), Room::Probing);
-        prober.on_calm(now);
+        prober.on_no_lag(now);
         assert_eq!((prober.step(now + PAUSE.0, &mut rng), prober.room(now)), (None, Room::Unknown));
     }
 

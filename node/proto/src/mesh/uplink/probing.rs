@@ -8,8 +8,9 @@ use banyan_tree::{Load, State, Tree};
 use super::{
     estimate::Source,
     gauge::Laggards,
+    is_uplink_limited,
     prober::{Outcome, Purpose},
-    shape, strains,
+    shape,
 };
 use crate::mesh::{Mesh, message::Probed};
 
@@ -17,24 +18,25 @@ use crate::mesh::{Mesh, message::Probed};
 const EXPECTED_CHILDREN: u64 = 8;
 /// Safety factor on a probed rate.
 const SAFETY_FACTOR: f64 = 0.95;
-/// Time for which a probed estimate is compared with those that other nodes make at the same time.
+/// After a probe, its estimate is compared with the other nodes' estimates for this long.
 const COMPARED_FOR: Duration = Duration::from_secs(10);
-/// Delay from the end of the last heavy track to the closing probe. Each node adds random jitter of up to the same length.
-const CLOSING_AFTER: Duration = Duration::from_millis(1_500);
+/// Delay from the end of the last heavy track to the final probe. Each node adds random jitter of up to the same length.
+const FINAL_PROBE_DELAY: Duration = Duration::from_millis(1_500);
 
 impl Mesh {
-    /// Probes the capacity if a track needs an estimate that is missing or doubtful. `crowding`: paced tracks may be slowing an
-    /// unpaced one, so all of them need it.
+    /// Probes the capacity if a track needs an estimate that is missing or doubtful. `crowding` says that paced tracks may be
+    /// slowing an unpaced track; all paced tracks then need the estimate.
     pub(super) fn probe_if_due(&mut self, now: Instant, crowding: bool) {
         let own = self.uplink();
         // The origin measures its uplink by its children, so it probes only to recheck an estimate.
         let trees = self.trees.values().filter(|tree| tree.state() != State::Origin || own.is_some() || crowding);
         let loads = trees.map(Tree::load).filter(|load| load.rate > 0 && !load.takes_all() && !load.is_light());
-        let needy = loads.filter(|load| crowding || strains(load) || strains(&Load { uplink: own, ..*load }));
+        let needy = loads
+            .filter(|load| crowding || is_uplink_limited(load) || is_uplink_limited(&Load { uplink: own, ..*load }));
         let Some((rate, inherited)) = needy.map(|load| (load.rate, load.uplink)).max() else { return };
         let Self { uplink, rng, slots, .. } = self;
-        let wait = *uplink.closing_wait.get_or_insert_with(|| CLOSING_AFTER.mul_f64(1.0 + rng.f64()));
-        uplink.closing_at = (own.is_some() && !uplink.capacity.is_confirmed()).then_some(now + wait);
+        let wait = *uplink.final_probe_delay.get_or_insert_with(|| FINAL_PROBE_DELAY.mul_f64(1.0 + rng.f64()));
+        uplink.final_probe_at = (own.is_some() && !uplink.capacity.is_confirmed()).then_some(now + wait);
         if slots.capacity() > 0 && uplink.prober.may_measure(now) && uplink.capacity.is_due(now, inherited) {
             let expected = uplink.capacity.begin_probe(inherited).or(inherited);
             self.probe_capacity(now, expected.unwrap_or(EXPECTED_CHILDREN.saturating_mul(rate)));
@@ -46,7 +48,7 @@ impl Mesh {
     fn probe_capacity(&mut self, now: Instant, expected: u64) {
         let family: Vec<PeerId> = self.trees.values().flat_map(Tree::link_peers).collect();
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
-        // A train measures a slow peer's link instead of this one, and delays that peer's tracks.
+        // A train to a slow peer would measure that peer's link instead of this uplink, and would delay that peer's tracks.
         let is_slow =
             |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < expected / 2);
         peers.sort_by_cached_key(|peer| (self.seems_far(peer), is_slow(peer), family.contains(peer), *peer < self.me));
@@ -79,7 +81,7 @@ impl Mesh {
     pub(in crate::mesh) fn on_uplink_timeout(&mut self, now: Instant) {
         self.step_prober(now);
         // The links are idle now, so this probe is exact and disturbs nobody. The next publication begins with its result.
-        if self.uplink.closing_at.take_if(|at| *at <= now).is_some()
+        if self.uplink.final_probe_at.take_if(|at| *at <= now).is_some()
             && self.uplink.prober.may_measure(now)
             && let Some(expected) = self.uplink.capacity.begin_probe(None)
         {
@@ -90,9 +92,9 @@ impl Mesh {
     fn step_prober(&mut self, now: Instant) {
         match self.uplink.prober.step(now, &mut self.rng) {
             Some(Outcome::Rate(rate)) => {
-                let total = ((rate + self.uplink.gauge.beside_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
+                let total = ((rate + self.uplink.gauge.traffic_during_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
                 // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
-                let total = total.max(self.uplink.gauge.beside_unpaced(now));
+                let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now));
                 self.update_estimate(now, total, Source::Probed);
             }
             Some(Outcome::Full(rate)) => self.update_estimate(now, rate, Source::Saturated),

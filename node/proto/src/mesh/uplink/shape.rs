@@ -16,7 +16,7 @@ pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u6
 /// The uplink estimate to use for a track of `rate`. A probe that shares a link with a heavy track may measure only half of the
 /// link, or too much because of buffers. For a heavy track that could leave the node without children, so the mesh's `usual`
 /// estimate replaces the `probed` one. `usual` may be too low while few nodes have an estimate, so it replaces a greater
-/// `probed` only if that would admit a second child.
+/// `probed` only if `probed` would admit a second child.
 pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
     let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
     let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
@@ -28,13 +28,14 @@ pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
 /// The followers of a track, as far as its tree's shape depends on them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Followers {
-    /// The number of followers that can feed a child, and of the others.
+    /// The number of followers that can feed a child.
     feeders: usize,
+    /// The number of followers that cannot feed a child.
     leaves: usize,
     /// Whether a follower runs the first release, which knows no stripes.
-    has_old: bool,
+    has_legacy: bool,
     /// The number of feeders with too few slots to lend stripes in addition to feeding a child.
-    small: usize,
+    small_feeders: usize,
     /// See [`usual_uplink`].
     pub(super) uplink: Option<u64>,
     max_depth: usize,
@@ -48,11 +49,11 @@ impl Followers {
         for row in table.iter_live().filter(follows) {
             if row.capacity > 0 && row.uplink.is_none_or(|own| load.fits_alone(corrected(own, uplink, load.rate))) {
                 followers.feeders += 1;
-                followers.small += usize::from(row.capacity <= LENDER_SLOTS);
+                followers.small_feeders += usize::from(row.capacity <= LENDER_SLOTS);
             } else {
                 followers.leaves += 1;
             }
-            followers.has_old |= row.more.is_none();
+            followers.has_legacy |= row.more.is_none();
         }
         followers
     }
@@ -66,7 +67,7 @@ impl Followers {
     }
 
     const fn can_stripe(&self) -> bool {
-        !self.has_old && self.small <= self.feeders / 10
+        !self.has_legacy && self.small_feeders <= self.feeders / 10
     }
 
     /// The greatest number of lenders per fork with which all followers fit into the tree.
@@ -80,7 +81,7 @@ impl Followers {
     }
 
     /// For an unpaced track, returns the children per node and the lenders per fork. `before` is the current number of lenders.
-    pub(super) fn flat_out(&self, before: Option<u8>) -> (u16, Option<u8>) {
+    pub(super) fn unpaced_shape(&self, before: Option<u8>) -> (u16, Option<u8>) {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);
         }
@@ -93,7 +94,7 @@ impl Followers {
     /// The lenders that a fork needs on a track of `rate`; `None` if stripes are not needed, or do not help.
     pub(super) fn lenders(&self, rate: u64, uplink: u64, before: Option<u8>) -> Option<u8> {
         let takes = |lenders: u8| Stripes::sent(lenders, rate) as f64 / uplink as f64;
-        // Stripes stay until three children fit: a rate near the limit would rebuild the tree again and again.
+        // Keep stripes until three children fit. Otherwise a rate near the limit would rebuild the tree again and again.
         let whole = Load { rate, ..Load::default() }.fitting_into(uplink);
         let needed = before.map_or(whole < 2 && !self.fit_a_chain() && self.can_stripe(), |_| whole < 3);
         if !needed {
@@ -114,19 +115,19 @@ mod tests {
 
     #[test]
     fn a_file_goes_along_a_chain_while_that_holds_everybody() {
-        assert_eq!(followers(31, 1).flat_out(None), (1, None));
-        assert_eq!(followers(33, 0).flat_out(None), (1, Some(3)));
-        assert_eq!(followers(1000, 0).flat_out(Some(3)), (1, Some(2)));
-        assert_eq!(followers(10, 0).flat_out(Some(2)), (1, Some(2)), "nobody is moved because others have left");
-        assert_eq!(Followers { has_old: true, ..followers(33, 0) }.flat_out(None), (2, None));
-        assert_eq!(Followers { small: 33, ..followers(33, 0) }.flat_out(None), (2, None));
+        assert_eq!(followers(31, 1).unpaced_shape(None), (1, None));
+        assert_eq!(followers(33, 0).unpaced_shape(None), (1, Some(3)));
+        assert_eq!(followers(1000, 0).unpaced_shape(Some(3)), (1, Some(2)));
+        assert_eq!(followers(10, 0).unpaced_shape(Some(2)), (1, Some(2)), "nobody is moved because others have left");
+        assert_eq!(Followers { has_legacy: true, ..followers(33, 0) }.unpaced_shape(None), (2, None));
+        assert_eq!(Followers { small_feeders: 33, ..followers(33, 0) }.unpaced_shape(None), (2, None));
     }
 
     #[test]
     fn each_node_that_feeds_nobody_needs_an_end_of_the_tree() {
-        assert_eq!(followers(9, 2).flat_out(None), (1, Some(3)));
-        assert_eq!(followers(6, 5).flat_out(None), (2, None));
-        assert_eq!(followers(0, 11).flat_out(None), (11, None));
+        assert_eq!(followers(9, 2).unpaced_shape(None), (1, Some(3)));
+        assert_eq!(followers(6, 5).unpaced_shape(None), (2, None));
+        assert_eq!(followers(0, 11).unpaced_shape(None), (11, None));
     }
 
     #[test]

@@ -12,7 +12,8 @@ use banyan_tree::{Load, SHARE, SHARE_ALONE};
 
 /// How long a peer that was refused for lack of room counts as unmet demand.
 pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
-/// Initial and maximum time without lag before one child beyond the estimate is tried. A tenth of that without an own estimate.
+/// Initial and maximum time without lag before one more child is tried than the estimate allows. A node that has no estimate of
+/// its own waits only a tenth of this time.
 const EXTRA_CHILD_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
 /// Time that the rate of a new track takes to become known.
 const RATE_KNOWN_AFTER: Duration = Duration::from_secs(2);
@@ -22,8 +23,9 @@ const HEAVY_FRACTION: f64 = 0.01;
 /// Fraction of the uplink that a track below `HEAVY_FRACTION` may always use.
 const LIGHT_TRACK_FRACTION: f64 = 0.02;
 
-/// Paced tracks leave an unpaced one room to grow by this factor, but may always take this share of the uplink.
+/// Paced tracks leave enough bandwidth for an unpaced track to grow by this factor.
 const UNPACED_GROWTH: f64 = 1.5;
+/// Fraction of the uplink that paced tracks may always use, even next to an unpaced track.
 const BESIDE_UNPACED: f64 = 0.2;
 
 /// One track's demand on the uplink.
@@ -33,6 +35,7 @@ pub(super) struct Use {
     pub(super) rate: u64,
     /// Bytes a second that all children of an unpaced track get now.
     pub(super) unpaced: u64,
+    /// The number of children that are not being shed, including reservations.
     pub(super) staying: u16,
     /// The minimum number of children to keep.
     pub(super) least: u16,
@@ -57,17 +60,17 @@ pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
     unpaced > 0.0 && further > BESIDE_UNPACED * unpaced
 }
 
-/// The bytes a second of some tracks together, and the number of [`HEAVY_FRACTION`] ones.
+/// The combined demand of some tracks: their bytes a second, and how many of them reach [`HEAVY_FRACTION`].
 #[derive(Debug, Clone, Copy)]
-struct Rivals {
-    take: f64,
+struct Demand {
+    total_rate: f64,
     heavy: usize,
 }
 
-impl Rivals {
+impl Demand {
     fn of<'a>(uses: impl Iterator<Item = &'a Use> + Clone, carries: f64) -> Self {
         let heavy = uses.clone().filter(|of| of.rate as f64 >= HEAVY_FRACTION * carries).count();
-        Self { take: uses.map(|of| of.takes() as f64).sum(), heavy }
+        Self { total_rate: uses.map(|of| of.takes() as f64).sum(), heavy }
     }
 }
 
@@ -78,15 +81,22 @@ pub(super) struct Shares {
     must_cut: bool,
     /// The time of the last cut (shedding of children), and the sum of the tracks' rates at that time.
     cut: Option<(Instant, u64)>,
-    /// Extra children allowed on trial beyond the estimate because peers were refused, and when the number last grew.
-    bonus: u16,
-    bonus_at: Instant,
-    calm: Backoff,
+    /// Number of children allowed beyond the estimate, as an experiment after peers were refused.
+    extra_children: u16,
+    /// When `extra_children` last grew.
+    extra_child_at: Instant,
+    extra_child_backoff: Backoff,
 }
 
 impl Shares {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { must_cut: false, cut: None, bonus: 0, bonus_at: now, calm: Backoff::new(EXTRA_CHILD_BACKOFF) }
+        Self {
+            must_cut: false,
+            cut: None,
+            extra_children: 0,
+            extra_child_at: now,
+            extra_child_backoff: Backoff::new(EXTRA_CHILD_BACKOFF),
+        }
     }
 
     pub(super) const fn request_cut(&mut self) {
@@ -95,16 +105,16 @@ impl Shares {
 
     /// The uplink is full: withdraws the extra children, backs off, and requests a cut.
     pub(super) const fn on_full(&mut self) {
-        if std::mem::replace(&mut self.bonus, 0) > 0 {
-            self.calm.fail();
+        if std::mem::replace(&mut self.extra_children, 0) > 0 {
+            self.extra_child_backoff.fail();
         }
         self.must_cut = true;
     }
 
     /// The estimate has risen and now covers the extra children: resets their number and the backoff.
     pub(super) const fn on_raised(&mut self) {
-        self.bonus = 0;
-        self.calm.reset();
+        self.extra_children = 0;
+        self.extra_child_backoff.reset();
     }
 
     /// Returns the child limit of each track for an uplink of `estimate`, and whether this is a cut (children may be shed).
@@ -116,16 +126,19 @@ impl Shares {
         estimate: Option<u64>,
         lagged_at: Instant,
     ) -> (Vec<u16>, bool) {
-        let calm = self.calm.wait() / if estimate.is_some() { 1 } else { 10 };
-        if uses.iter().any(|of| of.wanted) && now >= lagged_at.max(self.bonus_at) + calm {
-            if self.bonus > 0 {
-                self.calm.reset();
+        let calm = self.extra_child_backoff.wait() / if estimate.is_some() { 1 } else { 10 };
+        if uses.iter().any(|of| of.wanted) && now >= lagged_at.max(self.extra_child_at) + calm {
+            if self.extra_children > 0 {
+                self.extra_child_backoff.reset();
             }
-            self.bonus =
-                if estimate.is_some() { self.bonus.saturating_add(1) } else { self.bonus.saturating_mul(2).max(1) };
-            self.bonus_at = now;
+            self.extra_children = if estimate.is_some() {
+                self.extra_children.saturating_add(1)
+            } else {
+                self.extra_children.saturating_mul(2).max(1)
+            };
+            self.extra_child_at = now;
         }
-        // Repeat a cut that was based on a new track's first, too low rate.
+        // Repeat a recent cut if the rate has risen since: the first measured rate of a new track may be too low.
         let rate: u64 = uses.iter().map(|of| of.rate).fold(0, u64::saturating_add);
         let repeated =
             self.cut.filter(|(at, before)| now < *at + RATE_KNOWN_AFTER && rate / 51 > before / 50).map(|(at, _)| at);
@@ -144,23 +157,23 @@ impl Shares {
         let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
         let room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
         let mut uses = uses.to_vec();
-        let fed = Rivals::of(uses.iter().filter(|of| of.staying > 0), carries);
-        let is_overbooked = (fed.heavy > 1 || unpaced > 0.0) && fed.take > room * SHARE_ALONE / SHARE;
-        if is_cut || is_overbooked && estimate.is_some() && self.bonus == 0 {
+        let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
+        let is_overbooked = (fed.heavy > 1 || unpaced > 0.0) && fed.total_rate > room * SHARE_ALONE / SHARE;
+        if is_cut || is_overbooked && estimate.is_some() && self.extra_children == 0 {
             cut(&mut uses, carries, room);
         }
-        let all = Rivals::of(uses.iter(), carries);
-        let live = Rivals::of(uses.iter().filter(|of| !of.reliable), carries);
+        let all = Demand::of(uses.iter(), carries);
+        let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
         let fit = |of: &Use| {
             let rivals = if of.reliable { all } else { live };
-            let others = rivals.take - of.takes() as f64;
+            let others = rivals.total_rate - of.takes() as f64;
             let part = match (of.rate as f64 >= HEAVY_FRACTION * carries, of.reliable) {
                 (false, _) => LIGHT_TRACK_FRACTION * carries,
                 (true, false) => room / live.heavy as f64,
-                (true, true) => (room - live.take) / (all.heavy - live.heavy) as f64,
+                (true, true) => (room - live.total_rate) / (all.heavy - live.heavy) as f64,
             };
             let fitting = Load::fitting(of.rate, part.max(room - others), SHARE_ALONE * carries - others);
-            fitting.saturating_add(self.bonus).max(of.staying).max(of.least)
+            fitting.saturating_add(self.extra_children).max(of.staying).max(of.least)
         };
         uses.iter().map(fit).collect()
     }
@@ -171,11 +184,11 @@ fn cut(uses: &mut [Use], carries: f64, room: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > LIGHT_TRACK_FRACTION * carries);
         let room = if has_several { room } else { SHARE_ALONE * carries };
-        if Rivals::of(uses.iter(), carries).take <= room {
+        if Demand::of(uses.iter(), carries).total_rate <= room {
             return;
         }
-        // A track's only child goes only if the uplink cannot carry it.
-        let is_over = Rivals::of(uses.iter(), carries).take > SHARE * carries;
+        // Shed a track's last child only if the uplink cannot carry it.
+        let is_over = Demand::of(uses.iter(), carries).total_rate > SHARE * carries;
         let may_lose = uses.iter_mut().filter(|of| of.rate > 0 && of.staying > of.least.max((!is_over).into()));
         let Some(of) =
             may_lose.max_by_key(|of| (of.takes() as f64 > LIGHT_TRACK_FRACTION * carries, of.reliable, of.takes()))

@@ -11,19 +11,19 @@ use crate::mesh::{
 
 /// Bytes of one probe.
 const PROBE_BYTES: usize = 32 * 1024;
-/// Probes at the start of a train that are not timed, because they fill buffers.
-const UNTIMED: u32 = 2;
+/// Number of untimed probes at the start of a train. They only fill the buffers.
+const UNTIMED_PROBES: u32 = 2;
 /// Probes sent at the start. Each response within [`GROWTH_TIME`] releases two more, so a slow path gets a short train.
 const INITIAL_PROBES: u32 = 4;
 const GROWTH_TIME: Duration = Duration::from_millis(125);
 /// The duration of the timed probes at the expected rate.
 const TIMED_DURATION: Duration = Duration::from_millis(30);
-/// Least and most timed probes.
+/// Minimum and maximum number of timed probes.
 const TIMED_MIN: u32 = 6;
 const TIMED_MAX: u32 = 24;
 /// Timeout for a train once a timed probe has been answered.
 const ANSWERED_TIMEOUT: Duration = Duration::from_millis(250);
-/// Timeout for any other train.
+/// Timeout for a train while no timed probe has been answered.
 const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The nonce bit that distinguishes train probes from a user's pings.
 const TRAIN_NONCE_BIT: u64 = 1 << 63;
@@ -35,27 +35,28 @@ pub(super) struct Train {
     nonce: u64,
     sent: Instant,
     pieces: u32,
-    /// The number of probes that may be sent, that were sent, and that were answered.
+    /// The number of probes that may be sent so far; grows with each early response.
     allowed: u32,
     issued: u32,
     answered: u32,
-    /// The answer to the last untimed probe, and the last answer so far.
-    begun: Option<Heard>,
-    last: Heard,
+    /// Time of the answer to the last untimed probe.
+    timing_start: Option<AnswerTime>,
+    /// Time of the latest answer.
+    last: AnswerTime,
 }
 
-/// The time of an answer, by this node's clock and, in milliseconds, by that of the peer.
+/// The time of an answer, by this node's clock and by the peer's clock.
 #[derive(Debug, Clone, Copy)]
-struct Heard {
-    here: Instant,
-    there: u64,
+struct AnswerTime {
+    local: Instant,
+    remote_ms: u64,
 }
 
-impl Heard {
+impl AnswerTime {
     /// The time since `then`, by whichever clock shows more: queues can compress the spacing in either direction.
     fn since(&self, then: &Self) -> Duration {
-        let there = Duration::from_millis(self.there.saturating_sub(then.there));
-        self.here.saturating_duration_since(then.here).max(there.min(UNANSWERED_TIMEOUT))
+        let remote = Duration::from_millis(self.remote_ms.saturating_sub(then.remote_ms));
+        self.local.saturating_duration_since(then.local).max(remote.min(UNANSWERED_TIMEOUT))
     }
 }
 
@@ -63,7 +64,7 @@ impl Train {
     /// A train long enough to time a path that carries `expected` bytes a second.
     pub(super) fn new(now: Instant, to: PeerId, expected: u64, rng: &mut fastrand::Rng) -> Self {
         let timed = (expected as f64 * TIMED_DURATION.as_secs_f64() / PROBE_BYTES as f64) as u32;
-        let pieces = UNTIMED + timed.clamp(TIMED_MIN, TIMED_MAX);
+        let pieces = UNTIMED_PROBES + timed.clamp(TIMED_MIN, TIMED_MAX);
         let nonce = TRAIN_NONCE_BIT | (u64::from(rng.u32(..)) << 16);
         Self {
             to,
@@ -73,8 +74,8 @@ impl Train {
             allowed: INITIAL_PROBES,
             issued: 0,
             answered: 0,
-            begun: None,
-            last: Heard { here: now, there: 0 },
+            timing_start: None,
+            last: AnswerTime { local: now, remote_ms: 0 },
         }
     }
 
@@ -92,16 +93,16 @@ impl Train {
             if now < self.sent + GROWTH_TIME {
                 self.allowed = self.pieces.min(self.allowed + 2);
             }
-            self.last = Heard { here: now, there: answer.unix_ms };
-            if self.answered == UNTIMED {
-                self.begun = Some(self.last);
+            self.last = AnswerTime { local: now, remote_ms: answer.unix_ms };
+            if self.answered == UNTIMED_PROBES {
+                self.timing_start = Some(self.last);
             }
         }
     }
 
     /// The time at which the train ends even if responses are missing.
     pub(super) fn deadline(&self) -> Instant {
-        self.sent + if self.answered > UNTIMED { ANSWERED_TIMEOUT } else { UNANSWERED_TIMEOUT }
+        self.sent + if self.answered > UNTIMED_PROBES { ANSWERED_TIMEOUT } else { UNANSWERED_TIMEOUT }
     }
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
@@ -110,9 +111,11 @@ impl Train {
 
     /// The time that the first probes spent in queues: their delay beyond what their bytes explain.
     pub(super) fn queued(&self) -> Duration {
-        let sending = Duration::from_secs_f64(f64::from(UNTIMED) * PROBE_BYTES as f64 / self.rate().max(1) as f64);
-        self.begun
-            .map_or(UNANSWERED_TIMEOUT, |begun| begun.here.saturating_duration_since(self.sent).saturating_sub(sending))
+        let sending =
+            Duration::from_secs_f64(f64::from(UNTIMED_PROBES) * PROBE_BYTES as f64 / self.rate().max(1) as f64);
+        self.timing_start.map_or(UNANSWERED_TIMEOUT, |timing_start| {
+            timing_start.local.saturating_duration_since(self.sent).saturating_sub(sending)
+        })
     }
 
     /// Bytes a second that reached the peer. The duration of the whole train bounds the rate if the answers were bunched.
@@ -120,8 +123,10 @@ impl Train {
         let per_second = |pieces: u32, took: Duration| {
             f64::from(pieces) * PROBE_BYTES as f64 / took.max(Duration::from_millis(1)).as_secs_f64()
         };
-        let most = 1.5 * per_second(self.answered, self.last.here.saturating_duration_since(self.sent));
-        self.begun.map_or(0, |begun| per_second(self.answered - UNTIMED, self.last.since(&begun)).min(most) as u64)
+        let most = 1.5 * per_second(self.answered, self.last.local.saturating_duration_since(self.sent));
+        self.timing_start.map_or(0, |timing_start| {
+            per_second(self.answered - UNTIMED_PROBES, self.last.since(&timing_start)).min(most) as u64
+        })
     }
 }
 
@@ -132,7 +137,7 @@ mod tests {
     /// A train over an uplink of `carries` bytes a second. `heard` maps the arrival of a probe to that of its answer.
     fn train(carries: f64, heard: impl Fn(Duration) -> Duration) -> Train {
         let (sent, to) = (Instant::now(), peer(1));
-        let last = Heard { here: sent, there: 0 };
+        let last = AnswerTime { local: sent, remote_ms: 0 };
         let mut train = Train {
             to,
             nonce: TRAIN_NONCE_BIT,
@@ -141,7 +146,7 @@ mod tests {
             allowed: 12,
             issued: 12,
             answered: 0,
-            begun: None,
+            timing_start: None,
             last,
         };
         for piece in 0..12_u32 {
@@ -179,12 +184,12 @@ mod tests {
             }
             count as u32
         };
-        assert_eq!([2, 200].map(Duration::from_millis).map(sent), [UNTIMED + TIMED_MAX, INITIAL_PROBES]);
+        assert_eq!([2, 200].map(Duration::from_millis).map(sent), [UNTIMED_PROBES + TIMED_MAX, INITIAL_PROBES]);
     }
 
     #[test]
     fn a_peer_that_says_nothing_is_given_up_and_tells_nothing() {
-        let train = Train { answered: 0, begun: None, ..train(1e6, |came| came) };
+        let train = Train { answered: 0, timing_start: None, ..train(1e6, |came| came) };
         assert!(!train.is_over(train.sent + UNANSWERED_TIMEOUT / 2) && train.is_over(train.sent + UNANSWERED_TIMEOUT));
         assert_eq!(train.rate(), 0);
     }

@@ -13,12 +13,13 @@ use crate::mesh::{Event, Mesh, Output, extension::Extension, sites::Notice};
 
 /// Interval between two scans of the table for an overload.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
-/// Time that a tree has to fit its uplinks, and to avoid a narrow link, before the publisher is warned.
+/// The publisher is warned once a track has overloaded the uplinks for this long.
 const OVERLOADED_FOR: Duration = Duration::from_secs(8);
+/// A narrow link is reported once a far child has lagged for this long.
 const NARROW_FOR: Duration = Duration::from_secs(4);
 /// Interval between repetitions of a warning.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// Most narrow links that are reported in that interval.
+/// Maximum number of narrow links reported in each `REPEAT_INTERVAL`.
 const NARROW_MAX: usize = 64;
 
 /// The times at which warnings are due.
@@ -32,7 +33,7 @@ pub(super) struct Warnings {
 }
 
 impl Mesh {
-    /// Reports a far child that has lagged for long to the track's origin.
+    /// Reports a narrow link to the track's origin, if the far child of `path` has lagged for long enough.
     pub(super) fn report_narrow_link(&mut self, now: Instant, path: &SlowPath) {
         if path.lasted >= NARROW_FOR {
             self.pass_narrow_link(now, path.track.clone(), [self.me, path.child], path.rate);
