@@ -206,10 +206,14 @@ impl Gauge {
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
 
-    /// Counts the children that `counts` selects; returns (lagging, all).
+    /// Counts the children that `counts` selects; returns (lagging, all). A child of several tracks counts once, and lags if
+    /// any of its tracks does: a full uplink delays only the heaviest.
     fn count_lagging(&self, counts: impl Fn(&Lag) -> bool) -> (usize, usize) {
-        let lags = self.lags.values().filter(|lag| counts(lag));
-        lags.fold((0, 0), |(lagging, all), lag| (lagging + usize::from(lag.since.is_some()), all + 1))
+        let mut children: BTreeMap<&PeerId, bool> = BTreeMap::new();
+        for ((_, child), lag) in self.lags.iter().filter(|(_, lag)| counts(lag)) {
+            *children.entry(child).or_default() |= lag.since.is_some();
+        }
+        (children.values().filter(|lags| **lags).count(), children.len())
     }
 
     /// Whether at least two children, and a third of all, lag, so that some may soon be shed.
@@ -257,7 +261,7 @@ impl Gauge {
             return Verdict::Ambiguous(laggards);
         }
         // An only child is not blamed without a probe: no sibling shows that the uplink works.
-        let has_room = room == Room::Found(true) || room != Room::Probing && self.lags.len() > 1;
+        let has_room = room == Room::Found(true) || room != Room::Probing && self.count_lagging(|_| true).1 > 1;
         let slow = self.lags.iter().filter(|(_, lag)| lag.has_lasted(now, SLOW_AFTER));
         let path = |((track, child), lag): (&(TrackName, PeerId), &Lag)| SlowPath {
             track: track.clone(),

@@ -20,12 +20,22 @@ struct Star {
     far: u8,
     room: Room,
     prior: Prior,
+    /// Whether each child also gets a light track, which never lags.
+    has_light_track: bool,
 }
 
 impl Star {
     fn new(children: usize) -> Self {
         let (now, prior) = (Instant::now(), Prior::default());
-        Self { gauge: Gauge::new(now), now, behind: vec![0.0; children], far: 0, room: Room::Unknown, prior }
+        Self {
+            gauge: Gauge::new(now),
+            now,
+            behind: vec![0.0; children],
+            far: 0,
+            room: Room::Unknown,
+            prior,
+            has_light_track: false,
+        }
     }
 
     /// Lets a live track of `need` Mbit/s flow over an uplink and `paths` of these rates. Returns the first verdict that names
@@ -48,7 +58,9 @@ impl Star {
             }
             let carried =
                 Carried { track: track("cam"), arrived: per_step(need) as u64, held: Duration::ZERO, flows, lent: 0 };
-            let traffic = Traffic { tracks: vec![carried], packages: 0 };
+            let flows = carried.flows.iter().map(|flow| Flow { bytes: 0, behind: Duration::ZERO, ..*flow }).collect();
+            let light = self.has_light_track.then(|| Carried { track: track("log"), arrived: 0, flows, ..carried });
+            let traffic = Traffic { tracks: [carried].into_iter().chain(light).collect(), packages: 0 };
             self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), |child| *child < peer(self.far));
             match self.gauge.judge(self.now, &self.prior, self.room) {
                 Verdict::Clear => {}
@@ -86,6 +98,14 @@ fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
         let Some((Verdict::Full(rate), after)) = found else { panic!("{need}: {found:?}") };
         assert!(after <= Duration::from_millis(millis) && rate.abs_diff(100 * MBIT) < 5 * MBIT, "{need}: {found:?}");
         assert_eq!(Shares::new(Instant::now()).fitting(&[uses(need, 11)], Some(rate), true), [fit], "{need}");
+    }
+}
+
+#[test]
+fn a_light_track_to_the_same_children_does_not_hide_a_full_uplink() {
+    for children in 2..=6 {
+        let found = Star { has_light_track: true, ..Star::new(children) }.run(5, 80, 100, &[]);
+        assert!(matches!(found, Some((Verdict::Full(_), _))), "{children}: {found:?}");
     }
 }
 
