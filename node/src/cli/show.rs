@@ -168,7 +168,7 @@ pub(crate) async fn events(args: Events) -> Outcome {
 }
 
 /// Prints `view` in `format`. `table` renders the human-readable form.
-pub(super) fn shown<T: View>(format: Format, view: T, table: impl FnOnce(Style, &T) -> String) -> Outcome {
+pub(super) fn print_view<T: View>(format: Format, view: T, table: impl FnOnce(Style, &T) -> String) -> Outcome {
     match format {
         Format::Table => print(&table(Style::of_stdout(), &view)),
         Format::Json => print(&document(view)),

@@ -111,8 +111,8 @@ pub(crate) struct Run {
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt)]
     pub(crate) mqtt: Option<SocketAddr>,
-    /// The password of MQTT clients on other machines, with any user name; best from the environment or a file, since others can
-    /// read a command line [default: none, and they are refused]
+    /// The password for MQTT clients on other machines; any user name works. Set it in the environment or a file, since other
+    /// users can read a command line [default: none, and such clients are refused]
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "PASSWORD", value_parser = secret)]
     pub(crate) mqtt_password: Option<Secret>,

@@ -14,14 +14,14 @@ use banyan_gossip::PeerId;
 use super::Core;
 use crate::net::{
     host::Stream,
-    library::port::{Asking, Inbox, LibraryRequest, LinkInfo, LinkReply, PeerRow, Rows},
+    library::port::{Asking, LibraryHandle, LibraryRequest, LinkInfo, LinkReply, PeerRow, Rows},
     pace::SharedPace,
 };
 
 /// The links that are kept open for the library.
 #[derive(Debug)]
 pub(super) struct LibraryLinks {
-    inbox: Option<Inbox>,
+    inbox: Option<LibraryHandle>,
     /// The peers whose links are kept open, each with its [`LinkInfo::moved`] flag.
     held: BTreeMap<PeerId, Arc<AtomicBool>>,
     /// The replies to link requests, pending until the link to the peer is up.
@@ -29,13 +29,13 @@ pub(super) struct LibraryLinks {
 }
 
 impl LibraryLinks {
-    pub(super) const fn new(inbox: Option<Inbox>) -> Self {
+    pub(super) const fn new(inbox: Option<LibraryHandle>) -> Self {
         Self { inbox, held: BTreeMap::new(), waiting: BTreeMap::new() }
     }
 
     /// The rate limit that live tracks impose on the library.
     pub(super) fn pace(&self) -> SharedPace {
-        self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), Inbox::pace)
+        self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), LibraryHandle::pace)
     }
 
     /// The peers whose links are kept open for the library.

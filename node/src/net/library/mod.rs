@@ -70,7 +70,7 @@ pub(super) use folders::Memory;
 use held::{Held, Partial};
 pub(crate) use jobs::Kind;
 use jobs::{Job, Jobs};
-use port::{Inbox, Port};
+use port::{LibraryHandle, Port};
 use root::Root;
 use serving::Serving;
 use source::Sources;
@@ -164,7 +164,7 @@ impl Library {
         (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
         accept: Accept,
-    ) -> Result<(Self, Inbox), BuildError> {
+    ) -> Result<(Self, LibraryHandle), BuildError> {
         let empty = Catalog::new(0, Vec::new()).expect("no packages are not too many");
         let state = State {
             folders: Vec::new(),
@@ -184,7 +184,7 @@ impl Library {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (asking, mut asked) = mpsc::channel(INCOMING_STREAMS_MAX);
         let pace = SharedPace::new(Instant::now());
-        let inbox = Inbox::new(asking, stop.clone(), tasks.clone(), pace.clone());
+        let inbox = LibraryHandle::new(asking, stop.clone(), tasks.clone(), pace.clone());
         let shared = Arc::new(Shared {
             me,
             port,

@@ -89,14 +89,14 @@ pub(crate) struct Asking {
 
 /// The core task's handle to the library.
 #[derive(Debug)]
-pub(crate) struct Inbox {
+pub(crate) struct LibraryHandle {
     asking: mpsc::Sender<Asking>,
     stop: CancellationToken,
     tasks: TaskTracker,
     pace: SharedPace,
 }
 
-impl Inbox {
+impl LibraryHandle {
     pub(super) const fn new(
         asking: mpsc::Sender<Asking>,
         stop: CancellationToken,
@@ -126,7 +126,7 @@ impl Inbox {
     }
 }
 
-impl Drop for Inbox {
+impl Drop for LibraryHandle {
     fn drop(&mut self) {
         self.stop.cancel();
     }

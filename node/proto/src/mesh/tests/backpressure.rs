@@ -19,8 +19,8 @@ fn rows_do_not_pile_up_in_a_stalled_link_and_the_peer_catches_up() {
         let stalled = world.order[NODES - 1];
         world.cut.insert(stalled);
         for change in 0..CHANGES {
-            for peer in world.order[..NODES - 1].to_vec() {
-                world.input(peer, Input::Addresses(vec![format!("/ip4/10.0.1.{change}/tcp/1")]));
+            for index in 0..NODES - 1 {
+                world.input(world.order[index], Input::Addresses(vec![format!("/ip4/10.0.1.{change}/tcp/1")]));
             }
             world.run(Duration::from_millis(100));
         }
