@@ -216,7 +216,7 @@ impl Gauge {
         (children.values().filter(|lags| **lags).count(), children.len())
     }
 
-    /// Whether at least two children, and a third of all, lag, so that some may soon be shed.
+    /// Whether so many children lag that some may soon be shed: at least two, and at least one in three.
     pub(super) fn has_many_lagging(&self) -> bool {
         let (lagging, children) = self.count_lagging(|_| true);
         lagging >= 2 && 3 * lagging >= children

@@ -49,8 +49,10 @@ impl Mesh {
         let family: Vec<PeerId> = self.trees.values().flat_map(Tree::link_peers).collect();
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         // A train to a slow peer would measure that peer's link instead of this uplink, and would delay that peer's tracks.
+        // Only clearly slower peers count as slow, or all nodes would send their trains to the fastest peer.
+        let slow_below = self.uplink().unwrap_or(expected) / 2;
         let is_slow =
-            |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < expected / 2);
+            |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < slow_below);
         peers.sort_by_cached_key(|peer| (self.seems_far(peer), is_slow(peer), family.contains(peer), *peer < self.me));
         self.begin_probe(now, Purpose::Capacity(expected), peers);
     }
@@ -95,7 +97,12 @@ impl Mesh {
                 let total = ((rate + self.uplink.gauge.traffic_during_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
                 // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
                 let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now));
+                let before = self.uplink();
                 self.update_estimate(now, total, Source::Probed);
+                // Two trains to one peer halve each other's rate. So the final probe is repeated until it raises nothing.
+                if before.is_some() && self.uplink() > before {
+                    self.uplink.final_probe_at = Some(now + FINAL_PROBE_DELAY.mul_f64(1.0 + self.rng.f64()));
+                }
             }
             Some(Outcome::Full(rate)) => self.update_estimate(now, rate, Source::Saturated),
             Some(Outcome::Room) | None => {}
