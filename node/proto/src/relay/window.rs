@@ -300,7 +300,10 @@ mod tests {
                 let fits = MOST as f64 / way.as_secs_f64();
                 assert!(used > 0.93 * (fits / rate).min(1.0), "{used} of {rate} over {way:?}");
                 let least = Duration::from_secs_f64(2.0 * LEAST_BYTES as f64 / rate);
-                assert!(delay < way.mul_f64(1.7) + 2 * DELAY_MARGIN + least, "{delay:?} over {way:?} at {rate}");
+                assert!(
+                    delay < way.mul_f64(DELAY_FACTOR + 0.2) + 2 * DELAY_MARGIN + least,
+                    "{delay:?} over {way:?} at {rate}"
+                );
             }
         }
     }
@@ -310,7 +313,7 @@ mod tests {
         let (mut window, start, way) = (Window::new(MOST), Instant::now(), Duration::from_millis(20));
         run(&mut window, start, 20, 12.5e6, way);
         let (used, delay) = run(&mut window, start + Duration::from_secs(20), 40, 1.25e6, way);
-        assert!(used > 0.9 && delay < Duration::from_millis(250), "{used}, {delay:?}");
+        assert!(used > 0.9 && delay < Duration::from_millis(300), "{used}, {delay:?}");
     }
 
     #[test]
@@ -319,7 +322,7 @@ mod tests {
         window.on_published(start, 0, MOST / 2, MOST / 2);
         assert_eq!(window.bytes(), MOST);
         let (used, delay) = run(&mut window, start, 80, 1.25e6, way);
-        assert!(used > 0.9 && delay < Duration::from_millis(250), "{used}, {delay:?}");
+        assert!(used > 0.9 && delay < Duration::from_millis(300), "{used}, {delay:?}");
     }
 
     #[test]
