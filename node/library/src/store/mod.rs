@@ -219,7 +219,7 @@ pub trait Store {
         Ok(None)
     }
 
-    /// Removes the group's and others' permissions that `mode` lacks from a file or folder.
+    /// Limits the group and other permissions of a file or folder to those in `mode`.
     ///
     /// # Errors
     /// It is not there, or the disk fails.

@@ -18,7 +18,7 @@ const ZSTD_WINDOW_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// The magic number of a skippable zstd frame. Parallel and seekable compressors write such frames.
 const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
 
-/// Unpacks all archives of a package into the top folder, even nested ones, and copies all other files.
+/// Unpacks a package's archives, including those in subfolders, into the top folder. Copies all other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Archives {
     /// Files that end with `.zip`.

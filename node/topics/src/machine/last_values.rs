@@ -23,7 +23,8 @@ use crate::{
 
 /// Delay before changed values go to nodes that do not get them from the log. Changes of one topic within it are merged.
 const PUSH_DELAY: Micros = 250 * MILLISECOND;
-/// Delay before the current value is resent after a superseded message, because more such messages often follow.
+/// A listener that got an outdated message gets the current value after this delay. More outdated messages often follow,
+/// and one correction then covers them all.
 const CORRECTION_DELAY: Micros = 250 * MILLISECOND;
 
 impl Topics {

@@ -64,7 +64,8 @@ pub(super) struct Want {
     pub(super) filters: Vec<Filter>,
     /// Whether all matching last values have been sent, or are being sent.
     has_values: bool,
-    /// Set if the subscription follows the log: its start number, and the first number that it still needs after a rewind.
+    /// Set if the subscription follows the log: two message numbers. The first is where the subscription began. The second is
+    /// where it continues if the stream moves back for another subscription.
     follows: Option<(u64, u64)>,
 }
 
