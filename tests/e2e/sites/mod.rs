@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// The networks of `drawn`, both ends included
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "1..30")]
     seeds: RangeInclusive<u64>,
-    /// Multiply all rates and sizes by this, for a debug build or a small machine; below 1, times are not judged
+    /// Multiply all rates by this, for a debug build or a small machine; below 1, times are not judged
     #[arg(long, value_name = "FACTOR", value_parser = parse_scale, default_value_t = 1.0)]
     scale: f64,
     /// Another binary, for every second host; then only the loss of reliable objects and packages is judged

@@ -148,7 +148,7 @@ impl Run<'_, '_> {
         let parent = |node: &Node, track| self.hosts.get(node.here(&name(track))?["parent"].as_str()?).copied();
         let belief = |(node, status): (&Node, Option<serde_json::Value>)| {
             status.map(|status| Belief {
-                site: status["site"].as_str().map(str::to_owned),
+                site: node.view("/v1/sites").ok().and_then(|sites| Some(sites["here"].as_str()?.to_owned())),
                 uplink_mbit: status["uplink_bytes_per_s"].as_f64().map(|rate| rate * 8e-6),
                 parents: (0..self.campus.plan.tracks.len()).map(|track| parent(node, track)).collect(),
             })

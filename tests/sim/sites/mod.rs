@@ -137,7 +137,7 @@ impl Plan {
         self
     }
 
-    /// The same with all rates and the size of objects multiplied by `factor`.
+    /// The plan with all rates multiplied by `factor`. Objects keep their size: their number decides the processor load.
     #[must_use]
     pub fn scaled(mut self, factor: f64) -> Self {
         let trunks = self.trunks.iter_mut().flat_map(|trunk| &mut trunk.mbit);
@@ -148,7 +148,6 @@ impl Plan {
             _ => None,
         });
         trunks.chain(hosts).chain(tracks).chain(weather).for_each(|mbit| *mbit *= factor);
-        self.object_bytes = ((self.object_bytes as f64 * factor) as usize).max(1024);
         self
     }
 
