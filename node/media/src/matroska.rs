@@ -43,7 +43,7 @@ pub(super) struct Matroska {
     is_out_of_sync: bool,
 }
 
-/// What one child of a cluster shows about whether the cluster is a start point.
+/// The evidence from one child element on whether its cluster is a start point.
 enum ClusterEvidence {
     Nothing,
     /// The cluster's first video block, and whether it is a key frame.

@@ -102,7 +102,7 @@ impl StreamConfig {
     }
 }
 
-/// What happens to sent but undelivered messages when a stream is closed.
+/// The treatment of sent but undelivered messages when a stream is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseBehavior {
     /// Queued messages are delivered before the stream closes.

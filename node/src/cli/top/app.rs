@@ -38,7 +38,7 @@ pub(super) enum Input {
     Tick,
 }
 
-/// What the caller must do after an input, besides redrawing.
+/// The action that the caller must take after an input, besides redrawing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
     /// Nothing.
