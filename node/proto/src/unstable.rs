@@ -43,3 +43,9 @@ impl<L: SharedLine> Line for Arc<L> {
     }
 }
 pub use crate::relay::allowance::Allowance;
+
+/// The whole milliseconds from `since` to `now`.
+#[must_use]
+pub fn age_ms(now: Instant, since: Instant) -> u64 {
+    now.saturating_duration_since(since).as_millis().try_into().unwrap_or(u64::MAX)
+}

@@ -93,7 +93,7 @@ impl EventLog {
     }
 
     fn ms(&self, at: Instant) -> u64 {
-        u64::try_from(at.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
+        banyan_proto::unstable::age_ms(at, self.started)
     }
 
     fn lock(&self) -> MutexGuard<'_, Past> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Mark, Mode, Track, TrackConfig, epochs::YOUNG};
+use banyan_node::relay::{Mark, Mode, Track, TrackConfig};
 
 use super::Line;
 use crate::{
@@ -46,9 +46,10 @@ impl World {
     pub(super) fn tend_awaited(&mut self, host: u32, track: &TrackName) -> Option<()> {
         let age = self.now - self.track(host, track)?.awaited_since?;
         let line = self.line(host, track)?.clone();
+        let await_max = line.lock().await_max();
         let heard = Duration::from_nanos(HEARD) + self.mesh(host)?.crowd_delay();
         if Duration::from_nanos(age) < heard
-            || (Duration::from_nanos(age) < YOUNG && self.mesh(host)?.is_awaited(track, line.epoch))
+            || (Duration::from_nanos(age) < await_max && self.mesh(host)?.is_awaited(track, line.epoch))
         {
             return None;
         }

@@ -46,8 +46,12 @@ impl Tree {
             (Some(leaf), Some(source)) if self.make_room(now, cx, leaf, from) => Ok(source),
             _ => taken,
         };
-        match taken {
-            Ok(source) => self.accept(now, cx, from, &join, source, leaf),
+        let is_surplus = taken == Err(RefuseReason::Full) && self.rescues(now, cx, from, &join) && cx.slots.take(from);
+        match self.source.filter(|_| is_surplus).map_or(taken, Ok) {
+            Ok(source) => {
+                self.accept(now, cx, from, &join, source, leaf.filter(|_| !is_surplus));
+                self.children.entry(from).and_modify(|child| child.is_surplus = is_surplus);
+            }
             Err(reason) => {
                 self.calls.mark_declined(from);
                 let entry = cx.peers.live(&from).and_then(|row| row.tracks.get(&self.track));
@@ -196,7 +200,7 @@ impl Tree {
     }
 
     /// Slots left under the origin's limit for children. Members have no such limit.
-    fn free_root_slots(&self) -> u16 {
+    pub(super) fn free_root_slots(&self) -> u16 {
         match self.part {
             Part::Idle => 0,
             Part::Member => u16::MAX,
@@ -231,6 +235,7 @@ impl Tree {
             deferred: false,
             slow_until: None,
             instead_of,
+            is_surplus: false,
             lost: join.lost.or_else(|| self.listed_parent(cx, &from).filter(|_| join.repair)),
             leased,
             last_pulse: None,

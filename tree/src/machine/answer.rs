@@ -63,6 +63,7 @@ impl Tree {
         });
         attempt.referral = referral.or(attempt.referral);
         attempt.behind += u32::from(reason == RefuseReason::Behind);
+        attempt.has_met_holder |= reason == RefuseReason::Full;
         for peer in try_instead.into_iter().rev() {
             attempt.hints.push_front(peer);
         }

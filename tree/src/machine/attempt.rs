@@ -32,6 +32,8 @@ pub(super) struct Attempt {
     pub(super) deepest: u8,
     /// The number of candidates that no longer held the needed object.
     pub(super) behind: u32,
+    /// Whether a candidate was full. Such a candidate holds the needed object, or it would have named that reason.
+    pub(super) has_met_holder: bool,
     /// Whether the stream may start at any object, because no peer holds the needed one. The gap is reported.
     pub(super) accepts_gap: bool,
     /// The reason why the last candidate failed.
@@ -158,6 +160,7 @@ impl Tree {
                 drawn: VecDeque::new(),
                 deepest,
                 behind: 0,
+                has_met_holder: false,
                 accepts_gap: false,
                 last_failure: None,
                 reported_height: 0,

@@ -24,6 +24,8 @@ pub(super) struct Child {
     pub(super) slow_until: Option<Instant>,
     /// The leaf that this child replaces. The leaf is shed once this child is fed.
     pub(super) instead_of: Option<PeerId>,
+    /// Whether the child was [rescued](super::rescue), so that a child must be shed once this one is fed.
+    pub(super) is_surplus: bool,
     /// The parent that this child had lost before it joined this node.
     pub(super) lost: Option<PeerId>,
     /// Whether the child treats a pulse as a lease, valid until the next pulse.
@@ -119,7 +121,7 @@ impl Tree {
         }
     }
 
-    pub(super) fn on_child_opened(&mut self, now: Instant, peer: PeerId, ticket: u64) {
+    pub(super) fn on_child_opened(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId, ticket: u64) {
         let Some(child) = self.children.get_mut(&peer).filter(|child| child.ticket == ticket) else {
             self.push(Output::Reject { child: peer, ticket });
             return;
@@ -128,7 +130,7 @@ impl Tree {
             return;
         }
         child.stage = Stage::Open;
-        let leaf = child.instead_of.take();
+        let (leaf, is_surplus) = (child.instead_of.take(), child.is_surplus);
         if let Some(leaf) = leaf.filter(|leaf| self.children.get(leaf).is_some_and(|child| child.shed.is_some())) {
             self.send_shed(leaf, vec![peer], ShedFor::Newcomer);
         }
@@ -136,6 +138,9 @@ impl Tree {
         self.next_pulse = self.next_pulse.filter(|_| !self.is_narrow()).or(Some(now));
         self.push(Output::Serve { child: peer, ticket });
         self.event(Event::ChildJoined { child: peer });
+        if is_surplus {
+            self.fit_children(now, cx);
+        }
     }
 
     /// Called after every step: lowers the priority of children that are shed because the uplink is full. They get only

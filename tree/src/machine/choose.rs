@@ -83,7 +83,9 @@ impl Tree {
                 return self.back_off(now, cx, reason);
             }
             // A file with a gap is useless, and a shed node is still fed while it searches.
-            let takes_no_gap = only_better || attempt.reason == MoveReason::Shed && self.load.takes_all();
+            let takes_no_gap = only_better
+                || attempt.reason == MoveReason::Shed && self.load.takes_all()
+                || self.awaits_rescue(now, attempt);
             let gives_in = attempt.behind >= BEHIND_MAX && !attempt.accepts_gap && !takes_no_gap;
             let restraint = self.restraint(now, cx);
             let confined = self.site_only_until(now, cx);

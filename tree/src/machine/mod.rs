@@ -16,6 +16,7 @@ mod leaving;
 mod moves;
 mod publication;
 mod pulses;
+mod rescue;
 mod sites;
 mod upstream;
 mod view;
@@ -38,6 +39,7 @@ use self::{
     explain::Recent,
     fork::Fork,
     moves::Moves,
+    rescue::RefusedOrphans,
     sites::Sites,
     upstream::Upstream,
     volunteer::Summons,
@@ -81,6 +83,7 @@ pub struct Tree {
     regrouping: Regrouping,
     /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
     reported_lost: Option<PeerId>,
+    refused_orphans: RefusedOrphans,
     fork: Fork,
     crowd: Crowd,
     sites: Sites,
@@ -153,6 +156,7 @@ impl Tree {
             calls: Calls::default(),
             regrouping: Regrouping::default(),
             reported_lost: None,
+            refused_orphans: RefusedOrphans::default(),
             fork: Fork::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),
@@ -231,7 +235,7 @@ impl Tree {
                 self.on_backup_lost(now, peer);
             }
             Input::Heard { peer } => self.on_heard(now, cx, peer),
-            Input::ChildOpened { peer, ticket } => self.on_child_opened(now, peer, ticket),
+            Input::ChildOpened { peer, ticket } => self.on_child_opened(now, cx, peer, ticket),
             Input::ChildClosed { peer, ticket } => self.on_child_closed(cx, peer, ticket),
             Input::ParentOpened { peer, ticket } => self.on_parent_opened(now, cx, peer, ticket),
             Input::ParentClosed { peer, ticket, .. } => self.on_parent_closed(now, cx, peer, ticket),

@@ -253,7 +253,12 @@ pub(super) fn split_into_branches(
     let mut sites: Vec<Vec<PeerId>> = sites.into_values().collect();
     // A node without slots can only be the last of a chain, so its site comes last.
     let has_leaf = |site: &[PeerId]| site.iter().any(|peer| table.live(peer).is_some_and(|row| row.capacity == 0));
-    sites.sort_by_key(|site| (has_leaf(site), std::cmp::Reverse(site.len())));
+    // Each site but the last sends the track on through its own link, which may already carry the site's own publications.
+    let publications = |site: &[PeerId]| {
+        let entries = site.iter().filter_map(|peer| table.live(peer)).flat_map(|row| row.tracks.values());
+        entries.filter(|entry| entry.role == Role::Origin).count()
+    };
+    sites.sort_by_cached_key(|site| (has_leaf(site), publications(site), std::cmp::Reverse(site.len())));
     let mut branches = vec![(Vec::new(), Vec::new()); places];
     let size = |(near, far): &&mut (Vec<PeerId>, Vec<PeerId>)| near.len() + far.len();
     for site in sites {

@@ -230,3 +230,28 @@ fn children_that_the_uplink_does_not_carry_go_to_those_that_stay() {
         assert_eq!((fed.len(), moves(&world)), (3, 9), "seed {seed}");
     }
 }
+
+#[test]
+fn an_orphan_of_a_chain_takes_no_gap_while_a_full_node_holds_its_next_object() {
+    for seed in 0..20 {
+        let mut world = star(seed, 6);
+        world.never_starving.clear();
+        world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+        world.run(s(3));
+        let at_depth = |depth| (1..=6).find(|number| world.depth(*number) == Some(depth)).expect("a chain");
+        let [late, relay, orphan] = [3, 4, 5].map(at_depth);
+        (0..=6).for_each(|number| world.input(number, Input::Ring { oldest: 0, next: 100 }));
+        // The only free place will be below a node that has joined late.
+        world.input(late, Input::Ring { oldest: 50, next: 100 });
+        world.input(orphan, Input::Ring { oldest: 0, next: 20 });
+        world.kill(relay);
+        world.run(ms(100));
+        assert!(world.run_until(s(3), |world| world.depth(orphan).is_some()), "seed {seed}");
+        assert_ne!(world.parent(orphan), Some(late), "seed {seed}");
+
+        // Once the orphan has caught up, the tree is a chain again.
+        world.input(orphan, Input::Ring { oldest: 0, next: 100 });
+        world.run(s(3));
+        assert_eq!(world.greatest_depth(), 5, "seed {seed}");
+    }
+}

@@ -81,7 +81,6 @@ pub struct Download {
     complete: bool,
     /// Whether the state has changed since requests were last planned.
     stale: bool,
-    started: Instant,
     last_tick: Instant,
     outputs: VecDeque<Output>,
 }
@@ -114,7 +113,6 @@ impl Download {
             paused: false,
             complete: false,
             stale: true,
-            started: now,
             last_tick: now,
             outputs: VecDeque::new(),
         };

@@ -22,9 +22,6 @@ const OUTSIDE_GAIN_MIN: Duration = Duration::from_secs(2);
 /// A source that delivers a piece within this time is always used, even if the rest of the job would finish sooner.
 const FAST_PIECE_TIME: Duration = Duration::from_secs(1);
 
-/// Time from the start of a download until the nodes behind a narrow link have learned their sites.
-const SITES_KNOWN_AFTER: Duration = Duration::from_secs(2);
-
 /// Consecutive stalls, each with twice the timeout, after which even pieces that only this source has are requested again.
 const STALLS_MAX: u32 = 3;
 
@@ -48,23 +45,12 @@ impl Download {
         for (peer, target) in self.room() {
             // A source is asked when a span is due, not for each piece.
             while self.sources[&peer].outstanding < target && self.sources[&peer].is_ready() {
-                if self.is_starting_slowly(now) && !self.sources[&peer].have.is_full() {
-                    break;
-                }
                 let asked = self.request_span(now, peer, target) || self.take_over(now, peer);
                 if !asked && !self.repeat(now, peer) {
                     break;
                 }
             }
         }
-    }
-
-    /// Whether the download has just begun without sites, and has requested more than arrives in [`FAST_PIECE_TIME`]. The
-    /// cause may be a narrow link that many nodes share. Each request to a peer that is fetching too would then add a copy
-    /// to that link, so such peers are not asked yet.
-    fn is_starting_slowly(&self, now: Instant) -> bool {
-        let is_slow = || self.goodput.time(self.requested_bytes).is_none_or(|time| time > FAST_PIECE_TIME);
-        self.site.is_none() && now < self.started + SITES_KNOWN_AFTER && self.requested_bytes > 0 && is_slow()
     }
 
     /// The sources that have room for more requests, each with its target of outstanding bytes. The targets are scaled

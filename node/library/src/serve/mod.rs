@@ -103,6 +103,8 @@ struct Queue {
     /// Whether the connection to the peer accepts no more data for now.
     blocked: bool,
     in_ring: bool,
+    /// The size of the peer's blocks, if it is less than [`BLOCK_BYTES`].
+    block_bytes: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -136,8 +138,8 @@ impl Queue {
         if self.blocked {
             return None;
         }
-        let request = self.requests.front_mut()?;
-        Some(request.front().map_or(0, |(_, size)| (size - request.offset).min(BLOCK_BYTES)))
+        let (most, request) = (self.block_bytes.unwrap_or(BLOCK_BYTES), self.requests.front_mut()?);
+        Some(request.front().map_or(0, |(_, size)| (size - request.offset).min(most)))
     }
 }
 
@@ -214,6 +216,14 @@ impl Serve {
         }
     }
 
+    /// Limits the blocks for `peer` to `bytes`. The limit is dropped when the peer's queue is empty.
+    #[doc(hidden)]
+    pub fn limit_blocks(&mut self, peer: PeerId, bytes: u64) {
+        if let Some(queue) = self.peers.get_mut(&peer) {
+            queue.block_bytes = u32::try_from(bytes).ok().filter(|bytes| (1..BLOCK_BYTES).contains(bytes));
+        }
+    }
+
     /// Drops the queued requests of a peer that has disconnected.
     pub fn handle_down(&mut self, peer: PeerId) {
         if let Some(queue) = self.peers.get_mut(&peer) {
@@ -246,7 +256,7 @@ impl Serve {
             return Some(Output::End { peer, request: id });
         };
         let offset = request.offset;
-        let bytes = (size - offset).min(BLOCK_BYTES);
+        let bytes = (size - offset).min(queue.block_bytes.unwrap_or(BLOCK_BYTES));
         request.offset += bytes;
         if request.offset == size {
             request.offset = 0;

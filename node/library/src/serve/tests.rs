@@ -47,6 +47,16 @@ fn pieces_come_in_order_in_blocks_and_then_the_end() {
 }
 
 #[test]
+fn a_peer_on_a_slow_link_gets_smaller_blocks() {
+    let (mut serve, package) = (Serve::default(), package(1, 40 * KIB));
+    serve.handle_request(peer(1), RequestId(0), &package, 0..1).expect("served");
+    serve.limit_blocks(peer(1), 16 * KIB);
+    let blocks: Vec<_> =
+        drain(&mut serve).into_iter().map(|(.., offset, bytes)| (offset / 1024, bytes / 1024)).collect();
+    assert_eq!(blocks, [(0, 16), (16, 16), (32, 8), (0, 0)]);
+}
+
+#[test]
 fn peers_share_the_uplink_whatever_they_ask_for() {
     let (mut serve, large, small) = (Serve::default(), package(64, 1024 * KIB), package(4096, 4 * KIB));
     for request in 0..3 {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Mesh,
     extension::Extension,
-    inquiry::{Inquiry, Statement, Statements},
+    inquiry::{Answers, Inquiry, Statement, Statements},
     parts::MESSAGE_TRACKS,
     search::has_digest,
 };
@@ -30,8 +30,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const CENSUS_LIFETIME: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent censuses at a node; also the maximum number of cached results.
 pub(super) const CENSUSES_MAX: usize = 64;
-/// Maximum number of concurrent inquiries (censuses answered by the drivers). Inquiries are counted apart from other censuses.
+/// Maximum number of concurrent inquiries (censuses answered by the drivers) in a mesh of [`BUSY_MESH`] nodes or more.
+/// Inquiries are counted apart from other censuses.
 pub(super) const INQUIRIES_MAX: usize = 256;
+/// An inquiry costs in proportion to the number of nodes. So a mesh below this size allows more, up to eight times as many.
+pub(super) const BUSY_MESH: usize = 32;
 /// Maximum number of statements (one node's answer, at most 2 KiB) in one inquiry.
 const STATEMENTS_MAX: usize = 4_096;
 /// Maximum number of statements in one message.
@@ -78,6 +81,9 @@ pub struct Returns {
     slots: BTreeMap<PeerId, u16>,
     #[serde(rename = "i", default, skip_serializing_if = "BTreeMap::is_empty")]
     statements: Statements,
+    /// Whether a node has refused the question because of its limit. That node and those behind it have not answered.
+    #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
+    is_refused: bool,
 }
 
 impl Returns {
@@ -86,6 +92,7 @@ impl Returns {
     }
 
     fn merge(&mut self, other: Self) {
+        self.is_refused |= other.is_refused;
         if self.len() + other.len() > RETURNS_MAX {
             return;
         }
@@ -105,7 +112,7 @@ impl Returns {
         let members = std::iter::from_fn(|| self.members.pop_first()).take(MESSAGE_TRACKS - places.len()).collect();
         let slots = std::iter::from_fn(|| self.slots.pop_first()).take(MESSAGE_TRACKS).collect();
         let statements = std::iter::from_fn(|| self.statements.pop_first()).take(MESSAGE_STATEMENTS).collect();
-        Self { places, members, slots, statements }
+        Self { places, members, slots, statements, is_refused: self.is_refused }
     }
 }
 
@@ -153,23 +160,10 @@ pub(super) struct Census {
     running: BTreeMap<u64, CensusState>,
     results: BTreeMap<Question, CachedResult>,
     /// Results of this node's inquiries, queued for the driver.
-    pub(super) finished_inquiries: VecDeque<(u64, Statements)>,
+    pub(super) finished_inquiries: VecDeque<(u64, Answers)>,
 }
 
 impl Census {
-    /// Whether census `id` is new to this node, and the limit for its kind of question is not reached.
-    pub(super) fn admits(&self, id: u64, question: &Question) -> bool {
-        !self.running.contains_key(&id) && self.has_room(question)
-    }
-
-    fn has_room(&self, question: &Question) -> bool {
-        let inquiries = self.running.values().filter(|state| state.is_inquiry()).count();
-        match question {
-            Question::Inquiry(inquiry) => inquiry.is_bounded() && inquiries < INQUIRIES_MAX,
-            _ => self.running.len() - inquiries < CENSUSES_MAX,
-        }
-    }
-
     pub(super) fn deadline(&self) -> Option<Instant> {
         let counts = self.results.values().map(|count| count.fresh_until + STALE_GRACE);
         self.running.values().map(CensusState::deadline).chain(counts).min()
@@ -182,6 +176,21 @@ pub(super) fn is_partial(table: &PeerTable, row: &Row) -> bool {
 }
 
 impl Mesh {
+    /// Whether census `id` is new to this node, and the limit for its kind of question is not reached.
+    pub(super) fn admits_census(&self, id: u64, question: &Question) -> bool {
+        !self.census.running.contains_key(&id) && self.has_census_room(question)
+    }
+
+    fn has_census_room(&self, question: &Question) -> bool {
+        let running = &self.census.running;
+        let inquiries = running.values().filter(|state| state.is_inquiry()).count();
+        let nodes = self.table().live_len().clamp(BUSY_MESH / 8, BUSY_MESH);
+        match question {
+            Question::Inquiry(inquiry) => inquiry.is_bounded() && inquiries < INQUIRIES_MAX * BUSY_MESH / nodes,
+            _ => running.len() - inquiries < CENSUSES_MAX,
+        }
+    }
+
     /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `question`.
     #[doc(hidden)]
     pub fn take_census(&mut self, now: Instant, question: &Question) {
@@ -195,7 +204,7 @@ impl Mesh {
             Question::Inquiry(_) => false,
         };
         let is_known = self.census.results.get(question).is_some_and(|count| now < count.fresh_until);
-        if is_needed && !is_known && !self.is_counting(question) && self.census.has_room(question) {
+        if is_needed && !is_known && !self.is_counting(question) && self.has_census_room(question) {
             let id = self.rng.u64(..);
             self.join_census(now, None, id, question.clone(), Returns::default());
         }
@@ -218,10 +227,10 @@ impl Mesh {
 
     pub(super) fn begin_inquiry(&mut self, now: Instant, id: u64, inquiry: Inquiry, own: Statement) {
         let (question, statements) = (Question::Inquiry(inquiry), Statements::from([(self.me, own)]));
-        if self.census.admits(id, &question) {
+        if self.admits_census(id, &question) {
             self.join_census(now, None, id, question, Returns { statements, ..Returns::default() });
         } else {
-            self.census.finished_inquiries.push_back((id, statements));
+            self.census.finished_inquiries.push_back((id, Answers { statements, is_refused: true }));
         }
     }
 
@@ -232,14 +241,17 @@ impl Mesh {
             Some(state) if state.pending_peers.contains(&from) => {
                 self.on_returns(now, from, id, Returns::default(), true);
             }
-            None if self.census.has_room(&question) => {
+            None if self.has_census_room(&question) => {
                 let mut own = self.own_returns(&question);
                 if let Question::Inquiry(_) = question {
                     own.statements.insert(self.me, statement);
                 }
                 self.join_census(now, Some(from), id, question, own);
             }
-            _ => self.send_extension(from, Extension::Returns(id, Returns::default(), true)),
+            known => {
+                let returns = Returns { is_refused: known.is_none(), ..Returns::default() };
+                self.send_extension(from, Extension::Returns(id, returns, true));
+            }
         }
     }
 
@@ -297,7 +309,8 @@ impl Mesh {
         state.done = complete || state.upstream.is_none();
         let Some(upstream) = state.upstream else {
             if state.is_inquiry() {
-                return self.census.finished_inquiries.push_back((id, returns.statements));
+                let Returns { statements, is_refused, .. } = returns;
+                return self.census.finished_inquiries.push_back((id, Answers { statements, is_refused }));
             }
             let question = state.question.clone();
             return self.cache_result(now, question, returns);
@@ -305,7 +318,7 @@ impl Mesh {
         loop {
             let message = returns.take_message();
             let rest = returns.len();
-            if message.len() > 0 || complete {
+            if message.len() > 0 || message.is_refused || complete {
                 self.send_extension(upstream, Extension::Returns(id, message, complete && rest == 0));
             }
             if rest == 0 {

@@ -88,6 +88,15 @@ pub struct Statement {
 /// The statements of all nodes that an inquiry has reached.
 pub type Statements = BTreeMap<PeerId, Statement>;
 
+/// The result of an inquiry.
+#[derive(Debug, Clone, Default)]
+pub struct Answers {
+    /// The statements that have arrived.
+    pub statements: Statements,
+    /// Whether a node was at its limit of inquiries. Statements are then missing, and the inquiry should be repeated.
+    pub is_refused: bool,
+}
+
 impl Inquiry {
     pub(super) const fn is_bounded(&self) -> bool {
         let subjects = match self {
@@ -118,7 +127,7 @@ impl Mesh {
 
     /// Returns the id and the result of the next finished inquiry that this node started.
     #[doc(hidden)]
-    pub fn poll_statements(&mut self) -> Option<(u64, Statements)> {
+    pub fn poll_statements(&mut self) -> Option<(u64, Answers)> {
         self.census.finished_inquiries.pop_front()
     }
 
@@ -127,7 +136,7 @@ impl Mesh {
     #[must_use]
     pub fn new_inquiry<'a>(&self, message: &'a Extension) -> Option<&'a Inquiry> {
         match message {
-            Extension::Census(id, question @ Question::Inquiry(inquiry)) if self.census.admits(*id, question) => {
+            Extension::Census(id, question @ Question::Inquiry(inquiry)) if self.admits_census(*id, question) => {
                 Some(inquiry)
             }
             _ => None,

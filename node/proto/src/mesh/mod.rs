@@ -86,7 +86,7 @@ pub mod unstable {
         census::{Question, Returns},
         extension::Extension,
         history::{Ages, History},
-        inquiry::{Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
+        inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
         sites::Notice,
         tally::{Goal, RECEIVERS_MAX, Tally},
     };

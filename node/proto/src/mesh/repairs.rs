@@ -190,7 +190,7 @@ impl RepairLog {
     /// The remembered repairs; `unix_ms` is the wall clock at the node's start.
     pub fn view(&self, unix_ms: u64, name: impl Fn(&PeerId) -> PeerName) -> Repairs {
         let repairs = self.entries.iter().map(|entry| {
-            let at_ms = u64::try_from(entry.at.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX);
+            let at_ms = crate::unstable::age_ms(entry.at, self.started);
             let found = entry.found.map(|(found, _)| found);
             let state = match (found, entry.gap) {
                 _ if entry.given_up => "given_up",

@@ -12,7 +12,7 @@ use banyan_tree::Right;
 
 use super::{
     Mesh,
-    inquiry::{Receipt, Statements, Subject},
+    inquiry::{Answers, Receipt, Subject},
 };
 use crate::views::delivery::{Delivery, Receiver, ReceiverState};
 
@@ -60,6 +60,8 @@ pub struct Tally {
     /// The number of objects, once the publication has ended.
     object_count: Option<u64>,
     overtaken: bool,
+    /// Whether a node has refused the last inquiry, so that receivers and rivals may be missing.
+    is_refused: bool,
     /// The start of the last inquiry.
     asked: Instant,
     /// When another origin last ended a publication of the track, according to the last inquiry. Transit delay can make this
@@ -109,6 +111,7 @@ impl Tally {
             entries: BTreeMap::new(),
             object_count: None,
             overtaken: false,
+            is_refused: false,
             asked: now,
             rival_ended_at: None,
             diverted_at: None,
@@ -123,9 +126,10 @@ impl Tally {
         self.asked = now;
     }
 
-    /// Updates the list from the peer table and from the `statements` of an inquiry, in which `subject` had position `index`.
-    pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), statements: &Statements) {
-        let (table, track) = (mesh.table(), &subject.track);
+    /// Updates the list from the peer table and from the `answers` to an inquiry, in which `subject` had position `index`.
+    pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), answers: &Answers) {
+        let (table, track, statements) = (mesh.table(), &subject.track, &answers.statements);
+        self.is_refused = answers.is_refused;
         self.object_count = subject.ended_ms.map(|_| subject.objects);
         let is_rival = |peer: &PeerId| *peer != mesh.me && mesh.allows(Right::Publish, track, peer);
         self.overtaken |= statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(peer));
@@ -205,6 +209,12 @@ impl Tally {
         self.moved
     }
 
+    /// Whether a node has refused the last inquiry. The list may then lack receivers and rivals.
+    #[must_use]
+    pub const fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
     /// Whether another origin has a publication that receivers prefer.
     #[must_use]
     pub const fn is_overtaken(&self) -> bool {
@@ -232,7 +242,8 @@ impl Tally {
     /// Whether every receiver has reached `goal`, given up or gone, so that further waiting is useless.
     #[must_use]
     pub fn is_settled(&self, now: Instant, goal: Goal) -> bool {
-        self.entries.values().all(|entry| entry.presence == Presence::Dead || self.is_done(now, entry, goal))
+        !self.is_refused
+            && self.entries.values().all(|entry| entry.presence == Presence::Dead || self.is_done(now, entry, goal))
     }
 
     /// The receivers that have not reached `goal`, and have not given up by themselves.

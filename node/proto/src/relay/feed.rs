@@ -136,8 +136,8 @@ impl Feed {
         }
         self.send_start_point(track, &mut send);
         // Send the stable mark only along with data: an idle track puts no pressure on any ring.
-        if bytes > 0 && track.mode() == Mode::Reliable && track.stable() > self.sent_stable {
-            self.sent_stable = track.stable();
+        if bytes > 0 && track.mode() == Mode::Reliable && track.announced_stable() > self.sent_stable {
+            self.sent_stable = track.announced_stable();
             send(Frame::Stable(self.sent_stable));
         }
         Filled { cut_off, acked: track.acked() != acked }

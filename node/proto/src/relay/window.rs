@@ -300,10 +300,7 @@ mod tests {
                 let fits = MOST as f64 / way.as_secs_f64();
                 assert!(used > 0.93 * (fits / rate).min(1.0), "{used} of {rate} over {way:?}");
                 let least = Duration::from_secs_f64(2.0 * LEAST_BYTES as f64 / rate);
-                assert!(
-                    delay < way.mul_f64(DELAY_FACTOR + 0.2) + 2 * DELAY_MARGIN + least,
-                    "{delay:?} over {way:?} at {rate}"
-                );
+                assert!(delay < way.mul_f64(2.2) + 2 * DELAY_MARGIN + least, "{delay:?} over {way:?} at {rate}");
             }
         }
     }

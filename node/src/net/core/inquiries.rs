@@ -1,13 +1,17 @@
 //! Inquiries (mesh-wide queries): starts this node's inquiries, and answers those of other nodes.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::unstable::age_ms;
 
 use super::Core;
 use crate::{
-    mesh::unstable::{Extension, Inquiry, Statement, Statements, Subject},
-    net::delivery::{age_ms, canvass::Round},
+    mesh::unstable::{Answers, Extension, Inquiry, Statement, Subject},
+    net::delivery::canvass::Round,
 };
 
 /// The longest pause between two rounds of collecting receipts is this duration times the number of live peers,
@@ -17,6 +21,24 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_
 /// Maximum number of unresponsive receivers of a publication to dial after a round. Nodes of version 0.1.0 do not
 /// forward inquiries.
 const DIALS_MAX: usize = 4;
+
+/// Maximum number of publications in [`Yielded`]. Their rivals ask about them within seconds.
+const YIELDED_MAX: usize = 256;
+
+/// This node's ended publications that another origin took over, each with its end time; the newest first.
+#[derive(Debug, Default)]
+pub(super) struct Yielded(VecDeque<(TrackName, Instant)>);
+
+impl Yielded {
+    pub(super) fn add(&mut self, track: &TrackName, ended: Instant) {
+        self.0.push_front((track.clone(), ended));
+        self.0.truncate(YIELDED_MAX);
+    }
+
+    fn end_of(&self, track: &TrackName) -> Option<Instant> {
+        self.0.iter().find(|(of, _)| of == track).map(|(_, ended)| *ended)
+    }
+}
 
 /// The purpose of an inquiry that this node started.
 #[derive(Debug)]
@@ -49,7 +71,7 @@ impl Core {
                     let age = |at: Instant| (index, age_ms(now, at));
                     statement.rival_of.extend(own.filter(|line| line.epoch >= epoch).map(|_| index));
                     let ended = own.and_then(|line| line.ended.get().copied());
-                    statement.rival_ended_ms.extend(ended.or_else(|| self.ledger.yielded_end(&subject.track)).map(age));
+                    statement.rival_ended_ms.extend(ended.or_else(|| self.yielded.end_of(&subject.track)).map(age));
                     statement.diverted_ms.extend(self.ledger.last_diverted(now, subject).map(age));
                 }
             }
@@ -78,31 +100,32 @@ impl Core {
         let now = Instant::now();
         let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();
         if round.skip_if_large && self.mesh.is_crowd() {
-            self.tally(now, &round, &subjects, &Statements::new());
+            self.tally(now, &round, &subjects, &Answers::default());
             let _ = round.reply.send(None);
         } else {
             self.inquire(now, Inquiry::Receipts(subjects.clone()), Some(Purpose::Canvass(round, subjects)));
         }
     }
 
-    /// Updates each publication's list of receivers with the responses in `statements`.
-    fn tally(&self, now: Instant, round: &Round, subjects: &[Subject], statements: &Statements) {
+    /// Updates each publication's list of receivers with `answers`.
+    fn tally(&self, now: Instant, round: &Round, subjects: &[Subject], answers: &Answers) {
         for (watch, subject) in round.watches.iter().zip((0..).zip(subjects)) {
-            watch.tally().update(now, &self.mesh, subject, statements);
+            watch.tally().update(now, &self.mesh, subject, answers);
         }
     }
 
     /// Handles the answers to one of this node's finished inquiries. Returns `false` if none has finished.
     pub(super) fn handle_finished_inquiry(&mut self) -> bool {
-        let Some((id, statements)) = self.mesh.poll_statements() else { return false };
+        let Some((id, answers)) = self.mesh.poll_statements() else { return false };
         let now = Instant::now();
+        let statements = &answers.statements;
         if statements.len() >= crate::mesh::unstable::RECEIVERS_MAX {
             tracing::warn!(answers = statements.len(), "an inquiry has reached its limit: further nodes are not heard");
         }
         match self.inquiries.remove(&id) {
             // Ignore a round whose caller has gone: its answers may be older than those already recorded.
             Some(Purpose::Canvass(round, subjects)) if !round.reply.is_closed() => {
-                self.tally(now, &round, &subjects, &statements);
+                self.tally(now, &round, &subjects, &answers);
                 for watch in &round.watches {
                     let tally = watch.tally();
                     let unlinked = tally.silent().filter(|peer| !self.links.contains_key(peer));
@@ -111,9 +134,24 @@ impl Core {
                 let peers = u32::try_from(self.mesh.table().live_len()).unwrap_or(u32::MAX);
                 let _ = round.reply.send(Some(PAUSE_PER_PEER.saturating_mul(peers).clamp(PAUSE.0, PAUSE.1)));
             }
-            Some(Purpose::Newest(tracks)) => self.on_newest_found(now, tracks, &statements),
+            Some(Purpose::Newest(tracks)) => self.on_newest_found(now, tracks, statements),
             Some(Purpose::Canvass(..)) | None => {}
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_yielded_publications_are_remembered() {
+        let (mut yielded, start) = (Yielded::default(), Instant::now());
+        let track = |n: usize| TrackName::new(&format!("t{n}")).expect("valid");
+        (0..YIELDED_MAX).for_each(|n| yielded.add(&track(n), start));
+        let later = start + Duration::from_secs(1);
+        yielded.add(&track(2), later);
+        assert_eq!([0, 1, 2].map(|n| yielded.end_of(&track(n))), [None, Some(start), Some(later)]);
     }
 }

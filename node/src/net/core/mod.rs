@@ -249,6 +249,7 @@ pub(crate) struct Core {
     pending_censuses: Vec<(Question, oneshot::Sender<()>)>,
     /// This node's pending inquiries, by id.
     inquiries: BTreeMap<u64, inquiries::Purpose>,
+    yielded: inquiries::Yielded,
     ledger: Arc<Ledger>,
     retained: Retained,
     user_events: UserEvents,
@@ -333,6 +334,7 @@ pub(crate) async fn run(parts: Parts) {
         probes: Probes::default(),
         pending_censuses: Vec::new(),
         inquiries: BTreeMap::new(),
+        yielded: inquiries::Yielded::default(),
         ledger: Arc::default(),
         retained: Retained::default(),
         user_events,

@@ -7,13 +7,13 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_proto::unstable::age_ms;
 use futures::future::try_join_all;
 use tokio::{
     sync::{mpsc, oneshot},
     time::sleep,
 };
 
-use super::age_ms;
 use crate::{
     mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
     net::{core::FromTask, line::Line, system::lock, types::NodeError},
@@ -97,7 +97,8 @@ impl Watch {
     fn is_over(&self, now: Instant, begun: Instant, wait: Wait) -> bool {
         let patience = if self.is_overtaken() { wait.patience.min(RIVAL_PATIENCE) } else { wait.patience };
         let tally = self.tally();
-        tally.is_settled(now, wait.goal) || now.saturating_duration_since(tally.moved().max(begun)) >= patience
+        let is_stalled = !tally.is_refused() && now.saturating_duration_since(tally.moved().max(begun)) >= patience;
+        tally.is_settled(now, wait.goal) || is_stalled
     }
 }
 

@@ -23,8 +23,6 @@ use crate::{
 
 /// Maximum number of records of finished subscriptions, about 100 bytes each. Beyond it, the oldest is evicted.
 const RECORDS_MAX: usize = 4_096;
-/// Maximum number of remembered publications that another origin took over. That origin asks about them within seconds.
-const YIELDED_MAX: usize = 256;
 /// How long a stopping node waits for an origin to ask for its receipt, and then for the answer to be sent.
 const INQUIRY_WAIT: Duration = Duration::from_secs(3);
 const ANSWER_WAIT: Duration = Duration::from_millis(400);
@@ -38,8 +36,6 @@ struct LedgerState {
     next_id: u64,
     open: BTreeMap<u64, Reading>,
     records: VecDeque<Record>,
-    /// This node's publications that another origin took over, each with its end time. At most [`YIELDED_MAX`], newest first.
-    yielded: VecDeque<(TrackName, Instant)>,
 }
 
 /// A subscriber that reads a publication, or waits for one.
@@ -142,18 +138,6 @@ impl Ledger {
             .filter(|(account, joined, _)| !readers.contains(account) && ended.is_none_or(|at| *joined <= at))
             .map(|(_, _, closed)| closed)
             .max()
-    }
-
-    /// Records that another origin has taken over `track` from this node. This node's publication had ended at `ended`.
-    pub(crate) fn note_yielded(&self, track: &TrackName, ended: Instant) {
-        let yielded = &mut lock(&self.0).yielded;
-        yielded.push_front((track.clone(), ended));
-        yielded.truncate(YIELDED_MAX);
-    }
-
-    /// The end time of this node's last publication of `track` that another origin took over.
-    pub(crate) fn yielded_end(&self, track: &TrackName) -> Option<Instant> {
-        lock(&self.0).yielded.iter().find(|(of, _)| of == track).map(|(_, ended)| *ended)
     }
 
     /// Whether an origin is about to ask for a receipt.

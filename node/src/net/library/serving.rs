@@ -32,7 +32,7 @@ use crate::{
         download::RequestId,
         manifest::{Manifest, PackageId},
         piece::Piece,
-        serve::{BLOCK_BYTES, Output, Refused, Serve},
+        serve::{Output, Refused, Serve},
         store::Store,
         wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
     },
@@ -41,6 +41,8 @@ use crate::{
 
 /// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes three times this much memory.
 const BATCH_BYTES: u64 = 512 * 1024;
+/// The first and the least size of a batch. A block is no larger than a batch, so a peer on a slow link sees steady progress.
+const BATCH_BYTES_MIN: u64 = 16 * 1024;
 /// Target time for writing a batch. The batch size shrinks if a write takes longer, and grows if it takes less than a
 /// quarter of this. Batches are kept short because data in flight cannot be cancelled.
 const BATCH_TIME: Duration = Duration::from_millis(100);
@@ -101,7 +103,7 @@ struct SendQueue {
 
 impl Default for SendQueue {
     fn default() -> Self {
-        Self { parts: VecDeque::new(), bytes: 0, batch_bytes: BLOCK_BYTES.into() }
+        Self { parts: VecDeque::new(), bytes: 0, batch_bytes: BATCH_BYTES_MIN }
     }
 }
 
@@ -114,7 +116,7 @@ impl SendQueue {
     fn on_written(&mut self, bytes: u64, time: Duration) {
         self.bytes -= bytes;
         if time > BATCH_TIME {
-            self.batch_bytes = (self.batch_bytes / 2).max(BLOCK_BYTES.into());
+            self.batch_bytes = (self.batch_bytes / 2).max(BATCH_BYTES_MIN);
         } else if bytes >= self.batch_bytes && time < BATCH_TIME / 4 {
             self.batch_bytes = (self.batch_bytes * 2).min(BATCH_BYTES);
         }
@@ -308,7 +310,10 @@ impl Shared {
         let refused = if busy {
             Err(Refused::Busy(Duration::from_millis(500)))
         } else {
-            lock(&self.serving.serve).handle_request(session.peer, RequestId(id), held.manifest(), pieces)
+            let mut serve = lock(&self.serving.serve);
+            let result = serve.handle_request(session.peer, RequestId(id), held.manifest(), pieces);
+            serve.limit_blocks(session.peer, lock(&session.send_queue).batch_bytes);
+            result
         };
         match refused {
             Ok(()) => {}
@@ -457,10 +462,13 @@ impl Shared {
                 self.buffers.give(out.bytes);
                 let mut send_queue = lock(&session.send_queue);
                 send_queue.on_written(bytes, begun.elapsed());
-                let room = send_queue.has_room();
+                let (room, batch_bytes) = (send_queue.has_room(), send_queue.batch_bytes);
                 drop(send_queue);
                 if room {
-                    lock(&self.serving.serve).handle_ready(session.peer, true);
+                    let mut serve = lock(&self.serving.serve);
+                    serve.limit_blocks(session.peer, batch_bytes);
+                    serve.handle_ready(session.peer, true);
+                    drop(serve);
                     self.schedule();
                 }
             }

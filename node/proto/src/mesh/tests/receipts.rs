@@ -9,8 +9,8 @@ use crate::{
     mesh::{
         Input,
         budget::ENTRIES_MAX,
-        census::{INQUIRIES_MAX, Question},
-        unstable::{Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
+        census::{BUSY_MESH, INQUIRIES_MAX, Question},
+        unstable::{Answers, Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
     },
     relay::Terms,
     views::delivery::ReceiverState,
@@ -30,8 +30,8 @@ impl World {
         self.collect();
         self.run(Duration::from_millis(1_600));
         let (now, mesh) = (self.now, self.mesh(0));
-        let (_, statements) = mesh.poll_statements().expect("an inquiry ends in time");
-        tally.update(now, mesh, (0, subject), &statements);
+        let (_, answers) = mesh.poll_statements().expect("an inquiry ends in time");
+        tally.update(now, mesh, (0, subject), &answers);
     }
 
     fn state(&mut self, node: usize, open: bool, consumed: u64) {
@@ -96,14 +96,15 @@ fn a_publication_has_lost_to_a_rival_only_if_both_ran_together_and_a_subscriber_
         let reader =
             Statement { diverted_ms: diverted.map(|ms| (0, ms)).into_iter().collect(), ..Statement::default() };
         let mut tally = Tally::new(now);
-        tally.update(now, world.mesh(0), (0, &subject(Some(2))), &[(peers[origin], rival), (peers[2], reader)].into());
+        let answers = Answers { statements: [(peers[origin], rival), (peers[2], reader)].into(), is_refused: false };
+        tally.update(now, world.mesh(0), (0, &subject(Some(2))), &answers);
         assert_eq!(tally.has_lost_to_rival(begun), has_lost, "{origin} {ended} {diverted:?}");
     }
 }
 
 #[test]
 fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
-    let mut world = World::new(3, |_| {});
+    let mut world = World::new(BUSY_MESH, |_| {});
     world.run(Duration::from_secs(10));
     let (from, now) = (world.order[1], world.now);
     let mesh = world.mesh(0);
@@ -115,6 +116,31 @@ fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
     assert!(!is_passed_on(0, receipts(SUBJECTS_MAX + 1)));
     assert_eq!((0..=INQUIRIES_MAX).filter(|id| is_passed_on(*id, receipts(SUBJECTS_MAX))).count(), INQUIRIES_MAX);
     assert!(is_passed_on(INQUIRIES_MAX, Question::Tracks));
+}
+
+#[test]
+fn a_tally_is_unsettled_while_any_node_refuses_the_inquiry() {
+    for busy in 0..3 {
+        let mut world = World::new(3, |_| {});
+        world.run(Duration::from_secs(10));
+        let now = world.now;
+        let mesh = world.mesh(busy);
+        // Only the busy node hears of these.
+        for _ in 0..8 * INQUIRIES_MAX {
+            mesh.inquire(now, Inquiry::Newest(vec![track()]), Statement::default());
+        }
+        while mesh.poll_extension().is_some() {}
+        let mut tally = Tally::new(now);
+        let id = world.mesh(0).inquire(now, Inquiry::Receipts(vec![subject(Some(1))]), Statement::default());
+        world.collect();
+        world.run(Duration::from_secs(4));
+        let (now, mesh) = (world.now, world.mesh(0));
+        let results: BTreeMap<_, _> = std::iter::from_fn(|| mesh.poll_statements()).collect();
+        tally.update(now, mesh, (0, &subject(Some(1))), &results[&id]);
+        assert!(!tally.is_settled(now, Goal::Begun), "node {busy} has refused");
+        world.canvass(&mut tally, &subject(Some(1)));
+        assert!(tally.is_settled(world.now, Goal::Begun), "node {busy} has room again");
+    }
 }
 
 #[test]

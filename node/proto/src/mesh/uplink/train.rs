@@ -13,10 +13,10 @@ use crate::mesh::{
 const PROBE_BYTES: usize = 32 * 1024;
 /// Number of untimed probes at the start of a train. They only fill the buffers.
 const UNTIMED_PROBES: u32 = 2;
-/// Probes sent at the start. Each response within [`GROWTH_TIME`] releases two more, so a slow path gets a short train.
+/// Probes sent at the start. Each response within [`GROWTH_TIME`] releases more, so a slow path gets a short train.
 const INITIAL_PROBES: u32 = 4;
 const GROWTH_TIME: Duration = Duration::from_millis(125);
-/// The duration of the timed probes at the expected rate.
+/// The duration of the timed probes at the expected rate. Also the longest queue that a growing train may build.
 const TIMED_DURATION: Duration = Duration::from_millis(30);
 /// Minimum and maximum number of timed probes.
 const TIMED_MIN: u32 = 6;
@@ -88,10 +88,12 @@ impl Train {
 
     pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
         // Responses arrive in order, since they share a stream.
-        if from == self.to && answer.nonce == self.nonce + u64::from(self.answered) {
+        if from == self.to && self.answered < self.issued && answer.nonce == self.nonce + u64::from(self.answered) {
             self.answered += 1;
             if now < self.sent + GROWTH_TIME {
-                self.allowed = self.pieces.min(self.allowed + 2);
+                // Tracks wait behind the queue, so it grows only while it is short.
+                let queue = now.saturating_duration_since(self.last.local) * (self.allowed - self.answered);
+                self.allowed = self.pieces.min(self.allowed + if queue < TIMED_DURATION { 2 } else { 1 });
             }
             self.last = AnswerTime { local: now, remote_ms: answer.unix_ms };
             if self.answered == UNTIMED_PROBES {
@@ -171,20 +173,22 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_path_gets_a_short_train() {
+    fn a_slow_path_gets_a_short_train_and_a_short_queue() {
+        // Returns the number of probes, and the most that were on their way at once.
         let sent = |each: Duration| {
             let (start, mut rng) = (Instant::now(), fastrand::Rng::with_seed(1));
             let mut train = Train::new(start, peer(1), u64::from(u32::MAX), &mut rng);
-            let mut count = train.take_probes().count();
+            let (mut count, mut queued) = (train.take_probes().count(), 0);
             while train.answered < train.issued {
                 let nonce = train.nonce + u64::from(train.answered);
                 let answer = Probed { nonce, unix_ms: 0, version: String::new(), reached: Vec::new() };
                 train.on_answer(start + each * (train.answered + 1), peer(1), &answer);
                 count += train.take_probes().count();
+                queued = queued.max(train.issued - train.answered);
             }
-            count as u32
+            (count as u32, queued)
         };
-        assert_eq!([2, 200].map(Duration::from_millis).map(sent), [UNTIMED_PROBES + TIMED_MAX, INITIAL_PROBES]);
+        assert_eq!([2, 13, 200].map(Duration::from_millis).map(sent), [(26, 15), (13, 4), (4, 3)]);
     }
 
     #[test]

@@ -99,6 +99,24 @@ fn the_first_object_is_there_until_nobody_is_awaited_any_more() {
 }
 
 #[test]
+fn a_relay_that_joins_while_a_subscriber_is_awaited_gets_and_keeps_the_first_object() {
+    let now = Instant::now();
+    let mut origin = Track::new_origin(small_config(), Mode::Reliable);
+    origin.set_awaited(true);
+    (0..3).for_each(|id| assert_eq!(origin.publish(now, &object(id, 10)), id));
+    assert_eq!(origin.stable(), 3);
+    let mut feed = Feed::new(now, &mut origin, 1, Start::Stable);
+    let (mut relay, mut pull) = (Track::new(small_config(), Mode::Reliable, 0), Pull::new(0));
+    flow(now, &mut origin, &mut feed, &mut relay, &mut pull);
+    assert_eq!((relay.ring().oldest(), relay.ring().newest(), relay.stable()), (0, 3, 0));
+
+    origin.set_awaited(false);
+    origin.publish(now, &object(3, 10));
+    flow(now, &mut origin, &mut feed, &mut relay, &mut pull);
+    assert_eq!(relay.stable(), 3);
+}
+
+#[test]
 fn a_publisher_stays_within_the_first_window_until_a_child_comes_or_the_wait_is_over() {
     let now = Instant::now();
     for comes in [true, false] {

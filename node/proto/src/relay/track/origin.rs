@@ -1,9 +1,10 @@
 //! The publisher's side of a track: what may be published, and how it ends.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Mode, Track};
 use crate::relay::{
+    epochs::YOUNG,
     marks::Mark,
     seal::{Group, TAIL_BYTES_MAX},
     window::FIRST_BYTES,
@@ -109,6 +110,20 @@ impl Track {
     pub fn set_awaited(&mut self, awaited: bool) {
         self.awaited = awaited;
         self.update_retention(self.acked());
+    }
+
+    /// The age of the publication up to which this node may [await](Track::set_awaited) subscribers. The origin of a reliable
+    /// track waits as long as for an orphan; the stable mark that it announces makes the relays wait too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn await_max(&self) -> Duration {
+        if self.origin && self.mode == Mode::Reliable { 2 * YOUNG } else { YOUNG }
+    }
+
+    /// The stable mark for children: 0 while a subscriber is awaited. Any relay may become that subscriber's parent, so
+    /// every relay must get and keep the first object.
+    pub(in crate::relay) const fn announced_stable(&self) -> u64 {
+        if self.awaited { 0 } else { self.stable }
     }
 
     /// Limits a reliable track that awaits subscribers to the initial window. The limit ends when the first child arrives,

@@ -187,7 +187,7 @@ impl Track {
             Start::Newest => start_point.unwrap_or_else(|| self.newest_whole()),
             Start::Oldest => self.oldest_start(),
             Start::Stable => match self.mode {
-                Mode::Reliable => self.stable.max(self.ring.oldest()).min(newest),
+                Mode::Reliable => self.announced_stable().max(self.ring.oldest()).min(newest),
                 Mode::Live => newest,
             },
             Start::Id(id) | Start::Late(id) => id,
@@ -255,7 +255,7 @@ impl Track {
         let begin = point.unwrap_or_else(|| self.newest_whole());
         let start = match (start, self.mode) {
             (Start::Stable, Mode::Live) => Start::Id(begin),
-            (Start::Stable, Mode::Reliable) => Start::Id(begin.min(self.stable.max(self.ring.oldest()))),
+            (Start::Stable, Mode::Reliable) => Start::Id(begin.min(self.announced_stable().max(self.ring.oldest()))),
             (start, _) => start,
         };
         (start, late)

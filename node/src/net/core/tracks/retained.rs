@@ -86,7 +86,7 @@ impl Core {
 
     /// The time since this node's retained publication of `track` ended; 0 if a publication is still being served.
     pub(in crate::net::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
-        let age = |kept: &RetainedPublication| crate::net::delivery::age_ms(now, kept.ended);
+        let age = |kept: &RetainedPublication| banyan_proto::unstable::age_ms(now, kept.ended);
         self.published(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
 

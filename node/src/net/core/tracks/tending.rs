@@ -19,7 +19,6 @@ use crate::{
     },
     relay::{
         Mode,
-        epochs::YOUNG,
         memory::{Holding, RINGS_BYTES_MAX, Shares},
     },
     views::Event,
@@ -146,7 +145,7 @@ impl Core {
             news |= state.handle_timeout(now);
             if state.is_awaited() {
                 let awaited = match age {
-                    Some(age) if age < YOUNG => {
+                    Some(age) if age < state.await_max() => {
                         age < GOSSIP_DELAY + self.mesh.crowd_delay() || self.mesh.is_awaited(track, line.epoch)
                     }
                     _ => false,
@@ -250,7 +249,7 @@ impl Core {
         if let Some(line) = local.published.take() {
             line.take_over();
             if let Some(ended) = line.ended.get() {
-                self.ledger.note_yielded(track, *ended);
+                self.yielded.add(track, *ended);
             }
         }
         local.leaving = true;

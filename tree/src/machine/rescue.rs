@@ -1,0 +1,52 @@
+//! The rescue of an orphan for which a [tight](Tree::is_tight) tree has no usable place.
+//!
+//! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
+//! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
+//! node takes a surplus child if that child is an orphan and asks a second time. The surplus is then shed as usual; a
+//! shed child is fed until it has a new place.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::{Tree, admission::Join, attempt::Attempt};
+use crate::Context;
+
+/// An orphan is rescued if it asks again this long after its first refusal. Until then it tries the free places.
+const RESCUE_AFTER: Duration = Duration::from_millis(400);
+/// Time for which a refusal is remembered, and for which an orphan waits for its rescue before it accepts a gap.
+const RESCUE_WITHIN: Duration = Duration::from_secs(4);
+/// Maximum number of remembered orphans.
+const ORPHANS_MAX: usize = 64;
+
+/// The orphans that this node has refused for lack of room, each with the time of its first refusal.
+#[derive(Debug, Default)]
+pub(super) struct RefusedOrphans(BTreeMap<PeerId, Instant>);
+
+impl Tree {
+    /// Called when `asker` is about to be refused for lack of room. Returns whether it becomes a surplus child instead.
+    pub(super) fn rescues(&mut self, now: Instant, cx: &Context<'_>, asker: PeerId, join: &Join) -> bool {
+        let is_orphan = join.repair && (join.lost.is_some() || self.listed_parent(cx, &asker).is_none());
+        if !self.is_tight() || !is_orphan || join.need.is_none() {
+            return false;
+        }
+        let refused = &mut self.refused_orphans.0;
+        refused.retain(|_, since| now < *since + RESCUE_WITHIN);
+        if refused.len() < ORPHANS_MAX {
+            refused.entry(asker).or_insert(now);
+        }
+        let has_waited = refused.get(&asker).is_some_and(|since| now >= *since + RESCUE_AFTER);
+        // One surplus child at a time.
+        let has_no_surplus = self.children.len() <= usize::from(self.admitted_max()) && self.admitted_max() > 0;
+        has_waited && has_no_surplus && cx.slots.free().min(self.free_root_slots()) > 0
+    }
+
+    /// Whether the search of an orphan must not accept a gap yet, because a full peer holds the needed object.
+    pub(super) fn awaits_rescue(&self, now: Instant, attempt: &Attempt) -> bool {
+        let is_orphan = self.upstream.parent.is_none() && self.upstream.lost.is_some();
+        is_orphan && self.is_tight() && attempt.has_met_holder && now < attempt.started + RESCUE_WITHIN
+    }
+}
