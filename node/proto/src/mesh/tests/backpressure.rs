@@ -65,7 +65,8 @@ fn a_lost_marker_does_not_hold_rows_back_for_ever() {
     let mut world = stalled_pair();
     world.held.clear();
     world.heal();
-    world.run(Duration::from_secs(20));
+    // Each end pings at least every 30 s.
+    world.run(Duration::from_secs(40));
     let sender = world.order[0];
     let own = world.mesh(0).table().row(&sender).cloned();
     assert_eq!(world.mesh(1).table().row(&sender).cloned(), own);

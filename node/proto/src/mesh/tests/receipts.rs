@@ -104,18 +104,21 @@ fn a_publication_has_lost_to_a_rival_only_if_both_ran_together_and_a_subscriber_
 
 #[test]
 fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
-    let mut world = World::new(BUSY_MESH, |_| {});
-    world.run(Duration::from_secs(10));
-    let (from, now) = (world.order[1], world.now);
-    let mesh = world.mesh(0);
-    let mut is_passed_on = |id: usize, question: Question| {
-        mesh.handle_extension(now, from, Extension::Census(id as u64, question));
-        std::iter::from_fn(|| mesh.poll_extension()).filter(|(to, _)| *to != from).count() > 0
-    };
-    let receipts = |subjects| Question::Inquiry(Inquiry::Receipts(vec![subject(None); subjects]));
-    assert!(!is_passed_on(0, receipts(SUBJECTS_MAX + 1)));
-    assert_eq!((0..=INQUIRIES_MAX).filter(|id| is_passed_on(*id, receipts(SUBJECTS_MAX))).count(), INQUIRIES_MAX);
-    assert!(is_passed_on(INQUIRIES_MAX, Question::Tracks));
+    for (nodes, limit) in [(3, 8 * INQUIRIES_MAX), (BUSY_MESH, INQUIRIES_MAX)] {
+        let mut world = World::new(nodes, |_| {});
+        world.run(Duration::from_secs(10));
+        let now = world.now;
+        let mesh = world.mesh(1);
+        let from = *mesh.links().iter().next().expect("a link").0;
+        let mut is_passed_on = |id: usize, question: Question| {
+            mesh.handle_extension(now, from, Extension::Census(id as u64, question));
+            std::iter::from_fn(|| mesh.poll_extension()).filter(|(to, _)| *to != from).count() > 0
+        };
+        let receipts = |subjects| Question::Inquiry(Inquiry::Receipts(vec![subject(None); subjects]));
+        assert!(!is_passed_on(0, receipts(SUBJECTS_MAX + 1)));
+        assert_eq!((0..=limit).filter(|id| is_passed_on(*id, receipts(SUBJECTS_MAX))).count(), limit);
+        assert!(is_passed_on(limit, Question::Tracks));
+    }
 }
 
 #[test]
