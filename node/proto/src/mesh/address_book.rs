@@ -57,7 +57,7 @@ impl AddressBook {
     }
 
     /// Updates the book and returns whether it changed. `reached` gives the address at which a peer was dialled; `sought` says
-    /// whether a peer that is gone may come back.
+    /// whether a dead or departed peer is still redialled.
     pub(super) fn refresh(
         &mut self,
         me: PeerId,

@@ -1,7 +1,7 @@
 //! Backpressure for gossip: rows are not sent on a congested link.
 //!
 //! Each row reaches a node over several links. While a tree is rebuilt, those copies can exceed a narrow link, and queue for
-//! many seconds in front of the messages that would end the rebuilding. So after every few rows a node sends a ping as a
+//! many seconds. The messages that would complete the tree wait behind them. So after every few rows a node sends a ping as a
 //! *marker*. While the marker is late, the node's own row waits and the rows of others are dropped. A comparison of tables
 //! makes up for the dropped rows afterwards.
 
@@ -14,12 +14,12 @@ use banyan_gossip::{Message, PeerId, op::SignedOp};
 
 use super::{Control, Mesh};
 
-/// Number of gossip ops sent between two markers: about 2 KB.
+/// Number of gossip ops sent between two marker pings: about 2 KB.
 const OPS_PER_MARKER: usize = 4;
-/// A link has a queue if its marker takes this much longer than the link's least round-trip time.
+/// A link counts as congested if a marker ping takes this much longer than the link's least round-trip time.
 const MARKER_LATE: Duration = Duration::from_millis(100);
 
-/// Any pong ends a marker that is this late: a full send queue may have dropped the marker or its answer.
+/// If a marker ping is this late, any pong counts as its response. A full send queue may have dropped the ping or its pong.
 const MARKER_LOST: Duration = Duration::from_secs(5);
 
 /// The state of outgoing gossip, by link.
@@ -28,20 +28,20 @@ pub(super) type Backpressure = BTreeMap<PeerId, Outgoing>;
 /// The gossip that goes out on one link.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// Ops sent since the last marker.
+    /// The number of ops sent since the last marker ping.
     ops_since_marker: usize,
-    /// The nonce of the pending marker, and the time from which the marker is late.
+    /// The pending marker ping: its nonce, and the time from which its response counts as late.
     marker: Option<(u32, Instant)>,
-    /// This node's newest row, held back until the marker is answered.
+    /// This node's newest row, held back until the marker ping is answered.
     own_row: Option<SignedOp>,
     /// Whether rows of other nodes were dropped.
     has_dropped_rows: bool,
 }
 
 impl Mesh {
-    /// Sends `ops` to `peer`. While the link has a queue, routine rows are left out.
+    /// Sends `ops` to `peer`. While the link is congested, routine row updates are left out.
     pub(super) fn send_ops(&mut self, now: Instant, peer: PeerId, mut ops: Vec<SignedOp>) {
-        // Comparing large tables costs more than the dropped rows would.
+        // Never drop rows in a large mesh: the table comparison afterwards would cost more than sending the rows.
         let is_small = self.table().len() <= self.config.gossip.full_digest_max;
         let Some(link) = self.links.link(&peer).filter(|_| is_small) else {
             return self.send(peer, Control::Gossip(Message::Ops(ops)));
@@ -71,14 +71,14 @@ impl Mesh {
         }
     }
 
-    /// Resets the state of a link that has replaced an earlier one, on which a marker may be lost.
+    /// Resets the backpressure state after `peer` has reconnected. A marker ping may have been lost with the old link.
     pub(super) fn reset_backpressure(&mut self, now: Instant, peer: PeerId) {
         if self.backpressure.remove(&peer).is_some_and(|outgoing| outgoing.has_dropped_rows) {
             self.gossip.queue_comparison(now, peer);
         }
     }
 
-    /// Handles a pong from `peer`. If the pong answers a marker, the link's queue has drained up to that marker.
+    /// Handles a pong from `peer`. If it answers the marker ping, all ops sent before that ping have arrived.
     pub(super) fn on_marker_answered(&mut self, now: Instant, peer: PeerId, nonce: u32) {
         let Some(outgoing) = self.backpressure.get_mut(&peer) else { return };
         if outgoing.marker.take_if(|(expected, late_at)| *expected == nonce || now >= *late_at + MARKER_LOST).is_none()

@@ -22,8 +22,8 @@ use banyan_tree::{Source, State, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
 use super::{CAPACITY_CEILING, Mesh, search::has_digest};
 use crate::relay::Mode;
 
-/// A row becomes sparse when live peers times followed tracks exceeds this. It becomes complete again at three quarters of
-/// this.
+/// A row becomes sparse when the product of live peers and followed tracks exceeds this limit. The row lists all tracks again
+/// at three quarters of the limit.
 pub(super) const ENTRIES_MAX: usize = 24;
 /// Target number of advertised free slots for a track whose origin is full.
 const ADVERTISED_SLOTS: usize = 16;
@@ -34,7 +34,8 @@ const ADVERTISERS_MAX: usize = 8;
 const ORPHAN_LISTING_DELAY: Duration = Duration::from_millis(400);
 /// Maximum number of orphans (nodes that have lost their parent) that list themselves for one track.
 const ORPHANS_MAX: usize = 4;
-/// Time for a roll call (the origin's request that all members list the track) to spread, and for their rows to come back.
+/// How long the origin waits after a *roll call*, its request that all members list the track. The request must spread, and the
+/// members' rows must come back.
 const ROLL_CALL_WAIT: Duration = Duration::from_millis(400);
 
 /// Why a row lists a followed track although the row is sparse (omits most followed tracks).
@@ -58,7 +59,8 @@ pub(super) struct Budget {
     /// Tracks that will be listed later, each with the reason and the time. Cancelled if enough other nodes list the track
     /// first.
     pending: BTreeMap<TrackName, (Reason, Instant)>,
-    /// This node's publications with a roll call (all members must list their entries), each with the call's start time.
+    /// The tracks for which this node has asked all members to list their entries (a *roll call*). Each value is the
+    /// publication and the time of that request.
     roll_calls: BTreeMap<TrackName, (Source, Instant)>,
     /// The number of free slots that the row advertises.
     free: u16,
@@ -90,8 +92,8 @@ impl Budget {
         }
     }
 
-    /// Returns the number of free slots to advertise. In a large mesh, a row that lists no tracks keeps its old number to save
-    /// gossip, unless that number is so low that peers would not ask this node to relay.
+    /// Returns the number of free slots to advertise. To save gossip, a sparse row that lists no tracks keeps its old number.
+    /// The number is still raised if it is so low that peers would not ask this node to relay.
     pub(super) fn free(&mut self, free: u16, has_entries: bool) -> u16 {
         if !self.sparse || has_entries || self.free < free.min(VOLUNTEER_SLOTS_MIN) {
             self.free = free;
@@ -166,7 +168,7 @@ impl Mesh {
         }
         let (source, entry) = tree.source().zip(tree.entry())?;
         if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {
-            // An advertiser yields only to advertisers nearer the origin; otherwise all at one depth would withdraw at once.
+            // Stop advertising only for advertisers nearer the origin. Otherwise all at one depth would stop at once.
             let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
             return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
         }
@@ -242,7 +244,8 @@ impl Mesh {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
     }
 
-    /// How long after a publication's start a subscriber may still be unknown to the origin and to every linked peer.
+    /// The time that news of a publication needs to reach all subscribers of a large mesh. Until then, a subscriber may be
+    /// unknown to the origin and to every linked peer.
     #[doc(hidden)]
     #[must_use]
     pub fn crowd_delay(&self) -> Duration {
@@ -252,7 +255,7 @@ impl Mesh {
     }
 }
 
-/// The tracks of version 0.1.0 nodes, which find parents only through rows and their digests of unlisted tracks.
+/// The tracks in which nodes of version 0.1.0 take part. Those nodes find parents only through rows and digests.
 #[derive(Debug, Default)]
 struct Legacy<'a> {
     listed: BTreeSet<&'a TrackName>,

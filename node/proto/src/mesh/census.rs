@@ -30,10 +30,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const CENSUS_LIFETIME: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent censuses at a node; also the maximum number of cached results.
 pub(super) const CENSUSES_MAX: usize = 64;
-/// Maximum number of concurrent inquiries (censuses answered by the drivers) in a mesh of [`BUSY_MESH`] nodes or more.
-/// Inquiries are counted apart from other censuses.
+/// Maximum number of concurrent inquiries in a mesh of [`BUSY_MESH`] nodes or more. An inquiry is a census that the nodes'
+/// drivers answer. Other censuses have a separate limit.
 pub(super) const INQUIRIES_MAX: usize = 256;
-/// An inquiry costs in proportion to the number of nodes. So a mesh below this size allows more, up to eight times as many.
+/// The mesh size below which more concurrent inquiries are allowed, up to eight times as many. The cost of an inquiry is
+/// proportional to the number of nodes.
 pub(super) const BUSY_MESH: usize = 32;
 /// Maximum number of statements (one node's answer, at most 2 KiB) in one inquiry.
 const STATEMENTS_MAX: usize = 4_096;
@@ -41,8 +42,8 @@ const STATEMENTS_MAX: usize = 4_096;
 const MESSAGE_STATEMENTS: usize = 128;
 /// Maximum number of items in the merged responses to one census: about 12 MiB. Further items are dropped.
 pub(super) const RETURNS_MAX: usize = 65_536;
-/// Cache time of a result, per live peer. Each recent census of another node adds the same time again. The total is clamped to
-/// [`CACHE_TIME_RANGE`]. This bounds the total rate of censuses in the mesh, as RTCP does for its reports.
+/// How long a census result is cached, per live peer. The time is multiplied by 1 + the number of other nodes' recent censuses,
+/// and clamped to [`CACHE_TIME_RANGE`]. This bounds the mesh's total rate of censuses, as RTCP does for its reports.
 const CACHE_TIME_PER_PEER: Duration = Duration::from_millis(10);
 const CACHE_TIME_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 /// How long an expired result is still shown.
@@ -81,7 +82,8 @@ pub struct Returns {
     slots: BTreeMap<PeerId, u16>,
     #[serde(rename = "i", default, skip_serializing_if = "BTreeMap::is_empty")]
     statements: Statements,
-    /// Whether a node has refused the question because of its limit. That node and those behind it have not answered.
+    /// Whether a node was at its limit of censuses and refused the question. That node and the nodes behind it have
+    /// not answered.
     #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
     is_refused: bool,
 }
@@ -199,7 +201,7 @@ impl Mesh {
         let is_needed = match question {
             Question::Tracks | Question::Track(_) => partial().next().is_some(),
             Question::Peer(peer) => partial().any(|row| row.peer == *peer),
-            // Without a publication all slots are free.
+            // If no row lists a track, all slots are free, and no census is needed.
             Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
             Question::Inquiry(_) => false,
         };

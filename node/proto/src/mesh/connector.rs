@@ -22,8 +22,8 @@ pub struct ConnectorConfig {
     pub backoff: (Duration, Duration),
     /// Maximum number of concurrent dials; dials for trees are exempt.
     pub dials_max: usize,
-    /// Intervals between liveness probes of a random unlinked member. The first is the normal interval; the second applies for
-    /// `alarm` after many deaths. Only a probe detects a node that has died together with all its neighbours.
+    /// `(normal, fast)`: the intervals between liveness probes of a random unlinked peer. After many deaths, `fast` applies for
+    /// the time `alarm`. Only a probe detects a node that has died together with all its neighbours.
     pub probe: (Duration, Duration),
     /// How long the faster probe interval applies after many deaths.
     pub alarm: Duration,
@@ -49,16 +49,17 @@ impl Default for ConnectorConfig {
 const REMEMBERED_MAX: usize = 1024;
 /// Number of random peers drawn from the table for each missing link. A drawn peer may already be linked.
 const SAMPLES_PER_LINK: usize = 4;
-/// A dead member is redialled for this long. A node without any link ignores this limit.
+/// A dead peer is redialled for this long. A node without any link ignores this limit.
 const REDIAL_GONE_FOR: Duration = Duration::from_secs(24 * 3600);
-/// Maximum concurrent dials of gone members by a node that has just started or has no link. Dialling a machine that is switched
-/// off takes seconds.
+/// Maximum concurrent dials of dead or departed peers, while this node is starting or has no link. Dialling a machine that is
+/// switched off takes seconds.
 const GONE_DIALS_MAX: usize = 16;
 /// Duration of the start phase, in which the whole address book is dialled.
 const START_PHASE: Duration = Duration::from_secs(10);
-/// Up to this mesh size, each member dials gone peers every [`ConnectorConfig::revisit`]; larger meshes share that total rate.
+/// Up to this mesh size, each node redials dead peers every [`ConnectorConfig::revisit`]. In a larger mesh the interval grows,
+/// so that the total rate of redials stays the same.
 const REDIALLERS_MAX: usize = 16;
-/// After this time without any link, a node dials gone members at a quarter of the rate.
+/// After this time without any link, a node redials dead or departed peers at a quarter of the rate.
 const ALONE_LONG: Duration = Duration::from_secs(60);
 /// Range of the interval between redials of a bootstrap address, in units of [`ConnectorConfig::revisit`].
 /// The interval grows with the mesh, so that the bootstrap node's load stays constant.
@@ -68,11 +69,12 @@ const BOOTSTRAP_REDIAL_RANGE: (u32, u32) = (30, 300);
 const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
 /// A pending dial is forgotten after this time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Probing speeds up when the expected number of members that died with all their neighbours reaches this.
+/// Probing speeds up when the expected number of unnoticed deaths reaches this value. A death goes unnoticed if all of the
+/// node's neighbours have died too.
 const UNNOTICED_DEATHS_ALARM: f64 = 0.01;
-/// Mean intervals between dials of discovered peers that are not in the table. The first applies while this node lacks links,
-/// the second once it has enough. The interval holds both when many nodes dial one peer and when one node dials many. After the
-/// first link, gossip supplies the other peers.
+/// Mean intervals between dials of discovered peers that are not in the table:
+/// `(while links are lacking, with enough links)`. They pace both the dials that one node makes and the dials that
+/// one peer receives. After the first link, gossip supplies the other peers.
 const DISCOVERED_DIAL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +83,7 @@ struct Backoff {
     until: Instant,
 }
 
-/// A member that is gone. Kept here because a partition may outlast the member's tombstone in the table.
+/// A dead or departed peer. It is kept here because a partition may outlast the peer's tombstone in the table.
 #[derive(Debug)]
 struct GonePeer {
     addresses: Vec<String>,
@@ -95,7 +97,7 @@ struct GonePeer {
 struct DiscoveredPeer {
     addresses: Vec<String>,
     since: Instant,
-    /// Dials of discovered peers are spread over a period. This peer is dialled after this random fraction (0 to 1) of it.
+    /// When to dial this peer, as a random fraction (0 to 1) of the period over which such dials are spread.
     rank: f64,
 }
 
@@ -144,17 +146,17 @@ pub(crate) struct Connector {
     gone: BTreeMap<PeerId, GonePeer>,
     /// Earliest time of the next dial of a dead member.
     revisit_at: Instant,
-    /// End of the start phase.
+    /// End of the start phase, in which the whole address book is dialled.
     start_phase_end: Instant,
     /// When this node lost its last link; `None` while it has a link.
     alone_since: Option<Instant>,
-    /// Pending dials of gone members; they do not count against the limit for other dials.
+    /// Pending dials of dead or departed peers. They do not count against the limit for other dials.
     redials: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
     /// The number of recent deaths, each within [`ConnectorConfig::alarm`] of the previous one, and the time of the last death.
     deaths: (u32, Instant),
-    /// Consecutive successful probes since the alarm began. Each doubles the probe interval: most deaths are isolated.
+    /// Consecutive successful probes since probing sped up. Each doubles the probe interval, because most deaths are isolated.
     answered_probes: u32,
     /// Pending dials that are liveness probes.
     probes: BTreeSet<PeerId>,
@@ -228,7 +230,7 @@ impl Connector {
         self.dialling.contains_key(peer)
     }
 
-    /// Whether `peer` is a gone member that is still redialled.
+    /// Whether `peer` has died or left, and is still redialled.
     pub(crate) fn is_redialled(&self, peer: &PeerId) -> bool {
         self.gone.contains_key(peer)
     }
@@ -300,7 +302,7 @@ impl Connector {
                 if lasted {
                     self.bootstraps[index].backoff = None;
                 } else {
-                    // Also after a graceful close: the peer may have reached its link limit.
+                    // Back off even after a graceful close: the peer may have reached its link limit.
                     self.bootstrap_failed(now, index);
                 }
             }
@@ -452,7 +454,8 @@ impl Connector {
         (peer != self.me && links.link(&peer).is_none()).then_some(peer)
     }
 
-    /// Redials gone members. After a partition or a power cut, peers consider each other dead, so one of them must dial anyway.
+    /// Redials dead and departed peers. After a partition or a power cut, peers consider each other dead, so one of
+    /// them must dial anyway.
     fn dial_gone(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
         if links.is_empty() && self.alone_since.is_none() {
             self.revisit_at = now;

@@ -12,7 +12,8 @@ use banyan_tree::{Message, Source, Tree};
 use super::{Control, Mesh, Output};
 use crate::relay::Terms;
 
-/// A track's deeds (signed proofs of publication). At most two: of the followed publication, and of the one offered last.
+/// A track's deeds (signed proofs of publication). Holds at most two: one for the publication that this node follows, and one
+/// for the publication that a peer offered last.
 pub(super) type Deeds = BTreeMap<Source, DatedDeed>;
 
 /// The deed and the age of a publication.

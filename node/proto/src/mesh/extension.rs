@@ -22,14 +22,14 @@ const QUEUED_MAX: usize = 16_384;
 /// An extension message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Extension {
-    /// A census (mesh-wide query) request: the receiver forwards it, and responds for itself and for the peers that it reaches
-    /// first.
+    /// A census (mesh-wide query) request: `(census id, question)`. The receiver forwards the request. It responds for itself
+    /// and for the peers that got the request from it first.
     #[serde(rename = "c")]
     Census(u64, Question),
     /// A census response: the census id, the merged results, and whether this is the sender's last response.
     #[serde(rename = "r")]
     Returns(u64, Returns, bool),
-    /// The sender finds every slot of this track taken: ask a child to vacate its slot.
+    /// The sender finds no free slot on this track. The receiver should ask one of its own children to free a slot.
     #[serde(rename = "s")]
     Starving(TrackName),
     /// Asks a child to free its slot by moving its tracks to its other parents, if it can.
@@ -38,11 +38,11 @@ pub enum Extension {
     /// User events that the sender knows of. The driver compares them with its [`History`](super::history::History).
     #[serde(rename = "h")]
     History(Ages),
-    /// A request to measure the round-trip time for site detection: (round, hops). The receiver responds at once. If hops > 0,
-    /// it also starts its own survey.
+    /// An echo request, which measures the round-trip time for site detection: `(round, hops)`. The receiver responds at once.
+    /// If `hops > 0`, the receiver also sends echo requests to its own peers.
     #[serde(rename = "e")]
     Echo(u32, u8),
-    /// The answer to an echo: its round, and the sender's least round-trip time to any peer, in microseconds.
+    /// The response to an echo request: `(round, the sender's least round-trip time to any peer in microseconds)`.
     #[serde(rename = "f")]
     Echoed(u32, Option<u32>),
     /// A report of a narrow link, passed up to the origin: the track, the link's two ends, and the bytes a second that get

@@ -1,8 +1,8 @@
 //! Fair slots. A slot serves one peer on any number of tracks, so a peer with several parents can often do without one of them.
 //!
-//! A node that finds every slot of a track taken tells one linked member. That member asks one of its children to vacate its slot,
-//! and the child moves each track to another of its parents, if one accepts. No child is dropped, so a round never
-//! reduces the number of subscriptions that are served.
+//! A node that finds every slot of a track taken sends a *slot request* to one linked member. That member asks one of its
+//! children to vacate its slot, and the child moves each track to another of its parents, if one accepts. No child is dropped,
+//! so this never reduces the number of subscriptions that are served.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,13 @@ use super::{Mesh, extension::Extension};
 
 /// Initial and maximum interval between the slot requests of a node that finds no free slot.
 const SLOT_REQUEST_INTERVAL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
-/// Minimum interval between vacate requests that this node sends, and between those that it obeys.
+/// Minimum interval between requests that a child free its slot. It limits both the requests sent and the requests obeyed.
 const VACATE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Timers that limit the rate of slot requests and vacate requests.
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
-    /// While some track finds no free slot: the start of that wait, and the time of the next slot request.
+    /// `Some((waiting since, time of the next slot request))` while some track finds no free slot.
     starving: Option<(Instant, Instant)>,
     vacate_sent_at: Option<Instant>,
     vacate_obeyed_at: Option<Instant>,

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use banyan_gossip::op::OpId;
 
-/// Maximum number of event ids in a history or in a message. That many take roughly 25 KiB.
+/// Maximum number of event ids in a history or in a message. A full history takes roughly 25 KiB.
 const HISTORY_MAX: usize = 256;
 /// After a peer has reported an unknown event id, the event counts as missed unless it arrives within this time.
 const GRACE_MS: u64 = 2_000;

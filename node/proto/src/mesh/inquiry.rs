@@ -39,7 +39,7 @@ pub struct Subject {
     /// Objects published so far.
     #[serde(rename = "o")]
     pub objects: u64,
-    /// Time since the end of the publication.
+    /// Milliseconds since the publication ended; `None` until it has ended.
     #[serde(rename = "d")]
     pub ended_ms: Option<u64>,
     /// Whether the origin will go on asking until the subscribers are done.
@@ -64,23 +64,23 @@ pub struct Receipt {
     pub progress: u64,
 }
 
-/// The answer of one node. Subjects are named by their index in the question.
+/// One node's response to an inquiry. Each *subject* (a publication or track in the question) is named by its index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Statement {
-    /// A receipt for each subject for which this node has or had a subscriber.
+    /// The receipts, by the publication's index in the question. Covers those for which this node has or had a subscriber.
     #[serde(rename = "r", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub receipts: BTreeMap<u8, Receipt>,
-    /// Subjects whose tracks this node also publishes, with an equal or greater epoch.
+    /// The indexes of the queried publications whose tracks this node also publishes, with an equal or greater epoch.
     #[serde(rename = "v", default, skip_serializing_if = "Vec::is_empty")]
     pub rival_of: Vec<u8>,
-    /// For each subject whose track this node has also published: the time since this node's publication ended.
+    /// Milliseconds since this node ended its own publication of the same track, by the index in the question.
     #[serde(rename = "e", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rival_ended_ms: BTreeMap<u8, u64>,
-    /// For each subject: the time since a subscriber here was *diverted*. A diverted subscriber ended with another publication
-    /// of the track, and never read the subject.
+    /// Milliseconds since a local subscriber was *diverted*, by the index in the question. A diverted subscriber ended with
+    /// another publication of the track, and never read the queried one.
     #[serde(rename = "d", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub diverted_ms: BTreeMap<u8, u64>,
-    /// The answers to [`Inquiry::Newest`]; 0 while the node serves the track.
+    /// For [`Inquiry::Newest`]: the age of each track's newest object in milliseconds; 0 while this node serves the track.
     #[serde(rename = "a", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub newest_ages_ms: BTreeMap<u8, u64>,
 }

@@ -283,7 +283,7 @@ pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
             to: to.collect(),
         });
     }
-    // The total includes peers that are gone.
+    // The total includes peers that have died or left.
     let all = relays().fold(Volume::default(), |sum, (_, total, _)| sum.plus(total));
     let whole = tree.origin == Some(mesh.me().to_string());
     let origin = peers.iter().find(|peer| Some(&peer.peer_id) == tree.origin.as_ref());

@@ -101,7 +101,7 @@ pub enum Input {
         peer: PeerId,
         /// Time of the last read.
         at: Instant,
-        /// The number of reads since the last such input.
+        /// The number of reads since the last `Heard` input for this peer.
         times: u32,
     },
     /// A message came over a link.
@@ -152,7 +152,7 @@ pub enum Input {
         /// One more than the id of the newest object received on the stream.
         next: u64,
     },
-    /// This node's forwarding totals for a track since its start; at most once a second.
+    /// The data that this node has forwarded on a track since the node started. Reported at most once a second.
     Forwarded {
         /// The track.
         track: TrackName,
@@ -161,7 +161,7 @@ pub enum Input {
         /// The total of each present child.
         children: Vec<(PeerId, Volume)>,
     },
-    /// The traffic to other machines since the last such input, every [`SAMPLE_EVERY`](super::uplink::SAMPLE_EVERY).
+    /// The traffic to other machines since the previous sample. Reported every [`SAMPLE_EVERY`](super::uplink::SAMPLE_EVERY).
     Traffic(Traffic),
     /// A child opened its data stream.
     ChildOpened {
@@ -190,7 +190,7 @@ pub enum Input {
         /// The ticket that the parent issued.
         ticket: u64,
     },
-    /// A parent forwarded data that the track's origin has not published. `ParentClosed` need not follow.
+    /// A parent forwarded data that the track's origin has not published. The driver need not also report `ParentClosed`.
     ParentLied {
         /// The track.
         track: TrackName,
@@ -320,7 +320,7 @@ pub enum Event {
     Tree(TrackName, banyan_tree::Event),
     /// A peer forwarded or offered something that the track's origin has not signed.
     Liar(TrackName, PeerId),
-    /// The uplink is saturated: its rate in bytes a second, and the number of children asked to find another parent.
+    /// The uplink is saturated. Fields: its rate in bytes a second, and the number of children asked to find another parent.
     UplinkFull(u64, usize),
     /// The link of a child is too slow for the track.
     SlowChild(TrackName, PeerId),
@@ -341,7 +341,7 @@ pub enum RequestError {
     /// This node publishes the track already.
     #[error("the track is already being published by this node")]
     AlreadyPublished,
-    /// Another live peer publishes it.
+    /// Another live peer publishes the track.
     #[error("the track is published by {0}")]
     PublishedBy(PeerId),
     /// The node already takes part in the maximum number of tracks ([`TRACKS_MAX`]).
@@ -350,7 +350,7 @@ pub enum RequestError {
     /// The node is leaving.
     #[error("the node is leaving")]
     Leaving,
-    /// The node's rules do not allow it.
+    /// The node's access rules deny it this right to the track.
     #[error("the rules of this node do not let it {0} the track")]
     Forbidden(Right),
 }

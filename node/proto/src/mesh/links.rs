@@ -24,17 +24,17 @@ pub struct LinkConfig {
     /// Silence after which the parent of a fast track is pinged: slightly more than the heartbeat interval of a high-rate track.
     /// For a slow track, twice the interval between its objects is used.
     pub parent_ping: Duration,
-    /// Minimum silence before a parent is pinged. Above this minimum, the ping is sent after four object intervals.
+    /// Minimum silence before a parent is pinged. Normally the ping is sent after four times the interval between objects.
     pub parent_ping_soonest: Duration,
     /// Interval between pings to a parent that stays silent.
     pub parent_ping_again: Duration,
-    /// Silence after which the dialling end pings a peer that is not a parent; also the interval between retries. The other end
-    /// waits a quarter longer. A node with more than 12 links pings idle ones less often.
+    /// Silence after which the dialling end pings a peer that is not a parent; also the interval between retries. The accepting
+    /// end waits 25 % longer. A node with more than 12 links pings idle links less often.
     pub ping: Duration,
     /// Interval of the pings that measure the round-trip time, even on a busy link.
     pub measure: Duration,
-    /// Ping timeout for a parent, in addition to the round-trip time. When it expires, a backup parent is tried. A late
-    /// response doubles the timeout for half a minute, up to three times this value.
+    /// Ping timeout for a parent, in addition to the round-trip time. When it expires, a backup parent is tried. After a late
+    /// response, the timeout is doubled for 30 s. It never exceeds three times this value.
     pub parent_answer: Duration,
     /// Silence after which the trees drop the parent of a fast track. The link stays open.
     pub parent_lost: Duration,
@@ -73,7 +73,7 @@ const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(30);
 /// [`STRETCH_MAX`]. A peer with many links is monitored by many nodes, so its death is still detected quickly.
 const IDLE_PINGS_MAX: u32 = 12;
 const STRETCH_MAX: u32 = 3;
-/// Number of dials for trees that are remembered.
+/// Number of recent dials whose times are kept. Only dials that a tree has requested count.
 const DIALS_REMEMBERED: usize = 8;
 /// A dial counts as recent for this long.
 const RECENT_DIAL_AGE: Duration = Duration::from_secs(1);
@@ -106,7 +106,7 @@ pub struct Link {
     rtt: Option<Duration>,
     least_rtt: Option<Duration>,
     silence: Silence,
-    /// How much longer the peer may be silent than the parent of a fast track. Derived from `pace`.
+    /// Extra silence allowed because the peer sends data rarely; zero on a fast track. Derived from `pace`.
     slack: Duration,
     /// Silence after which the dialling end pings, while the link carries no fast track.
     idle_ping: Duration,
@@ -118,7 +118,7 @@ enum Silence {
     None,
     /// A backup parent is being tried.
     Noticed,
-    /// The peer is no longer a parent.
+    /// The silence has lasted so long that the trees drop the parent.
     GivenUp,
 }
 
@@ -154,7 +154,7 @@ impl Link {
         self.heard = self.heard.max(now);
     }
 
-    /// Records `times` reads on data streams since the last call, the latest at `at`, and updates the pace.
+    /// Records `times` reads on data streams since the last call, the latest at `at`. Updates the mean read interval.
     fn hear_data(&mut self, config: &LinkConfig, at: Instant, times: u32) {
         let times = times.clamp(1, u32::from(u16::MAX));
         let sample = self.data_at.replace(at).map_or(self.pace, |before| at.saturating_duration_since(before) / times);
@@ -193,8 +193,8 @@ impl Link {
         due.min(pinged + config.measure)
     }
 
-    /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: a busy machine would
-    /// trigger repairs for pauses that no user notices.
+    /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: there, no user notices
+    /// the short pauses of a busy machine, so they need no repair.
     fn backup_deadline(&self, config: &LinkConfig) -> Option<Instant> {
         let asked = self
             .unanswered_since
@@ -233,7 +233,7 @@ impl Link {
 /// A result of [`Links::watch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WatchEvent {
-    /// Send this ping.
+    /// Send a ping with this nonce to this peer.
     Ping(PeerId, u32),
     /// A parent is silent.
     Silent(PeerId),
@@ -304,7 +304,7 @@ impl Links {
             used: now,
             graceful: false,
             heard: now,
-            // Start with the interval of a fast track. Even after the first pong has doubled it, the track counts as fast.
+            // Assume a fast track at first. The track still counts as fast after the first pong has doubled this interval.
             pace: self.config.parent_ping / MISSED_OBJECTS_MAX,
             data_at: None,
             slack: Duration::ZERO,
@@ -361,7 +361,7 @@ impl Links {
         self.record_sign_of_life(peer, |link, config| link.hear_data(config, at, times))
     }
 
-    /// Records a tree's `Pulse` that is sent at the full heartbeat rate: `peer` is then monitored as the parent of a fast track.
+    /// Records a tree's heartbeat (`Pulse`) at the full rate. `peer` is then monitored as the parent of a fast track.
     pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
         self.record_sign_of_life(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES};
 
-/// This many publications get priority in the row after they begin or end. That is half of the tracks that a row holds.
+/// Number of recently begun or ended publications that get priority in the row: half of the tracks that a row holds.
 const RECENT_MAX: usize = 6;
 
 /// Which tracks this node's row currently lists.

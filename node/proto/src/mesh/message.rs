@@ -55,7 +55,7 @@ pub enum Control {
     /// The sender's entries for the queried tracks; `None` if it takes no part in a track.
     #[serde(rename = "e")]
     Parts(Vec<(TrackName, Option<TrackEntry>)>),
-    /// Answer with a [`Control::Pong`] of the same number.
+    /// A ping. The receiver responds with a [`Control::Pong`] of the same nonce.
     #[serde(rename = "i")]
     Ping(u32),
     /// The answer to a ping.

@@ -18,7 +18,7 @@ use super::{ByeReason, Control, Mesh};
 /// Maximum number of *shares* in a report. A share is the total of one relay or of one child, and takes about 48 bytes. This
 /// also limits the children listed for a relay.
 pub const REPORT_SHARES_MAX: usize = 512;
-/// Maximum number of totals stored for a track. That many take roughly 600 KiB. Totals of further relays are dropped.
+/// Maximum number of totals stored for a track. At the limit they take roughly 600 KiB. Totals of further relays are dropped.
 const SHARES_MAX: usize = 8192;
 
 /// An amount of forwarded data.
@@ -81,7 +81,7 @@ pub struct TooLong;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct RelayTotals {
     now: Forwarded,
-    /// The sum over the relay's earlier runs.
+    /// The sum of the relay's totals from before its last restart.
     earlier_runs: Volume,
     /// Whether the current totals have been reported to the parent.
     reported: bool,
@@ -155,7 +155,7 @@ impl Offload {
         (report != Report::default()).then_some(report)
     }
 
-    /// Each relay with its total over all its runs, and its totals by child in the current run.
+    /// For each relay: `(relay, total including the time before its restarts, totals by child since its last start)`.
     pub(crate) fn relays(&self) -> impl Iterator<Item = (PeerId, Volume, &[(PeerId, Volume)])> {
         self.relays
             .iter()

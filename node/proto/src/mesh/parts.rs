@@ -26,8 +26,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 const QUERIED_TRACKS_MAX: usize = 2048;
 /// Maximum number of tracks in a message. With the longest names, such a message takes roughly 150 KiB.
 pub(super) const MESSAGE_TRACKS: usize = 512;
-/// Number of links on which [`Offers::Few`] are requested. The oldest links are used, because they are the most stable. Only a
-/// hub has more links than this. So the fraction of a node's peers that ask about a track measures the demand for it.
+/// Number of linked peers that are asked about a track that needs [`Offers::Few`]. The oldest links are used, because they are
+/// the most stable. Few nodes have more links than this. So a node can estimate the demand for a track from the fraction of its
+/// peers that ask about the track.
 const FEW_LINKS: usize = 16;
 
 /// A node's entry (role and tree position) for a track; `None` if it is not in the track or has nothing to offer.
@@ -43,7 +44,7 @@ pub(super) struct Parts {
     last_sent: BTreeMap<TrackName, TrackEntry>,
     /// Incarnation and version of the own row at the last round.
     own_row: Option<(u64, u64)>,
-    /// Revisions of table and trees at the last round.
+    /// `(revision of the peer table, revision of the trees)` at the last round of queries.
     seen_revisions: (u64, u64),
     pub(super) at: Option<Instant>,
     last_round: Option<Instant>,
@@ -129,7 +130,7 @@ impl Mesh {
         is_interested && self.table().digests() + self.table().sparse_len() > 0
     }
 
-    /// Schedules an exchange if trees or table have changed. Called at the end of each step.
+    /// Schedules a round of queries if the trees or the table have changed. Called after each input and timeout.
     pub(super) fn watch_parts(&mut self, now: Instant) {
         let (table, trees) = self.parts.seen_revisions;
         if trees != self.trees.revision() || table != self.table().revision() && self.needs_queries() {
@@ -161,7 +162,7 @@ impl Mesh {
 
     fn send_changed_parts(&mut self, now: Instant) {
         let changed_tracks = std::mem::take(&mut self.parts.changed_tracks);
-        // After a row change, re-add all own entries: the previous row may have listed a track and so overridden its entry.
+        // After a row change, add all own entries to the table again. The previous row may have overridden some of them.
         let version = self.table().row(&self.me).map(|row| (row.incarnation, row.version));
         let is_new_row = std::mem::replace(&mut self.parts.own_row, version) != version;
         let own = changed_tracks.iter().chain(self.trees.keys().filter(|_| is_new_row));
@@ -197,7 +198,8 @@ impl Mesh {
         let room = QUERIED_TRACKS_MAX.saturating_sub(link.peer_queries.len());
         let more = &more[..more.len().min(room).min(MESSAGE_TRACKS)];
         link.peer_queries.extend(more.iter().cloned());
-        // Pending changes wait for the next round, so that all peers hold the same value and one comparison serves all.
+        // For a track with a pending change, respond with the entry that was sent last. Then all peers hold the same entry, and
+        // the next round needs only one comparison to decide whether to update them.
         let answer = |track: &TrackName| match self.parts.changed_tracks.contains(track) {
             true => (track.clone(), self.parts.last_sent.get(track).cloned()),
             false => self.own_offer(track),
@@ -298,7 +300,7 @@ impl Mesh {
             named.into_iter().filter(|track| !link.own_queries.contains_key(*track)).cloned().collect();
         link.own_queries.extend(more.iter().map(|track| (track.clone(), None)));
         if is_new_row && is_sparse {
-            // Re-add the responses: the peer's previous row may have listed a track and so overridden the response.
+            // Add the responses to the table again. The peer's previous row may have overridden some of them.
             let answers =
                 link.own_queries.iter().filter_map(|(track, answer)| Some((track.clone(), Some(answer.clone()??))));
             self.gossip.take_parts(now, peer, &answers.collect::<Vec<_>>());

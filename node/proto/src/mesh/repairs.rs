@@ -20,7 +20,7 @@ use crate::views::{
 /// Maximum number of repairs in the log. They take less than 300 KiB, even with the longest track names.
 pub const REPAIRS_MAX: usize = 1_000;
 
-/// After a new parent's stream has opened, missing objects are attributed to the repair for this long.
+/// Objects reported missing within this time after a new parent's stream has opened count towards the repair.
 const MISSING_FOR: Duration = Duration::from_secs(5);
 
 /// A newly found parent, and how the search went.
@@ -122,8 +122,8 @@ impl RepairLog {
         }
     }
 
-    /// Records the first object from a new `parent`. `gap` is the time since the last object from the former parent. The node
-    /// may have moved again since the repair.
+    /// Records the first object from a new `parent`. `gap` is the time since the last object from the former parent. `parent`
+    /// need not be the parent that the repair found, because the node may have moved again.
     pub fn flows(&mut self, track: &TrackName, parent: PeerId, gap: Duration) {
         let is_new = |entry: &&mut Entry| {
             entry.found.is_some_and(|(found, _)| found.parent == parent || entry.from != Some(parent))

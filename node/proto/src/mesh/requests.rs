@@ -70,8 +70,8 @@ impl Mesh {
         true
     }
 
-    /// Whether another live peer has a publication of `track` that subscribers prefer. The peer's publication may have been
-    /// brief, so it still counts after its end, but only if this node's publication has also ended.
+    /// Whether another live peer has a publication of `track` that subscribers prefer. If this node's publication has ended,
+    /// the peer's ended publication counts too, because it may have been brief.
     #[must_use]
     pub fn is_overtaken(&self, track: &TrackName) -> bool {
         let Some(entry) = self.own_entry(track).filter(|entry| entry.role != Role::Member) else {
@@ -168,7 +168,7 @@ impl Mesh {
     pub fn set_capacity(&mut self, now: Instant, capacity: u16) {
         self.slots.set_capacity(capacity.min(CAPACITY_CEILING));
         self.row_changed = true;
-        // Twice: the second pass lets each tree drop the children that another tree gave up in the first.
+        // Notify the trees twice. In the second pass, each tree drops the children that another tree shed in the first.
         self.all_trees(now, || banyan_tree::Input::CapacityChanged);
         self.all_trees(now, || banyan_tree::Input::CapacityChanged);
         self.settle(now);

@@ -39,7 +39,7 @@ pub(super) struct Searches {
 struct Search {
     attempts: u32,
     next: Option<Instant>,
-    /// Peers whose digests match although they are not in the track, each with the digest's `mark` at that time.
+    /// Peers whose digests match although they are not in the track, each with the hash of the digest that matched.
     false_positives: BTreeMap<PeerId, u64>,
 }
 
@@ -130,7 +130,7 @@ impl Mesh {
         if table.digests() == 0 {
             return None;
         }
-        // Stagger the dials of an origin in a large mesh: most nodes learn of it from a linked peer before their turn.
+        // In a large mesh, delay dialling the origin at random. Most nodes learn of the origin from a linked peer first.
         let turn = DOUBLING.mul_f64(-(1.0 - self.rng.f64()).log2());
         let dial_at = now + self.crowd_delay().saturating_sub(turn);
         let rows: Vec<&Row> = table.iter_live().filter(|row| row.peer != self.me && has_digest(row)).collect();

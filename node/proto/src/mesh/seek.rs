@@ -30,8 +30,8 @@ impl Mesh {
     }
 
     pub(super) fn reconcile(&mut self, now: Instant) {
-        // In a large mesh, trees use the random links. If each used link were replaced by a new one, all nodes would end up
-        // linked.
+        // In a large mesh, links that trees use still count as random links. If each were replaced by a new random link, all
+        // nodes would end up linked to each other.
         let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.links_in_use() };
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
         for dial in self.connector.reconcile(now, self.gossip.table(), &self.links, random) {

@@ -35,7 +35,7 @@ pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
     })
 }
 
-/// Keeps the live ones of `peers`; if there are none, the suspected ones; otherwise all.
+/// Returns the live peers among `peers`. If none is live, returns the suspected peers, or failing that, all peers.
 fn prefer_live(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
     let rank = |peer: &PeerId| match mesh.table().status(peer) {
         None | Some(Status::Alive) => 0,

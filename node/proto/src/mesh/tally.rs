@@ -1,6 +1,6 @@
 //! The origin's list of the receivers of one publication, from the table and from [receipts](super::inquiry).
 //!
-//! A *receiver* is a node with a subscriber of the track. The list keeps receivers that are gone, so that they can be named.
+//! A *receiver* is a node with a subscriber of the track. Dead and departed receivers stay in the list, for reports.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use crate::views::delivery::{Delivery, Receiver, ReceiverState};
 
 /// Maximum number of receivers in a list, equal to the peer table's limit. Each takes about 150 bytes.
 pub const RECEIVERS_MAX: usize = 4_096;
-/// Time allowed for a track's end marker to reach the receivers that send no receipts, after the last object was relayed.
+/// After the last object was relayed, the end marker gets this long to reach the receivers that send no receipts.
 const END_MARKER_DELAY: Duration = Duration::from_millis(300);
 
 /// Nodes answer an inquiry within this time of its start. The inquiry itself may last longer, if it waits for a stalled node.
@@ -60,20 +60,20 @@ pub struct Tally {
     /// The number of objects, once the publication has ended.
     object_count: Option<u64>,
     overtaken: bool,
-    /// Whether a node has refused the last inquiry, so that receivers and rivals may be missing.
+    /// Whether a node has refused the last inquiry, so that receivers and competing publishers may be missing.
     is_refused: bool,
     /// The start of the last inquiry.
     asked: Instant,
     /// When another origin last ended a publication of the track, according to the last inquiry. Transit delay can make this
     /// time a little too late.
     rival_ended_at: Option<Instant>,
-    /// When a subscriber last ended with another publication instead of this one. Has the same error as `rival_ended_at`.
+    /// When a subscriber last ended with another publication instead of this one. Transit delay can make this time too late.
     diverted_at: Option<Instant>,
     /// When a receiver last made progress.
     moved: Instant,
     /// The first object that not all subscribers have consumed.
     stable: u64,
-    /// Since when the origin's children have had all objects.
+    /// The time since which the origin's children have had all objects.
     relayed_since: Option<Instant>,
 }
 
@@ -209,7 +209,7 @@ impl Tally {
         self.moved
     }
 
-    /// Whether a node has refused the last inquiry. The list may then lack receivers and rivals.
+    /// Whether a node has refused the last inquiry. The list may then lack receivers and competing publishers.
     #[must_use]
     pub const fn is_refused(&self) -> bool {
         self.is_refused
@@ -221,9 +221,9 @@ impl Tally {
         self.overtaken
     }
 
-    /// Whether a subscriber ended with the publication of another origin instead of this one, while both were running.
-    /// `begun` is the start of this publication. The epochs do not matter: a short publication with the smaller epoch can
-    /// end a subscription before the subscriber's node hears of the greater one.
+    /// Whether a subscriber ended with the publication of another origin instead of this one, while both were running. `begun`
+    /// is the start of this publication. The epochs do not matter: a short publication with a smaller epoch can end a
+    /// subscription before the subscriber's node hears of the greater epoch.
     #[must_use]
     pub fn has_lost_to_rival(&self, begun: Instant) -> bool {
         self.diverted_at >= Some(begun) && (self.overtaken || self.rival_ended_at >= Some(begun))

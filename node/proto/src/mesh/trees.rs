@@ -24,7 +24,7 @@ pub(super) struct Trees {
     revision: u64,
 }
 
-/// A tree with its cached timeout, parent, and need for offers from possible parents.
+/// A tree with three cached values: its timeout, its parent, and which peers it wants to ask for their tree positions.
 #[derive(Debug)]
 struct CachedTree {
     tree: Tree,

@@ -2,8 +2,8 @@
 //! for.
 //!
 //! A parent keeps a lost child's *claim* (its unacknowledged objects) for a fixed time, since it cannot tell whether the child
-//! is still alive. But the row of a live child shows whether that child has a parent. The origin waits for a child that has
-//! no parent, and the claim of a child that has found a new parent ends early.
+//! is still alive. But the row of a live child shows whether that child has a parent. If the child has no parent, the origin
+//! waits for it. If the child has found a new parent, its claim ends early.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// `REFILL_DIVISOR` times more slowly than waiting uses it up.
 const WAIT_BUDGET: Duration = Duration::from_secs(20);
 const REFILL_DIVISOR: u32 = 3;
-/// Longest time for which a new tree counts as being built.
+/// Maximum time after a publication's start during which its tree counts as still being built.
 const FORMING_MAX: Duration = Duration::from_secs(2);
 
 /// Which followers of one track have lost their parent, and how long the origin waits for them.
@@ -34,9 +34,9 @@ pub struct Whereabouts {
     placed: BTreeMap<PeerId, Option<Instant>>,
     /// End of the last wait for an orphan.
     wait_until: Option<Instant>,
-    /// The used part of the budget.
+    /// The part of `WAIT_BUDGET` that waiting for orphans has used up.
     budget_used: Duration,
-    /// Whether the budget ran out. The origin then waits for no orphan until the budget covers a whole wait again.
+    /// Whether `WAIT_BUDGET` ran out. The origin then waits for no orphan until `ORPHAN_WAIT_MAX` has been refilled.
     is_exhausted: bool,
     /// The time and the result of the last decision whether to wait.
     last_decision: Option<(Instant, bool)>,
@@ -59,7 +59,7 @@ impl Whereabouts {
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
         news |= tree.state() == State::Attached && track.release_ancestors(now, tree.root_path());
-        // Release the objects kept for a dead child once its children have new parents; else a chain stalls until a timeout.
+        // End a dead child's claim once its children have new parents. Otherwise a chain of relays stalls until a timeout.
         news |= track.release_claims_if(|lost, _| {
             let may_be_orphan = |entry: &TrackEntry| entry.parent == Some(*lost) || entry.depth.is_none();
             let is_below = |row: &&Row| row.tracks.get(name).is_some_and(may_be_orphan);
@@ -70,7 +70,8 @@ impl Whereabouts {
             let sees_all = || mesh.table().iter_live().all(is_known);
             is_dead && mesh.table().iter_live().filter(is_below).all(has_come) && sees_all()
         });
-        // Rows may be stale, so trust them only early in a publication, when all nodes move at once and buffers are still filling.
+        // Rows may be stale, so trust them only early in a publication. At that stage all nodes change parents at once, and the
+        // buffers are still filling.
         if age < YOUNG {
             news |= track.release_claims(now, |peer| {
                 let entry = mesh.table().live(peer).and_then(|row| row.tracks.get(name));

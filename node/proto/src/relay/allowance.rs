@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-/// The target range of a writer's wait. The allowance doubles after a shorter wait, and halves after a longer one.
+/// `(shortest, longest)` time that a writer should wait for buffer space. The allowance doubles after a shorter wait, and
+/// halves after a longer one.
 const TARGET_WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
 
 /// The number of bytes that a connection may buffer. It starts at the minimum.

@@ -72,7 +72,7 @@ struct LocalSubscriber<L> {
 #[derive(Debug)]
 pub struct Epochs<L> {
     line: Option<L>,
-    /// The publication that the tree follows, and when its age was reported. No line is created for any other epoch.
+    /// The publication that the tree follows, and when its age was reported. No other epoch gets a ring.
     following: Option<(Publication, Instant)>,
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
     next_place: u64,
@@ -85,7 +85,7 @@ impl<L> Default for Epochs<L> {
 }
 
 impl<L: Line> Epochs<L> {
-    /// The line of the current epoch.
+    /// The shared state of the current epoch.
     #[must_use]
     pub const fn line(&self) -> Option<&L> {
         self.line.as_ref()
@@ -131,7 +131,7 @@ impl<L: Line> Epochs<L> {
         let seen_another = !place.lines.is_empty();
         let start = match place.wants {
             Start::Id(id) if !seen_another => Start::Id(id),
-            // Even if the beginning has been evicted everywhere: that is reported as a gap.
+            // Start at 0 even if no node still has the first objects. Missing objects are reported as a gap.
             _ if self.joined_before_start(place) => Start::Id(0),
             Start::Latest if !seen_another && ended => return None,
             Start::Latest if !seen_another => Start::Late(begin.latest),
@@ -147,24 +147,24 @@ impl<L: Line> Epochs<L> {
     #[must_use]
     pub fn start_of(&self, now: Instant, epoch: u64) -> Start {
         if let Some(line) = self.line.as_ref().filter(|line| line.epoch() == epoch) {
-            // Request a partial object again, and drop the duplicate chunks. Likewise for unsealed data: a parent's seals are
-            // verified against the chunks that the same parent sent.
+            // Request a partly received object again; its duplicate chunks are dropped. Also request unsealed data again,
+            // because a parent's seals are verified against the chunks that the same parent sent.
             return line.with(|track| Start::Id(track.ring().verified().id));
         }
         let young = self.is_young(now);
         let wanted = self.places.values().map(|place| match place.wants {
-            // A subscriber that has seen an epoch wants the next one whole.
+            // A subscriber that has read an earlier epoch gets the next epoch from its beginning.
             _ if young || !place.lines.is_empty() => Start::Oldest,
             Start::Latest if self.joined_before_start(place) => Start::Oldest,
             Start::Latest => Start::Stable,
-            // The id may be in the future, and other readers would have to wait for it.
+            // Do not start at the requested id: it may be in the future, and other readers would have to wait for it.
             Start::Id(_) => Start::Oldest,
             wants => wants,
         });
         wanted.reduce(earlier).unwrap_or(Start::Oldest)
     }
 
-    /// The id after the stored header of `epoch`, to send to a parent; 0 if there is none.
+    /// The id after the last object of the stored header of `epoch`; 0 if there is no header. The id is sent to a parent.
     #[must_use]
     pub fn known_header(&self, epoch: u64) -> u64 {
         let line = self.line.as_ref().filter(|line| line.epoch() == epoch);
@@ -196,7 +196,7 @@ impl<L: Line> Epochs<L> {
         let starts = self.places.iter().filter_map(|(id, place)| Some((*id, self.start_in(place, late, mode)?)));
         for (id, start) in starts.collect::<Vec<_>>() {
             let Some(place) = self.places.get_mut(&id) else { continue };
-            // The first epoch is being read, so evict the second.
+            // If the queue of epochs is full, evict the second entry: the first is being read.
             if place.lines.len() == LINES_MAX
                 && let Some((skipped, reader)) = place.lines.remove(1)
             {
@@ -260,7 +260,7 @@ impl<L: Line> Epochs<L> {
     }
 }
 
-/// Turns `Oldest` into object 0 for a reliable or ended track, so that evicted objects are reported as a gap. On a
+/// Turns `Start::Oldest` into object 0 for a reliable or ended track, so that evicted objects are reported as a gap. On a
 /// running live track, `Oldest` only asks for whatever is still stored.
 const fn from_zero_if_finite(start: Start, mode: Mode, ended: bool) -> Start {
     match (start, mode, ended) {

@@ -26,7 +26,7 @@ pub struct Feed {
     marks: bool,
     /// The last start point sent to the child.
     sent_start: Option<u64>,
-    /// Whether the end or the cut-off has been sent.
+    /// Whether `Frame::End` or `Frame::CutOff` has been sent.
     ended: bool,
     splitter: Splitter,
 }
@@ -36,7 +36,8 @@ pub struct Feed {
 pub struct Filled {
     /// The child was cut off for stalling the track, and was notified. Close the stream once `fill` yields no frames.
     pub cut_off: bool,
-    /// An acknowledgement that arrived ahead of the data has taken effect: wake the publisher, or notify the parent.
+    /// The track's acknowledged id has advanced, because the child had acknowledged the objects before they were sent. Wake the
+    /// publisher, or notify the parent.
     pub acked: bool,
 }
 
@@ -60,12 +61,14 @@ impl Feed {
         }
     }
 
-    /// Opens a reader for a child that supports start points. `header`: the id after the header that the child has, or 0.
+    /// Opens a reader for a child that supports start points. `header` is the id after the last header object that
+    /// the child already has, or 0.
     pub fn new_marked(now: Instant, track: &mut Track, epoch: u64, start: Start, header: u64) -> Self {
         let (start, late) = track.late_start(start);
         let mut feed = Self::open(now, track, epoch, start, Some(late));
         let begin = track.marks().header_at(late).filter(|known| known.ids().1 != header);
-        // Send the header even if its objects follow anyway: the child's readers reach the start point before its mark arrives.
+        // Send the header even if the stream also carries its objects. The child's readers need the header at the start point,
+        // before the `Mark` frame arrives.
         if let Some(known) = begin.filter(|_| track.integrity() == Integrity::None) {
             feed.header = known.chunks().iter().rev().cloned().collect();
         }
@@ -135,7 +138,7 @@ impl Feed {
             break;
         }
         self.send_start_point(track, &mut send);
-        // Send the stable mark only along with data: an idle track puts no pressure on any ring.
+        // Send the stable mark only along with data: while a track is idle, no ring needs to evict.
         if bytes > 0 && track.mode() == Mode::Reliable && track.announced_stable() > self.sent_stable {
             self.sent_stable = track.announced_stable();
             send(Frame::Stable(self.sent_stable));

@@ -87,7 +87,7 @@ pub struct Marks {
     starts: VecDeque<(u64, Option<Arc<Header>>)>,
     /// The header that is being collected, until a start point uses it.
     pending_header: Option<Header>,
-    /// The header of the next start point.
+    /// The latest complete header, which applies to the next start point.
     header: Option<Arc<Header>>,
     /// The start point that the first parent announced before it sent any object.
     announced: Option<u64>,
@@ -192,7 +192,7 @@ impl Marks {
     pub fn header_at(&self, id: u64) -> Option<Arc<Header>> {
         let header = match self.starts.iter().rev().find(|(start, _)| *start <= id) {
             Some((_, header)) => header.clone(),
-            // A start point's mark arrives after its object, so use the latest header.
+            // The start point may not be known yet, because its `Mark` frame follows the object. Use the latest header.
             None => self.pending_header.clone().map(Arc::new).or_else(|| self.header.clone()),
         };
         header.filter(|header| header.ids.1 <= id)

@@ -6,7 +6,8 @@
 //!
 //! [`RingConfig::bytes_max`]: super::ring::RingConfig::bytes_max
 
-/// Maximum total bytes in a node's rings. Unacknowledged objects of reliable tracks that other nodes publish may exceed it.
+/// Maximum total bytes in a node's rings. On a reliable track from another origin, unacknowledged objects are kept
+/// even beyond this limit.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The minimum share of a ring: enough for a burst of small objects.

@@ -77,9 +77,9 @@ impl Terms {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// It skips ahead and is told which objects it missed.
+    /// The subscriber skips ahead and is told which objects it missed.
     #[default]
     Live,
-    /// Nothing is lost: the publisher waits, bounded by the ring.
+    /// Nothing is lost: the publisher waits for the subscriber once the buffer of recent objects is full.
     Reliable,
 }

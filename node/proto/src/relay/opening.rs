@@ -23,7 +23,7 @@ pub struct Opening {
     /// The first object wanted.
     #[serde(rename = "f")]
     pub from: OpeningFrom,
-    /// The id after the header that the child has, or 0. Absent if the child's version does not know start points.
+    /// The id after the last header object that the child has, or 0. Absent if the child does not support start points.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     pub header: Option<u64>,
 }

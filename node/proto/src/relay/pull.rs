@@ -25,13 +25,13 @@ const SLOW_BYTES: usize = 320 * 1024;
 /// A fatal error of a stream. The offending frame has changed nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PullError {
-    /// The parent is at fault.
+    /// The parent skipped objects without reporting a gap.
     #[error("the parent skipped objects without saying so")]
     Skipped,
-    /// The parent is at fault, or follows another epoch.
+    /// The first frame is not a start frame of the expected epoch. The parent is at fault, or follows another epoch.
     #[error("the parent does not begin with a start frame of the right epoch")]
     BadStart,
-    /// The parent is at fault.
+    /// The parent sent a second start frame, or another frame that is not valid here.
     #[error("the parent sent what only a child sends, or started twice")]
     Unexpected,
     /// The parent sent a forged seal or forged objects.
@@ -43,7 +43,7 @@ pub enum PullError {
     /// No seal arrived in time. The parent withholds the seals, or does not receive them itself.
     #[error("no seal came in time for what the parent has sent")]
     Late,
-    /// This node is at fault.
+    /// The parent cut this node off, because this node stalled a reliable track for too long.
     #[error("this node was cut off: it held up a reliable track for too long")]
     CutOff,
 }
@@ -173,7 +173,7 @@ impl Pull {
                     unsealed.push(position, &chunk)?;
                 }
                 let pushed = match (track.push(now, self.ticket, position, chunk), &self.unsealed) {
-                    // This stream's unsealed chunks were dropped along with another stream's; push them again.
+                    // The ring may have dropped this stream's unsealed chunks because of another stream. Push them again.
                     (Push::Skipped, Some(unsealed)) => unsealed.push_to(track, now, self.ticket),
                     (pushed, _) => pushed,
                 };

@@ -22,14 +22,14 @@ use super::{
 /// Maximum size of a group in bytes, headers included.
 pub const GROUP_BYTES_MAX: usize = 16 * (CHUNK_BYTES_MAX + HEADER_BYTES);
 /// Maximum unsealed bytes in flight or in a ring. At the limit a parent stops sending and the origin stops publishing. A child
-/// accepts one chunk more.
+/// accepts one chunk beyond the limit.
 pub const TAIL_BYTES_MAX: usize = 2 * GROUP_BYTES_MAX;
 /// Maximum number of retractions that a parent may send between two seals.
 const RETRACTIONS_MAX: u32 = 16;
 
-/// An unsealed tail smaller than this is sealed after `SMALL_PAUSE`, so that a slow track's objects are hardly delayed.
+/// Unsealed data of fewer bytes than this is sealed after `SMALL_PAUSE`, so that a slow track's objects are hardly delayed.
 const SMALL_BYTES: usize = 16 * 1024;
-/// Minimum interval between seals if the unsealed tail is small.
+/// Minimum interval between seals while fewer than `SMALL_BYTES` are unsealed.
 const SMALL_PAUSE: Duration = Duration::from_millis(4);
 /// Minimum interval between seals of groups that are not full. Each seal costs every node about 50 µs.
 const SEAL_INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -61,8 +61,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// The first group of `chunks`. A group holds whole objects or a part of one object, so a reader that starts with
-    /// any object can verify it.
+    /// The first group of `chunks`. A group holds either whole objects or a part of one object. So a reader can verify its data
+    /// no matter at which object it starts.
     pub(super) fn first_of<'a>(from: Position, chunks: impl Iterator<Item = (u32, &'a Chunk)>) -> Option<Self> {
         let (mut taken, mut bytes, mut whole) = (Vec::new(), 0, 0);
         for (index, chunk) in chunks {
@@ -189,7 +189,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// The time at which a tail of `tail_bytes` must be sealed. A slow track's objects are sealed singly and at once, a
+    /// The time at which `tail_bytes` of unsealed data must be sealed. A slow track's objects are sealed singly and at once, a
     /// fast track's in large groups.
     #[must_use]
     pub fn due(&self, now: Instant, tail_bytes: usize) -> Instant {

@@ -21,10 +21,10 @@ const DELAY_FACTOR: f64 = 2.0;
 const DELAY_MARGIN: Duration = Duration::from_millis(20);
 /// Extra delay allowed per tree level. On busy links, objects and acknowledgements queue briefly at each level.
 const DELAY_PER_LEVEL: Duration = Duration::from_millis(6);
-/// The minimum delay is measured again only if the number of levels changes by more than the old number divided by this. On
-/// a long chain of relays such a probe takes seconds.
+/// The minimum delay is measured again only if the number of tree levels changes by more than `1 / LEVELS_DIVISOR` of itself.
+/// On a long chain of relays, that measurement takes seconds.
 const LEVELS_DIVISOR: u8 = 4;
-/// In the steady phase, a round grows the window by at least `GROWTH`, or shrinks it to at most `DECREASE` times its size.
+/// In the steady phase, each round multiplies the window either by at least `GROWTH` or by at most `DECREASE`.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
 /// The length of a measuring period, as a fraction of the probe interval. The minimum delay covers the last two periods.
@@ -35,11 +35,12 @@ const PROBE_EVERY: Duration = Duration::from_secs(10);
 /// Minimum number of rounds between probes. A probe costs two rounds, which matters on a long path.
 const PROBE_ROUNDS: u32 = 50;
 
-/// A reader counts as lost when nothing was consumed for this time, and for at least `STALL_DELAYS` times the minimum delay.
+/// A reader is presumed lost if nothing is consumed for this time, or for `STALL_DELAYS` times the minimum delay if longer.
 const STALL_TIME: Duration = Duration::from_millis(100);
 const STALL_DELAYS: u32 = 3;
 
-/// The window always fits twice the largest object seen in the last one to two periods of this length.
+/// The window is at least twice the size of the largest recent object. Recent means in this or the previous period
+/// of this length.
 const LARGEST_OBJECT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The phase of the window's control.
@@ -49,7 +50,7 @@ enum Phase {
     SlowStart,
     /// The window follows the delay.
     Steady,
-    /// A small window drains the queues, to measure the minimum delay. After `rounds` more rounds the window is `bytes` again.
+    /// A small window drains the queues, to measure the minimum delay. After `rounds` more rounds it is restored to `bytes`.
     ProbeMinDelay { bytes: usize, rounds: u8 },
 }
 
@@ -73,7 +74,7 @@ pub struct Window {
     progress_at: Option<Instant>,
     /// The id below which all readers have consumed everything.
     stable: u64,
-    /// Whether more than half of the window was in use: in this round (`limited`), and in the previous one.
+    /// Whether more than half of the window was in use in this round. `was_limited` is the value of the previous round.
     limited: bool,
     was_limited: bool,
     /// Whether the publisher has ever completed a round without waiting. If so, it publishes at its own pace.
@@ -117,7 +118,7 @@ impl Window {
     /// The window size: the bytes that may be in flight.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        // One object is published while the one before is in flight.
+        // Leave room for two objects, so that one can be published while the previous one is in flight.
         let two_objects = 2 * self.largest.0.max(self.largest.1);
         if self.links { self.bytes.max(two_objects).min(self.most) } else { self.most }
     }
@@ -216,7 +217,8 @@ impl Window {
         }
     }
 
-    /// Begins or extends a probe of the minimum delay. Its first round is still queued behind the previous window.
+    /// Begins or extends a probe of the minimum delay. The probe takes two rounds, because the first round still queues behind
+    /// data of the larger window.
     fn probe_min_delay(&mut self) {
         if let Phase::ProbeMinDelay { rounds, .. } = &mut self.phase {
             *rounds = 1;

@@ -21,16 +21,16 @@ use vote::Ballot;
 
 use super::{Mesh, Output, connector::Dial, extension::Extension};
 
-/// Hop limit of a survey. Nodes at the last hop only report their floors (least round-trip times).
+/// Hop limit of a survey (a round-trip measurement). Nodes at the last hop only report their least round-trip times.
 const SURVEY_HOPS_MAX: u8 = 2;
 /// Initial and maximum backoff between the surveys that this node starts while nothing changes.
 const SURVEY_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
-/// Initial and maximum backoff for joining or spreading surveys while they find no far peer. Busy processors look like a full
-/// link at first, and surveys add load. The backoff stays short, because a survey needs its peers to join.
+/// Initial and maximum backoff for joining or spreading surveys that find no far peer. There is a backoff because busy
+/// processors first look like a saturated link, and surveys add load. It stays short because a survey needs peers to join.
 const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 /// After this time without a survey request, the next request resets the backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
-/// Duration of the vote after a survey.
+/// Duration of the vote, in which nodes choose their sites from the results of a survey.
 const VOTE_DURATION: Duration = Duration::from_secs(2);
 /// Mean interval between the steps of a vote: enough time for a few changed rows to arrive.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,12 +62,12 @@ pub enum Notice {
     },
 }
 
-/// How far a survey spreads. A mesh-wide survey is expensive, so it spreads only from nodes that see signs of a full link.
+/// How far a survey spreads. A mesh-wide survey is expensive, so it spreads only from nodes that suspect a saturated link.
 #[derive(Debug, Clone, Copy)]
 enum Reach {
-    /// A local check for signs of a full link. If it finds any, this node begins a survey that spreads.
+    /// A local check for signs of a saturated link. If there are any, this node begins a survey that spreads.
     Screening,
-    /// This node has seen signs of a full link, and asks its peers to run their own surveys.
+    /// This node has seen signs of a saturated link, and asks its peers to run their own surveys.
     Begun,
     /// This node has joined a peer's survey, which may spread by this many more links.
     Joined(u8),
@@ -82,16 +82,16 @@ struct SurveyResult {
     findings: BTreeMap<PeerId, Finding>,
 }
 
-/// The own site, and the evidence for it.
+/// This node's site, and the measurements from which the site is learned.
 #[derive(Debug)]
 pub(super) struct Sites {
     declared: Option<String>,
     learned: Option<String>,
     survey: Option<(Survey, Reach)>,
     last: Option<SurveyResult>,
-    /// When a screening (a local check) last ended without signs of a full link.
+    /// When a screening (a local check) last ended without signs of a saturated link.
     screened_at: Option<Instant>,
-    /// Peers that any survey has found far. Later surveys may miss them, because a link is full only until the trees avoid it.
+    /// Peers that any survey has found far. Later surveys may miss them, because trees soon avoid a saturated link.
     far: BTreeSet<PeerId>,
     /// The time of the vote's next step, and the time at which the vote ends.
     vote: Option<(Instant, Instant)>,
@@ -173,7 +173,7 @@ impl Mesh {
         self.sites.own()
     }
 
-    /// Requests a survey for full links. Call it repeatedly while heavy traffic flows: surveys back off by themselves.
+    /// Requests a survey for saturated links. Call it repeatedly while heavy traffic flows: surveys back off by themselves.
     pub fn survey_sites(&mut self, now: Instant) {
         let topology_summary = self.topology_summary();
         let before = self.sites.last_request.replace((now, topology_summary));
@@ -190,8 +190,8 @@ impl Mesh {
         }
     }
 
-    /// Whether the last survey found a queue on the path to `peer`, apart from the two nodes' own links. If `peer` was not
-    /// surveyed, another node of its site is used instead. `None` if there is no measurement.
+    /// Whether the last survey found queueing on the path to `peer`. Queues at the two nodes' own links do not count. If `peer`
+    /// was not surveyed, another node of its site is used instead. `None` if there is no measurement.
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
         let last = self.sites.last.as_ref()?;
@@ -208,8 +208,8 @@ impl Mesh {
 }
 
 impl Mesh {
-    /// The number of sites, and the summed tree heights of this node's unpaced tracks. A change in either may fill another
-    /// link.
+    /// `[number of sites, sum of the tree heights of the tracks that this node publishes at full speed]`. After a change in
+    /// either value, a different link may be saturated.
     fn topology_summary(&self) -> [usize; 2] {
         let unpaced = self.trees.values().filter(|tree| tree.state() == State::Origin && tree.load().takes_all());
         [self.table().sites().count(), unpaced.map(Tree::height).map(usize::from).sum()]
@@ -230,7 +230,7 @@ impl Mesh {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| self.speaks_extensions(peer));
         self.rng.shuffle(&mut peers);
-        // Known far peers count in the vote without an echo, so sample only a few of each site, plus this node's children.
+        // Peers already known to be far need no echo request. Measure only a few of each site, and this node's children.
         let (table, mut sampled) = (self.gossip.table(), BTreeSet::new());
         let is_known = |peer: &PeerId| self.sites.far.contains(peer) && table.is_far(&self.me, peer);
         let is_child = |peer: &PeerId| self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer));
@@ -316,7 +316,8 @@ impl Mesh {
         let room = FAR_MAX.saturating_sub(sites.far.len());
         sites.far.extend(at(Distance::Far).take(room));
         let has_far = at(Distance::Far).next().is_some();
-        // If all paths to this node's peers cross one full link, this node's floor includes that link's queueing delay.
+        // If all paths to this node's peers cross one saturated link, even the least round-trip time includes that
+        // link's queue.
         let lacks_near = if has_far {
             at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN
         } else {
@@ -335,7 +336,8 @@ impl Mesh {
         }
     }
 
-    /// Runs one step of the vote. In the second half (`is_late`), a node that is alone in a learned site leaves that site.
+    /// Runs one step of the vote on this node's site. In the vote's second half (`is_late`), a node that is alone
+    /// in a learned site leaves that site.
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
         let Some(SurveyResult { findings, .. }) = &sites.last else { return };

@@ -1,4 +1,5 @@
-//! A survey: a few rounds of echo requests to the linked peers. It shows for each peer whether a full link lies on the path.
+//! A survey: a few rounds of echo requests to the linked peers. It shows for each peer whether a saturated link
+//! lies on the path.
 //!
 //! The round-trip time between two nodes is the sum of the queues at their own links and those in between. A node's *floor* is
 //! its least round-trip time to any peer. The floor includes the queues of the node's own link, and the delay of a busy
@@ -12,22 +13,23 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-/// Rounds of a survey, and their interval. Together they outlast the 200 ms for which BBR drains a queue.
+/// The number of rounds in a survey, and their interval. A survey lasts longer than the 200 ms for which BBR drains a queue.
 const ROUNDS: usize = 6;
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// A peer that answers late in each of this many rounds is a sign of a full link.
+/// A peer that answers late in each of this many rounds is a sign of a saturated link.
 const ROUNDS_FOR_SIGN: usize = 3;
 /// Timeout for the answers to the last round.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_millis(150);
 /// Maximum number of peers in a survey.
 pub(super) const PEERS_MAX: usize = 16;
-/// A peer is far if its delay behind the quickest peer exceeds `FAR_FACTOR * its floor + own floor / 2 + MARGIN`. A queue
-/// varies by about its own length, but this node's queue varies less within one round.
+/// A peer is far if its delay behind the quickest peer exceeds `FAR_FACTOR * peer's floor + own floor / 2 + MARGIN`. A node's
+/// *floor* is its least round-trip time. A queue's delay varies by about its mean. The own floor has less weight, because this
+/// node's queue changes little within one round.
 const FAR_FACTOR: u32 = 2;
 /// Allowance for scheduling delays.
 pub(super) const MARGIN: Duration = Duration::from_millis(3);
-/// To count as far, a peer's delay must also exceed this many times the median floor of all peers. High floors everywhere mean
-/// busy processors or a crowded radio cell: 60 nodes on two saturated cores rarely exceed this factor.
+/// To count as far, a peer's delay must also exceed this many times the median of the peers' least round-trip times. A high
+/// median means busy processors or crowded Wi-Fi. 60 nodes on two saturated cores rarely exceed this factor.
 const NOISE_FACTOR: u32 = 6;
 /// A peer is near if its delay is less than the median far peer's delay divided by this.
 const NEAR_FACTOR: u32 = 3;
@@ -53,9 +55,9 @@ struct Answers {
 pub(super) enum Distance {
     /// The peer answers much sooner than the far ones.
     Near,
-    /// A full link, or a long one, lies between the two nodes' own links.
+    /// A saturated or long-distance link lies between the two nodes' own links.
     Far,
-    /// Neither: no peer is far, or the peer's own link explains the delay.
+    /// Neither near nor far: no peer is far, or the peer's own link explains the delay.
     Unclear,
 }
 
@@ -63,9 +65,10 @@ pub(super) enum Distance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) distance: Distance,
-    /// The peer's delay behind the quickest peer of each round. It is the lower quartile, since noise only adds delay.
+    /// How much later than the quickest peer this peer responds. Uses the lower quartile of the rounds, since noise
+    /// only adds delay.
     pub(super) delay: Duration,
-    /// The peer's floor.
+    /// The peer's *floor*: its least round-trip time to any node.
     pub(super) floor: Duration,
 }
 
@@ -101,12 +104,12 @@ impl Survey {
         }
     }
 
-    /// This node's floor. Takes the least round-trip time of each round so far, and returns their lower quartile.
+    /// This node's *floor*: the lower quartile of each round's least round-trip time.
     pub(super) fn floor(&self) -> Option<Duration> {
         quantile((0..ROUNDS).filter_map(|round| self.least_rtt(round)).collect(), 4)
     }
 
-    /// The median of the peers' floors.
+    /// The median of the least round-trip times that the peers have reported.
     pub(super) fn median_floor(&self) -> Option<Duration> {
         quantile(self.peers.values().filter_map(|answers| answers.floor).collect(), 2)
     }
@@ -140,7 +143,7 @@ impl Survey {
         (self.sent.len() >= ROUNDS_FOR_SIGN).then(|| late.collect())
     }
 
-    /// The result for each peer that has reported its floor.
+    /// The result for each peer that has reported its least round-trip time.
     pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
         let own = self.floor().unwrap_or_default();
         let usual = self.median_floor().unwrap_or_default();

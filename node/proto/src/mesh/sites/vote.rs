@@ -1,8 +1,8 @@
-//! The choice of a site from a survey's results, by label propagation (Raghavan and others, 2007), in which far peers vote
-//! against their sites.
+//! The choice of a site from a survey's results, by label propagation (Raghavan and others, 2007). Near peers vote for their
+//! sites, and far peers against theirs.
 //!
 //! A node stays in its site unless a large part of that site is far. Then it joins the site of its near peers, or founds one.
-//! So the smaller side of a full link leaves, and a single wrong finding changes nothing.
+//! So the smaller side of a saturated link leaves, and a single wrong measurement changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ pub(super) struct Ballot<'a> {
     pub(super) distance: Distance,
 }
 
-/// The name or subnet from which a site was learned, or the site itself.
+/// Strips the `~` suffix of a learned site, which leaves the declared name or subnet.
 fn base(site: &str) -> &str {
     site.split_once('~').map_or(site, |(base, _)| base)
 }
@@ -46,8 +46,8 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     let at = |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).map(|ballot| ballot.peer);
     let near: BTreeSet<PeerId> = at(Distance::Near).collect();
     let is_refuted = own.is_none_or(|own| scores[own] <= 0) && at(Distance::Far).count() >= FAR_MIN;
-    // Declared names and subnets may mark links that are costly without being full. So a node leaves one only if the vote
-    // refutes it, and only for a site that at least two peers support.
+    // A declared site may mark a link that is costly but not saturated. So a node leaves its declared site only if the vote
+    // goes against that site, and only for a site that at least two peers support.
     let is_open = |site: &str, score| {
         if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > WEIGHT_FOR }
     };

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
 
-/// Factors by which observed traffic and a probe must exceed the estimate to raise it. Probes are less precise.
+/// Observed traffic raises the estimate only if it exceeds the estimate by this factor. Probes are less precise, so they need
+/// the greater `PROBE_RAISE_FACTOR`.
 const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
 const PROBE_RAISE_FACTOR: f64 = 1.5;
-/// An estimate is doubtful if this uplink's peak rate exceeds it by this factor.
+/// The estimate is probed again if this uplink's peak rate exceeds the estimate by this factor.
 const BELOW_PEAK: f64 = 1.5;
-/// An estimate is also doubtful if the estimate inherited from upstream nodes exceeds it by this factor. The factor is greater,
-/// because rates differ more between hosts than over time on one host.
+/// The estimate is probed again if the estimate of upstream nodes exceeds it by this factor. The factor is greater than
+/// `BELOW_PEAK`, because rates differ more between hosts than over time on one host.
 const BELOW_INHERITED: u64 = 3;
 /// Initial and maximum backoff before a doubtful estimate is probed again.
 const REPROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
@@ -50,9 +51,9 @@ pub(super) struct Capacity {
     /// Probes in a row that have agreed with the estimate.
     agreeing_probes: u32,
     retry: Backoff,
-    /// The inherited estimate at the last probe. Only a much greater one is a new reason for doubt.
+    /// The estimate of upstream nodes at the last probe. Only a much greater upstream estimate triggers another probe.
     inherited: u64,
-    /// Whether the estimate predates a learned site, and so may have measured the link between sites.
+    /// Whether this node learned its site after the estimate was made. The estimate may then be that of a link between sites.
     is_outdated: bool,
 }
 

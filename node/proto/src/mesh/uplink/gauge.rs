@@ -17,7 +17,7 @@ use super::{
 
 /// The uplink counts as full once most children have lagged for this long.
 const FULL_FOR: Duration = Duration::from_millis(750);
-/// Replaces `FULL_FOR` if an estimate already predicts a full uplink.
+/// If an estimate predicts a full uplink, the uplink counts as full once most children have lagged for this long.
 const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
 /// Gossip about a new tree layout competes with the children for the uplink. It is assumed to last this long per node of the
 /// mesh, up to `GOSSIP_TIME_MAX`.
@@ -31,11 +31,11 @@ const SETTLING: Duration = Duration::from_secs(3);
 /// How long some children must lag before a probe tests for spare bandwidth. With many children, a full uplink may starve only
 /// some of them, far ones first.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
-/// Replaces `PROBE_AFTER` for a near child if there are at most `FEW_CHILDREN`. A full uplink would make most of those lag, so
-/// there is time to let a short lag pass.
+/// How long a near child must lag before a probe, if there are at most `FEW_CHILDREN` children. With so few children, a full
+/// uplink would make most of them lag. So a brief lag of one child needs no probe.
 const PROBE_AFTER_OF_FEW: Duration = Duration::from_millis(1_200);
 const FEW_CHILDREN: usize = 4;
-/// A child that lags for this long although the uplink has room has a slow path.
+/// A child that lags for this long while the uplink has spare bandwidth is considered to be on a slow path.
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
 
 /// Recent samples of bytes sent, each with its start time.
@@ -48,8 +48,8 @@ pub(super) enum Verdict {
     Clear,
     /// The uplink is full with this many bytes a second.
     Full(u64),
-    /// The children need far more than the inherited estimate. Shed children until the rest fit that estimate; their traffic
-    /// will then show the true rate.
+    /// The children need far more than the uplink estimate of upstream nodes. Shed children until the rest fit that estimate;
+    /// their traffic will then show the true rate.
     Overbooked,
     /// Some children lag, and only a probe can tell whether the uplink has room.
     Ambiguous(Laggards),
@@ -83,9 +83,9 @@ pub(super) struct SlowPath {
 /// The prober's state, as far as a verdict depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
-    /// A probe may look for room now.
+    /// Spare bandwidth is unknown, and a probe may start now.
     Unknown,
-    /// A probe is looking for room.
+    /// A probe is testing for spare bandwidth.
     Probing,
     /// Whether the last probe found spare bandwidth. The next probe must wait.
     Found(bool),
@@ -98,7 +98,7 @@ pub(super) struct Prior {
     pub(super) own: Option<u64>,
     /// The uplink estimate inherited from upstream nodes.
     pub(super) inherited: Option<u64>,
-    /// The children's typical uplink estimate, if most children have an estimate. It is then known which children can relay.
+    /// The children's typical uplink estimate. Set only if most children have an estimate, which shows who can relay.
     pub(super) of_children: Option<u64>,
     /// Bytes a second that the children need.
     pub(super) needs: u64,
@@ -143,7 +143,7 @@ impl Prior {
 pub(super) struct Gauge {
     sampled_at: Instant,
     out: SentBytes,
-    /// The part of the last second's traffic that belongs to unpaced tracks.
+    /// The bytes sent in the last second for *unpaced* tracks, which are published as fast as the network allows.
     unpaced: Recent<u64, 1_000>,
     lags: BTreeMap<(TrackName, PeerId), Lag>,
     paces: BTreeMap<TrackName, Pace>,
@@ -200,7 +200,8 @@ impl Gauge {
         if self.lags.values().any(|lag| lag.since.is_some()) {
             self.lagged_at = now;
         }
-        // Full if three quarters of the near children lag, or half of many: TCP lets a few lucky ones keep up.
+        // The uplink is full if three quarters of the near children lag. With many children, half is enough,
+        // because TCP lets a few connections keep up.
         let (lagging, children) = self.count_lagging(|lag| !lag.is_far);
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && 2 * lagging >= children;
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
@@ -232,8 +233,8 @@ impl Gauge {
         self.rate_out(now, AVERAGED_OVER) / if self.lagged_at == now { 2 } else { 1 }
     }
 
-    /// Estimates the other traffic during a probe that reached `rate`. A lagging near child counts as `rate`; any other child
-    /// counts with its own rate, capped at `rate`.
+    /// Estimates the children's bytes a second during a probe that measured `rate`. A lagging near child counts as `rate`; any
+    /// other child counts with its own rate, capped at `rate`.
     pub(super) fn traffic_during_probe(&self, rate: u64) -> u64 {
         let takes = |lag: &Lag| if lag.since.is_some() && !lag.is_far { rate } else { rate.min(lag.rate()) };
         self.lags.values().map(takes).sum::<u64>() + rate.min(self.unpaced.sum())
@@ -277,7 +278,7 @@ impl Gauge {
 
     /// The verdict after most children have lagged for `lasted`.
     fn judge_full(&self, now: Instant, lasted: Duration, prior: &Prior) -> Verdict {
-        // The uplink was full already while the children became late.
+        // The uplink was already full while the children's lag grew to `LATE`.
         let time = lasted + LATE;
         let span = time.min(SentBytes::SPAN);
         // With many children on a slow uplink, their sockets may accept no bytes for the whole span.
@@ -295,8 +296,8 @@ impl Gauge {
         }
     }
 
-    /// The measurements for a headroom probe, if one should begin or continue. It continues while any child is late: on a full
-    /// uplink, children starve and catch up by turns.
+    /// The measurements for a probe of spare bandwidth; `None` unless such a probe should begin or continue. A probe continues
+    /// while any child is late, because on a full uplink children starve and catch up by turns.
     fn laggards(&self, now: Instant, room: Room) -> Option<Laggards> {
         let is_due = |lag: &Lag| match room {
             Room::Unknown if lag.is_far || self.lags.len() > FEW_CHILDREN => lag.has_lasted(now, PROBE_AFTER),

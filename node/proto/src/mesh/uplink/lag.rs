@@ -19,7 +19,7 @@ const BUFFER_BYTES: u64 = 2 * Allowance::LEAST_BYTES as u64;
 pub(super) struct Lag {
     behind: Recent<Duration, 500>,
     sent: Recent<u64, 1_000>,
-    /// Time since which the child lags.
+    /// The time since which the child has been late without catching up.
     pub(super) since: Option<Instant>,
     /// Whether the child is in another site. A link between the sites may then cause its lag.
     pub(super) is_far: bool,

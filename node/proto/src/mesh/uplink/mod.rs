@@ -83,10 +83,10 @@ pub struct Flow {
 /// Least interval between two samples.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
-/// Initial and maximum backoff after far children were sent to other sites. They return if they find no parent there.
+/// Initial and maximum backoff after far children were told to find parents in other sites. They return if they find none.
 const CHAINING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Whether a paced track is so heavy that uplinks, and not slots, may limit the children of a node.
+/// Whether a track with a fixed rate is so heavy that a node's uplink, rather than its slots, may limit its children.
 fn is_uplink_limited(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
 }
@@ -101,9 +101,9 @@ pub(super) struct Uplink {
     warnings: Warnings,
     /// When to run the final probe, which follows the end of the last heavy track.
     final_probe_at: Option<Instant>,
-    /// This node's random delay before the final probe.
+    /// This node's random delay from the end of the last heavy track to the final probe.
     final_probe_delay: Option<Duration>,
-    /// The backoff after far children were sent to other sites.
+    /// The backoff after far children were told to find parents in other sites.
     chaining_backoff: Backoff,
     next_chaining_at: Instant,
     /// The child limit and the uplink estimate last given to each tree.
@@ -196,7 +196,7 @@ impl Mesh {
         self.warn_of_overload(now);
     }
 
-    /// Gives the sample to the gauge, and looks for full links between sites if a link seems full.
+    /// Gives the sample to the gauge, and starts a survey of the links between sites if some link seems saturated.
     fn note_sample(&mut self, now: Instant, traffic: &Traffic) {
         // A node that is alone in its site cannot tell its uplink from the site's.
         let children = traffic.tracks.iter().flat_map(|carried| &carried.flows).map(|flow| flow.child);
@@ -237,7 +237,7 @@ impl Mesh {
 
     fn on_slow_path(&mut self, now: Instant, path: SlowPath) {
         let SlowPath { track, child, .. } = &path;
-        // While followers are being called to their places in a striped tree, children lag by design.
+        // While a striped tree is being laid out, children are expected to lag.
         let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling()) else { return };
         if path.is_far && !self.sites.is_congested(child) {
             let mut is_relieved = false;
@@ -253,8 +253,8 @@ impl Mesh {
         self.tree_input(now, track, banyan_tree::Input::SlowChild { peer: *child });
     }
 
-    /// While an unpaced track flows, arranges the sites of paced tracks in a chain. Each copy to a far child shares this site's
-    /// outgoing link and slows the unpaced track, without any child lagging.
+    /// Arranges the sites of each fixed-rate track in a chain, while an *unpaced* (full-speed) track flows. Each copy to a far
+    /// child uses this site's outgoing link. That slows the unpaced track, although no child lags.
     fn chain_sites_beside_unpaced(&mut self, now: Instant, tracks: &[TrackName]) {
         if !self.table().has_sites() || now < self.uplink.next_chaining_at {
             return;
@@ -322,8 +322,8 @@ impl Mesh {
             .is_some_and(|source| self.terms_of(track, source).mode == Mode::Live)
     }
 
-    /// Whether the origin may announce `load` yet. Starts a roll call if the track fills uplinks, since its tree is laid out
-    /// from the members' rows. A chain or stripes must wait for those rows: their shape depends on the number of members.
+    /// Whether the origin may announce `load` yet. If the track fills uplinks, asks all members to list it in their rows, from
+    /// which the tree is laid out. A chain or stripes must wait for those rows: their shape depends on the number of members.
     fn may_announce_load(&mut self, now: Instant, track: &TrackName, load: &Load) -> bool {
         let is_shaped = load.takes_all() || load.stripes.is_some();
         !self.is_shaped_by_uplinks(load) || self.call_roll(now, track) || !is_shaped
@@ -357,8 +357,8 @@ impl Mesh {
         // Ignore small changes, but not a rise of a few percent: it may decide whether another child fits.
         let rate = pace.rate(now);
         let is_news = if rate.max(before.rate) < LIGHT_BYTES_PER_S {
-            // Each change costs a pulse on every edge, so a light track reports only large changes. It also ignores a rate of
-            // 0.
+            // Each change costs a message on every tree edge. So a light track reports only large changes, and
+            // never a rate of 0.
             rate > before.rate * 2 || rate > 0 && rate * 4 < before.rate
         } else {
             rate * 50 > before.rate * 51 || rate * 10 < before.rate * 9
@@ -382,12 +382,12 @@ impl Mesh {
     fn use_of(&self, now: Instant, track: &TrackName, tree: &Tree) -> Use {
         let load = tree.load();
         let terms = tree.source().map(|source| self.terms_of(track, source));
-        // A parent of the first release does not report the rate, so measure it here.
+        // A parent of version 0.1.0 does not report the rate, so measure it here.
         let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },
             unpaced: if load.takes_all() { seen().saturating_mul(tree.staying().into()) } else { 0 },
-            // Lenders carry most of the second child of a fork.
+            // Do not count a fork's second child: lenders send most of that child's data.
             staying: tree.staying() - u16::from(tree.is_narrow() && tree.staying() > 1),
             least: u16::from(tree.state() == State::Origin),
             reliable: terms.is_some_and(|terms| terms.mode == Mode::Reliable),

@@ -9,12 +9,12 @@ use super::{Carried, recent::Recent};
 
 /// A track is unpaced if its publisher is blocked for at least this long within half a second.
 const UNPACED_WAIT_MIN: Duration = Duration::from_millis(250);
-/// An unpaced track is paced again once its publisher has waited less than this in each half second for [`PACED_AFTER`].
+/// A track stops being unpaced after its publisher's waits have stayed below this, per half second, for [`PACED_AFTER`].
 const PACED_WAIT_MAX: Duration = Duration::from_millis(50);
 const PACED_AFTER: Duration = Duration::from_secs(10);
 /// A track's rate is that of the busiest second in a window of this many seconds. Most encoders send a key frame that often.
 const RATE_WINDOW_SECONDS: usize = 10;
-/// The current second counts once it has lasted this long.
+/// The current, incomplete second counts towards the rate once this much of it has passed.
 const PARTIAL_SECOND_MIN: Duration = Duration::from_millis(500);
 
 /// Bytes of the last 300 ms. Used during a track's first second, since a source may start slowly.
@@ -23,7 +23,7 @@ type Newest = Recent<u64, 300>;
 /// The recent history of one track at this node.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// The start and the bytes of each of the last seconds.
+    /// For each of the last seconds: `(start time, bytes that arrived)`.
     seconds: VecDeque<(Instant, u64)>,
     newest: Newest,
     /// The publisher's waits of the last half second.
@@ -36,7 +36,7 @@ pub(super) struct Pace {
     children_max: u64,
     /// Bytes sent to all children in the current second.
     sent: u64,
-    /// The greatest value of `sent` so far.
+    /// The most bytes sent to all children in any one second so far.
     sent_max: u64,
 }
 

@@ -22,15 +22,16 @@ use crate::mesh::{Control, message::Probed};
 pub(super) const PEERS_MAX: usize = 2;
 /// A capacity probe ends at the first peer that gets this share of the expected rate.
 const GOOD_RATE_FRACTION: f64 = 0.8;
-/// An uplink has room if a train exceeds this fraction of its traffic, or the traffic of this many children, whichever is less:
-/// a child's link may be far slower than the uplink. Both values come from the case `class` of `e2e links`.
+/// The uplink has spare bandwidth if a packet train's rate exceeds this fraction of the uplink's traffic. Exceeding the traffic
+/// of `ROOM_CHILDREN` children is also enough, because a child's link may be far slower than the uplink. Both values come from
+/// the case `class` of `e2e links`.
 const ROOM_FRACTION: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
-/// If several children are late and the train is queued for this long, the threshold for room is multiplied by
-/// `CROWDED_FACTOR`. A train can displace other connections and take a third of a full link.
+/// If several children are late and a packet train is queued for this long, the train must be `CROWDED_FACTOR` times as fast to
+/// show spare bandwidth. A train can displace other connections and take a third of a saturated link.
 const CROWDED_QUEUE_DELAY: Duration = Duration::from_millis(8);
 const CROWDED_FACTOR: u64 = 3;
-/// The train must also be this many times as fast as a late child. On a full uplink both would be about equal.
+/// To show spare bandwidth, a train must be this many times as fast as a late child. On a full uplink both are about equal.
 const LATE_CHILD_FACTOR: f64 = 1.5;
 /// Initial and maximum backoff between probes that are repeated for the same reason.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
@@ -90,7 +91,7 @@ struct Probe {
 #[derive(Debug)]
 pub(super) struct Prober {
     probe: Option<Probe>,
-    /// The end of the pause after a headroom probe, and whether that probe found room.
+    /// After a headroom probe: `(end of the pause, whether the probe found spare bandwidth)`.
     room: Option<(Instant, bool)>,
     pause: Backoff,
     /// The end of the pause after a capacity probe.
@@ -126,7 +127,7 @@ impl Prober {
         self.probe.as_ref().map(|probe| probe.train.deadline())
     }
 
-    /// Begins a probe that tries `peers` in their order. Without a peer, a lag cannot be blamed on the uplink.
+    /// Begins a probe that tries `peers` in their order. If `peers` is empty, a headroom probe assumes spare bandwidth.
     pub(super) fn begin(&mut self, now: Instant, purpose: Purpose, mut peers: Vec<PeerId>, rng: &mut fastrand::Rng) {
         peers.truncate(PEERS_MAX);
         peers.reverse();

@@ -24,11 +24,11 @@ const COMPARED_FOR: Duration = Duration::from_secs(10);
 const FINAL_PROBE_DELAY: Duration = Duration::from_millis(1_500);
 
 impl Mesh {
-    /// Probes the capacity if a track needs an estimate that is missing or doubtful. `crowding` says that paced tracks may be
-    /// slowing an unpaced track; all paced tracks then need the estimate.
+    /// Probes the capacity if a track needs an estimate that is missing or doubtful. `crowding` says that fixed-rate tracks may
+    /// be slowing a full-speed track. All fixed-rate tracks then need the estimate.
     pub(super) fn probe_if_due(&mut self, now: Instant, crowding: bool) {
         let own = self.uplink();
-        // The origin measures its uplink by its children, so it probes only to recheck an estimate.
+        // The origin measures its uplink from the traffic to its children, so it probes only to recheck an estimate.
         let trees = self.trees.values().filter(|tree| tree.state() != State::Origin || own.is_some() || crowding);
         let loads = trees.map(Tree::load).filter(|load| load.rate > 0 && !load.takes_all() && !load.is_light());
         let needy = loads
@@ -99,7 +99,7 @@ impl Mesh {
                 let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now));
                 let before = self.uplink();
                 self.update_estimate(now, total, Source::Probed);
-                // Two trains to one peer halve each other's rate. So the final probe is repeated until it raises nothing.
+                // Two trains to one peer halve each other's rate. So probe again until the estimate stops rising.
                 if before.is_some() && self.uplink() > before {
                     self.uplink.final_probe_at = Some(now + FINAL_PROBE_DELAY.mul_f64(1.0 + self.rng.f64()));
                 }

@@ -3,7 +3,7 @@
 use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
 use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes};
 
-/// One in this many levels of the depth limit is reserved for repairs.
+/// The fraction `1 / REPAIR_DEPTH_PART` of the tree's depth limit is reserved for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
 
 /// The upper quartile of the estimates in `rows`. Most errors make an uplink look narrower than it is.
@@ -13,10 +13,10 @@ pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u6
     uplinks.get(uplinks.len() * 3 / 4).copied()
 }
 
-/// The uplink estimate to use for a track of `rate`. A probe that shares a link with a heavy track may measure only half of the
-/// link, or too much because of buffers. For a heavy track that could leave the node without children, so the mesh's `usual`
-/// estimate replaces the `probed` one. `usual` may be too low while few nodes have an estimate, so it replaces a greater
-/// `probed` only if `probed` would admit a second child.
+/// Chooses the uplink estimate for a track of `rate`: the node's `probed` estimate, or the mesh's `usual` one. A probe beside a
+/// heavy track may measure only half of the link, which could leave the node without children. Buffers can also make it measure
+/// too much. In both cases `usual` is returned. But `usual` may be too low while few nodes have an estimate. So a greater
+/// `probed` is replaced only if it would admit a second child.
 pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
     let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
     let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
@@ -32,11 +32,11 @@ pub(super) struct Followers {
     feeders: usize,
     /// The number of followers that cannot feed a child.
     leaves: usize,
-    /// Whether a follower runs the first release, which knows no stripes.
+    /// Whether a follower runs version 0.1.0, which does not support stripes.
     has_legacy: bool,
-    /// The number of feeders with too few slots to lend stripes in addition to feeding a child.
+    /// The number of followers that can feed a child, but have too few slots to lend stripes as well.
     small_feeders: usize,
-    /// See [`usual_uplink`].
+    /// The followers' typical uplink estimate; see [`usual_uplink`].
     pub(super) uplink: Option<u64>,
     max_depth: usize,
 }
@@ -80,7 +80,7 @@ impl Followers {
         (1..=LENDERS_MAX).rev().find(fit)
     }
 
-    /// For an unpaced track, returns the children per node and the lenders per fork. `before` is the current number of lenders.
+    /// For a full-speed track, returns `(children per node, lenders per fork)`. `before` is the current number of lenders.
     pub(super) fn unpaced_shape(&self, before: Option<u8>) -> (u16, Option<u8>) {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);

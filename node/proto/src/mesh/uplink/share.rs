@@ -3,7 +3,8 @@
 //! A track may use the bandwidth that the others leave, and always at least an equal share. Live tracks divide the uplink as if
 //! there were no reliable ones. If the sum exceeds the uplink, the track that is over its share sheds children.
 //!
-//! An unpaced track runs at the rate of the busiest uplink on its path. So paced tracks make room for it with deeper trees.
+//! An *unpaced* track is published as fast as the busiest uplink on its path allows. *Paced* tracks have a rate of their own.
+//! They leave bandwidth for an unpaced track by having fewer children per node.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,8 @@ use banyan_tree::{Load, SHARE, SHARE_ALONE};
 
 /// How long a peer that was refused for lack of room counts as unmet demand.
 pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
-/// Initial and maximum time without lag before one more child is tried than the estimate allows. A node that has no estimate of
-/// its own waits only a tenth of this time.
+/// Initial and maximum time without lag, after which a node tries one more child than its estimate allows. A node without an
+/// estimate of its own waits only a tenth of this time.
 const EXTRA_CHILD_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
 /// Time that the rate of a new track takes to become known.
 const RATE_KNOWN_AFTER: Duration = Duration::from_secs(2);
@@ -53,7 +54,7 @@ impl Use {
     }
 }
 
-/// Whether the paced tracks' children, beyond the first of each, use enough bandwidth to slow an unpaced track.
+/// Whether paced tracks use enough bandwidth to slow an unpaced track. The first child of each paced track is not counted.
 pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
     let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
     let further: f64 = uses.iter().map(|of| of.rate as f64 * f64::from(of.staying.saturating_sub(1))).sum();
@@ -103,7 +104,7 @@ impl Shares {
         self.must_cut = true;
     }
 
-    /// The uplink is full: withdraws the extra children, backs off, and requests a cut.
+    /// Handles a full uplink: stops allowing extra children, backs off, and requests that surplus children be shed.
     pub(super) const fn on_full(&mut self) {
         if std::mem::replace(&mut self.extra_children, 0) > 0 {
             self.extra_child_backoff.fail();
@@ -111,7 +112,7 @@ impl Shares {
         self.must_cut = true;
     }
 
-    /// The estimate has risen and now covers the extra children: resets their number and the backoff.
+    /// Handles a raised estimate, which now covers the extra children. Resets their number and the backoff.
     pub(super) const fn on_raised(&mut self) {
         self.extra_children = 0;
         self.extra_child_backoff.reset();
@@ -138,7 +139,7 @@ impl Shares {
             };
             self.extra_child_at = now;
         }
-        // Repeat a recent cut if the rate has risen since: the first measured rate of a new track may be too low.
+        // Shed again if the rate has risen soon after the last shedding: the first measured rate of a new track may be too low.
         let rate: u64 = uses.iter().map(|of| of.rate).fold(0, u64::saturating_add);
         let repeated =
             self.cut.filter(|(at, before)| now < *at + RATE_KNOWN_AFTER && rate / 51 > before / 50).map(|(at, _)| at);
@@ -147,8 +148,8 @@ impl Shares {
         (self.fitting(uses, estimate, cut_at.is_some()), cut_at.is_some())
     }
 
-    /// The child limit of each track. It is below the current number of children only in a cut, or if another track has claimed
-    /// its share.
+    /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
+    /// another track needs its share of the uplink.
     pub(super) fn fitting(&self, uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
         let inherited = uses.iter().filter_map(|of| of.inherited).min();
         let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {

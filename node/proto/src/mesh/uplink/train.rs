@@ -13,10 +13,11 @@ use crate::mesh::{
 const PROBE_BYTES: usize = 32 * 1024;
 /// Number of untimed probes at the start of a train. They only fill the buffers.
 const UNTIMED_PROBES: u32 = 2;
-/// Probes sent at the start. Each response within [`GROWTH_TIME`] releases more, so a slow path gets a short train.
+/// Number of probes sent at the start. Each response within [`GROWTH_TIME`] allows more probes, so a slow path gets
+/// a short train.
 const INITIAL_PROBES: u32 = 4;
 const GROWTH_TIME: Duration = Duration::from_millis(125);
-/// The duration of the timed probes at the expected rate. Also the longest queue that a growing train may build.
+/// How long the timed probes should take at the expected rate. Also the longest queueing delay that a train may build up.
 const TIMED_DURATION: Duration = Duration::from_millis(30);
 /// Minimum and maximum number of timed probes.
 const TIMED_MIN: u32 = 6;
@@ -91,7 +92,7 @@ impl Train {
         if from == self.to && self.answered < self.issued && answer.nonce == self.nonce + u64::from(self.answered) {
             self.answered += 1;
             if now < self.sent + GROWTH_TIME {
-                // Tracks wait behind the queue, so it grows only while it is short.
+                // Track data waits behind the queued probes. So add probes to the queue only while the queue is short.
                 let queue = now.saturating_duration_since(self.last.local) * (self.allowed - self.answered);
                 self.allowed = self.pieces.min(self.allowed + if queue < TIMED_DURATION { 2 } else { 1 });
             }
@@ -120,7 +121,7 @@ impl Train {
         })
     }
 
-    /// Bytes a second that reached the peer. The duration of the whole train bounds the rate if the answers were bunched.
+    /// Bytes a second that reached the peer. Responses may arrive in a burst, so the whole train's duration caps the rate.
     pub(super) fn rate(&self) -> u64 {
         let per_second = |pieces: u32, took: Duration| {
             f64::from(pieces) * PROBE_BYTES as f64 / took.max(Duration::from_millis(1)).as_secs_f64()

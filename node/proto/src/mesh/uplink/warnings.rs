@@ -93,7 +93,7 @@ impl Mesh {
         let others = self.table().iter_live().filter(|row| row.peer != self.me);
         let followers: Vec<(&Row, &TrackEntry)> =
             others.filter_map(|row| Some((row, row.tracks.get(track)?))).collect();
-        // Lenders carry most of the second child of a fork.
+        // Do not count a fork's second child: lenders send most of that child's data.
         let whole = |children: u64| if load.stripes.is_some() && children == 2 { 1 } else { children };
         let is_overbooked = |children: u64, carries: u64| whole(children).saturating_mul(load.rate) > carries;
         let is_short = |(row, entry): &(&Row, &TrackEntry)| {
@@ -111,7 +111,7 @@ impl Mesh {
     }
 }
 
-/// The greatest rate at which the origin and relays with these uplinks have a place for each follower.
+/// The greatest track rate at which the uplinks of `origin` and `relays` can together feed all `followers`.
 fn greatest_rate(origin: u64, relays: &[u64], followers: usize) -> u64 {
     let places = |rate: u64| relays.iter().map(|carries| carries / rate).fold(origin / rate, u64::saturating_add);
     let (mut fits, mut most) = (0, origin);

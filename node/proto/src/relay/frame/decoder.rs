@@ -87,10 +87,10 @@ impl Decoder {
         if flags & CONTROL != 0 {
             let frame =
                 Frame::decode_control(id, flags, Bytes::copy_from_slice(&buffer[HEADER_BYTES..HEADER_BYTES + length]))?;
-            // A gap, a new start or an end may cut an object short.
+            // A `Gap`, `Start` or `End` frame may follow an incomplete object.
             match frame {
                 Frame::Start { .. } | Frame::Gap { .. } | Frame::End(_) => self.open = None,
-                // A retraction may resume within an object; the chunks before it still count towards the object's limits.
+                // After a retraction, the stream may resume within an object. Earlier chunks still count towards its limits.
                 Frame::Retract(place) => {
                     self.open =
                         (place.chunk > 0).then_some((place.id, place.chunk, place.chunk as usize * CHUNK_BYTES_MAX));

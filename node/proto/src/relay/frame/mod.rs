@@ -1,9 +1,8 @@
 //! Frames of a data stream: `[object_id: u64 BE][flags: u8][length: u32 BE][payload]`.
 //!
-//! An object travels as one or more chunk frames of at most [`CHUNK_BYTES_MAX`] payload bytes, so
-//! that a large object is passed on while it arrives. The origin cuts the chunks; relays forward
-//! the frame bytes as they came. Frames with the flag `CONTROL` carry no object: their kind stands
-//! in the low bits, see the table in `docs/PROTOCOL.md`.
+//! An object travels as one or more chunk frames of at most [`CHUNK_BYTES_MAX`] payload bytes, so that a large object is passed
+//! on while it arrives. The origin cuts the chunks; relays forward the frame bytes as they came. Frames with the flag `CONTROL`
+//! carry no object: the low bits give their kind; see the table in `docs/PROTOCOL.md`.
 //!
 //! A receiver may handle consecutive small objects as one *run*: a single [`Chunk`] that holds their frames unchanged. A relay
 //! then pays the per-object cost once for the whole run. Runs do not exist on the wire.
@@ -39,7 +38,7 @@ const SEAL_BYTES: usize = 81;
 /// One frame of a data stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// A piece of an object, or a run of whole ones.
+    /// A piece of one object, or a *run*: several consecutive whole objects.
     Chunk(Chunk),
     /// Parent to child, as the first frame: the stream carries the objects `from..`.
     Start {
@@ -65,7 +64,7 @@ pub enum Frame {
     Stable(u64),
     /// Parent to child: the track ends before this id.
     End(u64),
-    /// Parent to child: this child held up a reliable track for too long.
+    /// Parent to child: the child is cut off, because it has stalled a reliable track for too long.
     CutOff,
     /// Child to parent: the child and its subtree have consumed the objects below this id.
     Ack(u64),
@@ -75,7 +74,7 @@ pub enum Frame {
     Seal(Seal),
     /// Parent to child: discard everything from this position on; it will be sent again. Only on signed tracks.
     Retract(Position),
-    /// Parent to child: a chunk of the track's header, if the stream starts after the header. This frame and the next two are
+    /// Parent to child: a chunk of the track's header, if the stream starts after the header. `Header`, `Mark` and `Pause` are
     /// sent only to children that support start points.
     Header(Chunk),
     /// Parent to child: an object that was already sent is a start point.
@@ -84,7 +83,7 @@ pub enum Frame {
     Pause(u64),
     /// Child to parent: the number of the child's lenders. Sent only to a parent that has told the child to borrow.
     Lenders(u8),
-    /// Parent to child: the next chunk must be borrowed. Sent only to a child that has reported lenders.
+    /// Parent to child: get the next chunk from a lender. Sent only to a child that has reported lenders.
     Stub(Stub),
     /// Borrower to lender: send this chunk.
     Borrow(Stub),

@@ -16,14 +16,14 @@ pub struct Cursor {
     pub(super) id: u64,
     /// The index of the next seal, counted since the ring's creation. Set only for a reader that verifies seals.
     pub(super) seals: Option<u64>,
-    /// The id of the first object in the group being read.
+    /// The id of the first object in the current *group*, the objects that one seal covers.
     pub(super) group: u64,
-    /// Groups that end before this object are left out.
+    /// The reader skips the sealed groups that end before this object id.
     pub(super) skip_to: u64,
 }
 
 impl Cursor {
-    /// Rewinds the cursor to `cut`. Returns whether it had read any of the dropped entries.
+    /// Rewinds the cursor to `cut`, the first dropped entry. Returns whether the cursor had read any dropped entry.
     pub fn go_back(&mut self, cut: Cut) -> bool {
         let read = self.entry > cut.entry;
         if read {

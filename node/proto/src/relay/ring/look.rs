@@ -46,7 +46,7 @@ impl Ring {
     }
 
     /// The encoded frames of the chunk at `position`, or of `count` whole objects from there on. Returns `None` unless the
-    /// frames are stored and total `bytes` bytes. The requesting node may have grouped its runs differently.
+    /// frames are stored and total `bytes` bytes. The objects may span several entries, because each node forms its own runs.
     #[must_use]
     pub fn wire_at(&self, position: Position, count: u32, bytes: usize) -> Option<Bytes> {
         let entry = self.entries.get(self.index_of(position.id) + position.chunk as usize)?;

@@ -28,7 +28,7 @@ mod seals;
 #[cfg(test)]
 mod tests;
 
-/// The size that a gap counts as, so that gaps alone cannot grow a ring beyond its bounds.
+/// The bytes that a gap adds to the ring's size. Otherwise gaps alone could grow a ring beyond its limits.
 const GAP_BYTES: usize = HEADER_BYTES + 8;
 
 /// A run of objects is split into chunks of at most `1 / RUN_DIVISOR` of the ring's byte limit, so that evicting the oldest
@@ -86,7 +86,7 @@ impl Position {
 /// The result of pushing a chunk or a gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Push {
-    /// The chunk was the next one, and was stored. If it is a run, only its new objects were stored.
+    /// The chunk was the next expected chunk, and was stored. If it is a run of objects, only its new objects were stored.
     Stored,
     /// The ring has the chunk already.
     Duplicate,
@@ -172,7 +172,7 @@ pub struct Ring {
     objects: usize,
     /// No reader needs the objects below this id.
     keep_from: u64,
-    /// The newest start point, which is kept while the node's rings have room.
+    /// The id of the newest start point. Objects from there on are kept, unless the node is short of ring memory.
     start: u64,
     /// This ring's share of the node's memory, in bytes; needed objects may exceed it (see [`super::memory`]).
     share: usize,
@@ -266,13 +266,13 @@ impl Ring {
         self.share = bytes.min(self.config.bytes_max);
     }
 
-    /// See [`Ring::set_share`].
+    /// The ring's current byte limit; see [`Ring::set_share`].
     #[must_use]
     pub const fn share(&self) -> usize {
         self.share
     }
 
-    /// Stores `chunk` if it is the next one. Of a run that overlaps stored objects, only the new part is stored.
+    /// Stores `chunk` if it is the next expected chunk. If a run overlaps stored objects, only its new objects are stored.
     pub fn push(&mut self, now: Instant, position: Position, chunk: Chunk) -> Push {
         let Some(end) = position.id.checked_add(u64::from(chunk.count)) else {
             // The id would overflow; no honest origin gets that far.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Content, Entry, Position, RUN_DIVISOR, Ring};
 use crate::relay::frame::{self, Chunk, HEADER_BYTES, RUN_BYTES_MAX};
 
-/// Maximum size of a frame that the origin adds to a run. For larger ones the per-object cost is small.
+/// Maximum size of a frame that the origin adds to a run. Larger frames gain little from being batched.
 pub(super) const OPEN_OBJECT_BYTES_MAX: usize = 4 * 1024;
 
 /// A run that may still grow: small objects that the origin has published and that no reader has read yet.

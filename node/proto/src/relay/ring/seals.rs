@@ -22,10 +22,10 @@ pub(super) struct Seals {
     held: VecDeque<SealedGroup>,
     /// The total number of evicted seals.
     evicted: u64,
-    /// The total number of entries ever verified, and the position after them.
+    /// The total number of entries ever verified. `next` is the position after those entries.
     entries: u64,
     next: Position,
-    /// The total number of bytes appended up to that position.
+    /// The total number of bytes appended to the ring up to the end of the verified entries.
     appended: u64,
     /// The earliest position from which entries were dropped since the last [`Ring::take_cut`].
     cut: Option<Cut>,
@@ -115,8 +115,8 @@ impl Ring {
         (from < to).then_some(Frame::Gap { from, to })
     }
 
-    /// Skips the groups before [`Cursor::skip_to`]. Returns `None` if more data must arrive first. Otherwise returns
-    /// `Some`, with the gap to report if anything was skipped.
+    /// Skips the groups before [`Cursor::skip_to`]. Returns `None` if more data must arrive first, `Some(Some(gap))` if objects
+    /// were skipped, and `Some(None)` if none were.
     pub(super) fn skip_groups(&self, seals: &Seals, cursor: &mut Cursor) -> Option<Option<Frame>> {
         let to = loop {
             let Some(entry) = self.entries.get(usize::try_from(cursor.entry - self.evicted).ok()?) else {

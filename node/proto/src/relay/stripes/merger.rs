@@ -82,7 +82,7 @@ impl Merger {
         }
     }
 
-    /// The number of responsive lenders, to report to the parent. 0 unless the parent also accepts requests for chunks.
+    /// The number of responsive lenders, to report to the parent. Returns 0 unless the parent also accepts requests for chunks.
     #[must_use]
     pub fn lenders(&self) -> u8 {
         let others = self.lenders.iter().filter(|(peer, lender)| **peer != self.parent && !lender.is_late);
@@ -137,7 +137,7 @@ impl Merger {
         self.next_lender_timeout().map(|(at, _)| at).into_iter().chain(self.retry_at).min()
     }
 
-    /// The next stub to send to a lender.
+    /// The next request to send: the lender to ask, and the stub of the wanted chunk.
     ///
     /// # Errors
     /// [`MergeError`]: close the parent's stream.

@@ -14,7 +14,7 @@ const STUB_FROM_BYTES: usize = 256;
 #[derive(Debug, Default)]
 pub(in crate::relay) struct Splitter {
     lenders: u8,
-    /// Bytes still to be replaced by stubs, multiplied by 2*n* + 2.
+    /// Bytes still to be replaced by stubs, multiplied by `2 * lenders + 2`.
     stub_budget: i64,
     /// The index of the next chunk within its object.
     index: u32,

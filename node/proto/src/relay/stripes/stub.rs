@@ -11,7 +11,7 @@ use crate::relay::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stub {
     pub(in crate::relay) position: Position,
-    /// As in [`Chunk`].
+    /// The number of objects in the [`Chunk`].
     pub(in crate::relay) count: u32,
     pub(in crate::relay) last: bool,
     /// Length of the frames, headers included.
@@ -34,7 +34,7 @@ impl Stub {
         let is_same = wire.len() == self.bytes as usize && blake3::hash(&wire) == self.hash;
         let Position { id, chunk: index } = self.position;
         let chunk = Chunk { id, count: self.count, first: index == 0, last: self.last, wire };
-        // The hash only shows that parent and lender agree.
+        // The hash only shows that parent and lender agree, so check the frame format too.
         (is_same && chunk.is_well_formed()).then_some(chunk)
     }
 

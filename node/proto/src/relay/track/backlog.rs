@@ -17,7 +17,7 @@ use std::{
 
 /// A child of a live track acknowledges after receiving this many bytes.
 pub const LIVE_ACK_BYTES: usize = 4 * 1024;
-/// The minimum interval between two such acknowledgements.
+/// The minimum interval between a child's acknowledgements on a live track.
 pub const LIVE_ACK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A child's window is the data that its link carries in this time. That keeps the link busy between acknowledgements.
@@ -36,7 +36,7 @@ const CHECKPOINTS_MAX: usize = 1024;
 /// The data sent to one child and not yet acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Empty until the first acknowledgement: nodes of version 0.1.0 send none.
+    /// Samples of the unacknowledged data. Empty until the first acknowledgement, because nodes of version 0.1.0 send none.
     checkpoints: VecDeque<Checkpoint>,
     sent_bytes: u64,
     acked_bytes: u64,
@@ -54,7 +54,7 @@ struct Checkpoint {
     end: u64,
     /// The total bytes sent up to `end`.
     sent_bytes: u64,
-    /// The time at which that object arrived at this node.
+    /// The time at which the newest object sent had arrived at this node.
     arrived: Instant,
 }
 
@@ -117,7 +117,7 @@ impl Backlog {
     }
 
     /// Clears the slow state if the child has kept up for a while. Clears both the late and the slow state if the child has
-    /// stopped acknowledging while its window is full. Returns whether the child is unblocked by that.
+    /// stopped acknowledging while its window is full. Returns whether a blocked child may now be sent data again.
     pub(super) fn expire(&mut self, now: Instant, limit: Duration) -> bool {
         let was_full = self.is_full();
         let older = |time: Instant, age| now.saturating_duration_since(time) > age;

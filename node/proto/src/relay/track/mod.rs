@@ -60,7 +60,7 @@ impl Default for TrackConfig {
     }
 }
 
-/// A change of the delivering parent, for measuring the gap of a repair.
+/// A change of the parent that delivers the objects. Used to measure how long a repair interrupted the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Switch {
     /// The ticket of the new parent.
@@ -96,7 +96,7 @@ pub struct Track {
     end: Option<u64>,
     /// The id after the last gap.
     gap_end: Option<u64>,
-    /// Whether the end is only a pause.
+    /// Whether the track's end is only a pause, so that the publisher may resume.
     paused: bool,
     /// Whether a node that subscribed before the publication began has no parent yet.
     awaited: bool,
@@ -126,8 +126,8 @@ pub struct Track {
 
 /// Number of parent streams that are tracked: the current one, one on trial, and former ones with data still in flight.
 const PARENTS_MAX: usize = 4;
-/// Multiplies [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects. On a reliable track,
-/// a node that was frozen until its links timed out needs every object, and takes another second to reconnect.
+/// Multiplies [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects, but a reliable reader
+/// needs them all. Its node may be frozen until its links time out, and then take another second to reconnect.
 const RELIABLE_AGE_FACTOR: u32 = 2;
 
 impl Track {
@@ -217,8 +217,8 @@ impl Track {
         self.end
     }
 
-    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object. Even nodes that do
-    /// not support interruptions forward that gap, so their subscribers see that something is missing.
+    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object. Even nodes of older
+    /// versions forward that gap, so their subscribers see that something is missing.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.end.is_some() && self.end == self.gap_end
@@ -276,7 +276,7 @@ impl Track {
     /// Stores a chunk from the parent stream with `ticket`. `position` is the chunk's position in the track.
     pub fn push(&mut self, now: Instant, ticket: u64, position: Position, chunk: Chunk) -> Push {
         let (count, completed, end) = (u64::from(chunk.count), u64::from(chunk.completed()), chunk.end());
-        // Only a run can be stored while some of its objects are duplicates.
+        // Count the objects that the ring already has. Only a run can be partly new and partly duplicate.
         let known = self.ring.next().id.saturating_sub(position.id).min(count);
         let appended = self.ring.appended();
         let pushed = self.ring.push(now, position, chunk);
@@ -346,7 +346,7 @@ impl Track {
     /// Records a gap from the parent. Returns the range of objects that are really missing, if any.
     ///
     /// # Errors
-    /// [`Push::Skipped`] if the gap does not follow what is here.
+    /// [`Push::Skipped`] if objects are missing between the stored ones and the gap.
     pub fn push_gap(&mut self, now: Instant, from: u64, to: u64) -> Result<Option<(u64, u64)>, Push> {
         let missing = self.ring.push_gap(now, from, to)?;
         self.schedule_retractions();
@@ -360,7 +360,7 @@ impl Track {
     /// Stores the `seal` of `chunks`. The caller must have verified or created the seal.
     ///
     /// # Errors
-    /// [`Push::Skipped`] if the group does not follow what is here.
+    /// [`Push::Skipped`] if the group does not begin where the sealed data ends.
     pub fn seal(&mut self, now: Instant, seal: Seal, chunks: &[Chunk]) -> Result<(), Push> {
         if self.ring.seal(now, seal, chunks) == Push::Skipped {
             return Err(Push::Skipped);

@@ -20,8 +20,8 @@ impl Track {
     /// Like `may_publish`, but the window grows while a lost reader stalls the stable mark, as long as the ring has room.
     #[must_use]
     pub fn may_publish_at(&self, now: Instant, length: usize) -> bool {
-        // Do not grow the window while the tree is forming (it stalls with no reader lost), or for a publisher that waits
-        // anyway.
+        // Do not grow the window while a subscriber is awaited: the stable mark then stalls although no reader is lost. Nor
+        // grow it for a full-speed publisher, which waits anyway.
         if self.awaited || self.hurried {
             self.may_publish(length)
         } else {
@@ -59,16 +59,17 @@ impl Track {
         id
     }
 
-    /// Tells the window about the track's path: whether it crosses `links` between machines, and its number of relay
-    /// `levels`. While a lost child's claim is kept, `links == false` is ignored, because the child's subtree will come
-    /// back.
+    /// Tells the window about the track's path. `links` is whether the track crosses links between machines, and
+    /// `levels` is the number of relay levels. While a lost child's claim is kept, `links == false` is ignored:
+    /// that subtree will come back.
     pub fn set_way(&mut self, links: bool, levels: u8) {
         if links || self.lost_claims.is_empty() {
             self.window.set_way(links, levels);
         }
     }
 
-    /// Sets whether the publisher sends at full speed, and so waits for acknowledgements. If so, they are sent sooner.
+    /// Sets whether the publisher sends at full speed, and so waits for acknowledgements. If so, acknowledgements
+    /// are sent sooner.
     pub const fn set_hurried(&mut self, hurried: bool) {
         self.hurried = hurried;
     }
@@ -78,7 +79,7 @@ impl Track {
         self.ring.set_share(bytes);
     }
 
-    /// See [`Track::set_hurried`].
+    /// Whether the publisher sends at full speed; see [`Track::set_hurried`].
     #[must_use]
     pub const fn is_hurried(&self) -> bool {
         self.hurried
@@ -112,8 +113,8 @@ impl Track {
         self.update_retention(self.acked());
     }
 
-    /// The age of the publication up to which this node may [await](Track::set_awaited) subscribers. The origin of a reliable
-    /// track waits as long as for an orphan; the stable mark that it announces makes the relays wait too.
+    /// How long after the publication's start this node may [await](Track::set_awaited) subscribers. The origin of a reliable
+    /// track waits as long as it would for an orphan. Its announced stable mark makes the relays wait just as long.
     #[doc(hidden)]
     #[must_use]
     pub fn await_max(&self) -> Duration {
@@ -154,7 +155,7 @@ impl Track {
         self.orphans && !self.hurried
     }
 
-    /// See [`Track::set_awaited`].
+    /// Whether a subscriber that has not joined the tree yet is awaited; see [`Track::set_awaited`].
     #[must_use]
     pub const fn is_awaited(&self) -> bool {
         self.awaited

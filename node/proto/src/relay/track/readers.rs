@@ -20,7 +20,7 @@ const LOST_CLAIMS_MAX: usize = 64;
 /// After a child is lost, its row may show its old place in the tree for this long.
 const ROW_UPDATE_DELAY: Duration = Duration::from_millis(300);
 
-/// Deferred children are paused while any other child lags behind the newest object by more than this.
+/// Deferred (low-priority) children are paused while any other child lags behind the newest object by more than this.
 const DEFER_LAG: Duration = Duration::from_millis(100);
 
 /// Where a reader starts.
@@ -79,21 +79,21 @@ pub(super) struct Reader {
     opened: Instant,
     /// The reader has consumed the objects below this id.
     acked: u64,
-    /// The highest acknowledgement received. A child that moves here may acknowledge objects from its former parent that this
-    /// node has not sent yet; those count once the cursor has passed them.
+    /// The highest acknowledgement received. A child that moves here may acknowledge objects that it got from its former
+    /// parent. Those objects count as acknowledged only once the cursor has passed them.
     highest_ack: u64,
     /// Whether `acked` grew during a read since the last timeout check.
     advanced_in_read: bool,
     /// Time at which `acked` last grew, or the reader had nothing left to consume.
     progress_at: Instant,
     cut_off: bool,
-    /// The reader's claim is suspended.
+    /// Whether the reader's claim is suspended, because the child has been silent for too long.
     lapsed: bool,
-    /// The reader gets only the bandwidth that the other children leave.
+    /// Whether the reader has low priority, and gets only the bandwidth that the other children leave.
     deferred: bool,
     /// The position of a retraction that must still be sent to the reader.
     pub(super) retract: Option<Position>,
-    /// The reader gets the header before its next object.
+    /// Whether the reader must get the track's header before its next object.
     wants_header: bool,
     /// The id of the reader's first object, or of the target of its last skip.
     first_id: u64,
@@ -245,8 +245,9 @@ impl Track {
         next.saturating_sub(1).max(self.ring.oldest()).min(next)
     }
 
-    /// Resolves `start` for a child that supports start points. Also returns the first object for that child's late
-    /// readers: the newest start point, or else the next new object.
+    /// Resolves `start` for a child that supports start points. Returns
+    /// `(resolved start, first object for the child's late readers)`. That object is the newest start point, or
+    /// else the next new object.
     #[must_use]
     pub fn late_start(&self, start: Start) -> (Start, u64) {
         let newest = self.newest();
@@ -312,7 +313,8 @@ impl Track {
         self.release_claims_if(|peer, since| now >= since + ROW_UPDATE_DELAY && is_placed(peer))
     }
 
-    /// Like `release_claims`, for the claims that `is_over` selects by owner and start time.
+    /// If the publisher is waiting, ends each lost child's claim for which `is_over(peer, time of the loss)` is
+    /// true. Returns whether any claim ended.
     pub(crate) fn release_claims_if(&mut self, is_over: impl Fn(&PeerId, Instant) -> bool) -> bool {
         if !self.hurried || self.is_origin_alone() {
             return false;
@@ -438,7 +440,7 @@ impl Track {
         self.readers.get(&name).is_some_and(Reader::must_ack_first)
     }
 
-    /// Reports the stable mark to the window, which measures the delay.
+    /// Reports the stable mark to the window, which measures the delay from publishing to stability.
     fn update_window(&mut self, now: Instant) {
         if self.origin && self.mode == Mode::Reliable {
             self.window.on_stable(now, self.stable);
@@ -505,7 +507,7 @@ impl Track {
             is_released |= reader.backlog.expire(now, limit);
             let (to, limit) = match start {
                 Some(start) => (start, limit),
-                // Half of the limit is left for the data in flight.
+                // Skip at half of the lag limit; the data in flight accounts for the other half.
                 None if self.marks.is_empty() && reader.backlog.is_slow() => (newest, limit / 2),
                 None => continue,
             };
