@@ -5,13 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Signs of life of one peer.
+/// Records when bytes arrive from one peer, which shows that the peer is alive.
 #[derive(Debug)]
 pub(crate) struct Activity {
     base: Instant,
-    /// Microseconds from `base` to the last sign of life.
+    /// The time of the last arrival, in microseconds since `base`.
     last: AtomicU64,
-    /// The number of arrivals that have not been reported yet.
+    /// The number of times that bytes have arrived since the last call of `take`.
     times: AtomicU32,
 }
 
@@ -46,7 +46,7 @@ impl Activity {
 #[derive(Debug)]
 pub(crate) struct Stopwatch {
     base: Instant,
-    /// Microseconds from `base` to the start, plus one. 0 while stopped.
+    /// The start of the current run, in microseconds since `base`, plus one. 0 while the stopwatch is stopped.
     started: AtomicU64,
     /// Microseconds accumulated by earlier runs.
     total: AtomicU64,

@@ -21,7 +21,8 @@ pub(crate) struct Bell {
 impl Bell {
     /// Wakes all waiting tasks.
     pub(crate) fn ring(&self) {
-        // A waiter increments `waiting` before it reads `times`: either it sees this increment, or the load below sees it.
+        // No wake-up is lost, because a waiter increments `waiting` before it reads `times`. Either the waiter sees the
+        // new `times`, or the load below sees the new `waiting`.
         self.times.fetch_add(1, Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.notify.notify_waiters();

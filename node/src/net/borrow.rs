@@ -27,14 +27,14 @@ use crate::relay::{
     stripes::{Merger, Stub},
 };
 
-/// The capacity of the queue of lenders' answers. While it is full, their streams are not read.
+/// The capacity of the queue of lenders' answers. While the queue is full, the lenders' streams are not read.
 const ANSWERS_MAX: usize = 32;
 /// The capacity of the queue of stubs for one lender. If it overflows, the loan ends.
 const QUEUED_STUBS_MAX: usize = 8192;
 /// The pause between the end of a loan and the next attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The loans of one pull, as the core task holds them. They end with the pull.
+/// The core task's handle of the loans (streams from lenders) of one pull task. The loans end with the pull task.
 #[derive(Debug)]
 pub(crate) struct Loans {
     tasks: BTreeMap<PeerId, AbortHandle>,
@@ -118,7 +118,7 @@ async fn borrow(
     }
 }
 
-/// A parent's frames, with each stub replaced by its chunk.
+/// A reader of a parent's frames that replaces each stub (placeholder) with the chunk from a lender.
 pub(super) struct Merged<S> {
     frames: Frames<S>,
     merger: Merger,
@@ -175,8 +175,8 @@ impl<S: AsyncRead + Unpin> Merged<S> {
         }
     }
 
-    /// Passes a stub, and any frame after one, to the merger. Other frames are returned, so a track without stripes
-    /// bypasses the merger.
+    /// Queues `frame` in the merger if it is a stub or the merger is not empty. Otherwise returns `frame`, so a track
+    /// without stripes bypasses the merger.
     fn bypass_or_queue(&mut self, frame: Frame) -> Option<Frame> {
         if self.merger.is_empty() && !matches!(frame, Frame::Stub(_)) {
             return Some(frame);

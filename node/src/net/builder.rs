@@ -122,17 +122,17 @@ impl Builder {
         self
     }
 
-    /// A multiaddr to listen on; may be given several times. Default: port 22692 of all interfaces, TCP and QUIC, or the
-    /// next free port.
+    /// A multiaddr to listen on; may be given several times. Default: TCP and QUIC on all interfaces, on port 22692 or,
+    /// if that is taken, the next free port.
     #[must_use]
     pub fn listen(mut self, multiaddr: impl Into<String>) -> Self {
         self.listen.push(multiaddr.into());
         self
     }
 
-    /// An address at which others reach this node, in the forms of [`Builder::bootstrap`], such as the external address
-    /// of a port mapping. May be given up to eight times. Default: the listen addresses, and the addresses at which peers
-    /// see the node.
+    /// An address at which peers reach this node, such as the external address of a port mapping. The formats are those
+    /// of [`Builder::bootstrap`]. May be given up to eight times. Default: the listen addresses, and the addresses at
+    /// which peers see the node.
     #[must_use]
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.advertise.push(address.into());
@@ -178,7 +178,8 @@ impl Builder {
 
     /// The lag after which a reader of a live track with start points skips to the newest start point. Default: 2 s.
     ///
-    /// Without start points, a child skips to the newest object if its link is too slow to keep the lag below this.
+    /// On a track without start points, a child skips to the newest object if its link is too slow to keep the lag below
+    /// `delay`.
     #[must_use]
     pub const fn max_delay(mut self, delay: Duration) -> Self {
         self.max_delay = delay;
@@ -341,7 +342,7 @@ impl Builder {
             site: self.site,
             hello,
             track_config: TrackConfig { behind_max: self.max_delay, ..TrackConfig::default() },
-            // Without the mesh's shared verification cache: seals are numerous, and each node verifies them itself.
+            // These keys bypass the shared verification cache: seals are numerous, and each node verifies them itself.
             keys: Arc::new(keys),
             incoming,
             library: Some(door),

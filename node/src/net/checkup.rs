@@ -49,7 +49,7 @@ impl Node {
             facts.refusals.push(("of another mesh, or without a key of this one".to_owned(), door.refused));
         }
         let asked = facts.linked.iter().take(PROBED_PEERS_MAX).enumerate();
-        // A dial from this machine passes no firewall and no port mapping.
+        // Ask only peers on other machines to dial back: a dial from this machine passes no firewall and no port mapping.
         let dialling_back = facts.remote.min(DIALLING_BACK_MAX);
         let answers = join_all(asked.map(|(index, peer)| self.probe(&peer.peer_id, index < dialling_back))).await;
         let answers: Vec<Answer> = answers.into_iter().flatten().collect();

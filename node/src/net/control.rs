@@ -31,10 +31,10 @@ pub(crate) const PROTOCOL_VERSION: u16 = 2;
 const HELLO_BYTES_MAX: usize = 1024;
 /// The timeout for the exchange of greetings.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The capacity of one peer's outgoing queue. A child may request hundreds of tracks at once, each with its own
-/// heartbeat.
+/// The capacity of one peer's outgoing queue, in messages. A child may request hundreds of tracks at once, and each track
+/// has its own heartbeat.
 const OUTBOX_MESSAGES: usize = 8192;
-/// The byte limit of one peer's outgoing queue, not counting the last message. A typical message has a few hundred bytes.
+/// A peer's outgoing queue accepts no message once it holds this many bytes. A typical message has a few hundred bytes.
 const OUTBOX_BYTES: usize = 32 * 1024 * 1024;
 /// Queued messages are added to a write until it has this many bytes.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -203,7 +203,7 @@ pub(crate) fn run(
     });
     tokio::spawn(async move {
         match write_messages(writing, queue, &waiting).await {
-            // Wait for the peer to close its side, which it does after reading everything, so that no message is lost.
+            // Wait for the peer to close its side, so that no message is lost. The peer closes once it has read everything.
             Ok(()) => drop(timeout(CLOSE_TIMEOUT, reader).await),
             Err(error) => tracing::debug!(%peer, %error, "link broke while writing"),
         }

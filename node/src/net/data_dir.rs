@@ -24,7 +24,7 @@ const HISTORY_BYTES_MAX: u64 = 64 * 1024;
 /// First word of an identity file; the hexadecimal seed follows.
 const IDENTITY_KIND: &str = "banyan-ed25519-v1";
 
-/// An open data directory. Dropping it lets another node use it.
+/// An open and locked data directory. Dropping this value releases the lock.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -136,7 +136,7 @@ impl DataDir {
         }
     }
 
-    /// The stored incarnation. `None` if the file is missing or damaged; the clock then provides one.
+    /// The stored incarnation. `None` if the file is missing or damaged; the incarnation is then taken from the clock.
     fn stored_incarnation(&self) -> Result<Option<u64>, BuildError> {
         let path = self.incarnation_path();
         match fs::read(&path) {

@@ -26,10 +26,10 @@ pub enum Since {
     /// Start with the next event.
     #[default]
     Now,
-    /// Start after the event with this number. If the node has not reached this number, the number dates from before a
-    /// restart, and all kept events are sent.
+    /// Start after the event with this number. A number that the node has not reached must be from before a restart. In
+    /// that case all kept events are sent.
     After(u64),
-    /// Start with the events of the given recent period.
+    /// Start with the events that are at most this old.
     Ago(Duration),
     /// Start with the oldest event that is kept.
     Oldest,
@@ -83,7 +83,7 @@ impl EventLog {
         (events, self.live.subscribe())
     }
 
-    /// The last `most` events that are `wanted`, oldest first.
+    /// The newest events for which `wanted` returns `true`, oldest first. Returns at most `most` events.
     pub(crate) fn last(&self, most: usize, wanted: impl Fn(&Event) -> bool) -> Vec<EventView> {
         let past = self.lock();
         let last = past.events.iter().rev().map(|(view, _)| view).filter(|view| wanted(&view.event)).take(most);

@@ -81,7 +81,8 @@ pub(crate) async fn feed(
     error
 }
 
-/// A guard that removes a reader on drop. Its claim stays for a while if the child may continue from another parent.
+/// A guard that removes a child's reader from the line on drop. If the child may continue from another parent, its claim
+/// is kept for a while.
 struct Reader {
     line: Arc<Line>,
     name: ReaderId,
@@ -95,14 +96,15 @@ impl Drop for Reader {
     }
 }
 
-/// Writes frames to the child. With `yields`, live tracks get priority over this one.
+/// Writes frames to the child. If `yields` holds a rate limiter, live tracks get priority over this track.
 async fn write_frames(
     line: &Line,
     feeder: &Feeder<impl AsyncWrite + Unpin>,
     yields: Option<SharedPace>,
 ) -> Result<(), DataError> {
     loop {
-        // Under load, yielding lets more objects accumulate for a single write. On a quiet track this task has nothing to do.
+        // Under load, yielding to other tasks lets more objects accumulate for one write. On a quiet track the delay is
+        // harmless, because the task that appends an object writes it directly.
         yield_now().await;
         let times = feeder.bell.times();
         match feeder.fill(line, yields.as_ref().map_or(BATCH_BYTES, SharedPace::batch_bytes)) {

@@ -1,8 +1,8 @@
-//! Writing a track's frames to one child: directly from the publisher's call on a quiet track, from the child's task
-//! under load.
+//! Writes a track's frames to one child. On a quiet track, the publisher's call writes them directly. Under load, the
+//! child's task writes them.
 //!
-//! Under load the child's task is busy anyway, and writes large batches. On a quiet track, waking it would cost as much
-//! as the write, so the task that appended the object writes it to all idle children itself.
+//! Under load the child's task is busy anyway, and writes large batches. On a quiet track, waking that task would cost as
+//! much as the write. So the task that appended an object writes the object to all idle children itself.
 
 use std::{
     fmt,
@@ -38,7 +38,7 @@ pub(super) enum Fill {
     Some(usize),
     /// There is nothing to send now.
     None,
-    /// The child was cut off, and nothing more will come.
+    /// The child was cut off because it held up a reliable track for too long. Nothing more will be sent.
     CutOff,
 }
 
@@ -49,9 +49,9 @@ pub(crate) struct Sent {
     bytes: AtomicU64,
     /// Bytes written to the child's connections, including frame headers.
     written: AtomicU64,
-    /// Runs while a batch for the child is not fully written.
+    /// Measures the time during which a batch for the child is not fully written.
     unsent: Stopwatch,
-    /// Runs while the child's connection is full, or while the batch yields to a live track.
+    /// Measures the time during which the child's connection is full, or a batch waits because live tracks have priority.
     pub(crate) blocked: Stopwatch,
 }
 
@@ -84,11 +84,12 @@ impl Sent {
     }
 }
 
-/// Minimum time since the last batch for a direct write. Busier children are left to their task, which sends larger batches.
+/// A direct write (outside of the child's task) needs at least this time since the last batch. At higher rates the
+/// child's task does the writing, in larger batches.
 const DIRECT_WRITE_GAP: Duration = Duration::from_millis(1);
 /// Maximum bytes written directly, outside of the child's task.
 const DIRECT_WRITE_BYTES: usize = 64 * 1024;
-/// If the batch size limit is below this, the reported wait of a live batch is scaled down in proportion.
+/// If a child's batch size limit is below this, the write times reported to the rate limiters are scaled down in proportion.
 const FULL_WAIT_BYTES: usize = 128 * 1024;
 
 /// After a batch larger than this, the next batch's buffer is allocated at full size in advance.
@@ -117,7 +118,7 @@ struct Sending<S> {
     /// When the current backlog began. Every batch since then has reached the size limit.
     behind_since: Option<Instant>,
     sent: Arc<Sent>,
-    /// Receives the time that each batch of a live track takes to write.
+    /// The rate limiters, which are told how long each batch takes to write. `None` unless the track is live.
     pace: Option<SharedPace>,
 }
 
@@ -180,7 +181,8 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         sent
     }
 
-    /// Records that the batch yields to live tracks. The child counts as blocked until [`Feeder::poll_send`] is called.
+    /// Records that the batch waits because live tracks have priority. The child counts as blocked until
+    /// [`Feeder::poll_send`] is called.
     pub(super) fn note_yielding(&self) {
         self.lock().sent.blocked.start(Instant::now());
     }
@@ -224,7 +226,8 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
-        // Send the start frame alone. On a full link, a record that also held objects could be lost, causing a timeout.
+        // Send the start frame alone. On a congested link, a larger TLS record that also held objects could be lost in
+        // part, and the child would time out.
         let budget_bytes = if self.filled_bytes == 0 { 0 } else { budget_bytes };
         let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
             sent.count(&frame);

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use super::activity::Activity;
 use crate::relay::{Decoder, Frame, FrameError};
 
-/// The smallest and the largest block for a parent's frames. With 16 receivers at full rate, 1 MiB costs 6 % less
-/// processor time than 256 KiB, and 64 KiB costs 8 % more.
+/// The smallest and the largest size of a memory block for a parent's frames. Measured with 16 receivers at full rate,
+/// against blocks of 256 KiB: 1 MiB costs 6 % less processor time, and 64 KiB costs 8 % more.
 const BLOCK_BYTES_MIN: usize = 4 * 1024;
 const BLOCK_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of one read, in bytes.
@@ -42,14 +42,15 @@ pub(super) enum ReadError {
 
 /// A reader of the frames that a parent sends.
 ///
-/// Frames are split off blocks that are filled completely, so a ring holds little more memory than its frames. Data is
-/// read into a small buffer that stays in the cache, then copied: zeroing each block to read into it would cost more.
+/// Frames are split off large memory blocks. Each block is filled completely, so a ring holds little more memory than its
+/// frames need. Data is read into a small buffer that stays in the CPU cache, and then copied into the block. Reading
+/// directly into a block would require zeroing it first, which costs more.
 pub(super) struct Frames<S> {
     stream: S,
     activity: Arc<Activity>,
     decoder: Decoder,
     read: Box<[u8]>,
-    /// The incomplete frame at the end of the block's used part.
+    /// The undecoded bytes in the current block, usually an incomplete frame. The spare capacity is the rest of the block.
     buffer: BytesMut,
     /// The size of the next block, in bytes.
     block: usize,
@@ -155,7 +156,7 @@ impl FullBlocks {
         free.unwrap_or_else(|| BytesMut::with_capacity(BLOCK_BYTES_MAX))
     }
 
-    /// Stores a full block for reuse. Its incomplete tail must have been copied.
+    /// Stores a full block for reuse. The caller must first copy the incomplete frame at its end.
     fn keep(&mut self, mut block: BytesMut) {
         block.clear();
         if self.0.len() == SPARE_BLOCKS_MAX {

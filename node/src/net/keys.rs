@@ -30,8 +30,8 @@ pub struct KeyStore {
 }
 
 impl KeyStore {
-    /// Loads the keyring. If the node's `own` key file is missing, the mesh is open. If the user named the file, a
-    /// missing file is an error.
+    /// Loads the keyring. `own` means that the key file is the node's default file: if it is missing, the mesh is open.
+    /// Otherwise the user named the file, and a missing file is an error.
     pub(crate) fn load(&self, own: bool) -> Result<Keyring, KeyFileError> {
         let mut keyring = match &self.keys {
             Some(path) => match read(path, own)? {
@@ -107,7 +107,8 @@ pub(crate) fn file_error(path: &Path, error: &io::Error) -> KeyFileError {
     KeyFileError::new(path, error.to_string())
 }
 
-/// Reads a file that other users must not be able to read. If `own`, the node writes the file itself, and it may be missing.
+/// Reads a file that other users must not be able to read. `own` means that the node writes the file itself. Only such a
+/// file may be missing, which gives `None`.
 fn read(path: &Path, own: bool) -> Result<Option<String>, KeyFileError> {
     let bad = |reason: String| KeyFileError::new(path, reason);
     open_secret(path, own).and_then(|file| file.map(read_text).transpose()).map_err(bad)

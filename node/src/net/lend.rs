@@ -15,7 +15,8 @@ use super::{
 };
 use crate::relay::{Decoder, Frame, stripes};
 
-/// Serves a borrower's requests until the stream breaks. With `yields`, live tracks get priority. Cancel by dropping.
+/// Serves a borrower's requests until the stream breaks. If `yields` holds a rate limiter, live tracks get priority.
+/// Cancel by dropping.
 pub(crate) async fn lend(
     line: &Line,
     stream: impl AsyncRead + AsyncWrite + Unpin,

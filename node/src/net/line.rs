@@ -53,7 +53,7 @@ pub(crate) struct Line {
     feeders: Mutex<Vec<Arc<dyn Offer>>>,
     /// Notifies when readers have consumed something.
     pub(crate) acks: Bell,
-    /// Runs while the publisher is blocked by its readers.
+    /// Measures the time during which the publisher is blocked by its readers.
     pub(crate) held: Stopwatch,
 }
 
@@ -122,7 +122,7 @@ impl Line {
         self.acks.ring();
     }
 
-    /// Records that no receiver waits for this publication any more, so a stopping node need not hand it over.
+    /// Records that no receiver waits for this publication any more, so a stopping node need not wait to deliver it.
     pub(crate) fn set_delivered(&self) {
         self.delivered.store(true, Ordering::Relaxed);
     }

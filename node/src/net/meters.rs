@@ -41,7 +41,7 @@ pub(crate) struct Meters {
     messages: Family<Message, Counter>,
     bytes: Family<Message, Counter>,
     queue: Gauge,
-    /// Bytes of tracks, and of packages, that were sent to other sites.
+    /// The bytes sent to other sites: `track_egress` for tracks, `package_egress` for packages.
     pub(crate) track_egress: Counter,
     pub(crate) package_egress: Counter,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Meters {
 impl Meters {
     pub(crate) fn new(host: Arc<Registry>) -> Self {
         let mut registry = Registry::with_prefix("banyan");
-        // 10 µs … 2.6 s; 5 ms … 10 s.
+        // Bucket ranges: 10 µs to 2.6 s for `turns`, and 5 ms to 10 s for `gaps` and `attaches`.
         let turns = Histogram::new(exponential_buckets(1e-5, 4.0, 10));
         let [gaps, attaches] = [(); 2].map(|()| Histogram::new(exponential_buckets(0.005, 2.0, 12)));
         let (repairs, events) = (Family::<Label, Counter>::default(), Family::default());

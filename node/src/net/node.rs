@@ -53,14 +53,14 @@ const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Node {
     me: PeerId,
     requests: mpsc::Sender<Request>,
-    /// Weak, so that event streams end when the node stops rather than when the last handle is dropped.
+    /// The event log. The reference is weak, so that event streams end when the node stops, even if handles remain.
     events: Weak<EventLog>,
     incoming: Arc<Incoming>,
     library: Library,
     admission: Admission,
     meters: Arc<Meters>,
     pub(crate) topics: Arc<Hub>,
-    /// The error of a failed handover at shutdown.
+    /// Holds the error if the node could not deliver its remaining objects at shutdown.
     pub(super) undelivered: Arc<OnceLock<NodeError>>,
 }
 
@@ -125,8 +125,8 @@ impl Node {
         self.ask(|reply| Request::Census(subject, reply)).await
     }
 
-    /// Asks peers about a track that no row lists and this node does not follow. Shortly afterwards, [`Node::tracks`] and
-    /// the other views show the track for a limited time.
+    /// Asks peers about a track that no row lists and that this node does not follow. Shortly afterwards,
+    /// [`Node::tracks`] and the other views show the track for a limited time.
     pub(crate) async fn look_for(&self, track: &TrackName) -> Result<(), NodeError> {
         self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
     }
@@ -140,7 +140,8 @@ impl Node {
         self.ask(|reply| Request::Tree(track.clone(), reply)).await?
     }
 
-    /// The amount that each node forwards: for the whole tree at the origin, elsewhere for this node's subtree.
+    /// The amount of `track` that each node forwards. At the origin this covers the whole tree, elsewhere this node's
+    /// subtree.
     ///
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
@@ -236,8 +237,9 @@ impl Node {
         self.ask(Request::Repairs).await
     }
 
-    /// Starts publishing a track from object id 0 of a new epoch. The call waits up to 2 s: for this node's previous
-    /// publication to reach its subscribers, and for the answer of any peer that may already publish the track.
+    /// Starts publishing a track from object id 0 of a new epoch. The call first waits up to 2 s for two things: this
+    /// node's previous publication must reach its subscribers, and any peer that may already publish the track must
+    /// answer a query.
     ///
     /// # Errors
     /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],
@@ -319,13 +321,14 @@ impl Node {
     }
 
     /// Leaves the mesh: delivers the published objects, notifies the peers, moves the children to other parents, closes
-    /// everything and unlocks the data directory. That takes at most 3 s. Readers of topics can add up to 3 s, and receivers
-    /// that are still getting a publication up to 20 s.
+    /// everything and unlocks the data directory. That takes at most 3 s. Waiting for readers of topics can add up to
+    /// 3 s. Waiting for receivers that are still getting a publication can add up to 20 s.
     pub async fn shutdown(&self) {
         let _ = self.ask(Request::Shutdown).await;
     }
 
-    /// As [`Node::shutdown`], and reports whether everything was handed over, even if the node had already left.
+    /// Like [`Node::shutdown`], but also reports whether all published objects were delivered. The result is available
+    /// even if the node had already left.
     ///
     /// # Errors
     /// [`NodeError::NotHandedOver`]. The node has left all the same.

@@ -31,7 +31,8 @@ impl SharedPace {
         Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0) }))
     }
 
-    /// Records that a batch of a live track `waited` before it was written, and that its child has had a backlog for `behind`.
+    /// Reports a batch of a live track to the rate limiters. `waited` is how long the batch took to write, and `behind`
+    /// is how long its child has had a backlog.
     pub(crate) fn note_live(&self, now: Instant, waited: Duration, behind: Duration) {
         lock(&self.0.of_packages).handle_live(now, waited);
         lock(&self.0.of_tracks).handle_live(now, behind);

@@ -1,14 +1,14 @@
 //! Detecting a path MTU black hole. If a network silently drops large packets, connections are established and then
 //! stall: greetings arrive, objects do not.
 //!
-//! A QUIC endpoint answers any packet with an unknown version, whatever its size. So one such packet is sent in each
-//! size. No connection is opened.
+//! A QUIC endpoint answers any packet with an unknown version, whatever the packet's size. So the probe sends such a
+//! packet in each size that it tests. No connection is opened.
 
 use std::{net::SocketAddr, time::Duration};
 
 use tokio::{net::UdpSocket, time::timeout};
 
-/// UDP payload sizes. Any usable network carries the first; the others fill packets of 1,500 and 9,000 bytes.
+/// UDP payload sizes. Any usable network carries `SMALL`. `FULL` and `JUMBO` fill packets of 1,500 and 9,000 bytes.
 const SMALL: usize = 1_200;
 const FULL: usize = 1_500 - 28;
 const JUMBO: usize = 9_000 - 28;

@@ -28,7 +28,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
 /// After this time, gossip would have reported any other node that publishes the same track.
 const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
-/// Maximum duration of the check for rivals. A mesh at its limit of inquiries has room again within 3 s.
+/// Maximum duration of the check for other publishers of the track. If the mesh is at its limit of inquiries, it accepts
+/// a new one within 3 s.
 const RIVAL_CHECK_MAX: Duration = Duration::from_secs(5);
 
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
@@ -37,7 +38,7 @@ const RIVAL_CHECK_MAX: Duration = Duration::from_secs(5);
 pub struct Publisher {
     track: TrackName,
     line: Arc<Line>,
-    /// The sealer, if the track is signed.
+    /// Signs the published objects. `None` unless the track is signed.
     sealer: Option<Arc<Sealer>>,
     interrupt_on_drop: bool,
     ended: bool,
@@ -124,7 +125,7 @@ impl Publisher {
                 return Ok(id);
             }
             self.line.held.start(Instant::now());
-            // Time out and check again, because the window also grows over time.
+            // Time out and check again, because the send window can grow without an acknowledgement.
             let _ = timeout(RECHECK_INTERVAL, self.line.acks.rung_since(times)).await;
         }
     }
@@ -162,11 +163,13 @@ impl Publisher {
         result
     }
 
-    /// Ends the track, waits until its receivers are done, and reports which of them received everything. Gives up after 30 s
-    /// without progress. Receivers that died meanwhile are listed only after [`Node::publish_to`](crate::Node::publish_to).
+    /// Ends the track, waits until its receivers are done, and reports which of them received everything. Gives up after
+    /// 30 s without progress. Receivers that died meanwhile are listed only if the track was published with
+    /// [`Node::publish_to`](crate::Node::publish_to).
     ///
     /// # Errors
-    /// As [`Publisher::send`]; [`NodeError::TakenOver`] also if receivers may have got another node's publication instead.
+    /// The errors of [`Publisher::send`]. [`NodeError::TakenOver`] is also returned if receivers may have got another
+    /// node's publication instead.
     pub async fn deliver(self) -> Result<Delivery, NodeError> {
         self.deliver_within(DELIVERY_PATIENCE, false).await
     }

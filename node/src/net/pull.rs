@@ -31,9 +31,11 @@ use crate::relay::{
     seal::Scope,
 };
 
-/// The timeout for a missing seal while the parent sends nothing. The cause may be a dishonest node, or repeated packet loss.
+/// How long to wait for a missing seal while the parent sends nothing. A dishonest node or repeated packet loss can delay
+/// a seal.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
-/// Extra timeout for each level of depth. So the faulty node's child times out first, and tells its descendants in time.
+/// Extra seal timeout for each level of depth. The child of a faulty node then times out first, and can tell its
+/// descendants before they time out.
 const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
 
 /// The callbacks of a pull task.
@@ -61,8 +63,9 @@ pub(crate) struct Inputs {
     pub(crate) answers: Answers,
 }
 
-/// Pulls a track from a parent until the stream breaks. Cancel by dropping, or send `leave`: the pull then ends once
-/// this node and its subtree have consumed all objects below the given id, by default all that have arrived.
+/// Pulls a track from a parent until the stream breaks. Cancel by dropping, or leave gracefully by sending on `leave`.
+/// The pull then ends once this node and its subtree have consumed all objects below the sent id. If `None` is sent, they
+/// must consume all objects that have arrived.
 pub(crate) async fn pull(
     shared: Arc<SharedTrack>,
     config: TrackConfig,
@@ -94,7 +97,7 @@ async fn try_pull(
     write_opening(&mut stream, &opening).await?;
     let (from_parent, to_parent) = stream.split();
     let integrity = wanted.terms.integrity;
-    // Frames of a signed track are hashed one by one, so they are not decoded as runs.
+    // Frames of a signed track are hashed one by one, so small objects are not grouped into runs.
     let decoder = if integrity == Integrity::Signed { Decoder::default() } else { Decoder::with_runs() };
     let mut frames = Frames::new(from_parent, activity, decoder);
     let first = timeout(OPENING_TIMEOUT, frames.next()).await.map_err(|_| DataError::TimedOut)??;
@@ -157,12 +160,12 @@ async fn read_frames<S: AsyncRead + Unpin>(
     }
 }
 
-/// A guard that withdraws the unsealed objects of a stream when it ends. Otherwise the children would wait for their
-/// seals, and blame this node for withholding them.
+/// A guard that withdraws a stream's unsealed objects when the stream ends. Otherwise the children would wait for the
+/// seals of those objects, and blame this node for withholding them.
 struct Source<'a> {
     line: &'a Line,
     pull: Pull,
-    /// The bytes received since the last notice to the writing half.
+    /// The bytes received since the task that writes acknowledgements was last notified.
     unacked_bytes: usize,
 }
 
@@ -175,9 +178,9 @@ impl Drop for Source<'_> {
     }
 }
 
-/// Applies `first` and the frames that arrived with it, under one lock. Stops at the next seal or gap, and returns that
-/// frame: a seal is verified without the lock, and a gap must be checked. Children are notified only afterwards, so that
-/// objects are forwarded together with their seal.
+/// Applies `first` and the frames that arrived with it, under one lock. Stops at the next seal or gap and returns that
+/// frame, because a seal is verified without the lock and the caller must check a gap. The caller notifies the children
+/// only afterwards, so that objects are forwarded together with their seal.
 fn apply_frames<S: AsyncRead + Unpin>(
     Source { line, pull, unacked_bytes }: &mut Source<'_>,
     wanted: &Wanted,
@@ -188,7 +191,8 @@ fn apply_frames<S: AsyncRead + Unpin>(
     if let Frame::Seal(seal) = &first {
         pull.verify(&wanted.scope, &*wanted.keys, seal)?;
     }
-    // On a pure relay, an object counts as consumed once all children have consumed it; without children, on arrival.
+    // Appending can advance the acknowledged position: a node with no children and no subscribers consumes objects on
+    // arrival.
     line.acking(|track| {
         let (now, mut next) = (Instant::now(), Some(first));
         while let Some(frame) = next {

@@ -1,4 +1,4 @@
-//! Sealing this node's publications: inline at low rates, in a task of its own at high rates.
+//! Signs (seals) this node's publications. At low rates the publisher's call signs; at high rates a separate task does.
 
 use std::{
     sync::{
@@ -14,7 +14,7 @@ use tokio::time::sleep_until;
 use super::{bell::Bell, line::Line};
 use crate::relay::seal::{Pace, Scope};
 
-/// Seals the groups of one publication.
+/// Signs the objects of one publication, one seal for each group of objects.
 pub(crate) struct Sealer {
     line: Arc<Line>,
     scope: Scope,
@@ -50,7 +50,7 @@ impl Sealer {
         }
     }
 
-    /// Seals the remaining objects, and the end of the track if it was finished or interrupted.
+    /// Seals the remaining objects. If the track was finished or interrupted, also seals its end.
     pub(crate) fn close(&self, interrupted: bool) {
         self.interrupted.store(interrupted, Ordering::Relaxed);
         self.closed.store(true, Ordering::Release);
@@ -62,7 +62,7 @@ impl Sealer {
         let mut pace = match self.pace.try_lock() {
             Ok(pace) => pace,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            // Another thread is sealing. Report the rest as due now, so that it is checked again.
+            // Another thread is sealing. Return `now`, so that the remaining objects are checked again at once.
             Err(TryLockError::WouldBlock) => return Some(now),
         };
         let closed = self.closed.load(Ordering::Acquire);

@@ -1,9 +1,10 @@
 //! Merges all nodes that share a bootstrap name or address into one mesh.
 //!
-//! The mesh joins through the first node that answers at a bootstrap address. Nodes that start together, or during a
-//! partition, can therefore end up in separate meshes. This task resolves the bootstrap addresses periodically. Each *seed*,
-//! a resolved address, should be in the row of a member. If it is not, the task identifies the node there, and joins it
-//! unless it is a member. A load balancer's address is in no row, so it is probed repeatedly, and in time leads to each mesh.
+//! A node joins the mesh through the first node that answers at a bootstrap address. Nodes that start together, or during
+//! a partition, can therefore end up in separate meshes. This task resolves the bootstrap addresses periodically. Each
+//! resolved address is a *seed*, and should be in the row of a known node (a *member*). If a seed is in no row, the task
+//! identifies the node at that address, and joins it unless it is a member. A load balancer's address is in no row. It is
+//! therefore probed repeatedly, and eventually leads to each of the separate meshes.
 //!
 //! A mesh that is not split costs one name lookup per round and no connection.
 
@@ -28,23 +29,25 @@ use super::{
 const SEEDS_MAX: usize = 1024;
 /// Maximum number of seeds probed in one round.
 const PROBES_PER_ROUND_MAX: usize = 8;
-/// Delay between the probes of two seeds. The first non-member ends the round, because its gossip may bring all others.
+/// Delay between the probes of two seeds. A round ends at the first unknown node, whose gossip may introduce all the others.
 const STAGGER: Duration = Duration::from_millis(250);
 /// A seed is forgotten if no bootstrap address has resolved to it for this long.
 const SEED_TTL: Duration = Duration::from_secs(600);
-/// Initial pause between rounds, restored when a new seed or a non-member is found. It doubles with each round.
+/// The initial pause between rounds. The pause doubles with each round, and is reset when a new seed or an unknown node
+/// is found.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum pause while this node is alone or a seed does not respond, and maximum pause otherwise.
+/// Maximum pauses between rounds. `SEEKING_PAUSE` applies while this node is alone or a seed does not respond, and
+/// `SETTLED_PAUSE` otherwise.
 const SEEKING_PAUSE: Duration = Duration::from_secs(8);
 const SETTLED_PAUSE: Duration = Duration::from_secs(30);
-/// Pauses are multiplied by the mesh size in units of this many members, so that the load on a seed stays constant.
+/// Pauses are multiplied by the number of members divided by this, rounded up. That keeps the load on a seed constant.
 const MEMBERS_PER_PAUSE: usize = 24;
 
 /// The mesh as this node knows it: itself, and the members that have not left.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     pub(crate) peers: BTreeSet<PeerId>,
-    /// The addresses in their rows.
+    /// The addresses that the nodes in `peers` advertise.
     pub(crate) addresses: BTreeSet<String>,
 }
 
@@ -141,7 +144,7 @@ async fn round(
     host: &Host,
     core: &mpsc::WeakSender<Request>,
 ) -> Option<Duration> {
-    // An address with a peer id means that one peer, and the mesh dials it.
+    // Skip addresses with a peer id. Each names one specific peer, which the mesh dials anyway.
     bootstraps.retain(|address| !matches!(address.iter().last(), Some(Protocol::P2p(_))));
     if bootstraps.is_empty() {
         return Some(SEED_TTL);
@@ -160,7 +163,7 @@ async fn round(
                 // Check again: gossip may have made the peer a member meanwhile.
                 if !ask(core, ControlRequest::Members).await?.peers.contains(&peer) {
                     tracing::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
-                    // If this fails, the next round finds the stranger again.
+                    // If the join fails, the next round finds this node again.
                     let _ = ask(core, |reply| ControlRequest::Join(seed, reply)).await?;
                 }
                 return Some(rounds.finish(&[Answer::Stranger], &members));

@@ -21,8 +21,8 @@ use crate::relay::{
     track::{Assembler, Read, ReaderId},
 };
 
-/// Prefetch limits for a reliable track, in objects and bytes; a run is never split. Objects of a live track are read
-/// one by one, so that a slow subscriber can skip.
+/// Prefetch limits for a reliable track, in objects and in bytes. A run (a batch of small objects) is never split, so it
+/// may exceed them. Objects of a live track are read one by one, so that a slow subscriber can skip.
 const PREFETCH_OBJECTS: usize = 64;
 const PREFETCH_BYTES: usize = 64 * 1024;
 /// Prefetched objects are acknowledged when all are consumed, or after this time.
@@ -52,7 +52,7 @@ pub struct Subscriber {
     last_returned: Option<u64>,
     /// A pending acknowledgement: all objects below this id are consumed.
     consumed: Option<u64>,
-    /// The time of the last acknowledgement of a partly consumed prefetch.
+    /// The last time that an acknowledgement was sent while prefetched objects remained.
     last_ack: Instant,
     ended: Option<End>,
 }
@@ -90,7 +90,8 @@ impl Subscriber {
         self.place.shared.line()
     }
 
-    /// The number of publications abandoned for a newer one before their end arrived. Each lacks at least one object.
+    /// The number of publications that this subscriber left for a newer one before their end arrived. The subscriber
+    /// missed at least one object of each.
     pub(crate) fn cut_short(&self) -> u64 {
         self.place.shared.lock().epochs.cut_short(self.place.id)
     }
@@ -303,7 +304,7 @@ impl Subscriber {
         }
     }
 
-    /// Moves to the next epoch, if any. Returns an item that announces it, except for the first epoch.
+    /// Starts reading the next epoch, if there is one. Returns an item that announces the epoch, except for the first epoch.
     fn next_line(&mut self) -> Option<Item> {
         let (line, reader) = self.place.shared.lock().epochs.current(self.place.id).cloned()?;
         // Report that the origin is back, so that a later loss is reported again.
@@ -317,8 +318,9 @@ impl Subscriber {
         (!first).then_some(Item::Epoch { epoch })
     }
 
-    /// An item if the origin was lost or came back, or if the track has closed. `stopped` means that an interrupted
-    /// publication was read to its end; the interruption itself is known earlier.
+    /// Returns an item if the origin was lost or came back, or if the track has closed. `stopped` means that the
+    /// subscriber has read an interrupted publication to its end. The interruption is known earlier, but reported only
+    /// then.
     fn status_change(&mut self, stopped: bool) -> Option<Item> {
         let (lost, closed) = {
             let state = self.place.shared.lock();

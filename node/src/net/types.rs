@@ -11,11 +11,12 @@ use crate::relay::{Integrity, Mode, Terms};
 /// The first object of a subscription. A publication that begins after the subscription is always delivered whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Start {
-    /// The next object. On a track with start points, such as video: the header, then the newest start point. If the
-    /// track has ended: the next publication.
+    /// Start at the next object. On a track with start points, such as video, get the header and start at the newest
+    /// start point. If the track has ended, wait for the next publication.
     #[default]
     Latest,
-    /// The newest object, or the header and the newest start point, regardless of age.
+    /// Start at the newest object, however old it is. On a track with start points, get the header and start at the
+    /// newest one.
     Newest,
     /// The oldest object that is still held. On a reliable or ended track, earlier objects are reported as a gap.
     Oldest,
@@ -71,8 +72,9 @@ pub enum Item {
         /// The new publishing epoch.
         epoch: u64,
     },
-    /// `true`: the publisher was interrupted, its node is gone, or its source has paused. `false`: the track continues.
-    /// The subscription keeps waiting; for a paused source it waits a minute, and then the track ends.
+    /// `true` if the publisher was interrupted, its node is gone, or its source has paused. `false` when the track
+    /// continues. The subscription stays open meanwhile. If a paused source does not come back within a minute, the track
+    /// ends.
     OriginLost(bool),
     /// Nothing follows.
     End(End),

@@ -1,8 +1,8 @@
 //! A process-wide cache of verified signatures.
 //!
-//! Each node verifies each op of the mesh once, which takes 50 µs. A process that runs hundreds of nodes, such as a test,
-//! benchmark or simulation, would spend most of its startup on that. A process with a single node, the usual case,
-//! bypasses the cache.
+//! Each node verifies each op of the mesh once, which takes 50 µs. A test, benchmark or simulation may run hundreds of
+//! nodes in one process. Without the cache, such a process would spend most of its startup on verification. A process
+//! with a single node, the usual case, bypasses the cache.
 
 use std::sync::{
     Mutex,

@@ -63,7 +63,8 @@ impl Node {
         }
     }
 
-    /// The number of receivers that wait for a track, their list, and the pause before the next inquiry.
+    /// Runs one inquiry about `track`. Returns the number of waiting receivers, their list, and the pause before the next
+    /// inquiry.
     async fn receivers(&self, track: &TrackName) -> Result<(usize, Tally, Duration), NodeError> {
         let watch = Watch::new(track.clone(), None, None, true);
         let watches = vec![Arc::clone(&watch)];
@@ -81,7 +82,7 @@ impl Node {
         Ok(self.status().await?.addresses)
     }
 
-    /// A description of the unmet part of `condition`.
+    /// A description of the unmet part of `condition`; `None` if the condition is met.
     pub(crate) async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
         Ok(match condition {
             Condition::Ready => {

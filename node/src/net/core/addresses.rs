@@ -1,9 +1,10 @@
 //! Choosing the addresses that a node advertises. A row has room for a few, and a machine may have dozens.
 //!
-//! Behind a port mapping, the useful address is not one of the machine's own. The user can configure it; otherwise
-//! peers report where they see this node. Such an *observed* address is advertised provisionally, and withdrawn if a
-//! peer cannot dial it back. That test is called a *trial* here. If no outgoing connection has come from the address, it may
-//! belong to a load balancer, so its trials are repeated at growing intervals.
+//! Behind a port mapping, the useful address is not one of the machine's own. The user can configure that address.
+//! Otherwise peers report where they see this node. Such an *observed* address is advertised provisionally. In a
+//! *dial-back*, a peer tests the address by dialling it; an address that fails is withdrawn. (Names in this module call a
+//! dial-back a `trial`.) If no outgoing connection has come from the address, it may belong to a load balancer. Its
+//! dial-back is then repeated at growing intervals.
 
 use std::{
     collections::BTreeSet,
@@ -15,15 +16,15 @@ use banyan_gossip::row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 
 use crate::net::host::{Multiaddr, Protocol};
 
-/// Maximum number of own addresses remembered as having been dialled by peers.
+/// Maximum number of entries in the set of this node's IP addresses that peers have dialled.
 const DIALLED_IPS_MAX: usize = 16;
-/// Maximum numbers of observed addresses that are remembered, and that are advertised at the same time.
+/// Limits on observed addresses: how many are remembered, and how many are advertised at the same time.
 const OBSERVED_MAX: usize = 8;
 const OBSERVED_ADVERTISED_MAX: usize = 2;
 /// An observed address that could not be dialled back is not tried again for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// Longest interval between two trials of an address; the interval doubles from one second.
+/// Longest interval between two dial-backs of an address. The interval starts at one second and doubles.
 const TRIAL_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// An address at which a peer has seen this node.
@@ -42,7 +43,8 @@ struct Observed {
 
 impl Observed {
     fn on_trial(&mut self, now: Instant, reached: bool) {
-        // After a successful trial, one failure may be chance, or come from a peer behind the same port mapping.
+        // Once a dial-back has succeeded, one failure is tolerated. It may be chance, or the dialling peer may be behind
+        // the same port mapping.
         if !reached && (self.passes == 0 || (self.failed_last && !self.is_source)) {
             self.withdrawn = Some(now);
         }
@@ -59,7 +61,7 @@ pub(super) struct OwnAddresses {
     listening: Vec<Multiaddr>,
     /// This node's IP addresses that peers have dialled.
     used: BTreeSet<IpAddr>,
-    /// Addresses that the user configured. They replace all others.
+    /// The addresses that the user configured. If there are any, only these are advertised.
     named: Vec<Multiaddr>,
     /// The addresses that peers have observed, newest first.
     observed: Vec<Observed>,
@@ -70,9 +72,9 @@ impl OwnAddresses {
         Self { named, ..Self::default() }
     }
 
-    /// Records that a peer sees this node at `seen`, which is no address of this machine. If `was_dialled`, the peer
-    /// dialled `seen`, so its port is used; otherwise the mapping is assumed to keep the port. Returns whether a
-    /// dial-back is due.
+    /// Records that a peer sees this node at `seen`, which is not an address of this machine. Returns whether a dial-back
+    /// is due. If `was_dialled`, the peer dialled `seen`, and the port of `seen` is advertised. Otherwise this node's
+    /// listen port is advertised, assuming that the mapping keeps the port.
     pub(super) fn observe(&mut self, now: Instant, seen: &Multiaddr, was_dialled: bool) -> bool {
         let (Some(ip), Some(port)) = (ip(seen), if was_dialled { tcp_port(seen) } else { self.port() }) else {
             return false;
@@ -114,7 +116,7 @@ impl OwnAddresses {
         withdrawn
     }
 
-    /// When the next dial back to an advertised address is due.
+    /// The time of the next dial-back of an advertised address.
     pub(super) fn trial_at(&self) -> Option<Instant> {
         self.observed_advertised().filter_map(|known| known.trial_at).min()
     }
@@ -141,9 +143,9 @@ impl OwnAddresses {
         self.listening.iter().find_map(tcp_port)
     }
 
-    /// The addresses to advertise. In order of preference: observed addresses, those of the best interface (the first two of
-    /// `likeliest`), those that peers have dialled, those of other interfaces (the rest of `likeliest`), and all others.
-    /// Loopback and link-local addresses are used only if there are no others.
+    /// The addresses to advertise. `likeliest` lists the local IP addresses that peers probably reach, best first. The
+    /// order of preference is: observed addresses, the first two of `likeliest`, addresses that peers have dialled, the
+    /// rest of `likeliest`, all others. Loopback and link-local addresses are used only if there are no others.
     pub(super) fn advertised(&self, likeliest: &[IpAddr]) -> Vec<String> {
         if !self.named.is_empty() {
             return self.named.iter().map(ToString::to_string).collect();

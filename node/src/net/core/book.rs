@@ -10,8 +10,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::Core;
 use crate::{mesh::AddressBook, platform::files::write_private};
 
-/// The interval between saves is the node's uptime, clamped to this minimum and maximum. So the addresses of
-/// a new mesh survive a power cut, and a long-running node writes rarely.
+/// `(minimum, maximum)` of the interval between saves. Within these bounds, the interval equals the node's uptime. So the
+/// addresses of a new mesh survive a power cut, and a long-running node writes rarely.
 const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// The address book, its file, and the state of saving it.

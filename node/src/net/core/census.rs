@@ -1,4 +1,5 @@
-//! Delays requests for views until a census is complete. In a large mesh the peer table lacks some positions in the trees.
+//! Delays the reply to a status query until a census is complete. In a large mesh, the peer table alone does not show
+//! every node's position in the trees.
 
 use std::time::Instant;
 
@@ -7,7 +8,7 @@ use tokio::sync::oneshot;
 use super::Core;
 use crate::mesh::{select, unstable::Question};
 
-/// The subject of a view.
+/// The subject of a status query, which the census collects information about.
 #[derive(Debug)]
 pub(crate) enum Subject {
     Question(Question),

@@ -35,9 +35,9 @@ pub(crate) enum ControlRequest {
     Tell { name: String, payload: String, reply: oneshot::Sender<Result<String, UserEventError>> },
     /// Dial an address once. The answer is the peer found there.
     Join(Multiaddr, oneshot::Sender<Result<PeerId, NodeError>>),
-    /// Replace the bootstrap addresses, keeping those from an invitation.
+    /// Replace the bootstrap addresses that the user gave. The addresses from an invitation are kept.
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
-    /// List the members and their addresses.
+    /// List the nodes of the mesh and their addresses.
     Members(oneshot::Sender<Members>),
 }
 
@@ -79,8 +79,8 @@ impl Core {
                 self.try_dial(dial, None, vec![address]);
             }
             ControlRequest::Members(reply) => {
-                // The mesh already redials peers that it considers dead. More dials would worsen an overload that
-                // caused the loss.
+                // Dead peers count as members, so that the caller does not dial them. The mesh already redials them, and
+                // if an overload caused their loss, more dials would worsen it.
                 let rows =
                     || self.mesh.table().iter().filter(|(status, _)| *status != Status::Left).map(|(_, row)| row);
                 let peers =

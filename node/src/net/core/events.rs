@@ -52,7 +52,7 @@ impl Core {
         }
     }
 
-    /// Records that another node uses this node's identity key. Logs an error unless that is already known.
+    /// Records that another node uses this node's identity key. Logs an error, unless the duplicate is already known.
     pub(super) fn on_duplicate_identity(&mut self) {
         if self.mismatches.doubled(Instant::now()) {
             let identity = self.data_dir.as_ref().map(|dir| dir.identity_path().display().to_string());

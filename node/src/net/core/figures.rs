@@ -25,7 +25,7 @@ pub(crate) struct Figures {
 #[derive(Debug)]
 pub(crate) struct TrackFigures {
     pub(crate) track: Track,
-    /// The intended and the measured share of the traffic that relays forward, from 0 to 1. Known only at the origin.
+    /// `[intended, measured]`: the share of the traffic that relays forward, from 0 to 1. Known only at the origin.
     pub(crate) offload: [Option<f64>; 2],
 }
 

@@ -1,4 +1,5 @@
-//! The handover at shutdown: a node first delivers its publishers' remaining objects, its log of topics, and its receipts.
+//! The handover at shutdown. Before a node leaves, it delivers its publishers' remaining objects, its topic messages and
+//! its delivery receipts.
 
 use std::{
     sync::Arc,
@@ -19,7 +20,7 @@ use crate::{
 
 /// The handover waits until the receivers hold all objects. It gives up after 3 s without progress, or after 20 s in total.
 const HANDOVER: Wait = Wait { goal: Goal::Held, patience: Duration::from_secs(3), limit: Duration::from_secs(20) };
-/// The interval between checks of whether an origin has yet to collect a receipt from this node.
+/// The interval at which a stopping node checks whether an origin still needs a receipt from it.
 const RECEIPT_POLL: Duration = Duration::from_millis(25);
 /// Maximum number of receivers listed in the error of a failed handover.
 const NAMES_MAX: usize = 10;

@@ -14,18 +14,18 @@ use crate::{
     net::delivery::canvass::Round,
 };
 
-/// The longest pause between two rounds of collecting receipts is this duration times the number of live peers,
-/// clamped to [`PAUSE`].
+/// Sets the longest pause between two rounds of collecting receipts: this duration times the number of live peers. The
+/// result is clamped to [`PAUSE`], which is `(minimum, maximum)`.
 const PAUSE_PER_PEER: Duration = Duration::from_millis(10);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
-/// Maximum number of unresponsive receivers of a publication to dial after a round. Nodes of version 0.1.0 do not
-/// forward inquiries.
+/// Maximum number of a publication's unresponsive receivers to dial after an inquiry. They may need a direct link,
+/// because nodes of version 0.1.0 do not forward inquiries.
 const DIALS_MAX: usize = 4;
 
-/// Maximum number of publications in [`Yielded`]. Their rivals ask about them within seconds.
+/// Maximum number of publications in [`Yielded`]. A short list is enough: competing origins ask within seconds.
 const YIELDED_MAX: usize = 256;
 
-/// This node's ended publications that another origin took over, each with its end time; the newest first.
+/// This node's ended publications whose track another origin took over, as `(track, end time)`, newest first.
 #[derive(Debug, Default)]
 pub(super) struct Yielded(VecDeque<(TrackName, Instant)>);
 
@@ -43,7 +43,7 @@ impl Yielded {
 /// The purpose of an inquiry that this node started.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// To collect the receipts for these publications.
+    /// To collect the receipts for some publications. Holds the request, and the subject of each publication.
     Canvass(Round, Vec<Subject>),
     /// To find the nodes that hold the newest object of each of these tracks.
     Newest(Vec<TrackName>),
@@ -95,7 +95,7 @@ impl Core {
         self.inquiries.extend(purpose.map(|purpose| (id, purpose)));
     }
 
-    /// Starts one round of collecting receipts. In a large mesh the round may use only the peer table.
+    /// Starts one round of collecting receipts. In a large mesh, a round with `skip_if_large` uses only the peer table.
     pub(super) fn canvass(&mut self, round: Round) {
         let now = Instant::now();
         let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();

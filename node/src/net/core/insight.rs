@@ -38,7 +38,7 @@ pub(crate) struct Facts {
     pub(crate) refusals: Vec<(String, u64)>,
     /// Peers that were seen running as two processes at once.
     pub(crate) twins: Vec<PeerName>,
-    /// The tracks on which this node lacks a parent, each with its state.
+    /// The tracks on which this node lacks a parent, as `(track name, this node's state on the track)`.
     pub(crate) parentless: Vec<(String, String)>,
     /// Live peers that this node cannot connect to.
     pub(crate) unreachable: Vec<Unreachable>,

@@ -24,7 +24,7 @@ pub(super) struct LibraryLinks {
     inbox: Option<LibraryHandle>,
     /// The peers whose links are kept open, each with its [`LinkInfo::moved`] flag.
     held: BTreeMap<PeerId, Arc<AtomicBool>>,
-    /// The replies to link requests, pending until the link to the peer is up.
+    /// The reply channels of link requests, by peer. Each is answered when the link to its peer is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,
 }
 

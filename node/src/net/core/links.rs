@@ -32,7 +32,7 @@ pub(crate) struct LinkHandle {
     pub(super) dialled: Option<Multiaddr>,
     /// Whether the peer runs on this machine.
     pub(super) is_local: bool,
-    /// Signs of life from the peer's data streams.
+    /// Records when bytes arrive on the peer's data streams.
     pub(super) activity: Arc<Activity>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Setup {
     address: Multiaddr,
     hello: Hello,
     is_local: bool,
-    /// This node's address as the peer observes it, unless that is an address of this machine.
+    /// This node's address as the peer observes it. `None` if the peer reported none, or reported an address of this machine.
     outer: Option<Multiaddr>,
 }
 
@@ -253,7 +253,7 @@ impl Core {
         }
     }
 
-    /// Makes a greeted connection the link to its peer, unless the existing link takes precedence.
+    /// Makes a connection that has completed the greeting the link to its peer, unless the existing link takes precedence.
     pub(super) fn on_greeted(&mut self, setup: Setup) {
         let Setup { peer, connection, stream, dialer, dial, address, hello, is_local, outer } = setup;
         self.mismatches.greeted(Instant::now(), peer, hello.instance);

@@ -36,7 +36,7 @@ pub(super) struct Mismatches {
 struct Instances {
     current: u64,
     before: Option<u64>,
-    /// When the previous instance greeted again after the current one. That shows two processes with one identity.
+    /// When the previous instance sent a greeting after the current instance had. That shows two processes with one identity.
     twin: Option<Instant>,
     /// The number of consecutive links that the peer dropped at once, without a reason.
     closed_early: u32,
@@ -71,8 +71,9 @@ impl Mismatches {
         }
     }
 
-    /// Records that the link to a live peer broke; `closed_early` means at once and without a reason. Returns `true` if
-    /// the peer keeps doing that. It then prefers a link to another node that has this node's key.
+    /// Records that the link to a live peer broke. `closed_early` means that it broke at once and without a reason.
+    /// Returns `true` if the peer keeps closing early. Such a peer prefers its link to another node that has this node's
+    /// key.
     pub(super) fn link_ended(&mut self, peer: &PeerId, closed_early: bool) -> bool {
         let Some(instances) = self.instances.get_mut(peer) else {
             return false;
@@ -81,7 +82,7 @@ impl Mismatches {
         instances.closed_early >= EARLY_CLOSES_MIN
     }
 
-    /// Records that another node has this node's key. Returns whether that is new.
+    /// Records that another node has this node's key. Returns `true` unless a duplicate was already seen recently.
     pub(super) fn doubled(&mut self, now: Instant) -> bool {
         let news = !self.is_doubled(now);
         self.doubled = Some(now);

@@ -1,7 +1,8 @@
 //! The core task. It owns the [`Mesh`], feeds it the inputs of links, host and users, and carries out its outputs.
 //!
 //! It never waits for a peer: control messages go into bounded queues, and objects bypass it (see [`super::data`]).
-//! When a queue is full, gossip is dropped, since anti-entropy repairs it; any other message closes the link.
+//! When a queue is full, a gossip message is dropped, since anti-entropy repairs the loss. If an essential message does
+//! not fit, the link is closed.
 
 mod addresses;
 mod book;
@@ -90,8 +91,8 @@ use user_events::UserEvents;
 #[derive(Debug)]
 pub(crate) enum Request {
     Publish(TrackName, Terms, oneshot::Sender<Result<Publisher, NodeError>>),
-    /// Asks whether a track may be published now. This node's previous publication must have reached its subscribers,
-    /// and no query to another possible publisher may be pending.
+    /// Asks whether a track may be published now. There are two conditions: this node's previous publication has reached
+    /// its subscribers, and no query to a peer that may already publish the track is pending.
     MayPublish(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
     Status(oneshot::Sender<Status>),
@@ -108,7 +109,7 @@ pub(crate) enum Request {
     Repairs(oneshot::Sender<Repairs>),
     /// The sites of the mesh, or of one track.
     Sites(Option<TrackName>, oneshot::Sender<Sites>),
-    /// Pings a peer. If the flag is set, also asks the peer to dial this node back.
+    /// `(peer name, dial back, reply)`: pings the peer. With `dial back`, also asks the peer to dial this node.
     Ping(String, bool, Reply),
     Facts(oneshot::Sender<Facts>),
     Why(String, oneshot::Sender<Result<Why, NodeError>>),
@@ -131,13 +132,13 @@ pub(crate) enum FromTask {
     NotGreeted { dial: Option<u64>, reason: String },
     /// A child has sent the opening message of a data stream.
     ChildOpening { peer: PeerId, stream: Stream, opening: Opening },
-    /// A feed has ended.
+    /// The task that sends a track to a child has ended.
     FeedEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
     /// A spare data stream was opened; `stream` is `None` if that failed.
     SpareOpened { peer: PeerId, stream: Option<Stream> },
     /// A parent has accepted a pull and begun to send the track.
     PullOpened { track: TrackName, peer: PeerId, ticket: u64, begin: Begin },
-    /// A pull has ended.
+    /// The task that receives a track from a parent has ended.
     PullEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
     /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
@@ -149,13 +150,13 @@ pub(crate) enum FromTask {
     SessionEnded { peer: PeerId, id: SessionId, reason: String },
     /// This node has finished dialling back a peer's addresses.
     DialledBack { peer: PeerId, probed: Probed },
-    /// A dial-back is due, and the peer has had time to receive this node's row with the addresses.
+    /// It is time to ask this peer for a dial-back. The peer has had time to receive the addresses in this node's row.
     DialBackDue(PeerId),
     /// The objects `from..to` of a track are missing.
     Gap { track: TrackName, from: u64, to: u64 },
-    /// A publisher or the handover asks the mesh for receipts.
+    /// A publisher, or the handover at shutdown, asks the mesh for receipts.
     Canvass(Round),
-    /// The handover has ended: the node may leave.
+    /// The handover (the delivery of remaining data at shutdown) has ended, so the node may leave.
     HandedOver,
 }
 
@@ -186,7 +187,7 @@ pub(crate) struct Parts {
     pub(crate) meters: Arc<Meters>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
-    /// Receives the error if the handover fails.
+    /// Receives the error if the node cannot deliver its remaining objects at shutdown.
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
 
@@ -200,7 +201,8 @@ const BURST_TIME: Duration = Duration::from_millis(5);
 const REQUESTS_MAX: usize = 16;
 /// The interval of the periodic work on tracks while any track is active.
 const TRACK_TICK: Duration = Duration::from_millis(50);
-/// Replaces [`TRACK_TICK`] while all tracks are idle. An idle node has few other reasons to wake up.
+/// The interval of the periodic work while all tracks are idle, instead of [`TRACK_TICK`]. An idle node has few other
+/// reasons to wake up.
 const QUIET_TICK: Duration = Duration::from_millis(200);
 /// Time allowed for the links to flush their queues after [`Mesh`] has reported that the node has left.
 const FLUSH_AT_SHUTDOWN: Duration = Duration::from_millis(300);
@@ -210,7 +212,7 @@ pub(crate) struct Core {
     mesh: Mesh,
     host: Host,
     data_dir: Option<DataDir>,
-    /// Also watched by [`super::seeds`].
+    /// The bootstrap addresses. The task in [`super::seeds`] watches them for changes.
     bootstraps: watch::Sender<Vec<Multiaddr>>,
     bootstraps_named: usize,
     hello: Hello,
@@ -245,7 +247,7 @@ pub(crate) struct Core {
     /// How long each closing link had been silent.
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
-    /// The requests for views that wait for a census.
+    /// The pending censuses, each with the channel that signals its completion.
     pending_censuses: Vec<(Question, oneshot::Sender<()>)>,
     /// This node's pending inquiries, by id.
     inquiries: BTreeMap<u64, inquiries::Purpose>,
@@ -261,7 +263,7 @@ pub(crate) struct Core {
     tasks: mpsc::Sender<FromTask>,
     /// The callers that wait for the shutdown to finish.
     shutdown: Vec<oneshot::Sender<()>>,
-    /// Whether the handover has begun.
+    /// Whether the shutdown has begun.
     stopping: bool,
     undelivered: Arc<OnceLock<NodeError>>,
     /// Whether the node has left the mesh, which ends the loop.

@@ -1,8 +1,8 @@
 //! Probes (pings) of peers: they measure the round-trip time and the clock offset, and can test a dial-back.
 //!
-//! Probes use the control link, so they take the same path as other traffic; a missing link is dialled first. Probes
-//! from peers are answered here too, at little cost to either side: only the addresses in the requesting peer's own row
-//! are dialled back.
+//! Probes use the control link, so they take the same path as other traffic. A missing link is dialled first. This module
+//! also answers the probes of peers. That costs little, because it dials back only the addresses in the requesting peer's
+//! own row.
 
 use std::{
     collections::BTreeMap,
@@ -66,7 +66,7 @@ pub(super) struct Probes {
     next: u64,
     /// The peers that this node is dialling back, each with the start time.
     dialling_back: BTreeMap<PeerId, Instant>,
-    /// The deadline and the timer task of the next trial of observed addresses.
+    /// The deadline and the timer task for the next dial-back of this node's observed addresses.
     trial: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
@@ -144,7 +144,7 @@ impl Core {
         }
     }
 
-    /// Schedules a request to `peer` to dial back this node's observed addresses when their next trial is due.
+    /// Schedules a request that `peer` dial back this node's observed addresses. It is sent when the next dial-back is due.
     pub(super) fn ask_for_dial_back(&mut self, peer: PeerId) {
         let Some(due) = self.own_addresses.trial_at() else { return };
         let due = due.max(Instant::now() + ROW_DELAY);
@@ -165,7 +165,8 @@ impl Core {
         let Some(waiting) = self.probes.waiting.remove(&probed.nonce).filter(|_| asked) else {
             return;
         };
-        // A peer of version 0.1.0 does not verify who answers. If both nodes have the same address, it reaches itself.
+        // A peer of version 0.1.0 does not verify who answers its dial-back. If it has the same address as this node, it
+        // reaches itself, so that success does not count.
         let its_own = self.addresses_of(&from);
         for (address, reached) in &mut probed.reached {
             *reached &= !its_own.iter().any(|own| own.to_string() == *address);
@@ -177,8 +178,8 @@ impl Core {
             self.ask_for_dial_back(from);
         }
         let rtt = waiting.sent.map(|sent| sent.elapsed()).unwrap_or_default();
-        // The peer read its clock when the probe arrived: about half a round trip ago, or nearly the whole round trip
-        // ago if a dial-back followed.
+        // The peer read its clock when the probe arrived. That was about half a round trip ago. If the peer dialled back
+        // before it responded, it was nearly the whole round trip ago.
         let then = unix_ms() - if waiting.reach { rtt.as_secs_f64() } else { rtt.as_secs_f64() / 2.0 } * 1e3;
         let answer = Answer {
             peer: inspect::name(&self.mesh, &from),
@@ -207,7 +208,7 @@ impl Core {
         let addresses = self.addresses_of(&from).into_iter().filter(is_tcp).take(REACHED_MAX);
         let (tasks, host) = (self.tasks.clone(), self.host.clone());
         tokio::spawn(async move {
-            // An open port is not enough: containers on different machines often have the same address.
+            // Verify the peer id, not just the open port: containers on different machines often have the same address.
             let dials = addresses.map(async |address| {
                 (address.to_string(), timeout(DIAL_BACK_TIMEOUT, host.identify(address)).await == Ok(Ok(from)))
             });

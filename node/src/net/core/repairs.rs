@@ -1,4 +1,4 @@
-//! Records repairs for `banyan repairs`.
+//! Records repairs (changes of parent after a loss) for `banyan repairs`.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

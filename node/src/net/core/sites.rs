@@ -18,7 +18,8 @@ use crate::{
     },
 };
 
-/// Longest name of a site, in bytes. The site field of a row has extra room for the suffix of a learned site.
+/// Longest name of a site, in bytes. A row's site field is longer, to fit the suffix of a site that was learned from
+/// round-trip times.
 const NAME_BYTES_MAX: usize = 48;
 /// How long a link stays listed as narrow, and the maximum number of listed links.
 const NARROW_LIFETIME: Duration = Duration::from_secs(60);
@@ -91,7 +92,8 @@ impl Core {
         self.mesh.table().is_far(&self.mesh.me(), peer)
     }
 
-    /// The site positions of the peers that share folders. `None` unless this node has a site and other sites exist.
+    /// The location of each peer that shares folders, relative to this node. `None` if this node has no site, or the mesh
+    /// has only one.
     pub(super) fn positions(&self) -> Option<BTreeMap<PeerId, Position>> {
         let (table, me) = (self.mesh.table(), self.mesh.me());
         table.site(&me).filter(|_| table.has_sites())?;
@@ -105,7 +107,8 @@ impl Core {
     }
 }
 
-/// Checks the name of a site. `/` marks a subnet and `~` a learned site, so a name has neither.
+/// Checks the name of a site. It must not contain `/`, which marks a subnet, or `~`, which marks a site that was learned
+/// from round-trip times.
 pub(crate) fn check_site(name: &str) -> Result<(), NodeError> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
         Err(NodeError::InvalidSite("the name of a site has 1 to 48 bytes"))

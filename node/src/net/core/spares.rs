@@ -21,8 +21,8 @@ const SPARES_MAX: usize = 8;
 const SPARES_TICK: Duration = Duration::from_millis(500);
 /// The pause before retrying a peer that closed or refused a spare stream.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Maximum number of children's spare streams kept open; further ones time out after 5 s. A node near the origin is the
-/// backup parent of many peers.
+/// Maximum number of unused streams that children may keep open to this node. Further streams time out after 5 s. The
+/// limit matters near the origin, where a node is the backup parent of many peers.
 pub(super) const SPARES_SERVED_MAX: usize = 64;
 
 /// The spare streams.
@@ -54,7 +54,7 @@ impl Spares {
         }
     }
 
-    /// Drops the streams that are closed or no longer `wanted`. Returns the peers that need a new one.
+    /// Drops the streams that are closed or no longer `wanted`. Returns the peers that need a new stream.
     fn renew(&mut self, now: Instant, wanted: &BTreeSet<PeerId>) -> Vec<PeerId> {
         self.paused.retain(|_, until| *until > now);
         self.streams.retain(|peer, stream| {
@@ -71,7 +71,7 @@ impl Spares {
     }
 }
 
-/// Whether a spare stream is still open. The peer sends nothing before the opening message, so readable means closed.
+/// Whether a spare stream is still open. The peer sends nothing on an unused stream, so a readable stream is closed.
 fn is_open(stream: &mut Stream) -> bool {
     stream.read(&mut [0]).now_or_never().is_none()
 }
@@ -86,7 +86,7 @@ impl Core {
             return;
         }
         self.spares.next_check = Some(now + SPARES_TICK);
-        // A light track in a large mesh needs no spare: it opens its stream on the link, which takes one round trip.
+        // A light track in a large mesh needs no spare stream. It opens its stream on the link, which takes one round trip.
         let dialling =
             self.mesh.trees().filter(|(track, tree)| !tree.backups().is_empty() && !self.mesh.is_light_in_crowd(track));
         let backups = dialling.flat_map(|(_, tree)| tree.backups());

@@ -27,7 +27,7 @@ use crate::{
 /// The reply channel of a request for a session.
 pub(crate) type SessionReply = oneshot::Sender<Result<Arc<Session>, OpenError>>;
 
-/// The interval between checks of which links the sessions need.
+/// The interval between checks for links that no session needs any more.
 const TICK: Duration = Duration::from_secs(5);
 
 /// The sessions of the node.
@@ -60,7 +60,8 @@ struct PeerStreams {
     parked: Option<(SessionId, Stream)>,
     /// The id of the latest session that the peer opened.
     last: SessionId,
-    /// Whether the peer has requested a new session, possibly while this end still considered the old one alive.
+    /// Whether the peer has requested a new session. The request may arrive before this node notices that the old session
+    /// broke.
     peer_requested: bool,
 }
 
@@ -172,7 +173,7 @@ impl Core {
         }
     }
 
-    /// Handles the transport stream that `peer` has opened to carry its typed streams, by reading the session's id.
+    /// Reads the session id from `stream`, which `peer` has opened to carry its typed streams.
     pub(super) fn on_incoming_session(&self, peer: PeerId, mut stream: Stream) {
         if self.mesh.me() < peer {
             tracing::debug!(%peer, "refused streams: it is this end that opens them");

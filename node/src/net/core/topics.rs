@@ -15,18 +15,18 @@ use crate::net::{
     topics::{Hub, LinkReply, TopicsRequest},
 };
 
-/// Minimum interval between two scans of the peer table, per row of the table.
+/// The minimum interval between two scans of the peer table is this duration times the number of rows.
 const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
 
-/// The core's side of topics.
+/// The core task's state for topics: the links that they use, and their view of the peer table.
 #[derive(Debug)]
 pub(super) struct TopicLinks {
     pub(super) hub: Arc<Hub>,
     /// For each peer, the topic streams that keep its link open.
     held: BTreeMap<PeerId, BTreeSet<Handle>>,
-    /// The replies to link requests, pending until the link to the peer is up.
+    /// The reply channels of link requests, by peer. Each is answered when the link to its peer is up.
     waiting: BTreeMap<PeerId, Vec<LinkReply>>,
-    /// The revision of the peer table that the topics have seen, and the earliest time of the next scan.
+    /// The revision of the peer table that was last passed to the topics.
     revision: Option<u64>,
     next_scan: Instant,
 }
@@ -88,7 +88,8 @@ impl Core {
         }
     }
 
-    /// Accepts a topics stream from `peer`. A peer without a row is refused, since access rules need its tags; it retries.
+    /// Accepts a topics stream from `peer`. A peer without a row is refused, because the access rules need its tags. The
+    /// peer retries later.
     pub(super) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
         match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
             Some((link, row)) => self.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity)),

@@ -72,7 +72,7 @@ impl Unreached {
         }
     }
 
-    /// Forgets the failures, because there is a link or a different node answered.
+    /// Forgets the failed dials to `peer`. Called when a link is up, or when a dial got any response.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         self.0.remove(peer);
     }

@@ -20,7 +20,7 @@ use crate::{
     views::Event,
 };
 
-/// The history is sent to a peer that has joined or come back, if its link comes up within this time.
+/// A peer that joins or comes back is sent the history of user events, provided that its link comes up within this time.
 const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 
 /// The history of user events, and its file.
@@ -70,7 +70,7 @@ impl UserEvents {
     }
 }
 
-/// Writes the latest text, one write at a time.
+/// Writes each new text from `latest` to `path`, one write at a time. Skips texts that are replaced meanwhile.
 async fn write(path: PathBuf, mut latest: watch::Receiver<String>) {
     while latest.changed().await.is_ok() {
         let (path, text) = (path.clone(), latest.borrow_and_update().clone());
@@ -89,7 +89,7 @@ impl Core {
         }
     }
 
-    /// Handles a peer that has joined or is alive again, by offering it the history.
+    /// Records that `peer` has joined or is alive again, and offers it the history of user events.
     pub(super) fn on_peer_returned(&mut self, peer: PeerId) {
         let now = Instant::now();
         if !self.user_events.history.is_empty() {
@@ -99,7 +99,7 @@ impl Core {
         }
     }
 
-    /// Sends the history to a peer that has just come back, if it is linked.
+    /// Sends the history of user events to `peer`, if the peer has just joined or come back and has a link.
     pub(super) fn offer_history(&mut self, peer: PeerId) {
         if self.links.contains_key(&peer)
             && self.user_events.returned.remove(&peer).is_some_and(|since| since.elapsed() < HISTORY_WINDOW)

@@ -101,8 +101,8 @@ pub(crate) async fn write_opening(stream: &mut (impl AsyncWrite + Unpin), openin
     Ok(stream.flush().await?)
 }
 
-/// Reads a child's opening. With `patient`, there is no timeout for the first byte, since a child may open a spare stream
-/// long before using it.
+/// Reads a child's opening message. With `patient`, there is no timeout for the first byte, because a child may open a
+/// spare stream long before it uses the stream.
 pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient: bool) -> Result<Opening, DataError> {
     let mut length = [0; 2];
     if patient {

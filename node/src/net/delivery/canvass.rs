@@ -20,20 +20,20 @@ use crate::{
     relay::Mode,
 };
 
-/// The pause before the second round for a running publication. It doubles after each round.
+/// The pause before the second inquiry about a running publication. The pause doubles after each inquiry.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum wait for receivers that follow another origin's publication of the same track.
 pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
-/// The first pause between two rounds is the longest pause divided by this number.
+/// While the origin waits for receivers, the first pause between inquiries is the longest pause divided by this number.
 const PAUSE_STEPS: u32 = 16;
 
 /// A publication of this node, with the list of its receivers.
 #[derive(Debug)]
 pub(crate) struct Watch {
     pub(crate) track: TrackName,
-    /// `None`: the publication has not begun.
+    /// The publication's line. `None` if the publication has not begun.
     pub(crate) line: Option<Arc<Line>>,
-    /// See [`Subject::follows_up`].
+    /// Whether the origin keeps asking until the subscribers are done; see [`Subject::follows_up`].
     follows_up: bool,
     tally: Mutex<Tally>,
 }
@@ -42,18 +42,18 @@ pub(crate) struct Watch {
 /// if the inquiry was skipped.
 #[derive(Debug)]
 pub(crate) struct Round {
-    /// At most [`SUBJECTS_MAX`].
+    /// The publications to ask about; at most [`SUBJECTS_MAX`].
     pub(crate) watches: Vec<Arc<Watch>>,
     /// Whether to skip the inquiry in a large mesh, where it would cost too much, and rely on the peer table alone.
     pub(crate) skip_if_large: bool,
     pub(crate) reply: oneshot::Sender<Option<Duration>>,
 }
 
-/// The goal and the timeouts of a wait.
+/// The goal and the timeouts of a wait for a publication's receivers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wait {
     pub(crate) goal: Goal,
-    /// Time without progress at any receiver after which the wait ends.
+    /// The wait ends if no receiver has made progress for this long.
     pub(crate) patience: Duration,
     /// The maximum duration of the whole wait.
     pub(crate) limit: Duration,
@@ -73,7 +73,7 @@ impl Watch {
         lock(&self.tally)
     }
 
-    /// Builds the subject of the next inquiry. Also updates the tally with the ring's bounds.
+    /// Builds the subject of the next inquiry. Also records the ring's state in the tally (the list of receivers).
     pub(crate) fn subject(&self, now: Instant) -> Subject {
         let (track, follows_up) = (self.track.clone(), self.follows_up);
         let Some(line) = &self.line else {
@@ -119,8 +119,8 @@ impl Canvasser {
         }
     }
 
-    /// Repeats inquiries until each publication reaches the goal or times out. The tallies then hold the receivers'
-    /// progress.
+    /// Repeats inquiries until each publication reaches the goal or times out. Afterwards, the tally of each watch holds
+    /// its receivers' progress.
     pub(crate) async fn wait(&self, mut watches: Vec<Arc<Watch>>, wait: Wait) -> Result<(), NodeError> {
         let (begun, mut pause) = (Instant::now(), Duration::ZERO);
         loop {

@@ -56,7 +56,7 @@ struct Reading {
 struct Counts {
     /// The number of consecutive objects delivered to the subscriber, counted from the first object.
     consumed: AtomicU64,
-    /// The id after the last object or gap.
+    /// The id that follows the last object or gap that the subscriber was given.
     next: AtomicU64,
 }
 
@@ -92,7 +92,7 @@ impl Ledger {
         Account { ledger: Arc::clone(self), id, counts, skipped: 0, needs_confirmation: false }
     }
 
-    /// This node's receipt for a publication; `None` if it has no subscriber of it.
+    /// This node's receipt for the publication `subject`; `None` if no local subscriber reads or has read it.
     pub(crate) fn receipt(&self, now: Instant, subject: &Subject) -> Option<Receipt> {
         let books = &mut *lock(&self.0);
         let (mut found, mut accounts, mut first_closed) = (Vec::new(), Vec::new(), None);
@@ -110,7 +110,8 @@ impl Ledger {
             reading.is_watched |= subject.follows_up;
             found.extend(reading.receipt(subject).map(|receipt| (reading.joined, receipt)));
         }
-        // A subscriber that joins after the end, such as the next iteration of a script's loop, wants the next publication.
+        // A subscriber that joined after the publication ended wants the next publication, so it counts only if it has
+        // consumed objects. An example is the next iteration of a script's loop.
         let ended = subject.ended_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
         let is_in_time = |joined: Instant| ended.into_iter().chain(first_closed).all(|at| joined <= at);
         let counted = found.into_iter().filter(|(joined, receipt)| is_in_time(*joined) || receipt.consumed > Some(0));
@@ -122,8 +123,8 @@ impl Ledger {
         })
     }
 
-    /// The last time that a subscriber finished another publication of the track instead of `subject`. A subscriber that
-    /// is still reading such a publication counts as finishing `now`.
+    /// The last time that a local subscriber read another publication of the track instead of `subject`. That is when the
+    /// subscriber finished reading, or `now` if it is still reading.
     pub(crate) fn last_diverted(&self, now: Instant, subject: &Subject) -> Option<Instant> {
         let books = lock(&self.0);
         let records = || books.records.iter().filter(|it| it.track == subject.track);
@@ -188,8 +189,8 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Makes the last publication count as failed unless [`Account::confirm`] is called. For subscribers that forward
-    /// objects.
+    /// Makes the subscriber's last publication count as undelivered unless [`Account::confirm`] is called. Meant for
+    /// subscribers that forward the objects elsewhere.
     pub(crate) const fn need_confirmation(&mut self) {
         self.needs_confirmation = true;
     }
@@ -224,12 +225,12 @@ impl Account {
         self.counts.next.store(next.max(to), Relaxed);
     }
 
-    /// The number of objects that were neither delivered nor reported as a gap, because the subscriber started after them.
+    /// The number of objects that the subscriber missed because it started after them. They were not reported as a gap.
     pub(crate) const fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// Records that the subscriber has finished its current publication. It may continue with another.
+    /// Records that the subscriber has finished its current publication. The subscriber may continue with the next one.
     pub(crate) fn close(&self) {
         self.record(&mut lock(&self.ledger.0), true);
     }

@@ -170,7 +170,7 @@ impl NetworkBehaviour for Streams {
     }
 
     fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, Reply>> {
-        // No waker: the queue grows only within calls after which the swarm is polled again.
+        // No waker is needed: the swarm polls this behaviour again after every call that adds to the queue.
         self.queue.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 }

@@ -1,9 +1,9 @@
 //! Verifying the certificate that proves a peer's id.
 //!
-//! `libp2p-tls` refuses certificates that are not valid yet, and its own are valid from 1975. A computer without a
-//! clock battery starts in 1970, and stays there until it finds a time server. An isolated network has none. Each node
-//! makes a new certificate at every start, so the dates mean nothing. They are ignored while the clock is clearly
-//! wrong. Everything else is verified as the specification requires.
+//! `libp2p-tls` refuses certificates that are not valid yet, and the certificates that it makes are valid from 1975. A
+//! computer without a clock battery starts in 1970, and its clock stays wrong until it finds a time server. An isolated
+//! network has no time server. Each node makes a new certificate at every start, so the dates mean nothing. This module
+//! ignores them while the clock is clearly wrong. Everything else is verified as the specification requires.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

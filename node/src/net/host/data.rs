@@ -18,7 +18,7 @@ use super::{DialFailure, OpenError, handler::Reply};
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 /// For this long after a failed dial, streams use the link's connection without a new dial.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// A connection that closes within this time counts as refused. The idle timeout is longer, so it is not the cause.
+/// A data connection that closes within this time counts as refused. An idle connection would stay open longer.
 const EARLY_CLOSE: Duration = Duration::from_secs(5);
 /// Maximum number of stream requests that wait for one peer's data connection.
 const WAITING_MAX: usize = super::DATA_STREAMS;
@@ -37,7 +37,7 @@ pub(super) enum Decision {
 /// The data connections, by peer.
 #[derive(Debug, Default)]
 pub(super) struct DataConnections {
-    /// The state of each dialled peer. Bounded by the dials and connections, and by [`RETRY_AFTER`].
+    /// The state of each dialled peer. An entry lasts as long as its dial or connection, or [`RETRY_AFTER`] after a failure.
     peers: BTreeMap<PeerId, State>,
 }
 

@@ -41,7 +41,8 @@ pub(super) type DialId = u64;
 pub(super) enum Purpose {
     /// A link: the dialer opens the control stream.
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
-    /// A connection for bulk streams, by [`Bulk::carrier`](super::handler::Bulk::carrier).
+    /// A connection for streams other than the control stream. `carrier` says which: see
+    /// [`Bulk::carrier`](super::handler::Bulk::carrier).
     Data { peer: PeerId, carrier: usize },
     /// A connection that replaces a data connection with one over a better network path.
     Move(Successor),
@@ -56,7 +57,7 @@ pub(super) struct Dial {
     pub(super) attempts: VecDeque<Attempt>,
     /// The most informative failure so far.
     pub(super) failure: Option<DialFailure>,
-    /// The end of the first attempt's head start. The next attempt then begins in parallel.
+    /// When the next attempt begins in parallel, if the first attempt has not finished by then.
     pub(super) head_start: Option<Instant>,
 }
 
@@ -80,7 +81,7 @@ impl Dial {
         }
     }
 
-    /// Splits the best address off into an attempt of its own, which gets a head start.
+    /// Moves the best address into an attempt of its own, which starts before the other addresses are dialled.
     pub(super) fn give_head_start(&mut self, now: Instant) {
         let Some(all) = self.attempts.front_mut().filter(|attempt| attempt.addresses.len() > 1) else { return };
         let first = Attempt { peer: all.peer, addresses: vec![all.addresses.remove(0)] };
@@ -144,12 +145,12 @@ impl Dials {
         self.connections.values().any(|dial| *dial == id)
     }
 
-    /// The earliest end of a head start.
+    /// The earliest time at which a dial should begin its next attempt in parallel.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.dials.values().filter_map(|dial| dial.head_start).min()
     }
 
-    /// The dials whose head start has ended.
+    /// The dials whose first attempt has used up its head start, so that the next attempt is due.
     pub(super) fn overdue(&mut self, now: Instant) -> Vec<DialId> {
         let ended =
             self.dials.iter_mut().filter_map(|(id, dial)| dial.head_start.take_if(|at| *at <= now).map(|_| *id));
@@ -194,11 +195,12 @@ impl OwnAddresses {
     }
 
     /// Orders resolved addresses into attempts: TCP before QUIC. The addresses of a known peer are dialled in parallel.
-    /// If the peer is unknown, they are dialled in turn: all may lead to the same node, and only one link is wanted.
+    /// If the peer is unknown, the addresses are dialled in turn: all may lead to the same node, and only one link is
+    /// wanted.
     ///
     /// # Errors
-    /// [`DialFailure::SelfDial`] if only own addresses are left, [`DialFailure::BadAddress`] if none
-    /// is.
+    /// [`DialFailure::SelfDial`] if all usable addresses lead to this host. [`DialFailure::BadAddress`] if no address is
+    /// usable.
     pub(super) fn plan(
         &self,
         now: Instant,
@@ -258,7 +260,7 @@ pub(super) fn classify(error: &DialError, knows_peer: bool) -> (DialFailure, Vec
             Some(limit) => limit.to_string(),
             None => cause.to_string(),
         }),
-        // The swarm leaves out addresses that it listens on.
+        // The swarm removes its own listen addresses from a dial, so no addresses means that all were this host's.
         DialError::NoAddresses => DialFailure::SelfDial,
         DialError::Aborted | DialError::DialPeerConditionFalse(_) => DialFailure::Denied("the dial was dropped".into()),
     };

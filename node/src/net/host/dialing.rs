@@ -57,7 +57,8 @@ impl Driver {
             dial.record_failure(DialFailure::BadAddress(reason));
         }
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
-        // Add the addresses from mDNS: the peer's row may omit its address on a network that it shares only with this host.
+        // Add the addresses from mDNS. The peer's row may omit an address on a network that only the peer and this host
+        // share.
         let heard = peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer));
         let heard = heard.filter(|at| !resolved.contains(at) && !matches!(dial.purpose, Purpose::Move(_)));
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();

@@ -4,8 +4,9 @@
 //!
 //! Kademlia runs in server mode. It has no periodic bootstraps, since each would connect to every peer of a small mesh.
 //! Peers enter the routing table in batches, because each insertion into a small table starts a bootstrap. A batch is
-//! inserted before a lookup, and periodically once the mesh is too large for gossip to spread every row. A provider
-//! query from another node is a sign of that. In a smaller mesh, each node would dial dozens of others for nothing.
+//! inserted before each lookup. Batches are also inserted periodically, but only in a mesh that is too large for gossip
+//! to spread every row. In a smaller mesh, each node would dial dozens of others for nothing. A provider query from
+//! another node is one sign of a large mesh.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,7 +49,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const PROVIDER_TTL: Duration = Duration::from_secs(30 * 60);
 const PROVIDER_REPUBLISH: Duration = Duration::from_secs(10 * 60);
 
-/// Builds the Kademlia behaviour. It stores up to 1,024 keys of 20 providers, and the routing table.
+/// Builds the Kademlia behaviour. It stores the routing table, and up to 1,024 keys with 20 providers each.
 pub(super) fn kademlia(protocol: StreamProtocol, me: Libp2pId) -> kad::Behaviour<kad::store::MemoryStore> {
     let mut config = kad::Config::new(protocol);
     config
@@ -175,8 +176,8 @@ impl Discovery {
         }
     }
 
-    /// Marks the mesh as large, which starts filling the routing table. Other nodes will query it for peers that gossip
-    /// has not reported.
+    /// Marks the mesh as large, which starts filling the routing table. Other nodes will query that table for peers that
+    /// gossip has not reported.
     pub(super) const fn mark_large_mesh(&mut self) {
         self.is_large_mesh = true;
     }

@@ -1,5 +1,5 @@
-//! Admission control (the *door*): the handshake on the first stream of each connection, and the rate limit on hosts
-//! that fail it. The rules are in [`crate::admission`].
+//! Admission control (the *door*). It runs the handshake on the first stream of each connection, and rate-limits hosts
+//! that fail the handshake. The rules are in [`crate::admission`].
 
 use std::{
     future::{Future, poll_fn},
@@ -148,8 +148,8 @@ impl Door {
         self.finish_handshake(muxer, done).await
     }
 
-    /// Finishes a handshake. A refusing end closes the connection cleanly, which distinguishes a refusal from a broken
-    /// connection.
+    /// Finishes a handshake. If this end refuses the peer, it closes the connection cleanly, so that the peer can tell a
+    /// refusal from a broken connection.
     async fn finish_handshake(&self, muxer: &mut StreamMuxerBox, done: io::Result<()>) -> io::Result<()> {
         let Err(error) = done else { return Ok(()) };
         let refused = is_closed_by_remote(&error);

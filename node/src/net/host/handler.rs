@@ -34,13 +34,13 @@ pub(super) enum Bulk {
 }
 
 impl Bulk {
-    /// The index of this protocol's *carrier*, the connection for its streams. Package transfers are large and not
-    /// urgent, so they have a separate carrier.
+    /// The index of this protocol's *carrier*: the connection that its streams use. Package transfers are large and not
+    /// urgent, so they have a connection of their own.
     pub(super) const fn carrier(self) -> usize {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
-            // Never dialled: topics use the link's connection.
+            // No connection is dialled for this index: topics use the link's connection.
             Self::Topics => 2,
         }
     }
@@ -110,11 +110,12 @@ pub(super) struct Handler {
     same_machine: bool,
     /// Whether the control stream is open or has been requested.
     has_control: bool,
-    /// Stream counters, by reference count. Each data stream holds a clone, and so does each pending request to open one.
+    /// Counts inbound streams by its reference count: each data stream holds a clone. `outbound` does the same for
+    /// outbound streams, including pending requests to open one.
     inbound: Arc<()>,
     outbound: Arc<()>,
-    /// Pending events, at most 1 + 2 · `streams_max`. Each counts towards `inbound` or `outbound`, except the control
-    /// stream's.
+    /// Pending events, at most 1 + 2 · `streams_max`. One may belong to the control stream. Every other event counts
+    /// towards `inbound` or `outbound`.
     queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>>,
 }
 
@@ -240,7 +241,7 @@ impl ConnectionHandler for Handler {
         &mut self,
         _: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>> {
-        // No waker: the queue grows only within calls after which the connection polls again.
+        // No waker is needed: the connection polls this handler again after every call that adds to the queue.
         self.queue.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 

@@ -89,7 +89,8 @@ pub(super) fn index_of(zone: &str) -> Option<u32> {
     zone.parse().ok().or_else(named)
 }
 
-/// The names of the interfaces with an IPv6 link-local address. An address without a zone is tried on each of them.
+/// The names of the interfaces with an IPv6 link-local address. A link-local address without a zone is tried on each of
+/// these interfaces.
 pub(super) fn link_zones() -> Vec<String> {
     let interfaces = interfaces().into_iter().filter(|interface| interface.ips().any(is_link_local_v6));
     interfaces.map(|interface| interface.name).collect()

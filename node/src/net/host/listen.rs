@@ -51,8 +51,8 @@ fn listen_on_all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Optio
             Err(error) => tracing::debug!(%address, %error, "not listened on"),
         }
     }
-    // Nodes that start simultaneously all find the port free. Bind UDP first to break the tie: a UDP port is exclusive,
-    // whereas libp2p's TCP sockets share theirs.
+    // Nodes that start simultaneously all find the port free. Bind UDP first to break the tie: only one node can bind a
+    // UDP port, whereas libp2p's TCP sockets can share a port.
     usable.sort_by_key(|address| address.iter().any(|part| matches!(part, Protocol::Tcp(_))));
     let mut listeners = Vec::new();
     for address in usable {

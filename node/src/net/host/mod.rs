@@ -91,15 +91,15 @@ impl fmt::Debug for HostConfig {
 /// The limits of a host. The defaults suit a LAN node.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Maximum connections to one peer. It must cover a link, two data connections in each direction, and their
-    /// replacements on a better network path.
+    /// Maximum connections to one peer. The limit must allow a link, two data connections in each direction, and a
+    /// replacement for each data connection when it moves to a better network path.
     pub connections_per_peer: u32,
     /// Maximum established connections in total. Each costs a file descriptor and about 100 KiB, plus at most 256 KiB
     /// of receive window per stream.
     pub connections: u32,
-    /// Incoming connections whose handshake is not finished.
+    /// Maximum number of incoming connections whose handshake is not finished.
     pub pending_incoming: u32,
-    /// Data streams of one connection, counted separately for each direction.
+    /// Maximum number of data streams on one connection, counted separately for each direction.
     pub data_streams: usize,
 }
 
@@ -154,7 +154,7 @@ pub enum DialFailure {
     /// A limit of this host or of the remote forbids the connection.
     #[error("denied: {0}")]
     Denied(String),
-    /// The remote answered, but its handshake failed: no libp2p node, or no Ed25519 key.
+    /// The remote answered, but the handshake failed: the remote is not a libp2p node, or has no Ed25519 key.
     #[error("handshake failed: {0}")]
     Handshake(String),
     /// The connection or the negotiation took too long.
@@ -290,7 +290,7 @@ pub enum HostEvent {
     Moved {
         /// The peer.
         peer: PeerId,
-        /// Whether the streams are those of the library, and not those of tracks.
+        /// `true` if the better path is for the library's streams, `false` if it is for the streams of tracks.
         library: bool,
     },
 }
@@ -376,17 +376,18 @@ impl Host {
         self.commands.try_send(Command::Dial { dial, peer, addresses }).is_ok()
     }
 
-    /// Finds out which node of the mesh answers at an address, without making a link: a second link to a peer would replace
-    /// the first. Must not be awaited by the task that reads the events.
+    /// Returns the id of the mesh node that answers at `address`. Makes no link, because a second link to a peer would
+    /// replace the first. Must not be awaited by the task that reads the events.
     pub(crate) async fn identify(&self, address: Multiaddr) -> Result<PeerId, DialFailure> {
         let (reply, answer) = oneshot::channel();
-        // A command that cannot be sent drops `reply`.
+        // If the command cannot be sent, `reply` is dropped, and the wait below fails.
         let _ = self.commands.send(Command::Identify { address, reply }).await;
         answer.await.unwrap_or_else(|_| Err(DialFailure::Denied("the host is busy, or has stopped".into())))
     }
 
-    /// Opens a data stream on the peer's data connection, which is dialled if necessary. If that takes more than 1 s, the
-    /// link's connection is used. A data connection closes 10 s after its last stream, or with the peer's last link.
+    /// Opens a data stream on the peer's data connection, which is dialled if necessary. If the dial takes more than 1 s,
+    /// the link's connection is used. A data connection closes 10 s after its last stream ends, or when the peer's last
+    /// link closes.
     ///
     /// Takes at most 15 s. Must not be awaited by the task that reads the events.
     ///
@@ -433,7 +434,7 @@ impl Host {
         let (reply, answer) = oneshot::channel();
         let reply = Reply { bulk, answer: reply };
         self.commands.send(Command::OpenData { peer, addresses, reply }).await.map_err(|_| OpenError::Stopped)?;
-        // A dropped reply means that the connection closed or the host stopped. If it stopped, the retry's send fails.
+        // A dropped reply means that the connection closed or the host stopped. If the host stopped, the retry reports that.
         answer.await.unwrap_or(Err(OpenError::Closed))
     }
 
@@ -443,34 +444,34 @@ impl Host {
         let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
     }
 
-    /// Closes one connection of a peer, within 1 s. `false`: the command queue is full.
+    /// Closes one connection of a peer, within 1 s. Returns `false` if the command queue is full.
     pub fn close_link(&self, _peer: PeerId, connection: ConnectionId) -> bool {
         self.commands.try_send(Command::CloseLink { connection }).is_ok()
     }
 
-    /// Closes all connections of a peer. `false`: the command queue is full.
+    /// Closes all connections of a peer. Returns `false` if the command queue is full.
     pub fn disconnect(&self, peer: PeerId) -> bool {
         self.commands.try_send(Command::Disconnect { peer }).is_ok()
     }
 
-    /// Announces through Kademlia that this host provides `key`. `false`: the command queue is full.
+    /// Announces through Kademlia that this host provides `key`. Returns `false` if the command queue is full.
     pub fn provide(&self, key: [u8; 32]) -> bool {
         self.commands.try_send(Command::Provide { key }).is_ok()
     }
 
-    /// Withdraws [`Host::provide`]; other nodes forget the record within 30 min. `false`: the command queue is full.
+    /// Undoes [`Host::provide`]. Other nodes forget the record within 30 min. Returns `false` if the command queue is full.
     pub fn stop_providing(&self, key: [u8; 32]) -> bool {
         self.commands.try_send(Command::StopProviding { key }).is_ok()
     }
 
-    /// Looks for providers of `key`; answered by any number of [`HostEvent::Found`] within 10 s. `false`: the
+    /// Looks for providers of `key`. Any number of [`HostEvent::Found`] events follow within 10 s. Returns `false` if the
     /// command queue is full.
     pub fn find_providers(&self, key: [u8; 32]) -> bool {
         self.commands.try_send(Command::FindProviders { key }).is_ok()
     }
 
-    /// Adds a peer to Kademlia's routing table, and from then on also adds every peer that connects. Meant for meshes
-    /// too large for gossip to spread every row. `false`: the command queue is full.
+    /// Adds a peer to Kademlia's routing table, and from then on also adds every peer that connects. Meant for meshes too
+    /// large for gossip to spread every row. Returns `false` if the command queue is full.
     pub fn add_known(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> bool {
         self.commands.try_send(Command::AddKnown { peer, addresses }).is_ok()
     }

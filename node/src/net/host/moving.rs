@@ -1,4 +1,4 @@
-//! Moving data connections to a better [way](super::ways) when one appears.
+//! Moving data connections to a better [network path](super::ways) when one appears.
 //!
 //! The better address is dialled while the old connection stays in use. Once the peer has accepted the new connection,
 //! new streams use it. The users of the old connection are told to reopen their streams. The old connection closes
@@ -13,7 +13,8 @@ use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
 
 /// Initial and maximum backoff before the same better addresses are dialled again.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
-/// How often a machine with several interfaces rereads them, since routes and link states change without a new address.
+/// The interval at which a machine with several interfaces rereads them. Routes and link states can change while the
+/// addresses stay the same.
 const INTERFACE_SCAN_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The backoff state for moving one connection to better addresses.
@@ -68,8 +69,8 @@ impl Driver {
         }
     }
 
-    /// Moves new streams to connection `to` once the peer has sent identify on it. The handshake alone is not enough:
-    /// a peer at its connection limit closes right after it.
+    /// Switches new streams to the replacement connection `to`. Called when the peer's identify message arrives on it.
+    /// The handshake alone does not prove acceptance: a peer at its connection limit closes right after the handshake.
     pub(super) fn on_successor_accepted(&mut self, to: ConnectionId) {
         let Some(Successor { peer, carrier, from }) = self.successors.remove(&to) else { return };
         if self.data[carrier].open(&peer) != Some(from) {

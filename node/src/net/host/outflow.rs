@@ -1,5 +1,5 @@
-//! A TCP socket that limits its unsent bytes in the kernel. A long queue there would delay urgent data, and this node
-//! could not see it.
+//! A TCP socket that limits its unsent bytes in the kernel. A long kernel queue would delay urgent data, and would be
+//! invisible to this node.
 
 use std::{
     io::{self, IoSlice},

@@ -9,8 +9,8 @@ use libp2p::{Multiaddr, multiaddr::Protocol};
 
 use super::{ids::Libp2pId, interfaces};
 
-/// The default port for listening and for bootstrap addresses. It and the following ports are unassigned by IANA, and
-/// lie outside of the ephemeral ranges.
+/// The default port for listening and for bootstrap addresses. IANA has assigned neither this port nor the next ones, and
+/// they lie outside of the ephemeral ranges.
 pub const DEFAULT_PORT: u16 = 22_692;
 /// Maximum number of addresses in one dial; more are ignored.
 pub(super) const ADDRESSES_MAX: usize = 16;
@@ -211,8 +211,8 @@ pub(super) fn is_loopback(address: &Multiaddr) -> bool {
     matches!(Shape::of(address), Ok(Shape { host: Name::Ip(ip), .. }) if ip.is_loopback())
 }
 
-/// Resolves names to IP addresses, and expands a link-local address without a zone to one for each interface. Unusable
-/// addresses are dropped. Also returns the error for the last dropped address.
+/// Resolves names to IP addresses. A link-local address without a zone becomes one address for each interface. Unusable
+/// addresses are dropped. Returns the addresses, and the error for the last dropped address.
 pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Option<String>) {
     resolve_at_most(addresses, IPS_PER_NAME_MAX).await
 }

@@ -22,7 +22,7 @@ pub struct Stream {
     same_machine: bool,
     /// Whether the connection also carries a control stream.
     on_link: bool,
-    /// Counted by the connection's handler.
+    /// A reference count by which the connection's handler counts its open streams.
     _slot: Arc<()>,
 }
 

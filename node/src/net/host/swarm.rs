@@ -72,9 +72,10 @@ pub(super) struct Driver {
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections that carry bulk streams and no control stream.
     carriers: BTreeMap<ConnectionId, PeerId>,
-    /// Connections of [`Purpose::Identify`] whose peer is known. Each closes when the peer's identify message arrives.
+    /// Connections that were dialled for [`Purpose::Identify`] and are established. Each is closed when the peer's
+    /// identify message arrives.
     identified: BTreeSet<ConnectionId>,
-    /// The remote address of each connection. For an outgoing one, the address dialled.
+    /// The remote address of each connection. For an outgoing connection, this is the dialled address.
     pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) ways: Ways,
     /// When the interfaces in `ways` were last read.
@@ -89,7 +90,7 @@ pub(super) struct Driver {
     /// The count of incoming connections whose handshake failed or timed out.
     failed_incoming: u64,
     door: Door,
-    /// The time of the last warning about refused connections, and the counts at that time.
+    /// The time of the last warning about refused connections, and the refusal counts at that time.
     last_refusal_warning: (Option<Instant>, Refusals),
     metrics: Metrics,
 }
@@ -145,7 +146,7 @@ impl Driver {
         Ok((driver, ids::from_libp2p(&me).expect("the key was made from an Ed25519 seed")))
     }
 
-    /// Runs until all handles or the reader of the events are gone, or a shutdown is asked for.
+    /// Runs until shutdown, or until the event receiver or the last handle is dropped.
     pub(super) async fn run(
         mut self,
         mut commands: mpsc::Receiver<Command>,
@@ -270,7 +271,8 @@ impl Driver {
                 self.on_stream_event(&peer, connection, event);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Identify(event)) => {
-                // If the connection were closed sooner, the remote might still be in the handshake and count a refusal.
+                // Close only after the identify message. Before it, the remote may still be in the handshake and count a
+                // refusal.
                 if let identify::Event::Received { connection_id, .. } = &event
                     && self.identified.remove(connection_id)
                 {
@@ -401,7 +403,7 @@ impl Driver {
                     Bulk::Topics => HostEvent::Topics { peer, stream },
                 });
             }
-            // A working connection would have answered within the timeout.
+            // Assume that the connection is dead: a working connection would have negotiated the stream within the timeout.
             Event::BulkTimedOut if self.carriers.contains_key(&connection) => {
                 self.swarm.close_connection(connection);
             }
@@ -429,8 +431,8 @@ impl Driver {
         self.fail_link(connection, DialFailure::Denied(format!("closed before the link was up: {cause}")));
     }
 
-    /// Closes the bulk connections to `peer` when its link ends. After a network failure new streams on them would hang
-    /// until TCP's next retransmission, long after the peer is back.
+    /// Closes the bulk connections to `peer` when its link ends. After a network failure, new streams on those
+    /// connections would hang until TCP's next retransmission, which can be long after the peer is back.
     fn close_carriers(&mut self, peer: PeerId) {
         self.data.iter_mut().for_each(|data| data.forget(&peer));
         for (connection, _) in self.carriers.iter().filter(|(_, other)| **other == peer) {

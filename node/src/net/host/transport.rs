@@ -42,9 +42,10 @@ use super::{
 /// Longest time from the first packet to an authenticated, multiplexed connection. Ends slow-loris
 /// clients.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for a dialled host that does not respond. It applies to the TCP connect, to the first byte after that,
-/// and to a QUIC handshake. TCP retransmits a SYN only at 1, 3 and 7 s, so a short timeout and a new dial notice sooner
-/// that a host is back. A host that has answered gets [`HANDSHAKE_TIMEOUT`]: another dial would only add to its load.
+/// The timeout for a dialled host that does not respond. It applies to the TCP connect, to the first byte after that, and
+/// to a QUIC handshake. TCP retransmits a SYN only at 1, 3 and 7 s, so failing early and dialling again reaches a
+/// recovered host sooner. A host that has answered gets [`HANDSHAKE_TIMEOUT`], since another dial would only add to its
+/// load.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// QUIC: the idle timeout. It exceeds the scheduling gaps of a busy machine (measured: 0.4 s). The control stream's
@@ -52,11 +53,11 @@ pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 const QUIC_IDLE_MS: u32 = 1_000;
 /// QUIC: the interval of keep-alive packets on an idle connection.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_millis(200);
-/// QUIC: receive window of a stream, and of a connection. A connection window far above the streams'
-/// keeps bulk streams from starving the control stream.
+/// QUIC: the receive windows of a stream and of a connection. The connection's window is much larger, so that bulk
+/// streams cannot starve the control stream.
 const QUIC_STREAM_BYTES: u32 = 256 * 1024;
 const QUIC_CONNECTION_BYTES: u32 = 64 * 1024 * 1024;
-/// QUIC: streams that the remote may have open.
+/// QUIC: maximum number of streams that the remote may have open.
 const QUIC_STREAMS_MAX: u32 = 2112;
 
 /// Why a connection is refused during its handshake.

@@ -1,8 +1,8 @@
 //! Ranking the network paths (*ways*) to a peer with several addresses, and finding the subnet that is a node's site.
 //!
-//! A way is judged by the local interface that it leaves through. Wired ranks before wireless, and wireless before a
-//! tunnel. Ties go to the faster interface, then to the one with the default route. Each node advertises its addresses
-//! in this order, so the peer's order breaks any remaining tie.
+//! A path is ranked by the local interface that it leaves through. Wired ranks before wireless, and wireless before a
+//! tunnel. Ties go to the faster interface, then to the interface with the default route. Each node advertises its
+//! addresses in this order, so the peer's order breaks any remaining tie.
 
 use std::{
     cmp::Reverse,
@@ -23,7 +23,7 @@ use crate::platform::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Quality {
     medium: Medium,
-    /// Only a physical card's speed counts, since virtual interfaces report arbitrary speeds.
+    /// The speed in Mbit/s. Only a physical card has one, since virtual interfaces report arbitrary speeds.
     speed_mbit: Reverse<Option<u64>>,
     lacks_default_route: bool,
 }
@@ -53,7 +53,8 @@ impl Ways {
     }
 
     fn of(mut interfaces: Vec<(Quality, Interface)>, is_card: impl Fn(&str) -> bool) -> Self {
-        // Bridges and virtual machines' cards report no speed. They must not rank lower for that, so ignore all speeds then.
+        // Bridges and virtual machines' cards report no speed, but must not rank lower for that. So if the speed of a
+        // relevant wired interface is unknown, ignore all speeds.
         let is_unknown = |(quality, interface): &(Quality, Interface)| {
             quality.medium == Medium::Wired
                 && quality.speed_mbit.0.is_none()
@@ -145,8 +146,8 @@ impl Ways {
         better.into_iter().map(|(_, _, address)| address.clone()).collect()
     }
 
-    /// The quality of the interface towards `address`, and whether the way passes a router. `route` gives the local
-    /// address for a remote one.
+    /// Returns the quality of the interface that leads to `address`, and whether the path passes a router. `route` maps a
+    /// remote IP address to the local address that is used to reach it.
     fn rank(&self, address: &Multiaddr, route: impl Fn(IpAddr) -> Option<IpAddr>) -> Option<(Quality, bool)> {
         let ip = ip_of(address)?;
         let (quality, interface) = self.interface_with(route(ip)?)?;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::session::{Notifiers, Session};
 use crate::streams::{CloseBehavior, Key, Message, Read, StreamId, StreamStats, TrySendError};
 
-/// A handle of a stream. Clones, and handles from opening the same id again, share the stream. Dropping them does not
-/// close it.
+/// A handle of a stream. Clones share the stream, and so do handles from opening the same id again. Dropping a handle
+/// does not close the stream.
 #[derive(Debug, Clone)]
 pub struct StreamHandle {
     pub(super) session: Arc<Session>,
@@ -85,8 +85,8 @@ impl StreamHandle {
         }
     }
 
-    /// The next message; returns `None` once, when the other end has closed the stream and all messages were read.
-    /// Cancel-safe.
+    /// The next message. Returns `None` a single time, after the other end has closed the stream and all messages were
+    /// read. Cancel-safe.
     ///
     /// # Errors
     /// [`TrySendError::NotConnected`]: the stream has ended.
@@ -131,9 +131,9 @@ impl StreamHandle {
         }
     }
 
-    /// Closes the stream for both ends, and waits until the other end has released it; with
-    /// [`CloseBehavior::DrainThenClose`] all messages have arrived by then. A cancelled call still closes the stream.
-    /// All handles of the stream get `NotConnected` from now on.
+    /// Closes the stream for both ends, and waits until the other end has released it. With
+    /// [`CloseBehavior::DrainThenClose`], all messages have arrived when the call returns. A cancelled call still closes
+    /// the stream. All handles of the stream get `NotConnected` from now on.
     ///
     /// # Errors
     /// [`TrySendError::NotConnected`]: the other end had already closed the stream, or the connection broke.

@@ -1,4 +1,4 @@
-//! One connection's [`Link`], shared by its task and the handles of its streams.
+//! The state of one connection's typed streams (a [`Link`]), shared by the connection's task and the stream handles.
 
 use std::{
     collections::VecDeque,
@@ -153,7 +153,7 @@ impl Session {
 /// The queue of sessions with incoming streams that have not been accepted yet.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
-    /// Each session at most once.
+    /// The queued sessions. Each session is listed at most once.
     sessions: Mutex<VecDeque<Weak<Session>>>,
     bell: Notify,
     closed: AtomicBool,

@@ -73,7 +73,8 @@ impl Node {
         self.saved(mark).await.map(|()| receipts)
     }
 
-    /// Writes a message. Returns its id and, for a retained value, a mark. Pass the mark to `saved` to wait for the save.
+    /// Writes a message. Returns its id and, for a retained value, a mark (a change count). Pass the mark to `saved` to
+    /// wait until the value is in the file.
     fn write(
         &self,
         topic: &str,
@@ -81,7 +82,7 @@ impl Node {
         options: PutOptions,
         receipt: bool,
     ) -> Result<(MessageId, Option<u64>), TopicError> {
-        // A small payload that is a slice of a large buffer would keep all of it alive in the log.
+        // Copy a small payload. If it is a slice of a large buffer, the log would otherwise keep the whole buffer alive.
         let payload = if payload.len() < 64 * 1024 { Bytes::copy_from_slice(&payload) } else { payload };
         let draft = Draft { retain: options.retain, receipt, ..Draft::new(Topic::new(topic)?, payload) };
         self.topics.with(|topics, now| Ok((topics.put(now, draft)?, options.retain.then(|| topics.value_mark()))))
@@ -90,7 +91,7 @@ impl Node {
     async fn saved(&self, mark: Option<u64>) -> Result<(), TopicError> {
         match mark {
             Some(mark) => self.topics.saved(mark).await,
-            // A loop of writes must not starve the tasks that send them.
+            // Yield occasionally, so that a loop of writes does not starve the tasks that send the messages.
             None => {
                 tokio::task::coop::consume_budget().await;
                 Ok(())
@@ -111,7 +112,7 @@ impl Node {
     }
 }
 
-/// Waits for the state machine's results for one handle.
+/// Waits until the topics state machine has a result for one handle, such as a listener or a question.
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) hub: Arc<Hub>,

@@ -48,11 +48,11 @@ pub(crate) enum TopicsRequest {
     Link(StreamId, LinkReply),
     /// Releases the link of a stream that has ended.
     LetGo(StreamId),
-    /// Sets the topics advert in this node's row.
+    /// Sets the advert (the encoded topics information) in this node's row.
     Advert(Vec<u8>),
 }
 
-/// The topics of a node, shared by everything that uses them.
+/// A node's topics state machine and its tasks, shared by all users of topics.
 #[derive(Debug)]
 pub(crate) struct Hub {
     state: Mutex<State>,

@@ -34,7 +34,7 @@ const SYNC_DELAY: Duration = Duration::from_secs(1);
 /// The outcome of the last save.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Saved {
-    /// See [`banyan_topics::Topics::value_mark`].
+    /// The number of changes of last values that the save covers; see [`banyan_topics::Topics::value_mark`].
     mark: u64,
     error: Option<String>,
 }
@@ -42,7 +42,8 @@ pub(super) struct Saved {
 #[derive(Debug)]
 pub(super) struct Store {
     path: PathBuf,
-    /// `None` until the first rewrite, and after a failure: the file may then end within a record.
+    /// The open file. `None` until the first rewrite. Also `None` after a failure, since the file may then end within a
+    /// record.
     file: Option<File>,
     bytes: u64,
     rewrite_at: u64,

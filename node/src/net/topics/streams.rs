@@ -19,8 +19,9 @@ use crate::net::{activity::Activity, host::Stream};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Size of one read, and about that of one write, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// An empty frame. It opens a stream, and is sent as a keepalive after every [`CHUNK_BYTES`] received: on a slow uplink
-/// the writer's pings queue behind its messages, so the writer needs another sign of life.
+/// An empty frame. It is the first frame of a stream, and is sent as a keepalive after every [`CHUNK_BYTES`] received. On
+/// a slow uplink the writer's pings queue behind its messages, so the writer needs other evidence that this node is
+/// alive.
 const EMPTY_FRAME: [u8; 4] = [0; 4];
 
 /// The signals from the state machine to the task of one stream.

@@ -1,4 +1,5 @@
-//! Loans of striped tracks: borrowing stripes from ancestors, and lending them to descendants.
+//! Loans of striped tracks. A *loan* is a stream on which a node (the borrower) fetches stripes from an ancestor (the
+//! lender).
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use crate::{
     relay::{Mode, Opening},
 };
 
-/// Maximum numbers of loans per track and per peer. Loans go to the two children of a fork, and to other peers while
-/// the tree changes. A peer that is moving has two.
+/// Maximum number of loans that this node serves on a track: in total, and to one peer. Loans go to the two children of a
+/// fork, and to other peers while the tree changes. A peer has two loans while it moves.
 const LOANS_MAX: usize = 8;
 const LOANS_OF_PEER_MAX: usize = 2;
 
@@ -35,7 +36,7 @@ impl Core {
         local.borrowers.push((peer, task.abort_handle()));
     }
 
-    /// Opens loans from the lenders that the tree names, and ends the loans to peers that may no longer borrow.
+    /// Starts borrowing from the lenders that the tree names. Stops lending to peers that may no longer borrow.
     pub(super) fn tend_loans(&mut self, track: &TrackName) {
         let (Some(tree), Some(local)) = (self.mesh.tree(track), self.tracks.get_mut(track)) else { return };
         let ended =
@@ -44,7 +45,8 @@ impl Core {
         let Some((parent, source)) = tree.parent().zip(tree.source()) else { return };
         let Some((_, pulling)) = local.pulls.iter_mut().find(|((peer, _), _)| *peer == parent) else { return };
         let lenders = self.mesh.lenders(track);
-        // Keep the loan from the parent: when the last lender leaves, the parent supplies the chunks for stubs in flight.
+        // Keep the loan from the parent. If the last lender leaves, the parent supplies the chunks that are still
+        // outstanding.
         pulling.loans.keep(|peer| *peer == parent || lenders.contains(peer));
         for peer in lenders {
             let way =

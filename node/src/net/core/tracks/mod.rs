@@ -47,7 +47,8 @@ pub(in crate::net) const REPUBLISH_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long an ended track is still served to late subscribers.
 const ENDED_LINGER: Duration = Duration::from_secs(60);
 
-/// Identifies a data stream: the peer at the other end, and the ticket that the parent issued.
+/// Identifies a data stream as `(remote peer, ticket)`. The *ticket* is a number that the parent issues when it accepts
+/// the child.
 pub(super) type StreamKey = (PeerId, u64);
 
 /// A track that this node publishes, follows or relays.
@@ -60,30 +61,30 @@ pub(super) struct LocalTrack {
     ended: Option<Instant>,
     /// How long the publication is served after its end.
     served_for: Duration,
-    /// The time of the next search for a node that has the newest object, and the backoff after that search. Set only
-    /// while a subscriber waits for that object.
+    /// `(due, backoff)`: the time of the next search for a node that has the newest object, and the pause after that
+    /// search. `None` unless a subscriber waits for that object.
     newest_search: Option<(Instant, Duration)>,
     /// Which followers have lost their parent, and how long the origin waits for them.
     orphan_watch: Whereabouts,
     pulls: BTreeMap<StreamKey, Pulling>,
     feeds: BTreeMap<StreamKey, Feeding>,
-    /// The amounts sent to each child.
+    /// The counters of the objects and bytes sent to each child.
     sent: BTreeMap<PeerId, Arc<Sent>>,
-    /// The total sent to former children.
+    /// The objects and bytes sent to former children, in total.
     sent_before: Volume,
-    /// The current borrowers, each with the task that serves it.
+    /// The peers that currently fetch stripes from this node, each with the task that serves it.
     borrowers: Vec<(PeerId, AbortHandle)>,
-    /// The total sent to borrowers.
+    /// The counter of the bytes sent to borrowers (peers that fetch stripes from this node).
     lent: Arc<Sent>,
     /// The bytes sent to borrowers, as of the last traffic sample.
     lent_sampled: u64,
     /// The time at which the amounts sent were last reported to the tree.
     reported: Instant,
-    /// The epoch, the bytes received, and the publisher's total wait, at the last traffic sample.
+    /// `(epoch, bytes received, total time that the publisher was blocked)` at the last traffic sample.
     sampled: (u64, u64, Duration),
     /// Streams of children that the tree has not yet accepted or rejected.
     waiting: BTreeMap<StreamKey, (Stream, Opening)>,
-    /// The epoch and the ring's bounds, as last reported to the tree.
+    /// `(epoch, id of the ring's oldest object, id of its next object)`, as last reported to the tree.
     reported_bounds: (u64, u64, u64),
     /// When the last local subscriber left.
     unused_since: Option<Instant>,
@@ -93,11 +94,11 @@ pub(super) struct LocalTrack {
     /// Whether this node has announced itself in Kademlia as a provider of the track.
     provided: bool,
     pub(super) repair: Option<Repair>,
-    /// The latest change of the stream from which objects arrive, with the gap in delivery.
+    /// The latest change of the parent that delivers the objects, and how long delivery paused.
     switch: Option<Switch>,
     /// Set while the track is idle.
     rest: Option<IdleState>,
-    /// The time of the last activity, and the total bytes received by then.
+    /// `(time, bytes)`: when the track was last active, and the total bytes received until that time.
     active: (Instant, u64),
 }
 
@@ -168,7 +169,7 @@ impl LocalTrack {
         }
     }
 
-    /// The ticket under which objects are pulled from a peer.
+    /// The ticket of the stream from `parent`: the number that `parent` issued when it accepted this node.
     pub(super) fn ticket_of(&self, parent: &PeerId) -> Option<u64> {
         self.pulls.keys().rev().find(|(peer, _)| peer == parent).map(|(_, ticket)| *ticket)
     }
@@ -240,7 +241,8 @@ impl Core {
             line.shut();
             let state = line.lock();
             let has_ended = state.end().is_some();
-            // A receiver may not have found a parent yet, and the end marker is sent after the last acknowledgement.
+            // A publication that has just ended may be undelivered: a receiver may not have found a parent yet. Also, the
+            // end marker is sent only after the last acknowledgement.
             let is_fresh = has_ended && local.ended.is_none_or(|at| at.elapsed() < YOUNG);
             let is_owed = match state.mode() {
                 Mode::Reliable => state.stable() < state.ring().newest() || state.is_awaited(),
@@ -254,8 +256,8 @@ impl Core {
         self.tracks.iter().filter_map(in_transit).collect()
     }
 
-    /// Whether the publication that just ended here has reached all waiting subscribers. The next publication must wait
-    /// for that, or the subscribers would follow it and miss the ended one.
+    /// Whether `track` may be published again. This node's ended publication must first reach all waiting subscribers.
+    /// Otherwise they would follow the new publication and miss the ended one.
     pub(super) fn may_republish(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };

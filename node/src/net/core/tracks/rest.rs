@@ -7,8 +7,8 @@ use std::{
 
 use crate::net::line::{Line, SharedTrack};
 
-/// Minimum and maximum interval between visits to an idle track. A *visit* is the periodic work that evicts old objects
-/// and detects the track's end. Within these bounds, the interval equals the time for which the track has been idle.
+/// `(minimum, maximum)` of the interval between visits to an idle track. Within these bounds, the interval equals the
+/// track's idle time. A *visit* is the periodic work that evicts old objects and detects the track's end.
 const IDLE_VISIT_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 /// A snapshot of an idle track, used to detect when the track needs a visit again.
@@ -23,7 +23,7 @@ pub(super) struct IdleState {
 impl IdleState {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack, table_revision: u64) -> Self {
-        // Read the counter before the line, so that a line that begins in between shows up as a change.
+        // Read the change counter before the line. If a new epoch begins in between, it then shows up as a change.
         let changes = shared.changed.times();
         let line = shared.line();
         let until =

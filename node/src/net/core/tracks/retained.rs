@@ -1,8 +1,8 @@
 //! The newest object of a track outlasts its publication, as a retained message of MQTT does.
 //!
-//! An ended publication is withdrawn after a minute, so that it costs the mesh nothing and later subscribers wait for
-//! the next one. Its origin keeps the newest object. A subscriber that wants this object uses an inquiry to find the
-//! node whose publication ended last. It then asks that node to serve the publication again briefly.
+//! After a minute, an ended publication is withdrawn. It then costs the mesh nothing, and later subscribers wait for the
+//! next publication. The origin keeps the newest object. If a subscriber wants that object, its node sends an inquiry to
+//! find the origin whose publication ended last. It then asks that origin to serve the publication again briefly.
 
 use std::{
     collections::BTreeMap,
@@ -27,21 +27,21 @@ use crate::{
 /// Maximum numbers of retained tracks and bytes. Beyond them, the oldest publication is evicted.
 const TRACKS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Extra bytes kept in addition to the newest object, because a ring evicts whole runs.
+/// Extra bytes kept in addition to the newest object, because a ring evicts small objects in batches (runs).
 const RUN_BYTES: usize = 128 * 1024;
 /// How long a retained publication is served for each request.
 const SERVE_DURATION: Duration = Duration::from_secs(10);
 /// Pause before the second search for a node that retains the object. Each further pause is twice as long.
 pub(super) const SEARCH_PAUSE: Duration = Duration::from_millis(500);
 
-/// The withdrawn publications of this node.
+/// This node's publications that are no longer served, but whose newest object is kept.
 #[derive(Debug, Default)]
 pub(in crate::net::core) struct Retained(BTreeMap<TrackName, RetainedPublication>);
 
 #[derive(Debug)]
 struct RetainedPublication {
     line: Arc<Line>,
-    /// The age of the publication at `ended`.
+    /// How long the publication ran before it ended.
     lasted: Duration,
     ended: Instant,
     bytes: usize,
@@ -90,7 +90,8 @@ impl Core {
         self.published(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
 
-    /// Searches for retained objects that subscribers want and no known origin serves. Only one such inquiry runs at a time.
+    /// Searches for the newest objects of the tracks that have a waiting subscriber but no known origin. Only one such
+    /// inquiry runs at a time.
     pub(super) fn seek_newest(&mut self, now: Instant) {
         if self.inquiries.values().any(|purpose| matches!(purpose, Purpose::Newest(_))) {
             return;

@@ -51,20 +51,22 @@ pub(super) struct Feeding {
     pub(super) remote: bool,
     /// The total bytes written to the child's connections at the last traffic sample.
     pub(super) written: u64,
-    /// The total time for which those connections had been blocked at the last traffic sample.
+    /// The total time for which the child's connections had been blocked, as of the last traffic sample.
     pub(super) blocked: Duration,
     /// Whether the child gets only the bandwidth that the other children do not use.
     pub(super) deferred: bool,
 }
 
 impl Feeding {
-    /// The child's lag (the age of the next object to send to it), and the maximum possible lag.
+    /// Returns `(lag, maximum lag)`. The child's lag is the age of the next object to send to it. The maximum is the age
+    /// of the ring's oldest object, or `None` on a reliable track.
     pub(super) fn behind(&self, now: Instant) -> (Duration, Option<Duration>) {
         let track = self.line.lock();
         (track.behind(now, self.reader), track.reach(now))
     }
 
-    /// Sets whether the child's claim has lapsed. Thus an unresponsive child delays the others no longer than a lost one.
+    /// Suspends (`lapsed`) or restores the child's claim, so that an unresponsive child delays the others no longer than
+    /// a lost child would.
     pub(super) fn set_lapsed(&self, lapsed: bool) {
         self.line.acking(|track| track.set_lapsed(self.reader, lapsed));
     }
@@ -74,7 +76,7 @@ impl Feeding {
 #[derive(Debug)]
 pub(super) struct Pulling {
     pub(super) task: AbortHandle,
-    /// Tells the pull task to release its claim at the parent, once all objects below the given id are consumed.
+    /// Tells the pull task to leave the parent. The task releases its claim once all objects below the sent id are consumed.
     leave: oneshot::Sender<Option<u64>>,
     /// Where the stream began, once it is open.
     pub(super) begin: Option<Begin>,
@@ -84,7 +86,7 @@ pub(super) struct Pulling {
     on_link: bool,
     /// Whether a new stream would use a better network path.
     outdated: bool,
-    /// The stream on another connection that this stream replaces. The old stream ends once this one is open.
+    /// The old stream, on another connection, that this stream replaces. The old stream ends once this stream is open.
     pub(super) replaced: Option<Box<Self>>,
 }
 
@@ -111,7 +113,7 @@ impl Core {
         let ended = self.mesh.table().live(&origin).and_then(|row| row.tracks.get(&track));
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
         self.local_track(&track).shared.lock().epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
-        // A parent of version 0.1.0 could not move the stream to another connection later.
+        // Use the link's connection only if the parent can move the stream off it later. A parent of version 0.1.0 cannot.
         let on_link = self.mesh.is_light_in_crowd(&track) && self.mesh.table().extension(&parent).is_some();
         self.spawn_pull(&track, (parent, ticket), publication, on_link);
     }
@@ -131,13 +133,13 @@ impl Core {
         pulls.filter(|(_, pulling)| !pulling.on_link).map(|((parent, _), _)| *parent)
     }
 
-    /// Marks the streams from `parent` for [`Self::move_pulls`].
+    /// Marks the streams from `parent` as outdated, so that [`Self::move_pulls`] reopens them on a better network path.
     pub(in crate::net::core) fn outdate_pulls(&mut self, parent: &PeerId) {
         let pulls = self.tracks.values_mut().flat_map(|local| &mut local.pulls);
         pulls.filter(|((peer, _), _)| peer == parent).for_each(|(_, pulling)| pulling.outdated = !pulling.on_link);
     }
 
-    /// Replaces the outdated streams that are open.
+    /// Reopens the outdated streams from parents on a better network path. Skips streams that are still opening.
     pub(in crate::net::core) fn move_pulls(&mut self) {
         let pulls = self.tracks.iter().flat_map(|(track, local)| local.pulls.iter().map(move |pull| (track, pull)));
         let due =
@@ -152,7 +154,7 @@ impl Core {
         let Publication { epoch, origin, terms, depth } = publication;
         let scope = self.scope(track, epoch, origin);
         let wanted = Wanted { ticket, scope, terms, depth, keys: Arc::clone(&self.keys) };
-        // Without an address the host dials no data connection.
+        // With an empty list of addresses, the host dials no data connection and falls back to the link's connection.
         let addresses = if on_link { Vec::new() } else { self.addresses_of(&parent) };
         let spare = self.spares.take(&parent);
         let activity = self.links.get(&parent).map(|link| Arc::clone(&link.activity)).unwrap_or_default();
@@ -202,7 +204,7 @@ impl Core {
         let Some(local) = self.tracks.get_mut(track) else { return };
         match local.pulls.remove(&(parent, ticket)) {
             Some(pulling) if owed => pulling.abort(),
-            // The new parent may have dropped objects from before this node joined it, so keep the claim at the old
+            // The new parent may no longer have the objects from before this node joined it. So keep the claim at the old
             // parent until those objects are consumed.
             Some(pulling) => {
                 let begun = local.pulls.values().filter_map(|other| other.begin);

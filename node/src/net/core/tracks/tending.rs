@@ -27,11 +27,11 @@ use crate::{
 /// How long a node keeps feeding its children an ended track after its own subscribers have left.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// The first interval between Kademlia lookups for a track without a known origin. It doubles, up to 64 times this.
+/// The first interval between Kademlia lookups for a track without a known origin. The interval doubles up to six times.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval between reports of forwarded traffic. It is longer for a light track in a large mesh, where frequent
-/// reports would cost more than the objects.
+/// The intervals between reports of forwarded traffic: the usual one, and the one for a light track in a large mesh. On a
+/// light track, frequent reports would cost more than the objects.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL_LIGHT: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ impl Core {
             local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared, revision))
         };
         let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
-        // An ended publication closes after a timeout, so it keeps the shortest visit interval.
+        // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
         let silent_since = |local: &LocalTrack| if local.ended.is_some() { now } else { local.active.0 };
         let awake: Vec<_> = awake
             .map(|(track, local)| (track.clone(), IdleState::begin(now, silent_since(local), &local.shared, revision)))
@@ -107,7 +107,7 @@ impl Core {
         self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2
     }
 
-    /// Announces one of this node's tracks in Kademlia, if any is due. Hundreds at once would flood the peers.
+    /// Announces at most one of this node's tracks in Kademlia. Hundreds of announcements at once would flood the peers.
     fn announce_next_track(&mut self) {
         if self.needs_kademlia()
             && let Some((track, local)) =
@@ -275,7 +275,8 @@ impl Core {
             false
         } else if local.shared.lock().epochs.subscribers() == 0 {
             let since = *local.unused_since.get_or_insert(now);
-            // On an ended track the leaves unsubscribe first, so that no child has to find a new parent.
+            // On an ended track, a relay waits for its children to unsubscribe first, so that no child has to find a new
+            // parent.
             !(finished && fed && now.saturating_duration_since(since) < LINGER)
         } else {
             local.unused_since = None;

@@ -1,4 +1,4 @@
-//! Samples of outgoing traffic to other machines, with which the mesh adapts its trees to the uplink.
+//! Samples the outgoing traffic to other machines. The mesh uses the samples to fit its trees to the uplink.
 
 use std::time::{Duration, Instant};
 
@@ -67,7 +67,8 @@ impl LocalTrack {
             }
             let deferred = state.has_deferred();
             drop(state);
-            // Wake the feeds of deferred children: nothing else tells them that the other children have caught up.
+            // Wake the tasks that feed deferred (low-priority) children. Nothing else tells them that the other children
+            // have caught up.
             if deferred {
                 line.announce(now);
             }

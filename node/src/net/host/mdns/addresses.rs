@@ -14,13 +14,13 @@ use super::super::{
 /// The key of an address in a TXT record.
 const KEY: &str = "dnsaddr=";
 
-/// The records for an interface. They are the same over IPv4 and IPv6, because some caches keep both together.
+/// The mDNS records to announce on `interface`. The same records are sent over IPv4 and IPv6, because some caches merge both.
 pub(super) fn offer(me: &Libp2pId, listening: &[Multiaddr], interface: &Interface) -> Offer {
     let here = listening.iter().filter_map(|address| {
         let Ok(Shape { host: Name::Ip(ip), quic, port, .. }) = resolve::dialable(address) else { return None };
         interface.ips().any(|own| own == ip).then_some((quic, ip, port, address))
     });
-    // TCP before QUIC, IPv4 before IPv6: the end of the list may not fit.
+    // TCP before QUIC, IPv4 before IPv6. The order matters because the end of the list may not fit into the packet.
     let mut here: Vec<_> = here.collect();
     here.sort();
     let port = here.first().map_or(0, |(_, _, port, _)| *port);
@@ -69,8 +69,8 @@ pub(super) fn parse_record(
     (!addresses.is_empty()).then_some((peer, addresses))
 }
 
-/// Whether `ip` may be in another local network, from which the router `from` forwards mDNS packets. A packet on the
-/// LAN must not make nodes dial arbitrary IPv4 hosts on the internet.
+/// Whether `ip` may be in another local network whose mDNS packets the router `from` forwards. This check keeps a packet
+/// on the LAN from making nodes dial arbitrary IPv4 hosts on the internet.
 fn may_be_reflected(ip: IpAddr, from: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => v4.is_private() || Subnet { ip: from, prefix_bits: 16 }.contains(ip),

@@ -69,9 +69,9 @@ pub(super) struct Mdns {
     /// The label of this node's mDNS instance, which is constant until the process ends.
     label: String,
     shared: watch::Sender<Shared>,
-    /// The tasks, keyed by interface index and by whether the socket is IPv6.
+    /// Each task with its interface. The key is `(interface index, whether the socket is IPv6)`.
     tasks: BTreeMap<(u32, bool), (Interface, AbortOnDropHandle<()>)>,
-    /// The keys of the sockets that could not be opened, so that each failure is logged once.
+    /// The sockets that could not be opened, as `(interface index, is IPv6)`. Kept so that each failure is logged once.
     failed: BTreeSet<(u32, bool)>,
     scan_at: Instant,
     found: mpsc::Receiver<Found>,

@@ -31,9 +31,9 @@ use super::{
     session::{Body, Session, StreamId},
 };
 
-/// The size of one read of data that must be buffered, because its stream is not being read.
+/// The size of one read from the socket for a stream that nobody is reading at the moment. Such data is buffered.
 const BUFFERED_READ_BYTES: usize = 64 * 1024;
-/// The size of one read of data that is discarded, because its stream was dropped.
+/// The size of one read from the socket for a stream that was dropped. Such data is discarded.
 const DISCARDED_READ_BYTES: usize = 4 * 1024;
 /// Maximum frames read before yielding to other tasks.
 const FRAMES_MAX: usize = 64;
@@ -42,8 +42,8 @@ thread_local! {
     static DRIVING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `read` so that incoming data wakes the reader directly. Until the stream is dropped, its task must poll it
-/// promptly when woken, or announce a pause by reading into an empty buffer.
+/// Runs `read` so that incoming data wakes the stream's reader directly. Until the stream is dropped, the reader must
+/// poll the stream promptly when woken, or announce a pause by reading into an empty buffer.
 pub(in super::super) fn driving<T>(read: impl FnOnce() -> T) -> T {
     DRIVING.set(true);
     let result = read();
@@ -104,7 +104,7 @@ impl Wake for Writable {
 #[derive(Debug)]
 pub(super) struct Shared<C> {
     state: Mutex<Connection<C>>,
-    /// The connection's own task.
+    /// The waker of the connection's own task.
     pub(super) task: Arc<AtomicWaker>,
     readable: Arc<Readable>,
     writable: Arc<Writable>,
@@ -161,7 +161,7 @@ impl<C> Shared<C> {
     /// Registers `waker` for a writable socket. The socket may just have become writable, so check again afterwards.
     pub(super) fn wait_to_write(&self, waker: &Waker) {
         let mut writers = lock(&self.writable.writers);
-        // Skip a no-op waker: registering it would keep the connection's task from being woken.
+        // Skip a no-op waker. If it were registered, a writable socket would wake it instead of the connection's task.
         let wakes = !waker.will_wake(Waker::noop());
         if wakes && !writers.iter().any(|writer| writer.will_wake(waker)) {
             writers.push(waker.clone());
@@ -178,7 +178,7 @@ pub(super) struct Connection<C> {
     on_readable: Waker,
     on_writable: Waker,
     writable: Arc<Writable>,
-    /// The incoming header, and the number of its bytes received.
+    /// The buffer for the incoming header, and the number of bytes that have arrived in it.
     header: ([u8; HEADER_BYTES], usize),
     /// The incoming frame's payload.
     body: Option<Body>,
@@ -376,7 +376,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         }
         out.clear();
         self.flushed = false;
-        // Write until the socket blocks: only a pending write registers the waker that sends the rest.
+        // Keep writing until the socket blocks. Only a blocked write registers the waker, which is needed to send the rest.
         if !whole && let Poll::Ready(result) = self.poll_drained() {
             return result;
         }

@@ -17,8 +17,9 @@ use super::{
 };
 use crate::{net::writing::BATCH_BYTES, relay::frame::CHUNK_BYTES_MAX};
 
-/// The largest frame sent: a batch, its last chunk (which may exceed the batch limit), and their headers. Any excess
-/// would cost another frame and system call. Throughput with 128 KiB frames is 2 to 2.5 times that with 16 KiB frames.
+/// The size of the largest frame sent. It fits a batch, the batch's last chunk (which may exceed the batch limit), and
+/// their headers. Any excess would cost another frame and system call. Throughput with 128 KiB frames is 2 to 2.5 times
+/// that with 16 KiB frames.
 pub(in super::super) const FRAME_BYTES: usize = BATCH_BYTES + CHUNK_BYTES_MAX + 1024;
 
 /// A write below this size is buffered until the next larger write or a flush.

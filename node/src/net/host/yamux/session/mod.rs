@@ -1,4 +1,4 @@
-//! The state of a connection's streams, without IO: flow control, pending answers, closed streams.
+//! The state of a connection's streams, without I/O: flow control, queued control frames, closed streams.
 //!
 //! Specification: <https://github.com/hashicorp/yamux/blob/master/spec.md>. As in QUIC, a receive window doubles when
 //! half of it was consumed within two round trips.
@@ -20,10 +20,10 @@ pub(super) const STREAMS_MAX: usize = 2112;
 pub(super) const BACKLOG_MAX: usize = 1024;
 /// The initial window of a stream, in each direction.
 pub(super) const WINDOW_BYTES: u32 = 256 * 1024;
-/// The total of a connection's receive windows: 528 MiB for the initial windows of all streams, and the rest for
-/// growth. This is a connection's worst-case memory, reached only if no stream is read.
+/// The limit on the sum of a connection's receive windows. The initial windows of all streams take 528 MiB, and the rest
+/// is for growth. This is a connection's worst-case memory, reached only if no stream is read.
 pub(super) const WINDOWS_BYTES: usize = 544 * 1024 * 1024;
-/// The limit on queued control frames. Only a remote that provokes answers without reading them can reach it.
+/// The limit on queued control frames, in bytes. It is reached only if the remote triggers responses and does not read them.
 const OUT_BYTES_MAX: usize = 64 * 1024;
 /// The round trip is measured this often.
 const PING_EVERY: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ pub(super) struct Flow {
     granted: u32,
     /// The size of the receive window.
     window: u32,
-    /// The bytes read since the last window update, and the time of that update.
+    /// The bytes read since the last window update.
     consumed: u32,
     updated: Instant,
     pub(super) reader: Option<Waker>,
@@ -131,12 +131,12 @@ pub(super) struct Session {
     backlog: VecDeque<StreamId>,
     /// Encoded frames that are queued for sending, in order: control frames and small data frames.
     pub(super) out: Vec<u8>,
-    /// The bytes by which windows may still grow.
+    /// The bytes by which the receive windows of all streams together may still grow.
     spare: usize,
     /// Whether the remote has sent `GoAway`.
     pub(super) remote_went_away: bool,
     rtt: Option<Duration>,
-    /// The number and the time of the last ping.
+    /// `(sequence number, send time)` of the last ping.
     ping: (u32, Option<Instant>),
 }
 
@@ -265,7 +265,7 @@ impl Session {
         self.streams.get_mut(&id).map(|flow| std::mem::take(&mut flow.received))
     }
 
-    /// Puts back the buffer taken by `take_received`, and wakes the stream's reader if it holds data.
+    /// Puts back the buffer taken by `take_received`. If the buffer holds data, wakes the stream's reader.
     pub(super) fn restore_received(&mut self, id: StreamId, received: BytesMut) {
         if let Some(flow) = self.streams.get_mut(&id) {
             if !received.is_empty() {
@@ -298,7 +298,7 @@ impl Session {
         self.send(Header { kind: Kind::WindowUpdate, flags, stream: id, length });
     }
 
-    /// Queues the header for `length` bytes of data, which must follow.
+    /// Queues the header of a data frame. The caller must send the frame's `length` bytes of data next.
     pub(super) fn begin_data(&mut self, id: StreamId, length: usize) {
         let length = u32::try_from(length).expect("frames are small");
         let flow = self.flow(id);
