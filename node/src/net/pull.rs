@@ -165,7 +165,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
 struct Source<'a> {
     line: &'a Line,
     pull: Pull,
-    /// The bytes received since the task that writes acknowledgements was last notified.
+    /// The bytes received since `write_acks` was last notified.
     unacked_bytes: usize,
 }
 

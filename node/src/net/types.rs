@@ -16,7 +16,7 @@ pub enum Start {
     #[default]
     Latest,
     /// Start at the newest object, however old it is. On a track with start points, get the header and start at the
-    /// newest one.
+    /// newest start point.
     Newest,
     /// The oldest object that is still held. On a reliable or ended track, earlier objects are reported as a gap.
     Oldest,
