@@ -1,6 +1,6 @@
-//! A counter that all nodes share. Each node keeps its own count as a last value, and shows the sum of all counts.
+//! A counter that all nodes share. Each node writes its own count as a retained message, and shows the sum of all counts.
 //!
-//! On several machines: `cargo run -p banyan-node --example counter -- NAME`. Each line on standard input counts one.
+//! On several machines: `cargo run -p banyan-node --example counter -- NAME`. Each input line adds 1 to the count.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (mut counts, mut synced) = (BTreeMap::<String, u64>::new(), false);
     loop {
         tokio::select! {
-            // Counting waits until the own count is known again after a restart.
+            // Read input only after the retained values have arrived, so that a restarted node knows its old count.
             line = lines.next_line(), if synced => {
                 let Some(_) = line? else { break };
                 let count = counts.entry(own.clone()).or_default();

@@ -1,4 +1,4 @@
-//! Many nodes in one program, all of which follow one track, and the socket of one of them to look at.
+//! Many nodes in one program, all on one track. The publishing node serves the API on a socket, for inspecting the mesh.
 //!
 //! `cargo run --release -p banyan-node --example crowd -- 200 /tmp/crowd.sock`, then in another terminal
 //! `banyan status --socket /tmp/crowd.sock`, `banyan tree demo/crowd --socket /tmp/crowd.sock`, … Ctrl-C ends it.

@@ -1,5 +1,5 @@
-//! How fast a package comes from one source, beside what else goes over one stream of the same transport: the same file, copied, and bytes
-//! from memory to nowhere.
+//! Measures how fast a package is fetched from one source. Two baselines use one raw stream of the same transport: a copy
+//! of the same file, and a transfer without disk access.
 //!
 //! `cargo run --release -p banyan-node --example library_copy -- [MIB] [FOLDER]`
 
@@ -56,7 +56,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Seconds that all threads of this process have computed, by clock ticks of 10 ms.
+/// The CPU time of all threads of this process, in seconds. The resolution is 10 ms.
 fn cpu() -> Result<f64> {
     let stat = fs::read_to_string("/proc/self/stat")?;
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
@@ -84,7 +84,8 @@ fn write_package(folder: &Path, mib: u64) -> Result<()> {
     Ok(())
 }
 
-/// Bytes over one data stream, a file to a file or from memory to nowhere: how long that takes, and what it computes.
+/// Sends `mib` MiB over one data stream, and returns the elapsed time and the CPU seconds. `files` is `(source, target)`;
+/// with `None`, the bytes come from memory and are discarded.
 async fn copy(mib: u64, files: Option<(&Path, &Path)>) -> Result<(Duration, f64)> {
     let config = |listen: Vec<host::Multiaddr>| HostConfig {
         seed: std::array::from_fn(|_| fastrand::u8(..)),
@@ -155,7 +156,8 @@ async fn copy(mib: u64, files: Option<(&Path, &Path)>) -> Result<(Duration, f64)
     Ok((took, computed))
 }
 
-/// How long a package takes until all is there, and until it is in place, and what that computes; then removes it.
+/// Fetches the package from the library `from` into the library `to`, then removes the copy. Returns the time until the
+/// download ended, the time until the package was committed, and the CPU seconds.
 async fn fetch(from: &Path, to: &Path) -> Result<(Duration, Duration, f64)> {
     let builder = || Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
     let source = builder().library(from).start().await?;

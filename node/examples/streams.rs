@@ -1,5 +1,5 @@
-//! How fast one typed stream carries messages between two nodes on this machine, each with its own sockets
-//! and its own runtime of one thread.
+//! Measures the throughput of one typed stream between two nodes on this machine. Each node has its own sockets and its
+//! own single-threaded runtime.
 //!
 //! `cargo run --release -p banyan-node --example streams -- [message bytes] [messages a batch] [seconds]`
 //!

@@ -1,4 +1,4 @@
-//! Three nodes in one program: a relay leaves, and the node below it says what happened and why.
+//! Three nodes in one program: a relay leaves, and its child prints the resulting events and the repair.
 //!
 //! `cargo run -p banyan-node --example watch`
 
@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Node::builder().label(label.parse()?).mdns(false).listen("/ip4/127.0.0.1/tcp/0"),
         )
     };
-    // It feeds one node only, so that the other is fed by that one.
+    // The origin has only one slot, so the leaf must attach to the relay.
     let origin = builder("origin")?.root_slots(1).start().await?;
     let address = origin.addresses().await?.swap_remove(0);
     let track: TrackName = "demo/ticks".parse()?;
@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
 
-    // From now on; what happened before could be had with `Since::Oldest` or `Since::Ago`.
+    // Stream only new events. `Since::Oldest` or `Since::Ago` would include past events.
     let mut events = leaf.events_since(Since::Now);
     relay.shutdown().await;
     let repaired = async {

@@ -1,4 +1,4 @@
-//! The MQTT server of a node: clients of versions 3.1, 3.1.1 and 5 read and write its topics over TCP, and reach nothing else.
+//! A node's MQTT server, for versions 3.1, 3.1.1 and 5 over TCP. Clients can read and write topics, and access nothing else.
 
 use std::{
     collections::BTreeMap,
@@ -24,9 +24,9 @@ use crate::{
     net::{system::lock, topics::Hub},
 };
 
-/// Size of one read, and about that of one write, in bytes.
+/// The maximum size of one read, and the approximate size of one write, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Maximum number of closing connections that wait for their client to read the last packets and close.
+/// Maximum number of connections in a graceful close. Each waits for its client to read the last packets and disconnect.
 const CLOSING_MAX: usize = 256;
 /// How long a closing connection waits for its client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
-/// The error for an address that cannot be listened on. Nothing was changed.
+/// The error for a TCP address that could not be bound. The failed call has no side effects.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on mqtt://{address}: {source}")]
 #[non_exhaustive]
@@ -58,8 +58,8 @@ pub struct Mqtt {
 }
 
 impl Mqtt {
-    /// Listens. Clients that do not connect from a loopback address need the password, with any user name. Without a password, or with
-    /// an empty one, they are refused.
+    /// Listens on `address`. Clients from a non-loopback address need `password`, with any user name. If `password` is `None`
+    /// or empty, such clients are refused.
     ///
     /// # Errors
     /// [`MqttListenError`].
@@ -80,14 +80,14 @@ impl Mqtt {
         self.address
     }
 
-    /// Serves clients until `stop` completes or the node has left. The clients' wills are then published, so stop the server
-    /// before the node.
+    /// Serves clients until `stop` completes or the node has left the mesh. Stop the server before the node, so that the
+    /// clients' last-will messages can still be published.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
         let state = Mutex::new(State { server: self.server, wakers: BTreeMap::new(), clients: 0, last_warning: None });
         let close_permits = tokio::sync::Semaphore::new(CLOSING_MAX);
         let port = Arc::new(Port { hub: Arc::clone(&node.topics), state, timer: Notify::new(), close_permits });
-        // One task serves all connections, in the order in which their packets have arrived. With a task for each, a PUBLISH would
-        // often overtake another client's SUBSCRIBE.
+        // One task serves all connections, so packets are handled in order of arrival. With a task per connection, a PUBLISH
+        // would often overtake another client's SUBSCRIBE.
         let (mut clients, mut stop, mut pause) = (FuturesUnordered::new(), std::pin::pin!(stop), None);
         loop {
             let due = lock(&port.state).server.poll_timeout().into_iter().chain(pause).min();
@@ -115,7 +115,7 @@ impl Mqtt {
     }
 }
 
-/// The state shared by the connections of one port. Lock `state` before the topics.
+/// The state shared by the connections of one port. Lock order: `state` first, then the topics in `hub`.
 #[derive(Debug)]
 struct Port {
     hub: Arc<Hub>,
@@ -128,7 +128,7 @@ struct Port {
 struct State {
     server: Server,
     wakers: BTreeMap<ConnectionId, Arc<Notify>>,
-    /// This port's share of [`Hub::mqtt_clients`].
+    /// The number of this port's clients that are counted in [`Hub::mqtt_clients`].
     clients: usize,
     last_warning: Option<Instant>,
 }
@@ -190,7 +190,7 @@ impl Client {
             return;
         }
         let Ok(_permit) = self.port.close_permits.try_acquire() else { return drop(stream.try_write(rest)) };
-        // A socket that is closed with unread input is reset, and the client may never see why it was disconnected.
+        // Drain the input: closing with unread bytes resets the connection, and the client could miss the disconnect reason.
         let farewell = async {
             stream.write_all(rest).await?;
             stream.shutdown().await?;
@@ -203,7 +203,7 @@ impl Client {
         let (mut reader, mut writer) = stream.split();
         // The buffer grows with the traffic: most clients are nearly idle.
         let mut buffer = vec![0; 1024];
-        // A client that has sent its packets and closed can no longer be written to, but must be read to the end.
+        // Keep reading after a write error: the client may have sent more packets before it closed the connection.
         let mut is_writable = true;
         loop {
             tokio::task::coop::consume_budget().await;
@@ -245,7 +245,7 @@ impl Client {
         }
     }
 
-    /// Passes received `bytes` to the server. Waits until retained values are on disk, so they are not acknowledged earlier.
+    /// Passes received `bytes` to the server. Waits until new retained values are on disk, to delay their acknowledgement.
     async fn handle_input(&self, bytes: &[u8]) {
         let mark = self.port.with(|server, topics, now| {
             let before = topics.value_mark();
@@ -253,7 +253,7 @@ impl Client {
             Some(topics.value_mark()).filter(|mark| *mark != before)
         });
         if let Some(mark) = mark {
-            // MQTT has no answer for "published, but not stored". The log has the failure.
+            // Ignore a failed save, which is logged elsewhere. MQTT has no response for "published, but not stored".
             let _ = self.port.hub.saved(mark).await;
         }
     }

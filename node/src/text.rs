@@ -1,12 +1,12 @@
-//! Text as people type and save it: encodings, misspelt words, times and sizes.
+//! Helpers for text from users: file encodings, spelling suggestions, durations and sizes.
 
 use std::{borrow::Cow, time::Duration};
 
 /// Maximum edit distance between a misspelt word and the suggested one.
 const TYPOS_MAX: usize = 3;
 
-/// Decodes a text file: UTF-8 with or without a byte-order mark, or UTF-16 with one, as editors and shells on Windows
-/// save it. Returns `None` for any other encoding.
+/// Decodes a text file in UTF-8 or UTF-16. A byte-order mark is optional for UTF-8, and required for UTF-16; editors and
+/// shells on Windows write one. Returns `None` for any other encoding.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes[2..].as_chunks::<2>();
@@ -32,8 +32,8 @@ pub(crate) fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -
     }
 }
 
-/// The `known` word closest to the misspelt `word`, if any is close enough: up to a third of its letters may differ,
-/// and a transposition counts as one.
+/// The `known` word closest to the misspelt `word`, if any is close enough. Up to a third of the known word's letters may
+/// differ. Two swapped letters count as one difference.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |known: &&str| {
         let distance = distance(word, known);
@@ -107,7 +107,7 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
         _ => return None,
     };
     let bytes = number(&text[..end])? * unit;
-    // Beyond 2^53 a number with a fraction is no longer exact.
+    // Accept only whole numbers below 2^53, above which an `f64` is no longer exact.
     (bytes.fract() == 0.0 && bytes < 9_007_199_254_740_992.0).then_some(bytes as u64)
 }
 

@@ -37,7 +37,7 @@ impl fmt::Debug for Controls {
     }
 }
 
-/// The routes of this module, except `POST /v1/events`, which is registered together with its `GET`.
+/// The routes of this module. `POST /v1/events` is registered in the parent module, together with `GET /v1/events`.
 pub(super) fn routes() -> Router<Shared> {
     Router::new()
         .route("/v1/capacity", put(capacity).fallback(async || not_allowed("PUT")))

@@ -19,7 +19,7 @@ pub(super) fn is_needed(version: Version, headers: &HeaderMap) -> bool {
     version == Version::HTTP_11 && !super::header_contains(headers, header::TE, "trailers")
 }
 
-/// A chunk that signals when the server has written and dropped it.
+/// A body chunk that holds a channel sender. The channel closes when the server has written and dropped all such chunks.
 struct TrackedChunk {
     chunk: Bytes,
     _unwritten: mpsc::Sender<()>,

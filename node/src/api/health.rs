@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{Shared, error::ApiError, json_view, query};
 use crate::views::{Health, Status};
 
-/// The time within which the core task must answer.
+/// The timeout for the node's main loop to respond to a health check.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Liveness check: succeeds if the node's main loop responds in time.

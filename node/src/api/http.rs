@@ -70,7 +70,7 @@ impl Http {
         Ok(Self { listener, address, hosts: Vec::new(), sites: Sites::default(), password: None })
     }
 
-    /// Adds host names that clients may use besides the machine's own, such as that of a proxy.
+    /// Sets extra host names that clients may use, such as a proxy's name. The machine's own names are always accepted.
     #[must_use]
     pub fn hosts(mut self, names: Vec<String>) -> Self {
         self.hosts = names;
@@ -183,7 +183,7 @@ fn check_request<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request:
     let host = single_header(headers, &header::HOST)
         .filter(|host| is_own_host(bound, hosts, host))
         .ok_or_else(foreign_host)?;
-    // A proxy may have added HTTPS.
+    // Accept an `https://` origin too: the node may be behind a proxy that terminates TLS.
     let is_own = |origin: &str| origin.strip_prefix("http://").or(origin.strip_prefix("https://")) == Some(host);
     let is_foreign_script = headers.get(header::ORIGIN).is_some_and(|origin| !origin.to_str().is_ok_and(is_own));
     // Cross-site requests made without a script, such as for an image, have no `Origin` header.

@@ -1,4 +1,4 @@
-//! `/v1/library…`: the packages of the mesh, and this node's jobs on them.
+//! `/v1/library…`: the packages in the mesh, and this node's jobs, such as downloads and installations.
 
 use std::{io, path::Path};
 

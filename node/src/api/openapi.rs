@@ -40,7 +40,7 @@ enum Answer {
 use Answer::{Events, Lines, Other, View};
 use Body::{Json, None as Nothing};
 
-/// A route: method, path, summary, query parameters, request body, response.
+/// A route: method, path, summary, query parameters (each a name and a description), request body, response.
 type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)], Body, Answer);
 
 const FRAMING: (&str, &str) = ("framing", "bytes, lines or length: what an object is");

@@ -1,10 +1,10 @@
 //! `PUT /v1/tracks/{track}/publish`: a request body becomes a track.
 //!
 //! The body is read no faster than the track accepts it, which gives the client backpressure. The track ends with the
-//! body. If the body was live video or audio, as from a camera, the end is marked as a pause: the source may come back.
+//! body. If the body was live video or audio, as from a camera, the track is only paused, because the source may restart.
 //!
 //! The publication is interrupted if the body breaks off or cannot be cut into objects. Subscribers are then told that the
-//! rest is missing. The trailer `banyan-end: interrupted` also interrupts the publication, unless the source may come back.
+//! rest is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused.
 
 use std::time::{Duration, Instant};
 
@@ -92,9 +92,9 @@ struct Source {
 
 enum Cutter {
     Framed(framing::Cutter),
-    /// Bytes that may be video or audio.
+    /// A cutter for unframed bytes that may be video or audio.
     Media(media::Cutter),
-    /// All objects were returned.
+    /// The body has ended, and all its objects have been returned.
     Ended,
 }
 
@@ -123,8 +123,8 @@ impl Source {
         result
     }
 
-    /// Whether the source may restart because the body was live video or audio. A body counts as live if at least half of
-    /// the time was spent waiting for data.
+    /// Whether the body was live video or audio, whose source may restart. A body counts as live if the node spent at least
+    /// half of the time waiting for data.
     fn may_come_back(&self) -> bool {
         let lasted = self.started_at.elapsed();
         let media = matches!(&self.cutter, Cutter::Media(cutter) if cutter.container().is_some());

@@ -267,7 +267,7 @@ fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(64).collect::<String>())
 }
 
-/// The decoded rest of the path after `beginning`.
+/// The percent-decoded part of the path that follows the prefix `beginning`.
 pub(super) fn name_after(uri: &Uri, beginning: &str) -> Result<String, ApiError> {
     let raw = uri.path().strip_prefix(beginning).ok_or_else(|| ApiError::unknown_route(uri.path()))?;
     let name = text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))?;

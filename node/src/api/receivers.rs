@@ -17,12 +17,12 @@ use crate::{
 /// The `Prefer` header (RFC 7240). A client uses it to request the list of receivers, so that it can check delivery itself.
 /// Nodes of version 0.1.0 ignore the header.
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
-/// See [`PREFER`].
+/// The value of [`PREFER`] that requests the list of receivers.
 pub(crate) const PREFER_RECEIVERS: &str = "receivers";
 
 /// The default timeout for receivers to subscribe. The server may not notice if the client disconnects during this wait.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for receivers without progress, if the request has no `receivers` parameter.
+/// How long to wait for a receiver that makes no progress. Applies if the request has no `receivers` parameter.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of receivers named in a message.
 const NAMES_MAX: usize = 10;
@@ -31,7 +31,7 @@ const NAMES_MAX: usize = 10;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Report {
     None,
-    /// The response lists the receivers, after waiting this long for stalled ones.
+    /// The response lists the receivers. The duration is the timeout for a receiver that makes no progress.
     List(Duration),
     /// The response lists the receivers. It is an error if any receiver has not acknowledged every object.
     RequireComplete,
@@ -72,7 +72,7 @@ impl Report {
         Ok(if matches!(self, Self::None) { publisher } else { publisher.observe(waiting) })
     }
 
-    /// Ends the publication. `pauses` means that its source may come back.
+    /// Ends the publication, and returns the delivery report if one was requested. Set `pauses` if the source may restart.
     pub(super) async fn end(self, publisher: Publisher, pauses: bool) -> Result<Option<Delivery>, ApiError> {
         let patience = match self {
             Self::None if pauses => return Ok(publisher.pause().await.map(|()| None)?),

@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{Shared, control::Controls, error::ApiError, http::Http, listener::Listener, router, socket::Socket};
 use crate::Node;
 
-/// Connections over the limit get an error response, at most this many at a time. Further connections are just closed.
+/// Maximum number of excess connections that are sent an error response at a time. Further ones are closed without one.
 const REFUSALS_MAX: usize = 16;
 /// The timeout for sending the error response to an excess connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,12 +2,12 @@
 
 use axum::http::{HeaderValue, Request, header};
 
-/// The origins that are admitted, as `https://intranet.example`, or `*` for all.
+/// The allowed web origins, such as `https://intranet.example`, or `*` for all.
 #[derive(Debug, Default)]
 pub(super) struct Sites(pub(super) Vec<String>);
 
 impl Sites {
-    /// The value of `Access-Control-Allow-Origin`, if a request is for a player's route and comes from an admitted site.
+    /// The value of `Access-Control-Allow-Origin` for `request`. `None` unless an allowed origin requests a media route.
     pub(super) fn admit<T>(&self, request: &Request<T>) -> Option<HeaderValue> {
         let path = request.uri().path();
         if !path.starts_with("/live/") && !path.starts_with("/segments/") {

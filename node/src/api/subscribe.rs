@@ -45,7 +45,7 @@ pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing"
 /// The trailer with the number of objects that a subscription from `latest` or `oldest` skipped at its start.
 /// It is sent only if the track may be a file.
 pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
-/// The value of the `Trailer` header, which announces the first two trailers.
+/// The value of the `Trailer` header that announces `END_TRAILER` and `MISSING_TRAILER`.
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
 /// Available objects are batched into one chunk up to this size, in bytes.
@@ -56,8 +56,8 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// How long a subscription waits for an interrupted publisher to publish the track again.
 const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If a new subscription learns within this time that the track has ended, assume that the track had ended before. The
-/// subscription then waits for the next publication.
+/// If a new subscription gets the end of the track within this time, assume that the end belongs to an earlier publication.
+/// The subscription then waits for the next publication.
 const LATE_END_WINDOW: Duration = Duration::from_secs(1);
 
 /// Subscribes to a track. `aborts_on_loss` means that the client can learn of a loss only from an aborted response.
@@ -97,7 +97,7 @@ pub(super) async fn subscribe(
     Ok((headers, body).into_response())
 }
 
-/// Acknowledges delivery once both the subscription and the request body have ended. Cancels `gone` if that body fails.
+/// Acknowledges delivery once the subscription and the body `request` have ended. Cancels `gone` if reading the body fails.
 async fn confirm(mut request: Body, account: oneshot::Receiver<Account>, gone: CancellationToken) {
     while !request.is_end_stream() {
         match request.frame().await {
@@ -130,19 +130,19 @@ impl Part {
 struct Feed {
     subscriber: Subscriber,
     from: From,
-    /// Passes the subscriber's entry in the delivery ledger to `confirm` when the subscription ends.
+    /// When the subscription ends, this sends the subscriber's delivery record to the task that runs `confirm`.
     account_sender: oneshot::Sender<Account>,
     framing: Framing,
     timeout: Option<Duration>,
     /// When the last object arrived; initially, when the subscription started.
     last_object_at: Instant,
-    /// Whether the subscription began at the live edge and has received nothing yet.
+    /// Whether the subscription started at `From::Latest` and has received nothing yet.
     awaits_first_item: bool,
     /// Output that is ready to be sent.
     batch: BytesMut,
     /// A large payload and its newline, if any. Both are sent after the batch, without a copy.
     large_payload: [Option<Bytes>; 2],
-    /// The time since which the unfinished track has had no publisher.
+    /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
     missing: u64,
     end: Option<&'static str>,
@@ -271,14 +271,14 @@ pub(super) const fn end_name(end: End) -> &'static str {
     }
 }
 
-/// The value of [`END_TRAILER`] after waiting in vain for a new publisher.
+/// The value of [`END_TRAILER`] when the wait for a new publisher has timed out.
 pub(super) fn end_without_publisher(subscriber: &Subscriber) -> &'static str {
     // A paused source has published all its objects, and they were all delivered.
     if subscriber.is_paused() { "complete" } else { "origin-lost" }
 }
 
-/// The time until which to wait for a new publisher. `lost` is when the last publisher was lost. There is no deadline if the
-/// publisher's node is gone, since it may restart or the network may heal.
+/// The deadline for a new publisher to appear. `lost` is when the last publisher was lost. There is no deadline if the
+/// publisher's whole node is gone, since that node may restart or become reachable again.
 pub(super) fn republish_deadline(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
     lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + REPUBLISH_TIMEOUT)
 }

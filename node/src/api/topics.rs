@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// The default timeout for the receipts of a written message.
+/// The default timeout for other nodes to acknowledge a written message.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pending lines are batched into one chunk up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -191,7 +191,7 @@ fn message_view(message: &Message, last_value: bool) -> Heard {
     }
 }
 
-/// The labels of nodes, each looked up once.
+/// A cache of the labels of nodes, by peer id.
 #[derive(Default)]
 struct Labels(BTreeMap<PeerId, Option<String>>);
 

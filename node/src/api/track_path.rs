@@ -1,7 +1,7 @@
 //! Parsing paths below `/v1/tracks/` into a track and an action.
 //!
-//! Track names hold slashes. Both forms are understood: `cam%2Ffront/tree` and `cam/front/tree`;
-//! the last segment is always the action, so a track may even be called `tree`.
+//! Slashes in a track name may be percent-encoded or not: `cam%2Ffront/tree` or `cam/front/tree`.
+//! The last segment is always the action, so a track may even be called `tree`.
 
 use banyan_gossip::TrackName;
 

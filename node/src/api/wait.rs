@@ -16,7 +16,7 @@ use crate::{NodeError, TrackName, net::wait::Condition, views::checkup::Waited};
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// `ready`, `peers=N`, `track=T` or `receivers=N@T`.
+/// Parses a condition: `ready`, `peers=N`, `track=T` or `receivers=N@T`.
 pub(crate) fn parse_condition(text: &str) -> Result<Condition, String> {
     match text.split_once('=') {
         None if text == "ready" => Ok(Condition::Ready),

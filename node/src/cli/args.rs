@@ -22,12 +22,12 @@ pub(crate) struct At {
 }
 
 impl At {
-    /// The socket of a node that this user starts.
+    /// The socket path for a node that this user runs: `--socket`, or else the mesh's default path.
     pub(crate) fn own_path(&self) -> PathBuf {
         self.socket.clone().unwrap_or_else(|| socket::default_path(&self.mesh))
     }
 
-    /// The socket to connect to: the user's own node's socket, or else the system service's socket if it is accessible.
+    /// The socket to connect to. Without `--socket`, uses the system service's socket if the user's own does not exist.
     pub(crate) fn path(&self) -> PathBuf {
         let own = self.own_path();
         match folders::service_socket(&self.mesh) {

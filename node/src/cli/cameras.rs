@@ -64,8 +64,7 @@ pub(super) async fn publish(node: Node, feeds: Vec<Feed>, stop: CancellationToke
 }
 
 impl Feed {
-    /// Publishes the source, and restarts it whenever it fails. Logs each start and stop. A source that never starts is
-    /// not logged at every retry.
+    /// Publishes the source, and restarts it whenever it fails. Logs each start and stop, but not every failed retry.
     async fn run(self, node: Node) {
         let (mut backoff, mut last_error) = (self.source.backoff(), String::new());
         loop {

@@ -1,6 +1,6 @@
 //! `banyan subscribe TRACK udp://…`: sends a track as MPEG-TS over UDP, for receivers that support nothing else.
 //!
-//! The node converts the track to MPEG-TS, as for players. This command forwards it without delay.
+//! The node converts the track to MPEG-TS, as it does for players. This command forwards that stream without delay.
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use super::{
 
 const PACKET_BYTES: usize = 188;
 const SYNC: u8 = 0x47;
-/// Seven packets: the size that receivers expect, and that fits an Ethernet frame.
+/// The datagram size: seven MPEG-TS packets. Receivers expect this size, and it fits into an Ethernet frame.
 const DATAGRAM_BYTES: usize = 7 * PACKET_BYTES;
 /// The longest wait for more packets to fill a datagram.
 const FILL_TIMEOUT: Duration = Duration::from_millis(20);

@@ -31,7 +31,7 @@ use crate::{
     views::{Envelope, ErrorView, Published, View, delivery::Delivered},
 };
 
-/// The maximum size of a JSON response, in bytes: enough for a table of 4,096 full rows.
+/// The maximum size of a JSON response, in bytes: enough to list 4,096 peers with rows of the maximum size.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The timeout for a node's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,7 +104,7 @@ impl Client {
         self.send(Method::GET, path, None::<&()>).await
     }
 
-    /// The tracks that the node knows without querying the mesh. For commands that many machines may run at once.
+    /// Fetches the tracks that the node already knows. This sends no query to the mesh, so many machines can call it at once.
     pub(crate) async fn known_tracks(&self) -> Outcome<crate::views::Tracks> {
         let mut request = request(Method::GET, "/v1/tracks", empty());
         request.headers_mut().insert(header::CACHE_CONTROL, header::HeaderValue::from_static("only-if-cached"));
@@ -248,7 +248,7 @@ impl Client {
         http.max_buf_size(READ_BYTES_MAX);
         let (mut sender, connection) =
             http.handshake(TokioIo::new(stream)).await.map_err(|error| self.connection_lost(&error))?;
-        // An error of the connection also reaches the request or its body.
+        // Ignore the connection's result: any error is also reported by the request or by the response body.
         let connection = AbortOnDropHandle::new(tokio::spawn(async move {
             let _ = connection.await;
         }));

@@ -14,7 +14,7 @@ fn count(trailers: &HeaderMap, name: HeaderName) -> u64 {
     trailers.get(name).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
 }
 
-/// Warns if the subscription missed the start of the track. Stays silent if objects count as missing, which is an error.
+/// Warns if the subscription missed the start of the track. Prints nothing if objects are missing, which is an error.
 pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
     let skipped = count(trailers, SKIPPED_TRAILER);
     if skipped > 0 && missing_objects(trailers) == 0 {

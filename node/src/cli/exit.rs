@@ -77,7 +77,7 @@ impl Failure {
         Self::new(Exit::Internal, message, hint)
     }
 
-    /// Prints the failure on standard error, as text or JSON, each part on one line.
+    /// Prints the failure on standard error, and returns its exit code. As text, the message and the hint get one line each.
     pub(crate) fn print(self, json: bool) -> Exit {
         let exit = self.exit;
         let text = if json {

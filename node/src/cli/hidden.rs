@@ -1,7 +1,7 @@
 //! Hiding secrets on the command line.
 //!
 //! Every user of a machine can read command lines with `ps`. So if this program finds a password in its arguments, it
-//! executes itself again with the password moved to its environment, which only its own user can read.
+//! re-executes itself with the password in an environment variable. Other users cannot read the environment.
 
 use std::{env, ffi::OsString, process};
 
@@ -15,7 +15,7 @@ const SECRET_FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-k
 /// Returns the command line arguments with their secrets restored. Re-executes the program first if a secret is visible.
 pub(super) fn words() -> Vec<OsString> {
     let given: Vec<OsString> = env::args_os().collect();
-    // Child processes inherit these variables. Each value starts with this process's id, so that they ignore it.
+    // Each value is prefixed with this process's id, so that a child process ignores the variables that it inherits.
     let own = format!("{}:", process::id());
     let variable = |at: usize| env::var(format!("{VARIABLE_PREFIX}{at}")).ok()?.strip_prefix(&own).map(OsString::from);
     let words: Vec<OsString> =

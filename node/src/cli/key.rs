@@ -187,7 +187,7 @@ fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
     text.parse().map_err(|()| "a fingerprint has eight hexadecimal digits".to_owned())
 }
 
-/// A time with its unit: `90s`, `30m`, `24h`, `7d`.
+/// Parses the lifetime of an invitation. The unit is required: `90s`, `30m`, `24h`, `7d`.
 fn parse_time(text: &str) -> Result<Duration, String> {
     let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
     let time = text::duration(text).filter(|_| has_unit).ok_or("write a number and its unit: 90s, 30m, 24h, 7d")?;

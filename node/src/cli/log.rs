@@ -48,7 +48,7 @@ const LEVELS: [(&str, &str); 21] = [
     ("5", "trace"),
 ];
 
-/// The known crates without a `_` in their names. Any word with a `_` is accepted as a log target anyway.
+/// The crate names that are accepted as log targets. Names with a `_` need no entry, since they are always accepted.
 const TARGETS: [&str; 10] = ["axum", "banyan", "hyper", "libp2p", "mio", "notify", "quinn", "rustls", "tokio", "yamux"];
 
 /// Installs the logger, and returns a callback that replaces its filter.

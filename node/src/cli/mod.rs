@@ -111,7 +111,7 @@ impl Invocation {
     }
 }
 
-/// A runtime for a node, or for a command that talks to one.
+/// Builds the tokio runtime: multi-threaded if `is_node` is set, and single-threaded for a client command.
 fn runtime(is_node: bool) -> Outcome<tokio::runtime::Runtime> {
     let mut builder = if is_node {
         tokio::runtime::Builder::new_multi_thread()

@@ -22,7 +22,7 @@ use crate::{
     views::open::{OpenRequest, Opened},
 };
 
-/// How long to wait for a browser launcher to fail. A launcher that runs longer may be the browser itself.
+/// How long to wait for the browser launcher to exit. If it runs longer, assume success: it may be the browser itself.
 const FAILS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]

@@ -18,7 +18,7 @@ pub(super) const CHUNKS: usize = 8;
 /// Maximum number of bytes per read.
 pub(super) const READ_BYTES: usize = 256 * 1024;
 
-/// The chunks of standard input. The queue closes at its end, and a read error is sent separately.
+/// Starts reading standard input. Returns a queue of chunks that closes when the input ends, and a channel for a read error.
 pub(crate) fn stdin() -> (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>) {
     read(console::input)
 }

@@ -89,7 +89,7 @@ impl Film {
     }
 }
 
-/// Queues the parts of a file, each with the time at which it is due.
+/// Reads the file and queues its parts in `parts`. Each part has its send time, relative to the start of playback.
 fn read(
     mut playback: Playback<File>,
     mut next: Option<(Duration, Bytes)>,

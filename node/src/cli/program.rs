@@ -41,14 +41,14 @@ pub(crate) struct VersionArgs {
     format: Format,
 }
 
-/// Prints shell completions for `command`, the whole command line.
+/// Prints shell completions. `command` is the definition of the whole command line.
 pub(crate) fn completions(args: CompletionsArgs, mut command: Command) -> Outcome {
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut command, "banyan", &mut text);
     print(&String::from_utf8_lossy(&text))
 }
 
-/// Writes manual pages for `command`, the whole command line.
+/// Writes the manual pages. `command` is the definition of the whole command line.
 pub(crate) fn man(args: ManArgs, mut command: Command) -> Outcome {
     command.build();
     let Some(dir) = args.dir else {

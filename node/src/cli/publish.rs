@@ -77,8 +77,8 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
 /// The hint for a publication that has not ended normally.
 const INCOMPLETE: &str = "subscribers are told that the track is incomplete; publish it again";
 
-/// A restartable source that fails after running this long is reported as failed; an earlier failure aborts the request.
-/// After such a report, the node decides whether the stream counts as paused or as interrupted.
+/// The minimum run time for a restartable source to count as live. If a live source fails, the request ends with a trailer,
+/// and the node decides whether to pause or interrupt the track. An earlier failure aborts the request.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(3);
 
 /// Why reading from the source stopped.

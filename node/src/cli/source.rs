@@ -38,7 +38,7 @@ const PROGRAM_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const CAMERA_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The pause after a permanent error. Cameras lock out clients that keep trying a wrong password.
 const PERMANENT_ERROR_PAUSE: Duration = Duration::from_secs(60);
-/// After a run of at least this length, the restart pause is reset to its minimum.
+/// If a source has run for at least this long, the backoff is reset to its minimum.
 const BACKOFF_RESET: Duration = Duration::from_secs(10);
 
 /// Where a track comes from.
@@ -91,7 +91,7 @@ impl Source {
         }
     }
 
-    /// Whether the source is restarted after a failure. Such a source's track is published only once data arrives.
+    /// Whether the source is restarted after a failure. If so, the publication does not start until the source produces data.
     pub(super) fn is_restartable(&self) -> bool {
         match self {
             Self::Stdin | Self::File(_) | Self::Udp(_) | Self::Play(_) => false,
@@ -149,7 +149,7 @@ impl Backoff {
         }
         let pause = self.next;
         self.next = (2 * pause).min(self.longest);
-        // "Not found" is retried soon: a server may offer a path only while its own source is connected.
+        // Retry "not found" soon: an RTSP server may offer a path only while a camera is feeding that path.
         if is_permanent(error) && error.kind() != io::ErrorKind::NotFound { PERMANENT_ERROR_PAUSE } else { pause }
     }
 }

@@ -61,7 +61,7 @@ const fn is_unpaced(here: &TrackHere) -> bool {
     here.needs_bytes_per_s == 0 && here.children_max.is_some()
 }
 
-/// The children recently shed for lack of uplink capacity, with their tracks.
+/// The children that were recently shed because the uplink was full, each as `(track, peer id)`.
 async fn shed_children(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
     let (mut events, mut found) =
         (Events::open_since(client, Since::Ago(SHED_LISTED_FOR), false).await?, BTreeSet::new());
@@ -80,8 +80,8 @@ fn names(mut all: Vec<&str>) -> String {
     if all.is_empty() { "-".to_owned() } else { one_line(&crate::text::some_of(&all, NAMES_MAX, " ")) }
 }
 
-/// Warns on standard error whenever the track exceeds the mesh's capacity, and names the links between sites that have too
-/// little bandwidth. Connection errors are ignored, since the publication reports them.
+/// Warns on standard error whenever the track `published` needs more bandwidth than the mesh has. Also names any overloaded
+/// links between sites. Connection errors are ignored, since the publication reports them.
 pub(super) async fn warn_of_overload(client: &Client, published: &TrackName) -> Infallible {
     let mut since = Since::Ago(POLL_INTERVAL);
     loop {

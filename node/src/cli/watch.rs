@@ -110,7 +110,7 @@ async fn show<T: View + DeserializeOwned + Clone, M>(
     }
 }
 
-/// A document without the fields that change with time alone.
+/// Parses the JSON `document` and removes the uptime, which would make every refresh look like a change.
 fn without_clock_fields(document: &str) -> Value {
     let mut value = serde_json::from_str(document).unwrap_or(Value::Null);
     if let Some(data) = value.get_mut("data").and_then(Value::as_object_mut) {

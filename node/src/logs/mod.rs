@@ -25,7 +25,7 @@ const LINES_MAX: usize = 2_000;
 /// Maximum total size of the kept lines, in bytes.
 const BYTES_MAX: usize = 512 * 1024;
 
-/// Longest part of a line that is kept, in characters.
+/// Lines kept in memory are truncated to this many characters.
 const LINE_CHARS_MAX: usize = 1_024;
 
 /// The most recent log lines of the whole process.
@@ -113,7 +113,7 @@ impl Write for Line {
     }
 }
 
-/// Waits until the log is written. Returns `false` if its reader has stalled.
+/// Waits until all queued log lines are written. Returns `false` if the reader of standard error has stalled.
 pub(crate) fn drain() -> bool {
     SPOOL.get().and_then(Option::as_ref).is_none_or(|spool| spool.drain())
 }

@@ -11,7 +11,7 @@ use crate::net::system::lock;
 
 /// Maximum number of queued bytes, not counting the batch that is being written. Further lines are dropped and counted.
 const QUEUED_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// At exit, the program waits this long for the reader to accept another line.
+/// When the queue is drained at exit, the output counts as stalled if it accepts no line for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A queue of log lines, which a dedicated thread writes to the output.
@@ -76,7 +76,7 @@ impl Spool {
             }
             // One write for each line, so that the lines of processes that share a pipe do not mix.
             for line in text.split_inclusive('\n') {
-                // The node runs on if the output is gone.
+                // Ignore write errors: the node must keep running if the output is closed.
                 let _ = output.write_all(line.as_bytes());
                 lock(&self.state).unwritten_bytes -= line.len();
                 self.changed.notify_all();

@@ -28,17 +28,17 @@ pub(crate) use unix::*;
 #[cfg(windows)]
 pub(crate) use windows::*;
 
-/// Why the local API was not opened; nothing was changed.
+/// Why the socket of the local API could not be opened. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SocketError {
     /// Another node is listening on the path.
     #[error("a node already answers on {}", .0.display())]
     Live(PathBuf),
-    /// There is a file that is no socket.
+    /// The path exists, but is not a socket.
     #[error("{} exists and is not a socket", .0.display())]
     NotASocket(PathBuf),
-    /// The path does not fit a socket address.
+    /// The path is too long for a socket address.
     #[error("the path of the socket has {} bytes, at most {} are possible: {}", .0.as_os_str().len(), local::PATH_BYTES_MAX, .0.display())]
     TooLong(PathBuf),
     /// The socket's folder belongs to another user.
@@ -70,7 +70,7 @@ pub fn check_length(path: &Path) -> Result<(), SocketError> {
 pub(crate) enum Signal {
     /// A request to end, from Ctrl-C or a supervisor.
     End,
-    /// The terminal was closed. Without a terminal: a request to reload the settings.
+    /// SIGHUP: either the terminal was closed, or the settings should be reloaded.
     Hangup,
 }
 

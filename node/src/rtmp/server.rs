@@ -33,7 +33,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// An encoder's rate limit in bytes per second, and its initial burst.
 const BYTES_PER_S: f64 = 25e6;
 const BURST_BYTES: f64 = 25e6;
-/// An encoder that is silent for this long is disconnected, which frees its track. It must also send `publish` in this time.
+/// Idle timeout: a silent encoder is disconnected, which frees its track. Also the time limit for the `publish` command.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 /// Largest object of a pushed track, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
 
-/// The error for an address that cannot be listened on. Nothing was changed.
+/// The error for a TCP address that could not be bound. The failed call has no side effects.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on rtmp://{address}: {source}")]
 pub struct RtmpListenError {
@@ -287,7 +287,7 @@ struct Publication {
     track: TrackName,
     publisher: Publisher,
     pushed: Pushed,
-    /// The number of left-out streams already logged.
+    /// How many entries of `pushed.left_out()` have already been logged.
     left_out_logged: usize,
     cutter: Cutter,
 }

@@ -23,9 +23,9 @@ pub use address::{InvalidRtspAddress, RtspAddress};
 
 /// The connect timeout. It is short, so that a camera that is switched on again is found soon.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The timeout from connecting until the camera plays.
+/// The timeout for setting up the session: from the established connection to the response to `PLAY`.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A camera that sends no video or audio for this long is gone, even if it sends other messages.
+/// A camera counts as gone if it sends no video or audio for this long, even if it sends other messages.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The session timeout in seconds, unless the camera names a shorter one (RFC 2326, 12.37).
 const SESSION_TIMEOUT_S: u64 = 60;
@@ -177,13 +177,13 @@ impl Camera {
         Ok(())
     }
 
-    /// The codecs of the camera's streams that are left out. Packet loss is also named here, once it occurs.
+    /// Describes what the output omits: the codecs of streams that are not converted, and an entry for packet loss, if any.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         &self.left_out
     }
 
-    /// The next bytes of MPEG-TS; their video begins with a key frame. Cancel-safe.
+    /// The next bytes of MPEG-TS. The stream's video begins with a key frame. Cancel-safe.
     ///
     /// # Errors
     /// The camera is gone: [`RtspError`].
@@ -212,7 +212,7 @@ impl Camera {
 
     fn handle_message(&mut self, message: Message) {
         match message {
-            // A keep-alive response. Adopt a new challenge, or fall back to `OPTIONS` if the method was rejected.
+            // The response to a keep-alive. Store any new authentication challenge; on other errors, switch to `OPTIONS`.
             Message::Response(response) => {
                 if !self.connection.store_challenge(&response) && response.status >= 400 {
                     self.keep_alive.0 = "OPTIONS";
@@ -244,7 +244,7 @@ impl Drop for Camera {
     }
 }
 
-/// The URL of a session or a stream. Cameras expect a relative `control` appended to `base`, even after its query.
+/// The URL of a session or a stream. A relative `control` is appended to `base`, even after a query, as cameras expect.
 fn control_url(base: &Url, control: Option<&str>) -> String {
     match control.filter(|control| !matches!(*control, "" | "*")) {
         None => base.to_string(),

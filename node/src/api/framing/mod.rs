@@ -206,7 +206,7 @@ impl Cutter {
         self.held.extend_from_slice(&part);
     }
 
-    /// The length prefix at the front of the held bytes, and its mark.
+    /// Parses the length prefix at the start of `held`. Returns `(length, mark)`, or `None` if the prefix is incomplete.
     fn held_length(&self) -> Option<(usize, Mark)> {
         let head = u32::from_be_bytes(*self.held.first_chunk::<LENGTH_BYTES>()?);
         let length = (head & !(START_BIT | HEADER_BIT)) as usize;

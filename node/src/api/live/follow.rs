@@ -15,15 +15,15 @@ use crate::{Item, Node, Start, SubscribeOptions, Subscriber};
 
 /// The timeout for the first picture, after which the player gets an error.
 pub(super) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A track without a publisher counts as paused after this long without an object. The delay is needed because its last
-/// objects may arrive after the notice that the publisher is gone.
+/// Once the publisher is gone, a track counts as paused after this long without an object. The delay is needed because the
+/// track's last objects may arrive after the notice that the publisher is gone.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
 #[derive(Debug)]
 pub(super) struct Source {
     subscriber: Subscriber,
-    /// The time since which the track has had no publisher.
+    /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
     /// Whether objects have come since the last pause.
     has_new_objects: bool,

@@ -148,8 +148,8 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, quer
     Ok(with_left_out_header(media_response("application/vnd.apple.mpegurl", text.into()), &state.left_out))
 }
 
-/// The URL path prefix of a track's segments. Clients remove a `.` component from a path, even if it is percent-encoded. So
-/// if the track name has such a component, its slashes are encoded.
+/// The URL path prefix of a track's segments. If the track name has a `.` component, the name's slashes are encoded.
+/// Clients would otherwise remove that component from the path, even if the dot were percent-encoded.
 fn segments_path(track: &TrackName) -> String {
     let has_dot_part = track.as_str().split('/').any(|part| part == ".");
     let slash = if has_dot_part { "%2F" } else { "/" };

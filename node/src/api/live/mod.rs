@@ -81,7 +81,7 @@ async fn live(
 async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let unknown = || ApiError::unknown_route(uri.path());
     let rest = uri.path().strip_prefix("/segments/").ok_or_else(unknown)?;
-    // For the track named ".", clients remove the track name from the path.
+    // A path without a track name means the track ".", because clients remove a `.` component from a path.
     let (track, name) = rest.rsplit_once('/').unwrap_or((".", rest));
     hls::segment(&shared, &parse_track(track)?, name)
 }
@@ -108,7 +108,7 @@ fn media_response(content_type: &'static str, body: Body) -> Response {
         (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
         (header::ACCEPT_RANGES, HeaderValue::from_static("none")),
-        // nginx would hold a live stream back until its buffer is full.
+        // Turn off buffering in an nginx proxy, which would delay a live stream until its buffer is full.
         (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
     ];
     (headers, body).into_response()

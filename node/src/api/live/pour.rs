@@ -52,7 +52,7 @@ pub(super) struct Progressive {
 #[derive(Debug)]
 enum Writer {
     Converted(Form, Box<Converter>),
-    /// The track is passed through, once it is detected as WebM or Matroska.
+    /// Passes the track through unchanged. Holds the container (WebM or Matroska) once it has been detected.
     WebM(Option<Container>),
 }
 

@@ -1,7 +1,7 @@
 //! Access control for the library's page.
 //!
-//! `banyan open` gets a ticket, which is valid once and for a few minutes. The page exchanges it for a token, which it
-//! sends with every request. Both expire when the page has been idle for a while.
+//! `banyan open` gets a single-use ticket that is valid for a few minutes. The page exchanges the ticket for a token, and
+//! sends the token with every request. Tickets and tokens expire when the page has been idle for a while.
 
 use std::{
     collections::{BTreeSet, VecDeque},

@@ -69,7 +69,7 @@ const REFUSAL: &[u8] =
     b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\ncontent-length: 53\r\nconnection: close\r\n\r\n\
     this page is for the user who ran `banyan open` alone";
 
-/// The page of a node, while it is open.
+/// The shared state of the library's page. Holds `None` until the page is first opened.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pages(Arc<tokio::sync::Mutex<Option<Arc<Page>>>>);
 
@@ -79,7 +79,7 @@ struct Page {
     gate: Mutex<Gate>,
 }
 
-/// `POST /v1/open`, on the unix socket alone.
+/// The route `POST /v1/open`, which is served only on the unix socket.
 pub(super) fn routes() -> Router<Shared> {
     Router::new().route("/v1/open", post(open).fallback(async || not_allowed("POST")))
 }
@@ -175,7 +175,7 @@ struct Ticket {
     ticket: String,
 }
 
-/// The page's initial data.
+/// The response to `POST /session`.
 #[derive(Debug, Serialize)]
 struct Session {
     token: String,

@@ -18,7 +18,7 @@ use crate::{
 
 /// Maximum number of nodes, limited because one process holds all their sockets.
 const NODES_MAX: i64 = 64;
-/// The longest chain that this command builds, in levels.
+/// The maximum depth of the tree with `--capacity 1`, where the tree is a chain.
 const DEPTH_MAX: u16 = 16;
 /// The maximum `--rate`, in objects per second.
 const RATE_MAX: i64 = 1_000_000;
@@ -173,7 +173,7 @@ impl Fanout {
     }
 }
 
-/// A size of objects: bytes, or `KiB` or `MiB`, from [`STAMP_BYTES`] to [`OBJECT_BYTES_MAX`].
+/// Parses an object size in bytes, `KiB` or `MiB`. It must be from [`STAMP_BYTES`] to [`OBJECT_BYTES_MAX`].
 fn parse_size(text: &str) -> Result<usize, String> {
     let size = text::bytes(text).and_then(|size| usize::try_from(size).ok());
     size.filter(|size| (STAMP_BYTES..=OBJECT_BYTES_MAX).contains(size))

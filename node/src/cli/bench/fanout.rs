@@ -109,7 +109,8 @@ impl Mesh {
         })
     }
 
-    /// Publishes, then waits for delivery. A first signal ends the publishing, a second the waiting.
+    /// Publishes, then waits for delivery. A signal ends the current phase. Returns whether publishing was interrupted, and
+    /// the results.
     async fn run(mut self, args: &args::Fanout, clock: Clock, signals: &mut Signals) -> Outcome<(bool, Fanout)> {
         let cpu_before = process::cpu_seconds();
         let start_ns = clock.now_ns();

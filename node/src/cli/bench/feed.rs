@@ -42,7 +42,7 @@ fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The first bytes of an object.
+/// The header at the start of each benchmark object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     /// A random id of the publisher's run. Sequence numbers restart with each run.

@@ -37,7 +37,7 @@ fn latency_text(latency: LatencyMs) -> String {
     format!("p50 {}, p99 {}, longest {}", ms(latency.p50), ms(latency.p99), ms(latency.max))
 }
 
-/// Rounded to thousandths.
+/// Rounds `value` to three decimal places.
 pub(super) fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
@@ -60,7 +60,7 @@ pub(super) fn text(report: &BenchReport, style: Style) -> String {
     pairs(style, &lines)
 }
 
-/// Names and values, one pair a line.
+/// The lines of a report, each as `(name, value)`.
 type Lines = Vec<(&'static str, String)>;
 
 fn fanout_lines(found: &Fanout) -> Lines {

@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why receiving ended.
 enum Ended {
-    /// The node ended the stream and said why.
+    /// The node ended the stream. The trailers give the reason.
     Stream(HeaderMap),
     Time,
     Signal,

@@ -14,15 +14,15 @@ pub(super) struct Tally {
     pub(super) lost: u64,
     /// Objects that arrived twice or out of order.
     pub(super) doubled: u64,
-    /// Objects whose stamp lies in the future: the clocks of the two ends differ.
+    /// Objects whose send time is later than their arrival time, because the sender's and the receiver's clocks differ.
     pub(super) early: u64,
     /// Latencies in nanoseconds.
     pub(super) latency: Histogram,
-    /// When the first object came, if any did.
+    /// The arrival time of the first object, in Unix nanoseconds.
     pub(super) first_ns: Option<u64>,
-    /// When the last object came.
+    /// The arrival time of the last object, in Unix nanoseconds.
     pub(super) last_ns: u64,
-    /// The id of the current run, and the next expected sequence number.
+    /// `(run, number)`: the id of the publisher's current run, and the next expected sequence number.
     pub(super) next: Option<(u32, u64)>,
 }
 

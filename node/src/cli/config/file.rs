@@ -104,7 +104,7 @@ pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
     Ok(layer)
 }
 
-/// The values of a TOML entry. `None` if it is not of `kind`.
+/// Converts a TOML `value` to a setting's values. `None` if its type does not match `kind`.
 fn values(kind: Kind, value: &Value) -> Option<Vec<OsString>> {
     let scalar = |value: &Value| match value {
         Value::String(text) => Some(text.into()),

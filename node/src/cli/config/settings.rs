@@ -99,8 +99,7 @@ impl Setting {
         RELOADABLE.contains(&&*self.key)
     }
 
-    /// The values without surrounding spaces and quotes. Empty values are dropped; with none left, the setting is
-    /// unset.
+    /// Strips surrounding spaces and quotes from the `given` values, and drops empty ones. An empty result means "not set".
     fn values(&self, given: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
         let clean = |value: OsString| match value.into_string() {
             Ok(text) if self.key == "rule" => rules(&text),
@@ -110,7 +109,7 @@ impl Setting {
         given.into_iter().flat_map(clean).filter(|value| !value.is_empty()).collect()
     }
 
-    /// The values as command line words.
+    /// Converts `values` to command line arguments, such as `--key=value`.
     fn words(&self, values: &[OsString]) -> Vec<OsString> {
         let flag = OsString::from(format!("--{}", self.key));
         let with = |value: &OsString| [&*flag, OsStr::new("="), value].into_iter().collect();
@@ -120,7 +119,7 @@ impl Setting {
         }
     }
 
-    /// Validates values and adds them to a layer. `place` names their source for errors.
+    /// Validates the `given` values and adds them to `layer`. `place` names their source in error messages.
     pub(super) fn set(
         self,
         layer: &mut Layer,
@@ -194,7 +193,8 @@ fn rules(text: &str) -> Vec<OsString> {
     rules.into_iter().map(OsString::from).collect()
 }
 
-/// The parser for the first pass. The values of `run` stay text, to be merged with the environment and the file.
+/// The parser for the first pass. It leaves the values of `banyan run` unparsed, so that they can be merged with the
+/// environment and the configuration file.
 pub(crate) fn lenient(command: Command) -> Command {
     let text = |arg: Arg| match arg.get_action() {
         ArgAction::Set | ArgAction::Append => arg.env(Resettable::Reset).value_parser(OsStringValueParser::new()),
@@ -213,7 +213,7 @@ fn ignore_empty_variables(command: Command) -> Command {
     command.mut_subcommands(ignore_empty_variables)
 }
 
-/// The parser for the second pass. It parses every value of `run`, and ignores the environment.
+/// The parser for the second pass. It validates every value of `banyan run`, and ignores the environment.
 fn strict_parser() -> Command {
     let run = Run::augment_args(Command::new("run")).mut_args(|arg| arg.env(Resettable::Reset));
     Command::new("banyan").subcommand(run)

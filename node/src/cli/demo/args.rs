@@ -11,7 +11,7 @@ use crate::{
 
 /// Maximum number of nodes, limited because each is a process with its own sockets and threads.
 const NODES_MAX: i64 = 64;
-/// The longest chain that this command builds, in levels.
+/// The maximum depth of the tree with `--capacity 1`, where the tree is a chain.
 const DEPTH_MAX: u16 = 16;
 /// Minimum number of nodes that stay alive: the publisher and two receivers.
 const SURVIVORS_MIN: u16 = 3;
@@ -78,7 +78,7 @@ const EXAMPLES: &str = "EXAMPLES:
 EXIT CODES:
   0 every surviving node received every byte, 9 something is missing";
 
-/// Whole seconds, from 1 to an hour: `10`, `10s`, `2m`.
+/// Parses a duration of whole seconds, from 1 s to 1 h: `10`, `10s`, `2m`.
 fn parse_seconds(text: &str) -> Result<u32, String> {
     let time = text::duration(text).filter(|time| time.subsec_nanos() == 0 && (1..=3600).contains(&time.as_secs()));
     let time = time.ok_or("it is a time of 1 s to an hour, as in 10 or 10s, 2m")?;

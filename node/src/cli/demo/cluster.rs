@@ -1,7 +1,7 @@
 //! The nodes of the demo: processes of this same program on the loopback interface.
 //!
-//! The nodes keep their files in a temporary folder. Each reads a pipe from this process, so it exits when this process ends
-//! for any reason.
+//! The nodes keep their files in a temporary folder. Each node exits when its standard input closes. That input is a pipe
+//! from the demo process, so no node outlives the demo.
 
 use std::{
     env, fs,

@@ -1,4 +1,4 @@
-//! `banyan demo`: real nodes on this machine, a stream to all of them, and kills while it flows.
+//! `banyan demo`: starts real nodes on this machine, sends a stream to all of them, and kills relays meanwhile.
 //!
 //! Node 0 is the bootstrap node, node 1 publishes, and all nodes but the publisher subscribe. The demo runs the real program
 //! and drives it through its sockets and API, as a user would.

@@ -1,4 +1,4 @@
-//! The demo's running commentary.
+//! The messages and progress lines that the demo prints while it runs.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -38,7 +38,7 @@ impl Narrator {
         self.write(&format!("{line}\n"));
     }
 
-    /// Shows text as it is.
+    /// Prints `text` after an empty line, without a time prefix.
     pub(super) fn show(&mut self, text: &str) {
         self.write(&format!("\n{text}\n"));
     }

@@ -10,7 +10,7 @@ use crate::{
     views::reports::{DemoReport, RepairMs},
 };
 
-/// Percentiles by nearest rank.
+/// The median, the 99th percentile and the maximum of `repairs` (in ms), by the nearest-rank method.
 pub(super) fn percentiles(mut repairs: Vec<f64>) -> RepairMs {
     repairs.sort_by(f64::total_cmp);
     let rank = |percent: usize| {

@@ -27,7 +27,7 @@ use crate::{
     views::{Event, EventView, Tracks, TreeView, reports::DemoReport},
 };
 
-/// The track that is shown.
+/// The track that the demo publishes.
 const TRACK: &str = "demo/stream";
 /// The timeout for all nodes to attach to the tree.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,18 +42,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A demo under way.
+/// The state of a running demo.
 #[derive(Debug)]
 pub(super) struct Show<'a> {
     args: &'a Args,
     cluster: &'a mut Cluster,
     narrator: &'a mut Narrator,
-    /// The receiver of each node. The publisher has none.
+    /// Each node's subscription, by node index. `None` for the publisher.
     receivers: Vec<Option<Receiver>>,
     /// The delivery pause of each repair, in milliseconds.
     repairs: Vec<f64>,
-    /// The longest delivery pause at each survivor, in ms. One list covers the time before any failure, and one more
-    /// follows for each failure.
+    /// `pauses[n]` holds each surviving node's longest delivery pause after the nth kill, in ms. `pauses[0]` covers the
+    /// time before the first kill.
     pauses: Vec<Vec<f64>>,
     killed: u16,
     rng: fastrand::Rng,
@@ -91,7 +91,7 @@ impl<'a> Show<'a> {
             Err(_) => self.tree().await?,
         };
         let dropped = self.count_dropped_duplicates().await;
-        // End the track only now, since receivers that have every object leave the tree.
+        // End the track only after reading the final tree: once the track has ended, the receivers leave the tree.
         drop(chunks);
         let published = timeout(DELIVERY_TIMEOUT, publication.answer()).await.unwrap_or_else(|_| {
             Err(Failure::new(Exit::Timeout, "the publishing node did not take the end of the stream", "try again"))

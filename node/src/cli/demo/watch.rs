@@ -82,7 +82,7 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    /// Starts polling the nodes in turn for the tree, since each node has the freshest view of its own position.
+    /// Starts polling the tree of `track`. Asks all `clients` in turn, since each node knows its own position best.
     pub(super) fn start(clients: Vec<Client>, track: &str) -> Self {
         let extremes = Arc::<Mutex<Extremes>>::default();
         let (shared, path) = (Arc::clone(&extremes), format!("/v1/tracks/{track}/tree"));

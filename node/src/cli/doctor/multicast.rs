@@ -1,7 +1,7 @@
 //! Checking that multicast works both ways on each interface, as mDNS needs.
 //!
-//! A query goes out on each interface. Its loopback copy shows that the interface sends and the kernel delivers. An
-//! answer from another machine shows that the network passes multicast both ways.
+//! A query is sent on each interface. If the query is looped back, multicast works on this machine. A response from
+//! another machine shows that the network passes multicast both ways.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ const LISTEN_TIME: Duration = Duration::from_millis(1_200);
 /// The read timeout of each interface's socket; the sockets are polled in turn.
 const LISTEN_SLICE: Duration = Duration::from_millis(20);
 
-/// A question for `_p2p._udp.local`, as libp2p asks it: id 0, no flags, one question of type PTR, class IN.
+/// The mDNS query for `_p2p._udp.local` that libp2p sends: id 0, no flags, one question of type PTR, class IN.
 const QUESTION: &[u8] = b"\0\0\0\0\0\x01\0\0\0\0\0\0\x04_p2p\x04_udp\x05local\0\0\x0c\0\x01";
 
 /// Maximum number of interfaces to check.

@@ -7,7 +7,7 @@ use crate::{
     views::library::JobView,
 };
 
-/// Terminals below this width have no room for a bar, in columns.
+/// The minimum terminal width for drawing a progress bar, in columns.
 const NARROW: usize = 60;
 
 /// The progress bar of a job, or a spinner if the job's size is unknown.

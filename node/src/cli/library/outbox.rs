@@ -28,14 +28,13 @@ const FOLDER: &str = "package";
 pub(super) struct Outbox {
     dir: TempDir,
     title: Title,
-    /// The path of the sent file or folder within the package. Empty if it is the package itself.
+    /// The path components of the sent file or folder within the package. Empty if the sent folder is the package's root.
     place: Vec<String>,
 }
 
 impl Outbox {
-    /// Creates an outbox for the file or folder `given`. The package is named after it, and its version is the current
-    /// time. A folder's contents form the package. If they use reserved names, the package contains the folder itself
-    /// instead.
+    /// Creates an outbox for the file or folder `given`. The package gets the name of `given`, and the current time as its
+    /// version. A folder becomes the package's root, or a subfolder if it contains a reserved name such as `version.ini`.
     pub(super) fn of(given: &Path) -> Outcome<Self> {
         let failed = |error: io::Error| {
             let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
@@ -85,8 +84,8 @@ fn make_dir(source: &Path) -> io::Result<TempDir> {
     beside.map_or_else(|| within(&canonical(&std::env::temp_dir())?), Ok)
 }
 
-/// Links `source` into the folder `package`, and writes `sentinel` to its `version.ini`. Returns the path of `source`
-/// within the package.
+/// Hard-links `source` into the folder `package`, and writes the text `sentinel` to the package's `version.ini`. Returns the
+/// path components of `source` within the package.
 fn build_package(source: &Path, name: &str, package: &Path, sentinel: &str) -> io::Result<Vec<String>> {
     let is_taken =
         |name: &str| is_called(name, SENTINEL) || PackagePath::new(name).is_ok_and(|path| path.is_reserved());

@@ -1,6 +1,7 @@
-//! `banyan send`: a file or folder to other nodes, in one command.
+//! `banyan send`: sends a file or folder to other nodes.
 //!
-//! The command builds a package in an outbox, has the node share the outbox, pushes the package, and removes the outbox.
+//! The command builds a package in an outbox, which is a temporary library folder. It asks the node to share that folder
+//! and to push the package, and then removes the folder.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -145,7 +145,7 @@ pub(super) fn columns() -> Option<usize> {
     Some(terminal_size_of(io::stderr()).map_or(80, |(Width(columns), _)| usize::from(columns)))
 }
 
-/// The schedule of progress lines: whenever a job starts or stops waiting, and at intervals.
+/// Decides when to print a progress line: at a fixed interval, and whenever the job enters or leaves the state `waiting`.
 #[derive(Debug)]
 pub(super) struct Pace {
     every: Duration,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::views::{OffloadPeer, OffloadView};
 
-/// The overall shares, then a row for each peer that forwards or has forwarded.
+/// Renders the share of traffic that relays take off the origin, then a row for each peer that forwards or has forwarded.
 pub(crate) fn offload(style: Style, view: &OffloadView) -> String {
     let percent = |share: Option<f64>| share.map_or("-".to_owned(), |share| format!("{share:.1} %"));
     let scope = if view.whole { "" } else { " below this node" };

@@ -83,7 +83,8 @@ fn utc_timestamp(unix_ms: u64) -> String {
     format!("{month:02}-{day:02} {hours:02}:{minutes:02}:{seconds:06.3}Z")
 }
 
-/// The month and day that lie `days` after 1970 (Howard Hinnant's `civil_from_days`, with years that begin in March).
+/// The month and day of the date `days` days after 1970-01-01. Uses Howard Hinnant's `civil_from_days`, in which years
+/// begin in March.
 const fn month_and_day(days: u64) -> (u64, u64) {
     let day_of_era = (days + 719_468) % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

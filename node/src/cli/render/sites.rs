@@ -54,13 +54,13 @@ pub(crate) fn narrow(link: &NarrowLink) -> String {
         .replace(is_unprintable, "?")
 }
 
-/// The copies and the load of a link, as in `1 copy, 6.0 Mbit/s`.
+/// Formats how many copies of a track cross `link`, and their rate, as in `1 copy, 6.0 Mbit/s`.
 pub(crate) fn load(link: &SiteLink) -> String {
     let copies = if link.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", link.copies) };
     link.bytes_per_s.map_or(copies.clone(), |rate| format!("{copies}, {}", mbit(rate)))
 }
 
-/// The site that the tree enters at `peer`. `None` if `parent` is in the same site, or if `peer` has no known site.
+/// The name of the site of `peer`, if known. `None` if `parent` is in the same site.
 pub(crate) fn entered_site<'a>(sites: &'a Sites, peer: &str, parent: Option<&str>) -> Option<&'a str> {
     sites.of(peer).filter(|site| parent.and_then(|parent| sites.of(parent)) != Some(*site))
 }

@@ -32,7 +32,7 @@ pub(crate) enum Paint {
 pub(crate) type Line = Vec<(Paint, String)>;
 
 impl Style {
-    /// Without colours, in lines of any length: for pipes and files.
+    /// The style for pipes and files: no colours, and no limit on the line length.
     pub(crate) const PLAIN: Self = Self { colours: false, width: None };
 
     /// The style for standard output, honouring `NO_COLOR`, `TERM` and `COLUMNS`.
@@ -45,7 +45,7 @@ impl Style {
         Self { colours: terminal && !is_set("NO_COLOR") && has_colours(), width: width.filter(|width| *width > 0) }
     }
 
-    /// The line as text, cut to the width, without trailing space.
+    /// Joins `pieces` into one line, truncated to the terminal's width and without trailing spaces.
     pub(crate) fn line(self, pieces: &[(Paint, String)]) -> String {
         let length: usize = pieces.iter().map(|(_, text)| text.chars().count()).sum();
         let cut = self.width.filter(|width| length > *width);
@@ -63,7 +63,7 @@ impl Style {
         line
     }
 
-    /// A piece of text, coloured if colours are shown.
+    /// Wraps `text` in the escape codes for `paint`, if colours are enabled.
     pub(crate) fn paint(self, paint: Paint, text: &str) -> String {
         let code = match paint {
             Paint::Bold => "1",

@@ -24,7 +24,7 @@ pub(crate) fn table(style: Style, headings: &[&str], rows: &[Vec<String>]) -> St
     text
 }
 
-/// Names and values, one pair a line.
+/// Renders each `(name, value)` of `pairs` on its own line, with the values aligned.
 pub(crate) fn pairs(style: Style, pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let line = |(name, value): &(&str, String)| {

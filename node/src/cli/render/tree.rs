@@ -12,12 +12,12 @@ use crate::{
     views::{TreeNode, TreeView, sites::Sites},
 };
 
-/// Terminals below this width get narrower branches, in columns.
+/// The minimum terminal width for the normal indentation, in columns. Narrower terminals get one column per level.
 const NARROW: usize = 60;
 
 /// Renders the tree as lines of text. Subtrees that are not attached to the origin follow in a separate section.
 ///
-/// The view comes from one node's table, which may be stale: a parent may be missing, and parents may even seem to form a
+/// The view comes from one node's peer table, which may be stale: a parent may be missing, and parents may even seem to form a
 /// loop. Every peer is still drawn exactly once.
 pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites) -> String {
     let mut drawing = Drawing::new(style, view, sites);
@@ -126,7 +126,7 @@ impl<'a> Drawing<'a> {
     fn draw_detached(&mut self) {
         let is_known = |id: &String| self.nodes.iter().any(|node| node.peer_id == *id);
         let tops = self.nodes.iter().filter(|node| !node.parent.as_ref().is_some_and(is_known));
-        // Any node that is still undrawn after these roots is in or below a loop of parents.
+        // Draw the roots first. Any node that is left afterwards is part of a cycle of parents, or below such a cycle.
         let rest: Vec<&TreeNode> = tops.chain(self.nodes).collect();
         if rest.iter().all(|node| self.drawn.contains(&*node.peer_id)) {
             return;

@@ -38,7 +38,7 @@ use crate::{
     platform::{Signal, process::raise_open_files_max, supervisor::Supervisor},
 };
 
-/// Runs a node until a signal comes or somebody asks it to leave; a second signal ends the program at once.
+/// Runs a node until a signal or a request to leave arrives. A second signal ends the program at once.
 pub(crate) async fn run(flags: Flags) -> Outcome {
     let Loaded { run: mut args, config, warnings } = config::load(&flags)?;
     let invitation = args.join.take().map(|secret| invitation(&secret)).transpose()?;
@@ -142,7 +142,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             }
             left
         } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")),
-        // The socket file stays behind; the next node replaces it.
+        // Exit at once on a second signal. This leaves the socket file behind, and the next node replaces it.
         () = async { while signals.next_kind().await == Signal::Hangup {} } => process::exit(Exit::Internal as i32),
     }
 }

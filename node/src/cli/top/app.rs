@@ -34,14 +34,14 @@ pub(super) enum Input {
     Event(EventView),
     /// Polling the node has failed with this error message.
     Trouble(String),
-    /// Time has passed, or the terminal has another size.
+    /// A redraw is due: time has passed, or the terminal was resized.
     Tick,
 }
 
 /// The action that the caller must take after an input, besides redrawing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
-    /// Nothing.
+    /// No action is needed.
     Stay,
     /// Another track was selected, and its tree must be fetched.
     Track,

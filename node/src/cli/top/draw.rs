@@ -1,4 +1,4 @@
-//! Drawing the state of [`App`]. Needs 80 × 24 characters; smaller terminals cut it off.
+//! Drawing the state of [`App`]. The layout needs 80 × 24 characters, and is clipped on smaller terminals.
 
 use std::time::{Duration, Instant};
 
@@ -70,7 +70,7 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     }
 }
 
-/// One line per site, with its member count and incoming links. Empty if there is only one site.
+/// One `(name, details)` per site; the details are its member count and incoming links. Empty if there is only one site.
 fn site_lines(sites: &Sites) -> Vec<(String, String)> {
     let line = |site: &Site| {
         let entering = sites.links.iter().filter(|link| link.to == site.name);

@@ -16,7 +16,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(900);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Counters {
     epoch: u64,
-    /// Bytes in, bytes out, objects in.
+    /// The totals so far: `[bytes received or published, bytes sent, objects received or published]`.
     counts: [u64; 3],
 }
 

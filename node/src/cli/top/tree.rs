@@ -37,7 +37,7 @@ pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) ->
     }
     let feeding: BTreeSet<&str> = kids.keys().copied().collect();
     for (parent, list) in &mut kids {
-        // Sort by site, with relays first, since their subtrees interest users most.
+        // Sort by site. Within a site, put relays first, since their subtrees interest users most.
         list.sort_by_cached_key(|peer| {
             (entered_site(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
         });

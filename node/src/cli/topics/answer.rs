@@ -23,9 +23,9 @@ use crate::{
     views::topics::{QuestionView, Replied},
 };
 
-/// Maximum number of bytes of a failed program's standard error that are sent to the asker.
+/// If the program fails, at most this many bytes of its standard error are sent to the asking node.
 const REASON_BYTES_MAX: usize = 900;
-/// Maximum number of questions queued here for a free job slot. Further questions wait in the node.
+/// Maximum number of questions queued in this process while all `--jobs` are busy. Further questions wait in the node.
 const WAITING_MAX: usize = 64;
 
 #[derive(Debug, clap::Args)]

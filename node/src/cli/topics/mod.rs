@@ -106,8 +106,8 @@ impl Lines {
         None
     }
 
-    /// Waits for the next line. Cancel-safe. A stream that ends normally says so in its last line, so the end of the body
-    /// is reported as a lost connection.
+    /// Waits for the next line. Cancel-safe. Reaching the end of the body counts as a lost connection, because a normal end
+    /// is announced by the stream's last line.
     async fn next<T: View + DeserializeOwned>(&mut self) -> Outcome<T> {
         loop {
             if let Some(line) = self.try_next() {

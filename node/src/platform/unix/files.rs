@@ -17,14 +17,14 @@ pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Options for writing a file that, if newly created, only its owner may read.
+/// Options for opening a file for writing. A newly created file is readable only by its owner.
 pub(crate) fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
 }
 
-/// Replaces a file that only its owner may read, so that after a crash either the old or the new content is there.
+/// Atomically replaces the file at `path` with an owner-only file. After a crash, it has either the old or the new content.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = private().create(true).truncate(true).open(&temporary)?;
@@ -43,8 +43,8 @@ fn folder(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Opens a secret file, and checks that other users cannot read it. If `own` is set, the node writes the file itself, and
-/// a missing file gives `None`. The error is a message for the user.
+/// Opens a secret file, and checks that other users cannot read it. Set `own` for a file that the node writes itself; a
+/// missing file then gives `None`. The error is a message for the user.
 pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -56,7 +56,7 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
     };
     let about = file.metadata().map_err(|error| error.to_string())?;
     let (mode, owner, user) = (about.mode(), about.uid(), geteuid().as_raw());
-    // Kubernetes gives a volume's files to the group of the pod at each start.
+    // Remove group access from the node's own file: Kubernetes grants it to the pod's group at each start.
     let mode = if own && owner == user && mode & 0o077 != 0 && mode & 0o007 == 0 {
         tracing::warn!(path = %path.display(), "the group of this file could read it; now only its owner can");
         file.set_permissions(fs::Permissions::from_mode(0o600)).map_err(|error| error.to_string())?;
@@ -68,8 +68,8 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
     Ok(Some(file))
 }
 
-/// Whether a key file is readable only by the node's user, by root, and by a group that root chose, as in secret
-/// volumes and systemd credentials.
+/// Checks that only the node's `user` and root can read a key file. If root owns the file, its group may read it too, as
+/// with secret volumes and systemd credentials.
 fn check_private(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), String> {
     const ROOT: u32 = 0;
     let path = path.display();

@@ -25,7 +25,7 @@ pub(crate) fn settings_of_all() -> Option<PathBuf> {
     Some("/etc".into())
 }
 
-/// Whether a file below [`settings_of_all`] may have been put there by another ordinary user. Only root writes to `/etc`.
+/// Whether another ordinary user may have created a file below [`settings_of_all`]. Never on Unix: only root writes to `/etc`.
 pub(crate) const fn is_planted(_: &Path) -> bool {
     false
 }

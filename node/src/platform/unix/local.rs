@@ -52,7 +52,7 @@ pub(crate) async fn connect(path: &Path) -> io::Result<Stream> {
     Stream::connect(path).await
 }
 
-/// A bound socket. Dropping it removes the file, unless that has been replaced.
+/// A bound socket. Dropping it removes the socket file, unless another file has replaced it.
 #[derive(Debug)]
 pub struct Socket {
     listener: UnixListener,
@@ -63,7 +63,7 @@ pub struct Socket {
 #[derive(Debug)]
 struct OwnFile {
     path: PathBuf,
-    /// Device and inode.
+    /// The file's `(device, inode)`, to detect whether the file has been replaced.
     id: (u64, u64),
 }
 

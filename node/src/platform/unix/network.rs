@@ -43,8 +43,9 @@ pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
 
 /// The bind address for a socket that both receives from and sends to an mDNS `group`.
 ///
-/// A socket bound to the group leaves unicast packets to the system's own responder (RFC 6762, 15.1), and over IPv6
-/// receives only on its own interface. The BSDs would send from the group's address, so they bind the wildcard address.
+/// On Linux this is the group's address. Unicast packets then still reach the system's own responder (RFC 6762, 15.1), and
+/// an IPv6 socket receives only on its own interface. Other systems get the wildcard address, because the BSDs would use
+/// the group's address as the source address.
 pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     match group {
         _ if cfg!(any(target_os = "android", target_os = "linux")) => group,
@@ -53,7 +54,7 @@ pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Stops an IPv4 socket from receiving multicast groups that only other sockets have joined, on any interface.
+/// Restricts an IPv4 socket to the multicast groups that it has joined itself, on the interfaces where it joined them.
 pub(crate) fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]
     socket.set_multicast_all_v4(false)?;
@@ -79,7 +80,7 @@ pub(crate) fn is_card(interface: &str) -> bool {
     has(interface, "device")
 }
 
-/// The medium of an interface, by sysfs or else by the usual names.
+/// Whether an interface is wired, wireless or a tunnel, judging by sysfs and by common interface names.
 pub(crate) fn medium(interface: &str) -> Medium {
     /// The sysfs interface types of Ethernet and `InfiniBand`.
     const WIRED: [u64; 2] = [1, 32];

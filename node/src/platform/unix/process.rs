@@ -24,7 +24,7 @@ pub(crate) fn memory_peak_bytes() -> Option<u64> {
     status("VmHWM:")
 }
 
-/// A size from `/proc/self/status`.
+/// Reads the field `name` of `/proc/self/status` as a size in bytes.
 fn status(name: &str) -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -41,7 +41,7 @@ pub(crate) fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Raises the limit on open files to the hard limit. Each connection uses one file, and two in a benchmark.
+/// Raises the limit on open files to the hard limit. Each connection needs one descriptor, or two in a benchmark.
 pub(crate) fn raise_open_files_max() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // macOS reports no hard limit, but refuses a soft one above `OPEN_MAX`.

@@ -9,7 +9,7 @@ use std::{
 
 use ratatui::crossterm::ansi_support::supports_ansi;
 
-/// The error of a write to a closed pipe, besides `BrokenPipe`.
+/// An error code that a write to a closed pipe may return instead of `BrokenPipe`.
 const PIPE_NOT_CONNECTED: i32 = 233;
 
 /// Standard input.

@@ -47,7 +47,7 @@ fn restrict_to_user(path: &Path) -> io::Result<()> {
     if done.success() { Ok(()) } else { Err(io::Error::other(format!("icacls failed: {done}"))) }
 }
 
-/// Options to write a file that only its owner may read, if its folder is private.
+/// Options for opening a file for writing. The file is owner-only if its folder is.
 pub(crate) fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true);
@@ -87,7 +87,7 @@ pub(crate) fn can_replace(path: &Path) -> bool {
     tempfile::tempfile_in(folder).is_ok()
 }
 
-/// Opens a secret file. If `own` is set, the node writes the file itself, and a missing file gives `None`. The error is a
+/// Opens a secret file. Set `own` for a file that the node writes itself; a missing file then gives `None`. The error is a
 /// message for the user.
 pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     match retry_while_in_use(|| File::open(path)) {

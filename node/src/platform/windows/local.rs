@@ -106,8 +106,8 @@ pub struct Socket {
     _anchor: Anchor,
 }
 
-/// The first instance of a pipe. While it exists, its access control list applies to all instances. This process
-/// connects to it, so that no client can.
+/// The first instance of a pipe, kept open so that its access control list applies to all later instances. This process
+/// connects to the first instance itself, so that no client gets it.
 #[derive(Debug)]
 struct Anchor {
     _first: PipeListener<Bytes, Bytes>,

@@ -31,8 +31,8 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)
 }
 
-/// Does nothing: Windows already lets a listener bind a port of closed connections, and its `SO_REUSEADDR` would let
-/// two programs share a port.
+/// Does nothing: Windows already lets a listener bind a port that only closed connections hold. On Windows, `SO_REUSEADDR`
+/// would let two programs share a port.
 pub(crate) const fn reuse_closed_port(_: &Socket) -> io::Result<()> {
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(crate) fn is_card(interface: &str) -> bool {
     !interface.starts_with("vEthernet")
 }
 
-/// The medium of an interface, by the names that Windows and the usual VPNs give.
+/// Whether an interface is wired, wireless or a tunnel, judging by the names that Windows and common VPNs use.
 pub(crate) fn medium(interface: &str) -> Medium {
     let name = interface.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| name.contains(word));

@@ -13,7 +13,7 @@ use crate::{
 /// Number of digits of a package id shown in tables.
 const ID_DIGITS: usize = 12;
 
-/// A table with one row per title, followed by this node's shared folders.
+/// A table with one row per package name, followed by this node's shared folders.
 pub(crate) fn titles(style: Style, library: &LibraryView) -> String {
     if library.titles.is_empty() {
         return "no package is known\n".to_owned() + &roots(style, library);
@@ -194,7 +194,7 @@ pub(crate) fn explanation(style: Style, explanation: &ExplainView) -> String {
     line(Paint::Plain, format!("job {id}: {text}")) + &hint
 }
 
-/// Kind and title of a job, on one line.
+/// A job's kind, package name and version, on one line.
 pub(crate) fn task(job: &JobView) -> String {
     one_line(&format!("{} {}", job.kind, title(job)))
 }
