@@ -71,7 +71,7 @@ impl AnnexB {
 impl Format for AnnexB {
     fn scan(&mut self, bytes: &[u8]) -> Step {
         while let Some(head) = units(&bytes[self.preamble.scanned..]).next().map(|at| at + self.preamble.scanned) {
-            // A zero before the start code belongs to it.
+            // A zero byte before the start code is part of the start code.
             let begin = head - 3 - usize::from(head > 3 && bytes[head - 4] == 0);
             let is_within = self.preamble.scanned == 0;
             if is_within && begin > 0 {

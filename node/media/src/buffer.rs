@@ -1,4 +1,4 @@
-//! The bytes of a stream that have not gone into a piece yet.
+//! A buffer for the bytes of a stream that the cutter has not returned yet.
 
 use bytes::{Bytes, BytesMut};
 

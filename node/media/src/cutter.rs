@@ -10,7 +10,7 @@ use super::{
     ts::Ts,
 };
 
-/// Cuts a stream into pieces and marks them. Concatenated, the pieces equal the input.
+/// Cuts a stream into pieces, and marks each as header, start point or plain data. Concatenated, they equal the input.
 ///
 /// Add input with [`Cutter::push`] and call [`Cutter::next_piece`] until it returns `None`. At the end of the stream,
 /// get the remaining pieces with [`Cutter::finish`]. The cutter buffers only bytes that it cannot classify yet: at most

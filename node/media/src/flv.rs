@@ -1,6 +1,6 @@
 //! FLV. The header consists of the file header, script data and codec settings, up to the first frame.
 //!
-//! Later codec settings are marked as plain data. Marked as a header, they would replace the complete header.
+//! Later codec settings are marked as plain data. If they were marked as a header, they would replace the complete header.
 
 use super::{
     Format, Kind, Step,
@@ -8,7 +8,7 @@ use super::{
 };
 
 const MAGIC: [u8; 4] = *b"FLV\x01";
-/// Maximum size of the file header, in bytes. The only existing version has 9.
+/// Maximum size of the file header, in bytes. In the only existing version of FLV, the header has 9 bytes.
 const HEAD_BYTES_MAX: u32 = 256;
 /// The lengths of a tag's header and of the size field after each tag, in bytes.
 const TAG_HEAD_BYTES: usize = 11;

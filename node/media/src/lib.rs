@@ -106,7 +106,7 @@ trait Format: fmt::Debug + Send + Sync {
 enum Step {
     /// More bytes are needed. If the limit is reached, the rest of the stream is passed through unmarked.
     More,
-    /// The given number of bytes has this kind. Bytes that have not arrived yet are passed on as they come.
+    /// `Take(length, kind)`: the next `length` bytes are of `kind`. Bytes not yet received are passed on as they arrive.
     Take(u64, Kind),
     /// Scanning stops: the rest of the stream is plain data.
     PassThrough,

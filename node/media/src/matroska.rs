@@ -35,7 +35,7 @@ const OTHER_SEGMENT_CHILDREN: [u32; 7] =
 /// Finds clusters whose video begins with a key frame.
 #[derive(Debug, Default)]
 pub(super) struct Matroska {
-    /// The held bytes scanned so far: complete elements only.
+    /// The number of buffered bytes scanned so far. Only complete elements count.
     scanned: usize,
     /// Number of the first track that is video.
     video: Option<u64>,
@@ -43,7 +43,7 @@ pub(super) struct Matroska {
     is_out_of_sync: bool,
 }
 
-/// The evidence from one child element on whether its cluster is a start point.
+/// The result of checking one child element of a cluster, to decide whether the cluster is a start point.
 enum ClusterEvidence {
     Nothing,
     /// The cluster's first video block, and whether it is a key frame.

@@ -12,14 +12,14 @@ use super::{
 
 /// The sample flag that marks a sample as not being a sync sample.
 pub(super) const NON_SYNC: u32 = 0x0001_0000;
-/// The two bits that say whether the sample depends on others, and their value if it does.
+/// The mask of the sample flag `sample_depends_on`, and the flag's value for a sample that depends on others.
 const DEPENDS: u32 = 0x0300_0000;
 const DEPENDS_YES: u32 = 0x0100_0000;
 
 /// Finds the fragments that begin with a sync sample of the video.
 #[derive(Debug, Default)]
 pub(super) struct Mp4 {
-    /// The held bytes scanned so far: complete boxes only.
+    /// The number of buffered bytes scanned so far. Only complete boxes count.
     scanned: usize,
     /// The default sample flags of each video track, by track id.
     video: BTreeMap<u32, u32>,

@@ -20,7 +20,7 @@ const FIRST: u8 = 2;
 pub(super) struct Ogg {
     /// The length of the header pages scanned so far, in bytes.
     scanned: usize,
-    /// The streams that the header names, by serial number.
+    /// The serial number and the codec of each stream in the header.
     streams: Vec<(u32, Codec)>,
 }
 

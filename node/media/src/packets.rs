@@ -4,14 +4,14 @@ use bytes::{Buf, BytesMut};
 
 use super::ts::{PACKET_BYTES, SYNC};
 
-/// Packet sizes in bytes: plain, with the timestamp of camcorders and discs, and with the error correction of DVB.
+/// Packet sizes in bytes: 188 (plain), 192 (with a timestamp, from camcorders and discs), 204 (with DVB error correction).
 const STRIDES: [usize; 3] = [PACKET_BYTES, 192, 204];
 /// Bytes examined to recognise MPEG-TS in a stream that does not begin with a packet.
 pub(super) const PROBE_BYTES: usize = 2048;
 /// The number of consecutive sync bytes that confirms a packet size.
 const SYNC_RUN: usize = 7;
 
-/// The packet size in the first [`PROBE_BYTES`] of a stream, if it is MPEG-TS.
+/// Detects the packet size from the first [`PROBE_BYTES`] of a stream. `None` if the stream is not MPEG-TS.
 pub(super) fn stride(bytes: &[u8]) -> Option<usize> {
     let bytes = &bytes[..bytes.len().min(PROBE_BYTES)];
     // The second condition rejects a plain run of sync bytes: a packet's adaptation field control bits are never both 0.

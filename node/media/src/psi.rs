@@ -52,7 +52,7 @@ pub(super) struct Entry<'a> {
     pub(super) descriptors: &'a [u8],
 }
 
-/// The stream of a program that is searched for start points.
+/// The stream in which start points are searched: a program's first video stream, or else its first audio stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReferenceStream {
     pub(super) pid: u16,
@@ -206,7 +206,7 @@ pub(super) fn left_out_descriptor(names: &[&str]) -> Vec<u8> {
     [&[LEFT_OUT.0, (LEFT_OUT.1.len() + text.len()) as u8], LEFT_OUT.1, &text].concat()
 }
 
-/// The names of the dropped streams that a program map table lists.
+/// Reads the names of dropped streams from the `LEFT_OUT` descriptor of the program map table `pmt`.
 pub(super) fn left_out(pmt: &[u8]) -> impl Iterator<Item = String> {
     let described = u16_at(pmt, 10).and_then(|length| pmt.get(12..12 + usize::from(length & 0x0FFF)));
     let text = described.and_then(|descriptors| descriptor(descriptors, LEFT_OUT.0)?.strip_prefix(LEFT_OUT.1));

@@ -27,8 +27,8 @@ const SEGMENT_SAMPLES_MAX: usize = 16 * 1024;
 const LISTED_MIN: usize = 3;
 /// The playlist keeps old segments in order to begin with a key frame, but only up to this duration, in ticks.
 const LISTED_TICKS_MAX: i64 = 30 * TICKS_PER_S;
-/// Limits on all stored segments, including those recently removed from the playlist. They are reached above about 60
-/// Mbit/s.
+/// Maximum number and total size of the stored segments, including those recently removed from the playlist. Only streams
+/// above about 60 Mbit/s reach a limit.
 const KEPT_MAX: usize = 256;
 const KEPT_BYTES_MAX: usize = 116 * 1024 * 1024;
 
@@ -75,7 +75,7 @@ struct Segment {
     is_start: bool,
     /// For a segment that has left the playlist: the value of `total_ticks` at which it may be deleted.
     expires: i64,
-    /// The MP4 initialization segment, and the number of the first segment that uses it.
+    /// For MP4: (number of the first segment that uses the initialization segment, initialization segment).
     header: Option<(u64, Bytes)>,
     data: Bytes,
 }
@@ -198,7 +198,7 @@ impl Segments {
         self.slide_window();
     }
 
-    /// Removes old segments from the playlist. Each stays available for its own duration plus the playlist's (6.2.2).
+    /// Removes old segments from the playlist. Each stays available for its duration plus that of the playlist (6.2.2).
     fn slide_window(&mut self) {
         // The playlist's minimum length depends on the target duration, so remove no segment until that is fixed.
         let listed: i64 = self.kept.range(self.unlisted..).map(|segment| segment.ticks).sum();

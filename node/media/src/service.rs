@@ -18,7 +18,7 @@ pub enum ServiceError {
     Unknown(Vec<u16>),
 }
 
-/// Filter that passes the packets of one service, and an association table that lists this service alone.
+/// A filter that passes only the packets of one service. It rewrites the program association table to list only that service.
 #[derive(Debug, Default)]
 pub struct Service {
     number: u16,

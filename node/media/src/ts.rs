@@ -34,7 +34,7 @@ pub(super) struct Ts {
     pmt_pid: Option<u16>,
     pmt: Table,
     reference: Option<ReferenceStream>,
-    /// The length of the unfinished header, in bytes. `Some` until its program map table arrives.
+    /// The length of the unfinished header, in bytes. `Some` from the start of a header until its program map table arrives.
     header_bytes: Option<usize>,
     /// Whether the tables have changed since the last header. If so, their next repeat forms a new header.
     is_stale: bool,
@@ -161,7 +161,7 @@ impl Ts {
         if !packet.is_unit_start || self.is_stale {
             return Some(packet.is_unit_start);
         }
-        // The program map may have changed on its own. It is usually in the next packet.
+        // The program map table may have changed although this table has not. The map is usually in the next packet.
         let following = Packet::read(following.get(..PACKET_BYTES)?);
         let map = following.filter(|following| following.is_unit_start && Some(following.pid) == self.pmt_pid);
         let map = map.and_then(|map| Sections::default().push(true, map.payload, PMT));

@@ -125,7 +125,7 @@ pub(super) fn with_head(config: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     Some([&head[..], &pce, data].concat())
 }
 
-/// Copies a PCE (4.4.1.1), aligning its comment to a byte in both streams. Returns its number of channels.
+/// Copies a PCE (4.4.1.1), and returns its number of channels. Its comment field is byte-aligned in both `from` and `to`.
 fn copy_pce(from: &mut Bits<'_>, to: &mut Writer) -> Option<u16> {
     let mut copy = |bits: u32| from.number(bits).inspect(|number| to.put(*number, bits));
     copy(10)?;

@@ -13,7 +13,7 @@ const RATES: [u32; 3] = [48_000, 44_100, 32_000];
 const BIT_RATES: [u32; 19] = [32, 40, 48, 56, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 576, 640];
 /// The number of full-range channels, by audio coding mode.
 const CHANNELS: [u16; 8] = [2, 1, 2, 3, 3, 4, 4, 5];
-/// Audio samples in a block. A frame of AC-3 has six blocks, one of E-AC-3 up to six.
+/// Audio samples in a block. An AC-3 frame has six blocks; an E-AC-3 frame has up to six.
 const BLOCK_SAMPLES: u32 = 256;
 
 /// The length of the frame that begins with `head`, if that is a valid header.

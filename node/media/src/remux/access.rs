@@ -36,8 +36,8 @@ pub(super) struct Splitter {
     /// The number of bytes of `buffer` that have been searched for start codes.
     scanned: usize,
     has_slice: bool,
-    /// The offset of the first NAL unit after the last slice that could begin an access unit. The next slice decides
-    /// whether it does.
+    /// The offset at which the next access unit may begin: the first suitable NAL unit after the last slice. The next
+    /// slice shows whether an access unit really begins there.
     boundary: Option<usize>,
     stamp: Option<Stamp>,
     /// Timestamps not yet assigned to an access unit, with their offsets in `buffer`.

@@ -146,7 +146,7 @@ impl Converter {
             match (&mut self.writer, event) {
                 (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, geometry),
                 (Writer::Ts { writer, route: TsRoute::PassThrough(_), .. }, Event::Streams(streams)) => {
-                    // The follower does not announce the same streams again for a later source, so create the writer now.
+                    // Create the writer now: the follower does not announce identical streams again for a later source.
                     *writer = Some(TsWriter::new(streams));
                 }
                 (Writer::Ts { route: TsRoute::PassThrough(_), .. }, Event::Sample(_)) => {}

@@ -31,7 +31,7 @@ pub struct FlvReader {
     pictures: Option<Pictures>,
     /// The reader of MP3, AC-3 or E-AC-3, with the four-character code of its codec.
     frames: Option<([u8; 4], Frames)>,
-    /// The last picture, held until its duration is known. Until then it has the duration of the previous picture.
+    /// The last picture, buffered until the next one gives its duration. Meanwhile it has the previous picture's duration.
     last_picture: Option<Sample>,
     pub(super) queue: EventQueue,
 }

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use super::{Event, Kind, Sample, Stream, Streams, TICKS_PER_S};
 
-/// Timeouts for the first sample of a missing stream, in ticks of the other stream. A player accepts only one header, so a
-/// late stream is worth waiting for. The timeout is longer for video that the container announces. It is longest for video
-/// that is arriving but has had no key frame yet.
+/// Timeouts for the first sample of a missing stream, in ticks. They are measured by the timestamps of the stream that has
+/// begun. A player accepts only one header, so a late stream is worth waiting for. The timeout is longer for video that the
+/// container announces. It is longest for video that is arriving but has had no key frame yet.
 const STREAM_TIMEOUT: i64 = TICKS_PER_S;
 const ANNOUNCED_VIDEO_TIMEOUT: i64 = 5 * TICKS_PER_S;
 const KEY_FRAME_TIMEOUT: i64 = 15 * TICKS_PER_S;
@@ -111,7 +111,7 @@ impl EventQueue {
         }
     }
 
-    /// Emits the buffered samples. The first one comes from the stream that begins earlier, since it starts the time line.
+    /// Emits the buffered samples. The first sample emitted starts the time line, so it is taken from the earlier stream.
     pub(super) fn flush(&mut self) {
         if self.held.is_empty() {
             return;

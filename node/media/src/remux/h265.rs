@@ -128,7 +128,7 @@ fn skip_to_vui(bits: &mut Bits<'_>, layers_more: usize) -> Option<()> {
     let layers = if bits.bit()? { layers_more + 1 } else { 1 };
     skip_numbers(bits, 3 * layers + 6)?;
     if bits.bit()? && bits.bit()? {
-        // Scaling lists: six of each size, but two of the largest.
+        // Scaling lists: six for each block size, except for the largest size, which has two.
         for (lists, numbers) in [(6, 16), (6, 64), (6, 65), (2, 65)] {
             for _ in 0..lists {
                 let count = if bits.bit()? { numbers } else { 1 };

@@ -31,7 +31,8 @@ pub(super) struct Mp4Reader {
     tracks: Vec<Track>,
     /// The samples of the current fragment whose data has not arrived yet, sorted by offset.
     pending: VecDeque<SampleLocation>,
-    /// The lowest data offset in the fragment, if offsets are absolute. The stream may lack the beginning of the file.
+    /// The lowest data offset in the fragment, if offsets are absolute. Such offsets are rebased to the `mdat` box, because
+    /// the stream may lack the beginning of the file.
     lowest_absolute_offset: Option<u64>,
     /// The current fragment's samples whose data has arrived, and their total size in bytes.
     ready: Vec<SampleLocation>,

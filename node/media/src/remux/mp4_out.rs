@@ -6,7 +6,7 @@ use super::{Codec, Kind, Sample, Stream, Streams, geometry::Geometry, nals, resc
 
 /// The time scale of the video track and of the movie.
 const SCALE: u32 = 90_000;
-/// Gaps and overlaps between audio samples of up to 1/`JOIN_TOLERANCE_DIVISOR` s count as rounding errors and are removed.
+/// A gap or overlap between audio packets is removed as a rounding error if it is at most one second divided by this value.
 const JOIN_TOLERANCE_DIVISOR: u32 = 50;
 /// The sample flags of a sync sample, and of any other sample.
 const SYNC: u32 = 0x0200_0000;

@@ -79,7 +79,7 @@ pub(super) struct Index {
     delays: Runs,
     /// The numbers of the remaining sync samples. `None` if every sample is a sync sample.
     keys: Option<Bytes>,
-    /// The remaining chunk runs, the table of chunk offsets, and the size of one offset.
+    /// The remaining entries of the sample-to-chunk table. `chunks` is (table of chunk offsets, bytes per offset).
     chunk_runs: Bytes,
     chunks: (Bytes, usize),
     /// The numbers of samples and of chunks read so far.

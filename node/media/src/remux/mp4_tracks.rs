@@ -25,7 +25,7 @@ pub(super) struct Track {
     coding: Coding,
     pub(super) timing: Timing,
     pub(super) geometry: Geometry,
-    /// The next sample in the `moov` index, and the cursor after it.
+    /// The next sample in the `moov` index, and the cursor for the samples that follow.
     index: Option<(SampleLocation, Index)>,
 }
 

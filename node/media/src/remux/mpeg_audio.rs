@@ -22,7 +22,7 @@ const BIT_RATES: [[u32; 14]; 5] = [
     [32, 48, 56, 64, 80, 96, 112, 128, 144, 160, 176, 192, 224, 256],
     [8, 16, 24, 32, 40, 48, 56, 64, 80, 96, 112, 128, 144, 160],
 ];
-/// The object types of MP4: for MPEG-1, and for the lower sample rates.
+/// The MP4 object type ids of MPEG-1 audio, and of MPEG-2 audio (the lower sample rates).
 const OBJECT_TYPES: [u8; 2] = [0x6B, 0x69];
 
 struct Header {
@@ -62,7 +62,7 @@ pub(super) fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     Header::read(head).map(|header| header.frame_bytes)
 }
 
-/// Parses a whole frame. Drops a frame that the standard forbids: Chromium would stop both audio and video.
+/// Parses a whole frame. Drops a frame that the standard forbids, because it would make Chromium stop audio and video.
 pub(super) fn frame<'a>(queue: &mut EventQueue, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let header = Header::read(bytes.first_chunk()?)?;
     if !header.is_allowed {

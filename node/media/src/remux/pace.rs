@@ -28,7 +28,7 @@ const FIELD_BYTES_MAX: u64 = 10;
 #[derive(Debug)]
 pub(super) struct Pacer {
     format: Format,
-    /// The last timestamp in the stream, and the ticks elapsed up to it.
+    /// The last timestamp in the stream. `ticks` is the playing time from the beginning up to that timestamp.
     last: Option<i64>,
     ticks: i64,
 }
@@ -40,7 +40,7 @@ enum Format {
         programs: Programs,
         pid: Option<u16>,
     },
-    /// Matroska, with the remaining bytes of the current element and the time unit in nanoseconds.
+    /// Matroska. `left` counts the remaining bytes of the current element; `unit_ns` is the time unit in nanoseconds.
     Matroska {
         held: BytesMut,
         left: u64,

@@ -30,7 +30,7 @@ pub(super) struct Pictures {
     is_announced: bool,
     stage: Stage,
     clock: Clock,
-    /// The first field of a frame, until the second one comes. MP4 has both in one sample.
+    /// The first field of an interlaced frame, buffered until the second field arrives. MP4 stores both in one sample.
     field: Option<(Field, Sample)>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Pictures {
 enum Stage {
     /// No key frame has come since the beginning, or since a gap.
     Waiting,
-    /// Just after the first key frame, with its presentation time. Pictures shown earlier may refer to missing pictures.
+    /// The first key frame has just come; holds its presentation time. Pictures shown before it may refer to missing ones.
     Leading(i64),
     Running,
 }
@@ -148,8 +148,8 @@ impl Pictures {
         }
     }
 
-    /// Drops the incomplete picture but keeps later ones: artefacts until the next key frame are better than a frozen
-    /// picture.
+    /// Drops the incomplete picture but keeps later ones. This causes artefacts until the next key frame, which is better
+    /// than a frozen picture.
     pub(super) fn drop_picture(&mut self) {
         self.splitter.lose();
     }

@@ -1,6 +1,6 @@
 //! Playing a file as a live stream: a sequence of parts, each with its due time.
 //!
-//! MP4 and FLV become fragmented MP4, which holds all codecs of MP4. MPEG-TS and Matroska stay as they are.
+//! MP4 and FLV are remuxed to fragmented MP4, which can carry any codec of an MP4 file. MPEG-TS and Matroska are unchanged.
 
 use std::{
     io::{self, Read, Seek, SeekFrom},
@@ -26,7 +26,7 @@ use super::{
 
 /// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-/// Largest index of an MP4 file, in bytes. A film of three hours has about 10 MiB.
+/// Maximum size of an MP4 file's index (`moov`), in bytes. The index of a three-hour film has about 10 MiB.
 const INDEX_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
 /// The reason why a file cannot be played, or why playback stopped.

@@ -5,7 +5,7 @@ use super::super::{
     ts::Packet,
 };
 
-/// After one program's map has come this many times, assume that all maps were seen. A multiplex may list programs that
+/// Stop waiting for the other programs' maps after one map has arrived this many times. A multiplex may list programs that
 /// it does not carry.
 const MAP_REPEATS_MAX: u8 = 3;
 

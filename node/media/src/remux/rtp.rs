@@ -34,7 +34,7 @@ pub struct RtpPacket<'a> {
     pub time: i64,
     /// The marker bit: whether this packet ends a picture or an audio packet.
     pub ends: bool,
-    /// Whether packets before it are missing.
+    /// Whether packets were lost just before this one.
     pub lost: bool,
     /// The payload.
     pub payload: &'a [u8],

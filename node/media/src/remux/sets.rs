@@ -1,7 +1,6 @@
 //! The parameter sets of a video, kept by kind and id as a decoder keeps them.
 //!
-//! The configuration of a [`Stream`] changes only when a sequence parameter set does, since a new configuration restarts
-//! players.
+//! A new configuration restarts players. So the configuration of a [`Stream`] changes only with a sequence parameter set.
 //! Other changed sets are sent in band: with the picture that needs them, and from then on with every key frame.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +16,7 @@ use super::{
 /// Maximum total size of the parameter sets, in bytes. Sets beyond this limit are ignored.
 const BYTES_MAX: usize = 60_000;
 
-/// The kind of a parameter set, most general first, and its id.
+/// The (kind, id) of a parameter set. The most general kind has the lowest number.
 type Key = (u8, u32);
 
 /// The sets that a decoder of the stream holds.
@@ -30,7 +29,7 @@ pub(super) struct Sets {
     /// Changed sets that no sample has carried yet.
     unsent: BTreeSet<Key>,
     is_sequence_new: bool,
-    /// Whether the sets have differed from those of the configuration.
+    /// Whether any set has changed since the stream's configuration was built.
     has_diverged: bool,
 }
 

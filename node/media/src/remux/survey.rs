@@ -11,7 +11,7 @@ use super::{
 /// The number of bytes inspected.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// A reason why viewers get less than is published.
+/// A reason why viewers cannot play all of a published stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shortfall {
     /// An unfragmented MP4 file. Late viewers cannot join it, and most such files cannot be streamed at all.

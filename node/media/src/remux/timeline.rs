@@ -40,7 +40,7 @@ impl Timeline {
         }
         let shift = self.choose_shift(&sample);
         let (due, last) = (sample.time.saturating_add(shift), self.last_spans[index]);
-        // Overlapping audio packets are placed closer together, so that the audio soon catches up.
+        // An audio packet may start a quarter of its duration after the previous one, so that late audio soon catches up.
         let step = if is_video { 1 } else { i64::from(sample.duration / 4).max(1) };
         let earliest = last.map_or(0, |(begin, _)| begin.saturating_add(step));
         if !is_video && due < earliest && self.shifts[index].is_none() {
@@ -49,7 +49,7 @@ impl Timeline {
         sample.time = due.max(earliest);
         let late = i32::try_from(sample.time.saturating_sub(due)).unwrap_or(i32::MAX);
         sample.delay = sample.delay.saturating_sub(late).max(0);
-        // A picture may last through a long pause. But if the audio has paused too, the clock has jumped.
+        // A picture may have a very long duration. But if no audio covers that time, treat it as a clock jump.
         if is_video
             && let (Some(_), Some((_, sound_end))) = (self.shifts[1], self.last_spans[1])
             && i64::from(sample.duration) > STEP_MAX

@@ -142,7 +142,7 @@ impl TsReader {
         let mut before = std::mem::take(&mut self.streams);
         let mut left_out = 0;
         psi::left_out(section).for_each(|name| self.queue.leave_out(&name));
-        // Of several audio streams, the one that most browsers play is taken.
+        // Among several audio streams, prefer the codec that most browsers play.
         let mut entries: Vec<Entry<'_>> = psi::streams(section).collect();
         entries.sort_by_key(|entry| (psi::is_ac3(entry), matches!(entry.stream_type, 0x03 | 0x04)));
         for entry in entries {
@@ -200,15 +200,15 @@ impl ElementaryStream {
         if bytes[3] & 0xC0 != 0 {
             return queue.leave_out("scrambled packets");
         }
-        // In concatenated files the continuity counter restarts with a PES packet. A PES packet without a length may have
-        // ended without stuffing.
+        // In concatenated files, the continuity counter restarts at the beginning of a PES packet. Allow that if the
+        // previous PES packet has ended, or has no declared length: such a packet may end without stuffing.
         let may_count_anew = packet.is_unit_start && (self.is_at_end || self.missing_bytes.is_none());
         match self.last_packet.replace(*bytes) {
             None if !packet.is_unit_start => {
                 self.last_packet = None;
                 return;
             }
-            Some(last) if last[..4] == bytes[..4] && last.ends_with(packet.payload) => return, // Sent twice.
+            Some(last) if last[..4] == bytes[..4] && last.ends_with(packet.payload) => return, // A duplicate packet.
             // A counter step of 0 is no loss: some muxers never increment the counter.
             Some(last) if bytes[3].wrapping_sub(last[3]) & 0xF > 1 && !may_count_anew => {
                 queue.leave_out("frames with lost packets");

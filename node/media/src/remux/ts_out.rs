@@ -178,7 +178,7 @@ fn write_packets(out: &mut Vec<u8>, pid: u16, counter: &mut u8, mut rest: &[u8],
         let has_adaptation = !adaptation.is_empty() || rest.len() < room;
         if rest.len() < room {
             if adaptation.is_empty() {
-                room -= 1; // Its length.
+                room -= 1; // The length byte of the adaptation field.
                 if rest.len() < room {
                     adaptation.push(0);
                     room -= 1;

@@ -11,7 +11,7 @@ use crate::remux::SAMPLE_BYTES_MAX;
 const STREAMS_MAX: usize = 32;
 /// Maximum total size of incomplete messages, in bytes.
 const HELD_BYTES_MAX: usize = 2 * SAMPLE_BYTES_MAX;
-/// The value of the 24-bit timestamp field which says that an extended timestamp follows.
+/// If the 24-bit timestamp field has this value, an extended timestamp follows.
 const EXTENDED: u32 = 0xFF_FFFF;
 
 /// A whole message.

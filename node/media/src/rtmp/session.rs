@@ -16,8 +16,8 @@ const VERSION: u8 = 3;
 const CHUNK_BYTES: u32 = 4096;
 /// The acknowledgement window, in bytes.
 const WINDOW_BYTES: u32 = 2_500_000;
-/// Maximum size of a command, in bytes. Its parsed values take up to 32 times as much memory, and are parsed before the
-/// stream key is checked.
+/// Maximum size of a command, in bytes. Commands are parsed before the stream key is checked, and the parsed values take up
+/// to 32 times the command's size in memory.
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// The message stream id that is assigned to every encoder.
 const STREAM_ID: u32 = 1;

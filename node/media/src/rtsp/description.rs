@@ -112,7 +112,7 @@ fn attribute<'a>(section: &[&'a str], beginning: &str) -> Option<&'a str> {
     section.iter().find_map(|line| line.strip_prefix("a=")?.strip_prefix(beginning)).map(str::trim)
 }
 
-/// Decodes Base64 with or without padding. Some cameras leave the start code before a parameter set.
+/// Decodes Base64 with or without padding. Strips a leading start code, which some cameras put before a parameter set.
 fn base64(text: &str) -> Bytes {
     let alphabet = || (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(*b"+/");
     let digits: Vec<usize> = text.bytes().filter_map(|letter| alphabet().position(|known| known == letter)).collect();

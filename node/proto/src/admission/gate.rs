@@ -75,7 +75,7 @@ fn network(host: IpAddr) -> [u8; 8] {
         IpAddr::V4(host) => host.to_ipv6_mapped().octets(),
         IpAddr::V6(host) => {
             let mut octets = host.octets();
-            octets.rotate_right(8); // the network is what counts
+            octets.rotate_right(8); // keep the /64 prefix, not the interface id
             octets
         }
     };

@@ -12,7 +12,7 @@ pub const HELLO_BYTES: usize = MAGIC.len() + 8 + 32;
 pub const ANSWER_BYTES: usize = 64;
 /// Length of a proof.
 pub const PROOF_BYTES: usize = 32;
-/// Length of a grant.
+/// Length of a grant: the message that gives the mesh key to an invited node.
 pub const GRANT_BYTES: usize = 33;
 /// Sizes of the salt and of each hint in a [`hinting_nonce`], which has room for [`KEYS_MAX`] hints.
 const SALT_BYTES: usize = 16;
@@ -74,7 +74,7 @@ enum Role {
 
 impl Binding {
     fn proof(&self, secret: &[u8; 32], role: Role, nonces: &Nonces) -> blake3::Hash {
-        // Every part but the last has a fixed length.
+        // The hash input is unambiguous: every part but the last has a fixed length.
         let mut hasher = blake3::Hasher::new_keyed(secret);
         hasher.update(&[role as u8]);
         hasher.update(self.dialer.key_bytes()).update(self.listener.key_bytes());
@@ -103,7 +103,7 @@ pub fn hinting_nonce(mut random: [u8; 32], keyring: &Keyring) -> [u8; 32] {
 
 /// A key hint, which looks random without the secret. It proves nothing, and only selects the key for the listener's proof.
 fn hint(secret: &[u8; 32], salt: &[u8]) -> [u8; HINT_BYTES] {
-    // The input of a proof begins with its role, which is never zero.
+    // The leading zero keeps hints distinct from proofs: a proof's input begins with its role, which is never zero.
     let hash = blake3::Hasher::new_keyed(secret).update(&[0]).update(salt).finalize();
     *hash.as_bytes().first_chunk().expect("a hash is longer")
 }

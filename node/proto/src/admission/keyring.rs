@@ -164,7 +164,7 @@ impl Keyring {
         &self.invites
     }
 
-    /// Stores an invitation, and drops the expired or used-up ones.
+    /// Stores an invitation, and drops the expired ones.
     ///
     /// # Errors
     /// [`KeyringError::TooManyInvites`].

@@ -14,11 +14,11 @@ use super::{
 
 /// Delay of the first question. By then the hosts that heard this node's announcement have had time to connect.
 const FIRST_DELAY_MS: RangeInclusive<u64> = 520..=620;
-/// First and longest pause between two questions of a search; the pause doubles (RFC 6762, 5.2).
+/// Intervals between the queries of a search, as (first, longest). The interval doubles each time (RFC 6762, 5.2).
 const QUERY_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Ages at which a record is refreshed, in percent of its TTL. Jitter adds up to 2 points (RFC 6762, 5.2).
 const REFRESH_PERCENT: [u32; 2] = [80, 90];
-/// A query also replaces the refreshes that would be due within this percentage of the TTL.
+/// A query also counts as the refresh of each record whose refresh is due within this percentage of its TTL.
 const EARLY_PERCENT: u32 = 5;
 /// Minimum time from a query to the next refresh. It applies even if other hosts choose very short TTLs.
 const REFRESH_GAP: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ const TTL_MAX: Duration = Duration::from_secs(4500);
 pub(super) const INSTANCES_MAX: usize = 1024;
 /// Maximum number of packets for one query; about 25 known answers fit into each.
 const QUESTION_PACKETS_MAX: usize = 16;
-/// Bytes of a query before its known answers, and bytes of a known answer excluding its instance name.
+/// Sizes in bytes: a query without its known answers, and one known answer without its instance name.
 const QUERY_BYTES: usize = 33;
 const KNOWN_ANSWER_BYTES: usize = 12;
 
@@ -57,7 +57,7 @@ pub(super) struct Browser {
     /// Time at which any host last queried the service.
     last_question: Option<Instant>,
     /// This host's refresh jitter, from 0 to 1; 1 delays a refresh by 2 % of the TTL. All records share one random value.
-    /// With a value per record, each host on a large network would get almost zero for some record.
+    /// On a large network, separate values would give every host some record with almost no jitter.
     refresh_jitter: f64,
     rng: fastrand::Rng,
 }

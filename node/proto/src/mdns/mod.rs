@@ -32,14 +32,14 @@ const SERVICE: &str = "_p2p._udp.local";
 /// TTL of this node's records on a network with few instances, in seconds. Records are refreshed at 80 % of their TTL. So
 /// after two networks are joined, their nodes find each other within this time.
 const TTL_FEW_S: u32 = 60;
-/// TTL among [`CROWD_INSTANCES`] instances or more, in seconds: the value of RFC 6762, 10.
+/// TTL of this node's records on a network with at least [`CROWD_INSTANCES`] instances, in seconds (RFC 6762, 10).
 const TTL_CROWD_S: u32 = 120;
 const CROWD_INSTANCES: usize = 16;
 
 /// The contents of this node's records. List the best entries first: those that do not fit one packet are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Offer {
-    /// The strings of the TXT record. Without any, nothing is offered.
+    /// The strings of the TXT record. If there are none, this node publishes no records.
     pub texts: Vec<String>,
     /// The port of the SRV record.
     pub port: u16,
@@ -58,7 +58,7 @@ pub enum Output {
     Found {
         /// The instance's name.
         instance: Name,
-        /// The strings of its TXT records.
+        /// The strings of the instance's TXT records.
         texts: Vec<String>,
         /// The lifetime of the strings; zero if the instance says goodbye.
         ttl: Duration,

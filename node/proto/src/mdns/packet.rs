@@ -34,7 +34,7 @@ const FLAG_TRUNCATED: u16 = 0x0200;
 /// The mask of the opcode and response code. Messages with either set must be ignored (RFC 6762, 18.3 and 18.11).
 const OPCODE_AND_RCODE: u16 = 0x780f;
 
-/// A domain name in lower case: each label after its length, without the final zero.
+/// A domain name in lower case, stored as length-prefixed labels without the terminating zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(Vec<u8>);
 
@@ -210,7 +210,7 @@ impl<'a> Reader<'a> {
             let (name, [kind, class, ttl_high, ttl_low, length]) = (self.name()?, self.words()?);
             let at = self.at;
             self.take(usize::from(length))?;
-            // One record that cannot be read does not spoil the others.
+            // Skip a record that cannot be parsed, and keep the others.
             let data = Reader { bytes: &self.bytes[..self.at], at }.data(kind);
             if let Some(data) = data.filter(|_| class & !CLASS_FLAG == CLASS_INTERNET) {
                 let ttl_s = u32::from(ttl_high) << 16 | u32::from(ttl_low);

@@ -1,4 +1,4 @@
-//! Answers questions about this node's records, announces them and withdraws them.
+//! Announces and withdraws this node's records, and answers queries for them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,7 +14,7 @@ use super::{
 
 /// The name under which browsers list all service types (RFC 6763, 9).
 const ALL_SERVICES: &str = "_services._dns-sd._udp.local";
-/// Delay of an answer that other hosts may give too (RFC 6762, 6).
+/// Delay of an answer with a shared record, for which other hosts may also respond (RFC 6762, 6).
 const SHARED_DELAY_MS: RangeInclusive<u64> = 20..=120;
 /// Delay of an answer while more known answers are on their way (RFC 6762, 7.2).
 const TRUNCATED_DELAY_MS: RangeInclusive<u64> = 400..=500;
@@ -34,7 +34,7 @@ const IPS_MAX: usize = 4;
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     at: Instant,
-    /// The sender of the query, if there was only one. Its further known answers may still suppress this answer.
+    /// The host that sent the query, if only one host did. Its next packets of known answers may still suppress this answer.
     sole_asker: Option<IpAddr>,
 }
 
@@ -47,10 +47,10 @@ pub(super) struct Responder {
     records: Vec<Record>,
     /// The pending answers, by index into `records`.
     pending: BTreeMap<usize, Pending>,
-    /// Time of the next announcement, and the number that are left.
+    /// Time of the next announcement, and the number of announcements left.
     announce: Option<(Instant, u8)>,
     last_multicast: Option<Instant>,
-    /// Start of the current second, and the unicast responses in it.
+    /// Start of the current one-second rate limit window, and the number of unicast responses sent in it.
     unicasts: Option<(Instant, u32)>,
     rng: fastrand::Rng,
 }
@@ -134,7 +134,7 @@ impl Responder {
             self.pending.retain(|index, pending| !(known.contains(index) && pending.sole_asker == Some(from.ip())));
             return;
         }
-        // RFC 6762, 5.4: records that have not been multicast for a quarter of their TTL are multicast even so.
+        // RFC 6762, 5.4: ignore a request for unicast if the records have not been multicast for a quarter of their TTL.
         let fresh = Duration::from_secs(u64::from(self.ttl_s / 4));
         let may_unicast = !query.is_truncated && self.last_multicast.is_some_and(|at| now < at + fresh);
         let (shared_delay, truncated_delay) =

@@ -8,7 +8,7 @@ pub(super) struct SendCredit {
     taken: u64,
     /// The total bytes that may be sent over the stream's life.
     limit: u64,
-    /// The maximum window. A correct receiver never grants more than this beyond the bytes sent.
+    /// The maximum window. A correct receiver never grants a limit that exceeds the bytes sent by more than this.
     window_max: u64,
 }
 
@@ -106,7 +106,7 @@ impl ReceiveWindow {
         self.wanted = None;
     }
 
-    /// Whether to send a grant: half the window was read since the last one, or a blocked sender could continue.
+    /// Whether to send a grant: half the window was read since the last grant, or a grant would unblock the sender.
     pub(super) fn grant_due(&self) -> bool {
         let next = self.read + self.window;
         let frees = self.wanted.is_some_and(|wanted| wanted > self.limit && wanted <= next);

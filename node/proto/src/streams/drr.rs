@@ -19,7 +19,7 @@ struct Turn<K> {
     key: K,
     quantum: usize,
     deficit: usize,
-    /// The quantum of this turn was added already.
+    /// Whether this turn's quantum has been added to `deficit`.
     begun: bool,
 }
 

@@ -42,13 +42,13 @@ impl Channel {
 pub enum Frame {
     /// A piece of a message.
     Data {
-        /// The direction.
+        /// The sender's channel, which identifies the stream and its direction.
         channel: Channel,
         /// The low bits of the message's number.
         seq: u32,
-        /// Whether it is the message's first piece.
+        /// Whether this is the message's first piece.
         first: bool,
-        /// Whether it is the message's last piece.
+        /// Whether this is the message's last piece.
         last: bool,
         /// The length of the payload that follows the frame, at most [`CHUNK_BYTES_MAX`]. The caller removes it from
         /// the buffer.
@@ -56,13 +56,13 @@ pub enum Frame {
     },
     /// Opens one direction of a stream.
     Open {
-        /// The direction.
+        /// The sender's channel, which identifies the stream and its direction.
         channel: Channel,
         /// The stream.
         id: StreamId,
-        /// Whether it is reliable.
+        /// Whether this direction is reliable rather than fire-and-forget.
         reliable: bool,
-        /// The window that its sender asks for.
+        /// The initial window that the sender requests, in on-wire bytes.
         window: u32,
         /// The limit up to which the window may grow.
         window_max: u32,
@@ -71,17 +71,17 @@ pub enum Frame {
     Grant {
         /// The direction that receives the credit.
         channel: Channel,
-        /// The absolute number of bytes.
+        /// The new limit, in bytes since the stream was opened.
         limit: u64,
     },
     /// The sender has used all its credit, and wants to reach this offset.
     Blocked {
-        /// The direction.
+        /// The sender's channel, which identifies the stream and its direction.
         channel: Channel,
-        /// The absolute number of bytes.
+        /// The offset that the sender wants to reach, in bytes since the stream was opened.
         wanted: u64,
     },
-    /// The sender of this frame ends the stream, both directions.
+    /// Closes both directions of a stream.
     Close {
         /// The stream.
         id: StreamId,

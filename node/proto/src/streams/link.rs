@@ -102,9 +102,9 @@ pub struct Link {
     pub(super) slots: Vec<Slot>,
     /// The free indices, in the order in which they were freed.
     free: VecDeque<u16>,
-    /// The current generation of each stream id that the other end may refer to.
+    /// The current key for each stream id that the other end may refer to.
     pub(super) ids: BTreeMap<StreamId, Key>,
-    /// The other end's channels, by their index.
+    /// The other end's channels, each with the key of its local stream. Indexed by the channel's index.
     pub(super) inbound: Vec<Option<(Channel, Key)>>,
     pub(super) control: VecDeque<Control>,
     /// The scheduler of the streams that have data to send.
@@ -160,7 +160,7 @@ impl Link {
             return Err(OpenError::NotConnected);
         }
         let config = config.clamped();
-        // Prefer a stream with this id that the other end opened and closed before it was accepted here.
+        // The other end may have opened and closed this id before it was accepted here. If so, use that stream.
         let ended = || self.incoming.iter().find(|key| self.get(**key).is_some_and(|stream| stream.id == id));
         let Some(key) = self.ids.get(&id).or_else(ended).copied() else {
             let key = self.insert(now, id, config).ok_or(OpenError::TooMany)?;
@@ -345,7 +345,7 @@ impl Link {
         true
     }
 
-    /// Whether the idle writer must be woken. Clears the flag.
+    /// Whether the writer is idle and must be woken because frames are pending. If so, marks the writer as busy.
     pub fn take_wake(&mut self) -> bool {
         let work = !self.control.is_empty() || !self.ready.is_empty();
         work && std::mem::replace(&mut self.writer_idle, false)

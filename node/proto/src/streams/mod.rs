@@ -134,7 +134,7 @@ pub enum TrySendError {
     /// The message would not fit the stream's greatest window.
     #[error("message of {bytes} bytes on the wire is over the stream's greatest window of {limit}")]
     TooLarge {
-        /// The message with its frame headers.
+        /// The message's size in bytes, including frame headers.
         bytes: u64,
         /// The bound, [`StreamConfig::window_max`].
         limit: u64,

@@ -18,7 +18,7 @@ const BLOCK_BYTES: usize = 16 * 1024;
 pub(super) struct Stream {
     pub(super) id: StreamId,
     pub(super) state: State,
-    /// A handle was given to the application.
+    /// Whether the application has opened or accepted the stream, and so has a handle.
     pub(super) accepted: bool,
     /// A reader waits for a message.
     pub(super) reader_waits: bool,
@@ -109,7 +109,7 @@ pub(super) struct Tx {
     seq: u64,
     /// Whether the stream is in the scheduler.
     pub(super) scheduled: bool,
-    /// The offset that the last blocked message needs, until the next grant.
+    /// The credit limit that the last blocked message needs. Cleared by the next grant.
     wanted: Option<u64>,
     /// The value of `wanted` last sent in a `Blocked` frame. Reset when a message is enqueued.
     wanted_sent: Option<u64>,
@@ -187,8 +187,8 @@ impl Tx {
         Some((Frame::Data { channel, seq, first, last, length: payload.len() }, payload))
     }
 
-    /// Returns whether to queue a `Blocked` frame now, and if so marks it as queued. It is sent once, after all earlier
-    /// messages.
+    /// Returns whether to queue a `Blocked` frame now, and if so marks the frame as queued. The frame is sent once, after
+    /// all earlier messages.
     pub(super) fn mark_blocked_queued(&mut self) -> bool {
         let news = self.wanted.is_some() && self.wanted != self.wanted_sent;
         let starts = news && self.queue.is_empty() && !self.blocked_queued;
@@ -219,7 +219,7 @@ pub(super) struct Rx {
     reliability: Reliability,
     pub(super) window: ReceiveWindow,
     queue: VecDeque<Message>,
-    /// The received part of a message, in the current block.
+    /// The bytes received so far of an incomplete message.
     partial: BytesMut,
     /// The sequence number of the partly received message.
     partial_seq: Option<u64>,

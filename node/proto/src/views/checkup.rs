@@ -10,9 +10,9 @@ use super::{View, peers::PeerName};
 pub struct Ping {
     /// The peer that answered.
     pub peer: PeerName,
-    /// Milliseconds until there was a link; missing if there was one already.
+    /// Time taken to connect to the peer, in milliseconds. Missing if a link existed already.
     pub connect_ms: Option<f64>,
-    /// Milliseconds from the question to the answer, both nodes' loops included.
+    /// Round-trip time in milliseconds, including the time spent in the main loops of both nodes.
     pub rtt_ms: f64,
     /// How far the peer's clock is ahead of this machine's, in milliseconds, give or take half the round trip.
     pub clock_ahead_ms: f64,
@@ -83,7 +83,7 @@ pub struct Finding {
     pub check: String,
     /// The severity.
     pub level: Level,
-    /// The observation.
+    /// A description of what the check observed.
     pub seen: String,
     /// The suggested remedy, if any.
     pub next: Option<String>,

@@ -11,14 +11,14 @@ use super::View;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CapacityRequest {
-    /// Slots to offer over all tracks; 0 never relays.
+    /// The number of slots to offer over all tracks. A slot is room to feed one peer. With 0, the node never relays.
     pub capacity: u16,
 }
 
 /// The answer to `PUT /v1/capacity`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
-    /// Slots offered over all tracks, as long as the node runs.
+    /// The number of slots offered over all tracks. The value applies until the node stops.
     pub capacity: u16,
     /// Slots still free.
     pub slots_free: u16,
@@ -63,7 +63,7 @@ pub struct TellRequest {
 /// The answer to `POST /v1/events`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Told {
-    /// Names the event in the whole mesh.
+    /// The event's id, which is unique in the mesh.
     pub id: String,
 }
 
@@ -118,7 +118,7 @@ impl View for Log {
 pub struct Config {
     /// The configuration file that was read, if there is one.
     pub file: Option<String>,
-    /// Every setting, by key.
+    /// All settings, each with its key.
     pub settings: Vec<Setting>,
 }
 
@@ -135,7 +135,7 @@ pub struct Setting {
     pub values: Vec<String>,
     /// The source of the values: `flag`, `environment`, `file` or `default`.
     pub origin: String,
-    /// Whether a changed file takes effect while the node runs, on SIGHUP.
+    /// Whether a running node reloads this setting from the configuration file on SIGHUP.
     pub live: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The receivers of a publication, and how much each has got.
+//! The receivers of a publication, and how much each has received.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ impl Delivery {
     }
 }
 
-/// A node with a subscriber. If it has several, the one that is furthest behind counts.
+/// A node with a subscriber. A node with several subscribers reports the one that is furthest behind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Receiver {
@@ -33,7 +33,7 @@ pub struct Receiver {
     pub label: Option<String>,
     /// The outcome.
     pub state: ReceiverState,
-    /// Objects that the node has confirmed, from the first on and without a hole.
+    /// The number of consecutive objects that the node has confirmed, counted from the first object.
     pub objects: u64,
 }
 
@@ -42,17 +42,17 @@ pub struct Receiver {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ReceiverState {
-    /// Its subscribers have consumed every object.
+    /// The node's subscribers have consumed every object.
     Complete,
-    /// A subscriber came late, missed objects, failed or ended early.
+    /// A subscriber joined late, missed objects, failed or ended early.
     Incomplete,
     /// A subscriber is not done, and makes no progress.
     Stalled,
-    /// The node counts as alive, and does not answer.
+    /// The node is considered alive, but does not respond.
     Silent,
     /// The node is dead, or has left the mesh.
     Gone,
-    /// The node runs version 0.1.0, which gives no receipts.
+    /// The node runs version 0.1.0, which cannot confirm delivery.
     Unconfirmed,
 }
 
@@ -78,7 +78,7 @@ impl fmt::Display for ReceiverState {
     }
 }
 
-/// The answer to a finished publication.
+/// The response to a publish request, sent when the publication has finished.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Published")]
 #[non_exhaustive]

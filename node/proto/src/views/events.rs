@@ -8,7 +8,7 @@ use super::View;
 /// One event of `GET /v1/events`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventView {
-    /// Position in this node's sequence of events, +1 each.
+    /// The event's sequence number on this node. It increases by 1 with each event.
     pub seq: u64,
     /// Milliseconds since the node started.
     pub at_ms: u64,
@@ -37,17 +37,17 @@ pub enum Event {
         /// The peer.
         peer_id: String,
     },
-    /// A suspected peer is there after all.
+    /// A peer that was suspected of being gone has shown that it is alive.
     PeerRefuted {
         /// The peer.
         peer_id: String,
     },
-    /// A peer is gone without a goodbye.
+    /// A peer is gone, and did not announce that it was leaving.
     PeerLost {
         /// The peer.
         peer_id: String,
     },
-    /// A peer said goodbye.
+    /// A peer announced that it is leaving the mesh.
     PeerLeft {
         /// The peer.
         peer_id: String,
@@ -56,7 +56,8 @@ pub enum Event {
     Misbehaved {
         /// The peer.
         peer_id: String,
-        /// The violation: `forged_op` (an op that its author did not sign) or `op_flood` (far more ops than its share).
+        /// The violation: `forged_op` (a gossip message that its author did not sign) or `op_flood` (the peer sent far
+        /// more gossip messages than its share).
         reason: String,
     },
     /// A link to a peer is up.
@@ -68,24 +69,24 @@ pub enum Event {
     LinkDown {
         /// The peer.
         peer_id: String,
-        /// Why.
+        /// The reason why the link went down.
         reason: String,
     },
-    /// This node has a parent (again) on a track.
+    /// This node has attached to its first parent on a track, or to a new one.
     ParentChanged {
         /// The track.
         track: String,
         /// The former parent, if there was one.
         from: Option<String>,
-        /// The parent.
+        /// The new parent.
         to: String,
         /// Distance from the origin.
         depth: u8,
-        /// Why: `joined`, `parent_lost`, `parent_silent`, `moved_up`, `shed`, …
+        /// The reason for the change: `joined`, `parent_lost`, `parent_silent`, `moved_up`, `shed`, …
         reason: String,
-        /// Candidates asked.
+        /// The number of candidate parents that were asked.
         tries: u32,
-        /// Milliseconds from the decision to the open stream.
+        /// Milliseconds from the decision to look for a parent until the stream from the new parent was open.
         took_ms: f64,
     },
     /// This node has lost its parent on a track, and looks for another.
@@ -94,7 +95,7 @@ pub enum Event {
         track: String,
         /// The former parent.
         peer_id: String,
-        /// Why.
+        /// The reason why the parent was lost.
         reason: String,
     },
     /// A peer forwarded or promised objects that the origin has not signed. It is avoided as a parent for ten minutes.
@@ -104,7 +105,7 @@ pub enum Event {
         /// The peer.
         peer_id: String,
     },
-    /// The stream goes on after the parent was lost.
+    /// Objects arrive again after the parent was lost.
     Repaired {
         /// The track.
         track: String,
@@ -119,10 +120,10 @@ pub enum Event {
     Stuck {
         /// The track.
         track: String,
-        /// Why no parent was found; it goes on trying.
+        /// The reason why no parent was found. The node keeps trying.
         reason: String,
     },
-    /// A child was told to go elsewhere.
+    /// A child was asked to find another parent.
     ChildShed {
         /// The track.
         track: String,
@@ -138,7 +139,7 @@ pub enum Event {
     UplinkFull {
         /// The uplink's capacity, in bytes per second.
         bytes_per_s: u64,
-        /// How many were sent away.
+        /// The number of children that were redirected.
         moved: usize,
     },
     /// A child's link is too slow for the track. The child relays to nobody for a minute.
@@ -152,7 +153,7 @@ pub enum Event {
     TooMuch {
         /// The track.
         track: String,
-        /// Bytes a second that are published.
+        /// The publishing rate, in bytes per second.
         bytes_per_s: u64,
         /// The rate that would reach every subscriber, in bytes per second.
         fits_bytes_per_s: u64,
@@ -170,19 +171,19 @@ pub enum Event {
         track: String,
         /// The child.
         peer_id: String,
-        /// Why.
+        /// The reason why the child is gone.
         reason: String,
     },
-    /// The track is published by somebody (else), or anew.
+    /// A publication of the track has begun: the first one, one by another origin, or a restart.
     OriginChanged {
         /// The track.
         track: String,
         /// The origin.
         origin: String,
-        /// Its publishing epoch.
+        /// The epoch: the number of this publication of the track.
         epoch: u64,
     },
-    /// Objects are missing: no ring in reach holds them any more.
+    /// Objects are missing: no reachable node still holds them.
     Gap {
         /// The track.
         track: String,
@@ -195,24 +196,24 @@ pub enum Event {
     BootstrapFailed {
         /// The address.
         address: String,
-        /// Why.
+        /// The reason for the failure.
         reason: String,
     },
-    /// A job of the library has begun, gone on or ended.
+    /// A library job has started, made progress or ended.
     LibraryJob {
         /// The job.
         id: u64,
-        /// As in the job's view.
+        /// The kind of job, as in `banyan.job/v1`.
         kind: String,
-        /// The title's name.
+        /// The name of the job's package.
         name: String,
-        /// As in the job's view.
+        /// The job's state, as in `banyan.job/v1`.
         state: String,
-        /// As in the job's view.
+        /// The job's current phase, as in `banyan.job/v1`.
         phase: String,
         /// Bytes done.
         bytes: u64,
-        /// Bytes in all; 0 while unknown.
+        /// The job's total size in bytes; 0 while unknown.
         bytes_total: u64,
     },
     /// The packages offered by this node or by a peer have changed.
@@ -222,7 +223,7 @@ pub enum Event {
     },
     /// A user event that was broadcast to the mesh. A node reports each one only once.
     User {
-        /// Names the event in the whole mesh.
+        /// The event's id, which is unique in the mesh.
         id: String,
         /// The sender.
         from: String,
@@ -231,10 +232,10 @@ pub enum Event {
         /// The event's payload.
         payload: String,
     },
-    /// Events are missing here: the reader was too slow or asked for some that are not kept any more, or user events were sent
-    /// while this node was away.
+    /// Events are missing at this position. The reader was too slow, the requested events have been evicted, or user events
+    /// were sent while this node was disconnected.
     Missed {
-        /// How many; at most, where the reader asked for a time.
+        /// The number of missing events. It is an upper bound if the reader requested the events since a given time.
         events: u64,
     },
 }

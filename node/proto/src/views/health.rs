@@ -12,7 +12,7 @@ pub struct Health {
     pub turn_ms: f64,
     /// Whether others can dial the node.
     pub listening: bool,
-    /// Other live peers known.
+    /// The number of live peers that this node knows.
     pub peers: usize,
 }
 

@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 
-/// `GET /v1/keys`, and the answer to every change.
+/// `GET /v1/keys`, and the response to every request that changes the keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeysView {
     /// The mesh.
     pub mesh: String,
-    /// The keys that are accepted, the one in use first; none: the mesh is open.
+    /// The accepted keys, with the key in use first. Empty if the mesh is open (needs no key).
     pub keys: Vec<KeyView>,
-    /// The file that they are kept in; missing if they last as long as the node.
+    /// The file that stores the keys. Missing if the keys are kept only in memory.
     pub kept_in: Option<String>,
     /// Invitations that can still be used.
     pub invitations: usize,
-    /// Connections refused since the start: of another mesh, or without a key.
+    /// Connections refused since the node started, because the peer was in another mesh or had no valid key.
     pub refused: u64,
     /// Connections dropped without a handshake since the start, because their host had failed too often.
     pub ignored: u64,
@@ -29,9 +29,9 @@ impl View for KeysView {
 /// One key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyView {
-    /// Its fingerprint, eight hexadecimal digits.
+    /// The key's fingerprint: eight hexadecimal digits.
     pub key: String,
-    /// Whether it is the one in use.
+    /// Whether this is the key in use. The other keys are only accepted.
     pub in_use: bool,
 }
 

@@ -12,7 +12,7 @@ use super::View;
 pub struct LibraryView {
     /// The folders that this node shares.
     pub roots: Vec<RootView>,
-    /// The titles, sorted by name.
+    /// The titles, sorted by name. A title groups all versions of a package.
     pub titles: Vec<TitleView>,
 }
 
@@ -25,7 +25,7 @@ impl View for LibraryView {
 pub struct RootView {
     /// The folder's path.
     pub path: String,
-    /// Packages in it that are complete.
+    /// The number of complete packages in the folder.
     pub packages: usize,
     /// Whether a scan is running.
     pub scanning: bool,
@@ -34,19 +34,19 @@ pub struct RootView {
     pub read_only: Option<String>,
     /// Problems with the folder or its packages.
     pub problems: Vec<String>,
-    /// Folders in it that are not shared, since they have no sentinel.
+    /// Sub-folders that are not shared, because they lack the sentinel file (by default `version.ini`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unshared: Vec<String>,
 }
 
-/// A title, listed once however many peers have it.
+/// A title: all versions of the package with one name. It is listed once, however many peers have it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TitleView {
-    /// Its name.
+    /// The title's name.
     pub name: String,
-    /// Other peers that have any version of it.
+    /// The number of other peers that have any version of the title.
     pub peers: usize,
-    /// Its versions, the newest first.
+    /// The title's versions, newest first.
     pub versions: Vec<VersionView>,
 }
 
@@ -57,20 +57,20 @@ impl View for TitleView {
 /// One version of a title.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionView {
-    /// The version from the package's sentinel.
+    /// The version from the package's sentinel file (by default `version.ini`).
     pub version: String,
     /// The package's id: 64 hexadecimal digits.
     pub package: String,
-    /// Size.
+    /// The package's size, in bytes.
     pub bytes: u64,
-    /// Files.
+    /// The number of files in the package.
     pub files: u32,
-    /// Other peers that have all of it.
+    /// Other peers that have the whole package.
     pub peers: Vec<String>,
-    /// Other peers that have a part of it.
+    /// Other peers that have a part of the package.
     pub partial: Vec<String>,
-    /// The state here: `fetching`, `complete`, `installed`, or `damaged` if its files differ from those that were
-    /// fetched; missing if it is not here.
+    /// The package's state on this node: `fetching`, `complete`, `installed` or `damaged` (its files differ from those
+    /// that were fetched). Missing if this node does not have the package.
     pub here: Option<String>,
 }
 
@@ -104,38 +104,38 @@ impl View for JobsView {
     const SCHEMA: &'static str = "banyan.jobs/v1";
 }
 
-/// `GET /v1/library/jobs/{id}`, and the answer to every request that starts one.
+/// `GET /v1/library/jobs/{id}`, and the response to every request that starts a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobView {
-    /// Its number on this node.
+    /// The job's id on this node.
     pub id: u64,
     /// `get`, `install`, `update`, `uninstall`, `remove`, `verify` or `push`.
     pub kind: String,
     /// The title's name.
     pub name: String,
-    /// The version from the package's sentinel.
+    /// The version from the package's sentinel file (by default `version.ini`).
     pub version: Option<String>,
     /// The package's id.
     pub package: Option<String>,
     /// `running`, `waiting` (for a source, or for room on the disk), `done`, `failed` or `cancelled`.
     pub state: String,
     /// The current phase: `manifest`, `fetching`, `committing`, `unpacking`, `removing`, `checking`, `pushing`, or
-    /// `holding` (a pushed package waits until other targets have it too).
+    /// `holding` (a pushed package waits until other targets have also received it).
     pub phase: String,
-    /// Bytes done, those before a resumption included.
+    /// Bytes done. For a resumed job, this includes the bytes done earlier.
     pub bytes: u64,
-    /// Bytes in all; 0 while unknown.
+    /// The job's total size in bytes; 0 while unknown.
     pub bytes_total: u64,
-    /// Bytes that came twice.
+    /// Bytes that were received twice.
     #[serde(default)]
     pub duplicate_bytes: u64,
     /// Bytes per second at present.
     pub rate: f64,
-    /// Seconds to go at this rate.
+    /// Estimated time remaining at the current rate, in seconds.
     pub eta_s: Option<f64>,
-    /// Seconds since it began, or for which it ran.
+    /// The job's running time in seconds: so far, or in total if the job has ended.
     pub took_s: f64,
-    /// Why it failed.
+    /// The error, if the job failed.
     pub error: Option<super::ErrorView>,
     /// A sentence on the outcome, if anything was replaced, kept or left undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -151,7 +151,7 @@ impl View for JobView {
 /// A peer that a job fetches from or pushes to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SourceView {
-    /// Its id.
+    /// The peer's id.
     pub peer_id: String,
     /// The peer's display name.
     pub label: Option<String>,
@@ -159,9 +159,9 @@ pub struct SourceView {
     pub bytes: u64,
     /// Bytes per second at present.
     pub rate: f64,
-    /// `idle`, `sending`, `stalled`, `busy`, `lost`, or `quarantined: ` and why. Of a push: `asked`,
-    /// `fetching`, `ready`, `done`, `lost`, or `refused: `, `failed: ` and why. Of `banyan send` also `done: ` and
-    /// the folder.
+    /// The state of a source: `idle`, `sending`, `stalled`, `busy`, `lost` or `quarantined: REASON`.
+    /// The state of a push target: `asked`, `fetching`, `ready`, `done`, `lost`, `refused: REASON` or `failed: REASON`.
+    /// A target of `banyan send` may also have the state `done: FOLDER`.
     pub state: String,
 }
 
@@ -172,7 +172,7 @@ pub struct ExplainView {
     pub id: u64,
     /// `disk`, `window`, `no_source`, `peers_busy`, `peers_slow`, `paused` or `done`.
     pub why: String,
-    /// The same in a sentence.
+    /// The reason in `why`, as a sentence.
     pub text: String,
     /// The suggested remedy, if any.
     pub hint: Option<String>,
@@ -186,15 +186,15 @@ impl View for ExplainView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartRequest {
-    /// `NAME`, `NAME@VERSION`, or the first eight or more digits of a package's id; for `update` a name.
+    /// `NAME`, `NAME@VERSION`, or the first eight or more digits of a package's id. `update` takes only a name.
     pub package: String,
     /// For `get`: whether to install the package, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub install: Option<bool>,
-    /// For `push`: `all`, `label=GLOB`, or the id of a peer; all if missing.
+    /// For `push`: the targets, as `all`, `label=GLOB` or a peer id. The default is `all`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// For `push`: install the package on the targets, but only once this percentage of them has all of it.
+    /// For `push`: install the package on the targets once this percentage of them has the whole package.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activate_when: Option<u8>,
 }
@@ -203,7 +203,7 @@ pub struct StartRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ShareRequest {
-    /// The folder, from `/` on.
+    /// The folder's absolute path.
     pub path: PathBuf,
     /// Whether to create the folder if it is missing.
     #[serde(default)]
@@ -214,6 +214,6 @@ pub struct ShareRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RootRequest {
-    /// The folder, from `/` on.
+    /// The folder's absolute path.
     pub path: PathBuf,
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 
-/// The last lines of the log, the oldest first; empty if the program that runs the node logs by itself.
+/// The last lines of the log, oldest first. Empty if the node is embedded in a program that does its own logging.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogLines {
     /// The lines, without colour codes.

@@ -64,7 +64,7 @@ pub struct Status {
     /// The node's tags.
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
-    /// The mesh it belongs to.
+    /// The name of the node's mesh.
     pub mesh: String,
     /// Version of the program.
     pub version: String,
@@ -76,11 +76,11 @@ pub struct Status {
     pub capacity: u16,
     /// Slots still free.
     pub slots_free: u16,
-    /// Whether it relays tracks that it does not follow: `never`, `when-asked` or `always`.
+    /// Whether the node relays tracks that it does not subscribe to: `never`, `when-asked` or `always`.
     pub relay: String,
-    /// Peers linked directly.
+    /// The number of peers to which this node has a link.
     pub links: usize,
-    /// Other live peers known.
+    /// The number of live peers that this node knows.
     pub peers: usize,
     /// Names of the tracks that this node publishes, subscribes to or relays.
     pub tracks: Vec<String>,
@@ -98,7 +98,7 @@ impl View for Status {
 /// `GET /v1/peers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Peers {
-    /// Every known peer but oneself, in the order of their ids.
+    /// All known peers except this node, sorted by id.
     pub peers: Vec<Peer>,
     /// Live peers that this node cannot connect to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -109,10 +109,10 @@ impl View for Peers {
     const SCHEMA: &'static str = "banyan.peers/v1";
 }
 
-/// A peer that is heard on the local network, or seen by others, and cannot be dialled from here.
+/// A peer that this node cannot dial, although it announces itself on the local network or other nodes see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unreachable {
-    /// Its id.
+    /// The peer's id.
     pub peer_id: String,
     /// The peer's display name, if its row is known.
     pub label: Option<String>,
@@ -127,7 +127,7 @@ pub struct Unreachable {
 /// One known peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Peer {
-    /// Its id.
+    /// The peer's id.
     pub peer_id: String,
     /// The peer's display name.
     pub label: Option<String>,
@@ -136,13 +136,13 @@ pub struct Peer {
     pub tags: BTreeMap<String, String>,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
-    /// Its listener addresses.
+    /// The addresses on which the peer listens.
     pub addresses: Vec<String>,
-    /// Slots that it offers.
+    /// The number of slots that the peer offers. A slot is room to feed one other node.
     pub capacity: u16,
     /// Slots still free.
     pub slots_free: u16,
-    /// Whether this node holds a link to it.
+    /// Whether this node has a link to the peer.
     pub linked: bool,
     /// Round-trip time of the link, in milliseconds.
     pub rtt_ms: Option<f64>,
@@ -162,24 +162,24 @@ impl View for Tracks {
 /// One track as this node sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Track {
-    /// Its name.
+    /// The track's name.
     pub track: String,
-    /// The peer that publishes it, if one is known.
+    /// The peer that publishes the track, if known.
     pub origin: Option<String>,
-    /// The origin's publishing epoch.
+    /// The epoch: the number of this publication of the track.
     pub epoch: u64,
     /// `live`, `ended` or `waiting` (no origin known).
     pub state: String,
-    /// Peers that follow it, the origin and volunteers not counted.
+    /// The number of peers that subscribe to the track. The origin and nodes that only relay are not counted.
     pub members: usize,
-    /// This node's part, if it has one.
+    /// This node's state in the track. Missing if it does not publish, subscribe to or relay the track.
     pub here: Option<TrackHere>,
 }
 
-/// This node's part in a track.
+/// This node's role, state and counters in a track.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrackHere {
-    /// `origin`, `relay`, `leaf`, or `volunteer` (relays it for others' sake alone).
+    /// The role: `origin`, `relay`, `leaf`, or `volunteer` (relays the track without subscribing to it).
     pub role: String,
     /// `origin`, `attached`, `seeking` or `stalled`, with the reason where there is one.
     pub state: String,
@@ -195,26 +195,26 @@ pub struct TrackHere {
     pub integrity: Option<String>,
     /// Oldest object id in the ring.
     pub ring_oldest: u64,
-    /// The object id that comes next.
+    /// The id of the next object that the ring expects.
     pub ring_next: u64,
-    /// Bytes in the ring, the headers of chunks included.
+    /// Bytes in the ring, including chunk headers.
     pub ring_bytes: u64,
     /// Objects received or published since the start.
     pub objects: u64,
     /// Payload bytes received or published since the start.
     pub bytes: u64,
-    /// Objects sent to children since the start, each counted for every child.
+    /// Objects sent to children since the start. An object counts once for each child that it was sent to.
     pub sent_objects: u64,
-    /// The same in payload bytes.
+    /// Payload bytes sent to children since the start, summed over all children.
     pub sent_bytes: u64,
-    /// Objects that came again and were dropped.
+    /// Duplicate objects that were received and dropped.
     pub duplicates: u64,
     /// Objects reported as missing.
     pub missing: u64,
     /// Local subscribers.
     pub subscribers: usize,
-    /// The rate to each child in bytes per second, as the origin announces it. 0 while unknown, or for an unpaced
-    /// track.
+    /// The rate that each child needs in bytes per second, as announced by the origin. 0 while unknown, or if the track is
+    /// published at full speed.
     #[serde(default)]
     pub needs_bytes_per_s: u64,
     /// The most children that this node's uplink allows on this track. Missing if there is no limit.
@@ -227,11 +227,11 @@ pub struct TrackHere {
 pub struct TreeView {
     /// The track.
     pub track: String,
-    /// The peer that publishes it, if one is known.
+    /// The peer that publishes the track, if known.
     pub origin: Option<String>,
-    /// The origin's publishing epoch.
+    /// The epoch: the number of this publication of the track.
     pub epoch: u64,
-    /// Everyone in the tree as this node's table sees it, the origin included, by depth.
+    /// All nodes in the tree according to this node's peer table, sorted by depth. Includes the origin.
     pub nodes: Vec<TreeNode>,
 }
 
@@ -242,21 +242,21 @@ impl View for TreeView {
 /// A peer's place in a tree.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TreeNode {
-    /// Its id.
+    /// The peer's id.
     pub peer_id: String,
     /// The peer's display name.
     pub label: Option<String>,
-    /// `origin`, `relay`, `leaf`, or `volunteer` (relays it for others' sake alone).
+    /// The role: `origin`, `relay`, `leaf`, or `volunteer` (relays the track without subscribing to it).
     pub role: String,
     /// The node's parent.
     pub parent: Option<String>,
-    /// Distance from the origin; missing while it is not attached.
+    /// Distance from the origin, in hops. Missing while the node is not attached.
     pub depth: Option<u8>,
     /// The number of the node's children on this track.
     pub children: u16,
-    /// Slots that it offers over all tracks.
+    /// The number of slots that the node offers over all tracks.
     pub capacity: u16,
-    /// Whether it is attached to the origin.
+    /// Whether the node has a path to the origin through its parents.
     pub attached: bool,
     /// The uplink's capacity in bytes per second. Missing until it is measured.
     #[serde(default)]
@@ -268,7 +268,7 @@ pub struct TreeNode {
 pub struct OffloadView {
     /// The track.
     pub track: String,
-    /// The peer that publishes it, if one is known.
+    /// The peer that publishes the track, if known.
     pub origin: Option<String>,
     /// Whether this node is the origin. Other nodes get reports only from their own subtrees.
     pub whole: bool,
@@ -279,9 +279,9 @@ pub struct OffloadView {
     pub measured_percent: Option<f64>,
     /// The forwarded objects reported so far, each counted once for every child that got it.
     pub objects: u64,
-    /// The same in payload bytes.
+    /// The forwarded payload bytes reported so far, summed over all children.
     pub bytes: u64,
-    /// Everyone in the tree, by depth.
+    /// All nodes in the tree, sorted by depth.
     pub peers: Vec<OffloadPeer>,
 }
 
@@ -292,17 +292,17 @@ impl View for OffloadView {
 /// The forwarding done by one peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OffloadPeer {
-    /// Its id.
+    /// The peer's id.
     pub peer_id: String,
     /// The peer's display name.
     pub label: Option<String>,
-    /// `origin`, `relay`, `leaf`, or `volunteer` (relays it for others' sake alone).
+    /// The role: `origin`, `relay`, `leaf`, or `volunteer` (relays the track without subscribing to it).
     pub role: String,
     /// The number of the peer's children.
     pub children: u16,
     /// The objects that the peer reports as sent to children, summed over its restarts.
     pub objects: u64,
-    /// The same in payload bytes.
+    /// The payload bytes that the peer reports as sent to children, summed over its restarts.
     pub bytes: u64,
     /// The amounts sent to each current child since the peer started.
     pub to: Vec<OffloadChild>,
@@ -311,20 +311,20 @@ pub struct OffloadPeer {
 /// The amounts sent to one child.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OffloadChild {
-    /// Its id.
+    /// The child's peer id.
     pub peer_id: String,
-    /// Objects.
+    /// Objects sent to the child.
     pub objects: u64,
-    /// Payload bytes.
+    /// Payload bytes sent to the child.
     pub bytes: u64,
 }
 
-/// The answer to a finished publication.
+/// The response to a publish request, sent when the publication has finished.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Published {
     /// The track.
     pub track: String,
-    /// The publishing epoch.
+    /// The epoch: the number of this publication of the track.
     pub epoch: u64,
     /// Objects published.
     pub objects: u64,
@@ -336,17 +336,17 @@ impl View for Published {
     const SCHEMA: &'static str = "banyan.published/v1";
 }
 
-/// Every error that the server answers with.
+/// The body of every error response from the server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[error("{message}")]
 pub struct ErrorView {
-    /// A stable word: `invalid_name`, `not_found`, `conflict`, …
+    /// A stable error code: `invalid_name`, `not_found`, `conflict`, …
     pub code: String,
-    /// One line for people.
+    /// A human-readable message of one line.
     pub message: String,
     /// The suggested remedy.
     pub hint: Option<String>,
-    /// More facts.
+    /// Further details of the error, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub details: BTreeMap<String, String>,
 }

@@ -9,7 +9,7 @@ use super::View;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct OpenRequest {
-    /// The user of this machine whose browser it is, by number; the node's own user if missing.
+    /// The numeric id of the local user who runs the browser. The default is the user who runs the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<u32>,
 }

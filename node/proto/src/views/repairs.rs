@@ -8,7 +8,7 @@ use super::{View, peers::PeerName};
 /// The last repairs of this node, the oldest first; at most 1,000.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Repairs {
-    /// Repairs since the start of the node, those that are not listed any more included.
+    /// The number of repairs since the node started, including those that are no longer listed.
     pub total: u64,
     /// The most recent repairs.
     pub repairs: Vec<Repair>,
@@ -18,18 +18,18 @@ impl View for Repairs {
     const SCHEMA: &'static str = "banyan.repairs/v1";
 }
 
-/// How this node lost a parent, or left one that was about to be lost, and found another.
+/// One repair: this node's search for a new parent after it lost its parent, or was about to lose it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Repair {
-    /// Position among the repairs of this node, +1 each.
+    /// The repair's sequence number on this node. It increases by 1 with each repair.
     pub id: u64,
     /// The track.
     pub track: String,
     /// The time at which the node noticed that it needed a parent, in milliseconds since it started.
     pub at_ms: u64,
-    /// The same time as Unix time in milliseconds, by this machine's clock.
+    /// The time `at_ms` as Unix time in milliseconds, by this machine's clock.
     pub unix_ms: u64,
-    /// Why: `link_down`, `silent`, `stream_closed`, `leaving`, `shed`, `parent_silent`, `parent_gone`, …
+    /// The cause of the repair: `link_down`, `silent`, `stream_closed`, `leaving`, `shed`, `parent_silent`, `parent_gone`, …
     pub cause: String,
     /// How the loss was detected: `connection`, `silence`, `stream`, `parent` (the parent announced it), `table`,
     /// `path`, `seals` or `origin`.
@@ -42,17 +42,17 @@ pub struct Repair {
     pub state: String,
     /// The former parent.
     pub from: Option<PeerName>,
-    /// The parent found.
+    /// The new parent, once one is found.
     pub to: Option<PeerName>,
     /// The distance from the origin under the new parent.
     pub depth: Option<u8>,
-    /// Candidates asked.
+    /// The number of candidate parents that were asked.
     pub tries: Option<u32>,
-    /// Milliseconds from noticing to the open stream from the new parent.
+    /// Milliseconds from noticing the loss until the stream from the new parent was open.
     pub attach_ms: Option<f64>,
     /// Milliseconds from the last object before the loss to the first after it.
     pub gap_ms: Option<f64>,
-    /// Objects that the new parent had waiting for this node and sent at once.
+    /// The backlog that the new parent sent as soon as its stream opened, in objects.
     pub replayed: Option<u64>,
     /// Objects that no node held any more.
     pub missing: u64,

@@ -17,11 +17,11 @@ pub struct DemoReport {
     pub objects: u64,
     /// Payload bytes published.
     pub bytes: u64,
-    /// Objects that survivors did not get, all together.
+    /// Objects that were not received, summed over all surviving nodes.
     pub lost: u64,
-    /// Objects that survivors got again.
+    /// Objects that were delivered twice to the subscribers on surviving nodes.
     pub duplicates: u64,
-    /// Objects that nodes got over the network a second time, and dropped.
+    /// Duplicate objects that nodes received over the network and dropped.
     pub dropped: u64,
     /// The number of gaps in the object ids at surviving nodes.
     pub gaps: u64,
@@ -31,17 +31,17 @@ pub struct DemoReport {
     pub repair_ms: RepairMs,
     /// The longest time between two objects at each survivor before the first failure.
     pub calm_ms: RepairMs,
-    /// The same after each failure.
+    /// The longest time between two objects at each survivor after each failure.
     pub gap_ms: RepairMs,
-    /// Deepest level of the tree in any sample.
+    /// The greatest depth of the tree that was observed.
     pub depth_max: u8,
-    /// Most children of a node in any sample.
+    /// The greatest number of children that was observed at one node.
     pub children_max: u16,
-    /// Most children allowed.
+    /// The maximum number of children allowed for a node.
     pub capacity: u16,
     /// Whether each survivor's output has the SHA-256 of the published data.
     pub sha256_ok: bool,
-    /// From the first object to the end of the last survivor's stream.
+    /// Seconds from the first object to the end of the last survivor's stream.
     pub seconds: f64,
 }
 
@@ -49,7 +49,7 @@ impl View for DemoReport {
     const SCHEMA: &'static str = "banyan.demo/v1";
 }
 
-/// How long repairs took, in milliseconds; nothing if there were none.
+/// Percentiles of repair times or delivery pauses, in milliseconds. The values are null if none was measured.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RepairMs {
     /// The median.
@@ -89,7 +89,7 @@ pub enum BenchResults {
 /// The results of `bench fanout`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Fanout {
-    /// Nodes, the publisher counted.
+    /// The number of nodes, including the publisher.
     pub nodes: u16,
     /// The maximum number of children of a node.
     pub capacity: u16,
@@ -97,22 +97,22 @@ pub struct Fanout {
     pub depth: u8,
     /// The track's mode: live or reliable.
     pub mode: Mode,
-    /// Bytes of an object.
+    /// The size of each object, in bytes.
     pub size: usize,
-    /// Objects a second that were asked for.
+    /// The requested rate, in objects per second.
     pub rate: Option<u32>,
     /// Objects published.
     pub sent: u64,
     /// Delivery summed over all receivers. The rates are those of one receiver.
     #[serde(flatten)]
     pub delivery: Delivery,
-    /// 10^6 payload bytes a second at all receivers together.
+    /// Payload throughput summed over all receivers, in MB (10^6 bytes) per second.
     pub mb_per_s_all: f64,
     /// Processor time of the whole process, in seconds.
     pub cpu_s: f64,
-    /// The same for each GiB of payload delivered.
+    /// Processor time for each GiB of payload delivered, in seconds.
     pub cpu_s_per_gib: Option<f64>,
-    /// Most memory resident at any time in the whole process.
+    /// Peak resident memory of the whole process, in bytes.
     pub memory_peak_bytes: Option<u64>,
 }
 
@@ -123,17 +123,17 @@ pub struct Publish {
     pub track: String,
     /// The track's mode: live or reliable.
     pub mode: Mode,
-    /// Bytes of an object.
+    /// The size of each object, in bytes.
     pub size: usize,
-    /// Objects a second that were asked for.
+    /// The requested rate, in objects per second.
     pub rate: Option<u32>,
-    /// Objects that the node took.
+    /// Objects that the node accepted for publishing.
     pub sent: u64,
-    /// From the first object until the node had taken the last.
+    /// Seconds from the first object until the node had accepted the last one.
     pub seconds: f64,
     /// Objects a second.
     pub objects_per_s: f64,
-    /// 10^6 payload bytes a second.
+    /// Payload throughput, in MB (10^6 bytes) per second.
     pub mb_per_s: f64,
 }
 
@@ -158,19 +158,19 @@ pub struct Delivery {
     pub received: u64,
     /// Objects that did not come.
     pub lost: u64,
-    /// Objects that came again, or late.
+    /// Objects that arrived twice, or out of order.
     pub doubled: u64,
     /// The period over which rates are computed, in seconds.
     pub seconds: f64,
     /// Objects a second.
     pub objects_per_s: f64,
-    /// 10^6 payload bytes a second.
+    /// Payload throughput, in MB (10^6 bytes) per second.
     pub mb_per_s: f64,
-    /// How long objects were under way.
+    /// The latency of the objects, from publisher to subscriber.
     pub latency_ms: LatencyMs,
 }
 
-/// How long objects were under way, in milliseconds; nothing if none came.
+/// Percentiles of the objects' latency, in milliseconds. The values are null if no object arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LatencyMs {
     /// The median.

@@ -28,7 +28,7 @@ pub struct Named {
     data: fn(&mut SchemaGenerator) -> Schema,
 }
 
-/// All schemas: first the views, then their items as `--format jsonl` prints them.
+/// All schemas: first those of the views, then those of the list items that `--format jsonl` prints one per line.
 pub const ALL: &[Named] = &[
     view::<Status>(),
     view::<Peers>(),

@@ -13,9 +13,9 @@ pub struct Sites {
     pub here: Option<String>,
     /// The sites of the live nodes, by name. Nodes without a site are not listed.
     pub sites: Vec<Site>,
-    /// What each track sends from one site to another.
+    /// The traffic between sites: one entry for each track and direction.
     pub links: Vec<SiteLink>,
-    /// The links that were too narrow within the last minute for a track that this node publishes.
+    /// Links between sites that lacked the bandwidth for a track published by this node. Covers the last minute.
     pub narrow: Vec<NarrowLink>,
 }
 
@@ -30,7 +30,7 @@ impl Sites {
         self.sites.len() > 1
     }
 
-    /// The site of a peer, if there are several.
+    /// The name of the site of `peer_id`. `None` if the peer has no site, or the mesh has only one.
     #[must_use]
     pub fn of(&self, peer_id: &str) -> Option<&str> {
         let site = self.sites.iter().find(|site| site.members.iter().any(|member| member.peer_id == peer_id))?;
@@ -44,13 +44,13 @@ impl Sites {
 pub struct Site {
     /// The name or subnet, followed by `~` and a tag if the site was learned.
     pub name: String,
-    /// `name`, `subnet`, or `learned` (from round-trip times while a link was full).
+    /// How the site was determined: `name`, `subnet`, or `learned` (from round-trip times while a link was saturated).
     pub source: String,
     /// The live nodes of the site.
     pub members: Vec<PeerName>,
 }
 
-/// One track on its way from one site to another.
+/// The traffic of one track from one site to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct SiteLink {
@@ -60,13 +60,14 @@ pub struct SiteLink {
     pub from: String,
     /// The site that receives.
     pub to: String,
-    /// The nodes of `to` whose parent is in `from`.
+    /// The number of copies that cross the link: one for each node in site `to` whose parent is in site `from`.
     pub copies: u32,
-    /// The load of all copies in bytes per second. Missing if the track is unpaced, or this node has no part in it.
+    /// The total rate of all copies, in bytes per second. Missing if the track is published at full speed, or if this
+    /// node is not in the track's tree.
     pub bytes_per_s: Option<u64>,
 }
 
-/// A link that does not carry a track.
+/// A link between two sites that has too little bandwidth for a track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct NarrowLink {

@@ -1,17 +1,17 @@
-//! Topics and questions. Their schemas are the contract; these types may get new fields.
+//! Views of topics and questions. Only their JSON schemas are stable; the Rust types may get new fields.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{View, peers::PeerName};
 
-/// The content of a message, question or answer: one of the two fields is there.
+/// The content of a message, question or answer. Exactly one of the two fields is present.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Payload {
     /// The content, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
-    /// The content in Base64, if it is not.
+    /// The content in Base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload_base64: Option<String>,
 }
@@ -40,28 +40,30 @@ pub enum Heard {
         /// The content.
         #[serde(flatten)]
         content: Payload,
-        /// Whether the writer made it the last value. With an empty payload it removes the value.
+        /// Whether the writer stored the message as the topic's last value. A retained empty message removes that value.
         retained: bool,
-        /// Whether it comes as the topic's present value, and not in its writer's order. It may then have come before.
+        /// Whether the message is delivered as the topic's current value, outside the order in which it was written.
+        /// Such a message may be a duplicate.
         last_value: bool,
-        /// When it was written, by the writer's clock, in milliseconds since 1970.
+        /// The time at which the message was written, by the writer's clock, in milliseconds since 1970.
         unix_ms: u64,
     },
-    /// The last values, and the messages from the past, are complete.
+    /// All last values and all requested past messages have been delivered.
     Synced {
-        /// Nodes that may have more, but could not be reached.
+        /// Unreachable nodes, which may have further messages.
         unreached: Vec<PeerName>,
     },
-    /// Messages of a writer are missing for good.
+    /// Messages of a writer are permanently lost.
     Gap {
-        /// The node on which they were written.
+        /// The node that wrote the lost messages.
         writer: PeerName,
-        /// How many; null if that is unknown, and may be 0.
+        /// The number of lost messages. Null if the number is unknown; in that case it is possible that none was lost.
         count: Option<u64>,
         /// `expired`, `slow`, `writer_lost` or `full`.
         reason: String,
     },
-    /// A writer is not read for now: it has too many readers, or this node too many writers.
+    /// A writer's messages are not received for now. Either the writer has too many readers, or this node subscribes to
+    /// too many writers.
     Refused {
         /// The node.
         writer: PeerName,
@@ -80,26 +82,26 @@ pub struct AnswerView {
     /// The answer, if there is one.
     #[serde(flatten)]
     pub content: Payload,
-    /// Why it has failed.
+    /// The reason for the failure, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Time since the question was asked.
     pub elapsed_ms: f64,
-    /// Lines that follow.
+    /// The number of result lines that are still to come.
     pub remaining: usize,
 }
 
 /// A line of `GET /v1/questions/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuestionView {
-    /// For `POST /v1/answers/{id}`.
+    /// The question's id, to be used in `POST /v1/answers/{id}`.
     pub id: u64,
     /// The id of the node that asks.
     pub from: String,
     /// The content.
     #[serde(flatten)]
     pub content: Payload,
-    /// How much longer the asker waits.
+    /// Milliseconds left until the question times out.
     pub timeout_ms: u64,
 }
 
@@ -117,31 +119,31 @@ pub struct TopicsView {
     pub written: u64,
     /// Messages received from other nodes.
     pub received: u64,
-    /// Those of them that came from another node than their writer.
+    /// Received messages that were supplied by a node other than their writer.
     pub recovered: u64,
-    /// Gaps that listeners were told.
+    /// Gaps that were reported to listeners.
     pub gaps: u64,
-    /// Messages in the gaps with a known count.
+    /// Lost messages, summed over the gaps whose size is known.
     pub missed: u64,
     /// Listeners, including sessions of MQTT.
     pub listeners: usize,
-    /// Their filters.
+    /// The number of filters of all listeners.
     pub filters: usize,
-    /// Memory of what waits for them.
+    /// Memory used by the listeners' queues, in bytes.
     pub queued_bytes: usize,
     /// Other nodes that subscribe here.
     pub readers: usize,
-    /// Other nodes at which this one subscribes.
+    /// Other nodes that this node subscribes to.
     pub writers: usize,
-    /// Messages in the own log.
+    /// Messages in this node's own log.
     pub log_messages: usize,
-    /// Their memory.
+    /// Memory used by the messages in this node's own log, in bytes.
     pub log_bytes: usize,
     /// Memory of the copies of other writers' messages.
     pub copies_bytes: usize,
     /// Last values of topics that were written here, including removals.
     pub stored_values: usize,
-    /// Last values of other topics.
+    /// Cached last values of topics that were written only on other nodes.
     pub cached_values: usize,
     /// Questions asked here.
     pub asked: u64,

@@ -9,9 +9,9 @@ use super::{Event, EventView, View, peers::PeerName};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Why {
-    /// A track was asked for.
+    /// The explanation for a track.
     Track(WhyTrack),
-    /// A peer was asked for.
+    /// The explanation for a peer.
     Peer(PeerDetail),
 }
 
@@ -24,9 +24,9 @@ impl View for Why {
 pub struct WhyTrack {
     /// The track.
     pub track: String,
-    /// This node's part, as in [`TrackHere`](super::TrackHere); missing if it has none.
+    /// This node's role, as in [`TrackHere`](super::TrackHere). Missing if the node is not in the track's tree.
     pub role: Option<String>,
-    /// As in [`TrackHere`](super::TrackHere); `idle` if it has no part.
+    /// This node's state, as in [`TrackHere`](super::TrackHere). `idle` if the node is not in the track's tree.
     pub state: String,
     /// The track's publisher, if known.
     pub origin: Option<PeerName>,
@@ -36,29 +36,29 @@ pub struct WhyTrack {
     pub depth: Option<u8>,
     /// The ancestors, topmost first.
     pub root_path: Vec<PeerName>,
-    /// The ancestors from which this node borrows stripes of the track, beside what its parent sends.
+    /// The ancestors that send stripes (parts of the track) to this node, in addition to its parent.
     #[serde(default)]
     pub lenders: Vec<PeerName>,
-    /// Parents chosen in advance.
+    /// The peers chosen in advance to replace the parent if it is lost.
     pub backups: Vec<PeerName>,
     /// This node's children.
     pub children: Vec<PeerName>,
     /// The capacity of this node's uplink in bytes per second. Missing until it is measured.
     #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
-    /// The rate to each child in bytes per second. 0 while unknown, or for an unpaced track.
+    /// The rate that each child needs, in bytes per second. 0 while unknown, or if the track is published at full speed.
     #[serde(default)]
     pub needs_bytes_per_s: u64,
     /// The most children that this node's uplink allows on this track. Missing if there is no limit.
     #[serde(default)]
     pub children_max: Option<u16>,
-    /// The search for a (better) parent, if there is one.
+    /// The running search for a parent or for a better parent, if any.
     pub search: Option<Search>,
-    /// Everyone who has a part in the track, the best candidates first; at most 64.
+    /// The peers in the track's tree as candidate parents, best first; at most 64.
     pub candidates: Vec<Candidate>,
-    /// How many there are.
+    /// The total number of candidates, including those that are not listed.
     pub candidates_total: usize,
-    /// The latest changes, oldest first; at most 16.
+    /// The latest changes of this node's place in the tree, oldest first; at most 16.
     pub moves: Vec<Past>,
 }
 
@@ -67,9 +67,9 @@ pub struct WhyTrack {
 pub struct Search {
     /// The reason for the search, as in [`Event::ParentChanged`].
     pub reason: String,
-    /// Milliseconds since it began.
+    /// Milliseconds since the search began.
     pub since_ms: f64,
-    /// Candidates asked.
+    /// The number of candidate parents asked so far.
     pub tries: u32,
     /// The search is waiting for: `candidates` (nobody can be asked now), `link`, `answer`, `stream`, or `trial` (a
     /// sign of life from the silent parent).
@@ -78,13 +78,13 @@ pub struct Search {
     pub peer: Option<PeerName>,
     /// Milliseconds until the wait times out.
     pub left_ms: f64,
-    /// Why the last candidate could not be had.
+    /// The reason why the attempt to attach to the last candidate failed.
     pub last_failure: Option<String>,
     /// The peer that was asked to relay the track, because all slots are taken.
     pub volunteer: Option<PeerName>,
 }
 
-/// A peer that has a part in the track.
+/// A peer in the track's tree, rated as a possible parent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Candidate {
     /// The peer.
@@ -100,20 +100,20 @@ pub struct Candidate {
     pub depth: Option<u8>,
     /// Slots that a child could get.
     pub free: u16,
-    /// Whether this node holds a link to it.
+    /// Whether this node has a link to the peer.
     pub linked: bool,
     /// Round-trip time of the link, in milliseconds.
     pub rtt_ms: Option<f64>,
     /// The peer's weight in the random choice: free · ¼^depth, less if its link is slow.
     pub weight: f64,
-    /// Whether it is a parent chosen in advance.
+    /// Whether the peer was chosen in advance to replace the parent if that is lost.
     pub backup: bool,
 }
 
 /// A past event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Past {
-    /// Milliseconds ago.
+    /// Milliseconds since the event.
     pub ago_ms: f64,
     /// The event.
     #[serde(flatten)]
@@ -123,11 +123,11 @@ pub struct Past {
 /// This node's knowledge of a peer, and its relation to that peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerDetail {
-    /// Its id.
+    /// The peer's id.
     pub peer_id: String,
     /// The peer's display name.
     pub label: Option<String>,
-    /// Whether it is this very node.
+    /// Whether the peer is this node itself.
     pub me: bool,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
@@ -135,26 +135,26 @@ pub struct PeerDetail {
     pub incarnation: u64,
     /// The version of the peer's row, which grows with each change.
     pub version: u64,
-    /// Its listener addresses.
+    /// The addresses on which the peer listens.
     pub addresses: Vec<String>,
-    /// Its tags.
+    /// The peer's tags.
     pub tags: std::collections::BTreeMap<String, String>,
-    /// Slots that it offers.
+    /// The number of slots that the peer offers. A slot is room to feed one other node.
     pub capacity: u16,
     /// Slots still free.
     pub slots_free: u16,
-    /// Whether it relays tracks that it does not follow: `never`, `when-asked` or `always`.
+    /// Whether the peer relays tracks that it does not subscribe to: `never`, `when-asked` or `always`.
     pub relay: String,
     /// The uplink's capacity in bytes per second. Missing until it is measured.
     #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
     /// The current suspicion that the peer is gone, if any.
     pub suspicion: Option<Suspicion>,
-    /// The link to it, if there is one.
+    /// The link to the peer, if there is one.
     pub link: Option<LinkDetail>,
-    /// Why there is none, otherwise.
+    /// The reason why there is no link to the peer. Missing if there is a link.
     pub no_link: Option<NoLink>,
-    /// Its part in each track.
+    /// The peer's role and position in each of its tracks.
     pub tracks: Vec<PeerTrack>,
     /// The latest events that concern the peer, oldest first; at most 16.
     pub events: Vec<EventView>,
@@ -169,7 +169,7 @@ impl View for PeerDetail {
 pub struct Suspicion {
     /// The nodes known to have lost touch with the peer.
     pub by: Vec<PeerName>,
-    /// Milliseconds since then.
+    /// Milliseconds since the suspicion began.
     pub since_ms: f64,
     /// Milliseconds left for the peer to refute the suspicion.
     pub left_ms: f64,
@@ -178,11 +178,11 @@ pub struct Suspicion {
 /// A link to a peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LinkDetail {
-    /// Whether this node dialled it.
+    /// Whether the link was dialled by this node rather than by the peer.
     pub dialled: bool,
-    /// Milliseconds since it came up.
+    /// Milliseconds since the link came up.
     pub since_ms: f64,
-    /// Milliseconds since anything came over it.
+    /// Milliseconds since anything was last received on the link.
     pub silent_ms: f64,
     /// Round-trip time in milliseconds.
     pub rtt_ms: Option<f64>,
@@ -198,13 +198,13 @@ pub struct NoLink {
     pub reason: String,
     /// Failed dials in a row.
     pub failures: u32,
-    /// Milliseconds until it may be dialled again.
+    /// Milliseconds until the peer may be dialled again.
     pub retry_ms: Option<f64>,
     /// The error of the last dial, if it failed.
     pub cause: Option<String>,
 }
 
-/// A peer's part in a track.
+/// A peer's role and position in a track.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerTrack {
     /// The track.
