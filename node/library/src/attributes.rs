@@ -1,7 +1,7 @@
 //! File attributes that a copy of a package preserves: modification times, and modes that deny other users access.
 //!
-//! Attributes are no part of a manifest, so they do not change a package's id. They travel beside it and are not
-//! verified: wrong ones can only misdate files or make them private.
+//! Attributes are not part of a manifest, so they do not change a package's id. They are sent separately and are not
+//! verified. Wrong attributes can only give files a wrong date or make them private.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +18,11 @@ use super::{
 /// The attributes of a package's files and folders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// For each file of the manifest its modification time, in nanoseconds since 1970.
+    /// The modification time of each file of the manifest, in nanoseconds since 1970.
     pub(crate) modified_ns: Vec<Option<i64>>,
-    /// Files that not everybody may read, by their index in the manifest, with their modes.
+    /// The files that are not world-readable, each as (index in the manifest, mode).
     pub(crate) private_files: Vec<(u32, u32)>,
-    /// Folders that not everybody may read, with their modes.
+    /// The folders that are not world-readable, each as (path, mode).
     pub(crate) private_folders: Vec<(PackagePath, u32)>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeS
     folders
 }
 
-/// Maps a package id to the id under which its attributes are requested, like a manifest. The mapping is its own inverse.
+/// The id to put in a manifest request to get the attributes of `package` instead. The mapping is its own inverse.
 #[must_use]
 pub fn request_id(package: PackageId) -> PackageId {
     PackageId(package.0.map(|byte| !byte))
@@ -59,7 +59,7 @@ impl Attributes {
         let place = |path: &PackagePath| {
             let plain = path_of(dir, path.as_str());
             let is_plain = store.metadata(&plain).is_ok_and(|found| found.is_some_and(|it| it.kind != Kind::Other));
-            // Otherwise the path goes through a link, or is spelt differently on the disk.
+            // If the plain path fails, it goes through a link or is spelt differently on the disk.
             if is_plain { Some(plain) } else { scan::place(store, dir, path).ok() }
         };
         for (index, file) in (0..).zip(manifest.files()) {
@@ -97,7 +97,7 @@ impl Attributes {
     #[must_use]
     pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
         let files = manifest.files();
-        // Each number in memory takes up to sixteen times its encoding.
+        // Check the size first: a decoded number takes up to sixteen times its encoded size.
         if bytes.len() > Self::bytes_max(manifest) {
             return None;
         }

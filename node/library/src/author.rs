@@ -1,7 +1,7 @@
-//! The authors of a package, which determine the packages that are accepted as its updates.
+//! The authors of a package. They determine which other packages are accepted as updates of that package.
 //!
 //! An author is a node in whose library a user made the package's folder by hand. Nodes that fetch the package remember
-//! its authors and pass them on. Nothing is signed: this guards against accidents, not against peers that lie.
+//! its authors and pass them on. Nothing is signed: this guards against accidents, not against malicious peers.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,8 @@ use super::transaction::LibraryId;
 /// Maximum number of authors stored and sent for a package. A package has several if its files were copied by hand.
 pub const AUTHORS_MAX: usize = 16;
 
-/// A node and its library. Either identifies the author: a node may get a new id, and a folder may be made anew.
+/// A node and its library. A match of either id identifies the author,
+/// since a node may get a new id and a library folder may be recreated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     /// The node.
@@ -58,10 +59,10 @@ pub fn merge(known: &mut Vec<Author>, more: impl IntoIterator<Item = Author>) {
     }
 }
 
-/// The known origin of a package.
+/// Where a package comes from: its authors, and the peers that offer it.
 #[derive(Debug, Clone, Default)]
 pub struct Provenance {
-    /// The authors; empty if only nodes of version 0.1.0 have the package, since they name none.
+    /// The authors. Empty if only nodes of version 0.1.0 have the package, since those nodes report no authors.
     pub authors: Vec<Author>,
     /// Peers that currently offer the complete package.
     pub holders: Vec<PeerId>,
@@ -77,7 +78,7 @@ pub struct Current {
 }
 
 impl Current {
-    /// Whether `other` is acceptable as an update. `version` is the ordering of its version relative to the current one.
+    /// Whether the package `other` is acceptable as an update. `version` is how its version compares to the current version.
     #[must_use]
     pub fn accepts(&self, other: &Provenance, version: Ordering) -> bool {
         let Provenance { authors, holders } = &self.provenance;
@@ -87,7 +88,7 @@ impl Current {
         };
         match version {
             Ordering::Less => false,
-            // With equal versions, the later package is the one that the author itself now offers.
+            // With equal versions, accept `other` only if an author offers it and no author still offers the current package.
             Ordering::Equal => {
                 let is_withdrawn = !authors.iter().any(|author| holders.contains(&author.peer));
                 is_withdrawn && other.authors.iter().any(|it| is_ours(it) && other.holders.contains(&it.peer))

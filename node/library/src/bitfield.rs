@@ -14,7 +14,8 @@ pub struct PieceSet {
     count: u32,
 }
 
-/// Bytes that are no valid set of this package's pieces; the sender is at fault.
+/// The error for bytes that do not encode a set of a package's pieces; the sender is at fault.
+/// Holds the package's piece count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a set of {0} pieces")]
 pub struct InvalidPieceSet(pub u32);
@@ -112,7 +113,7 @@ impl PieceSet {
         })
     }
 
-    /// The set as bytes, one bit a piece, the lowest bit of the first byte first; the rest of the last byte is 0.
+    /// Encodes the set with one bit per piece. Piece 0 is the lowest bit of the first byte. Unused bits are 0.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes: Vec<u8> = self.words.iter().flat_map(|word| word.to_le_bytes()).collect();
@@ -145,7 +146,7 @@ impl fmt::Debug for PieceSet {
     }
 }
 
-/// The bits of a word that are set, from the lowest.
+/// An iterator over the positions of the set bits in a word, lowest first.
 struct Ones(u64);
 
 impl Iterator for Ones {

@@ -1,9 +1,9 @@
 //! The journal of a download: the record of which pieces are durable on the disk.
 //!
 //! A piece is recorded only after its bytes are durable, so recorded pieces need not be hashed again. The file is a
-//! header that names the package, then records that are only appended:
-//! the length of the payload (u32 LE), ranges of pieces (first, count: u32 LE each), and 16 bytes of
-//! a hash over package, place and payload. Reading ends at the first record that is not whole.
+//! header that names the package, followed by append-only records. A record holds the payload's length (u32 LE), the
+//! payload, and a 16-byte hash of the package id, the record's offset and the payload. The payload lists ranges of
+//! pieces (first, count: u32 LE each). Reading stops at the first incomplete or damaged record.
 //!
 //! Each record adds at least one new piece, which bounds the file's size.
 
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use super::{bitfield::PieceSet, manifest::PackageId, piece::Piece};
 
-/// Bytes written after which a checkpoint is due.
+/// A checkpoint (a sync, then a journal record) is due after this many bytes were written.
 pub const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
-/// Time from the first unsynced write after which a checkpoint is due.
+/// A checkpoint is due this long after the first unsynced write.
 pub const CHECKPOINT_AFTER: Duration = Duration::from_secs(2);
 
 const MAGIC: &[u8; 8] = b"banyanJ1";
@@ -99,7 +99,7 @@ impl Checkpoint {
         Self { bytes: 0, since: None }
     }
 
-    /// A piece was written.
+    /// Records that a piece of `bytes` bytes was written.
     pub fn on_written(&mut self, now: Instant, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.since.get_or_insert(now);
@@ -116,7 +116,7 @@ impl Checkpoint {
         self.bytes >= CHECKPOINT_BYTES || self.poll_timeout().is_some_and(|due| due <= now)
     }
 
-    /// The deadline of the next checkpoint; `None` if no piece waits.
+    /// The deadline of the next checkpoint; `None` if there is no unsynced piece.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.since.map(|since| since + CHECKPOINT_AFTER)

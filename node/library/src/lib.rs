@@ -1,14 +1,14 @@
-//! The library: packages that every node can fetch from every other, piece by piece, each piece checked.
+//! The library: packages that every node can fetch from every other node, in pieces that are verified one by one.
 //!
-//! A package is a folder. Its [`manifest`] names every file with size, mode and hashes, and the hash of the
-//! manifest is the package's id, so the id determines every byte. Files are cut into [`piece`]s of
-//! 1 MiB, which are subtrees of the file's BLAKE3 hash: a piece is checked on its own, and the pieces' hashes
-//! are checked against the file's. [`path`] says which names a file may have.
+//! A package is a folder. Its [`manifest`] lists every file with size, mode and hashes. The hash of the manifest is the
+//! package's id, so the id determines every byte. Files are cut into [`piece`]s of 1 MiB, which are subtrees of the
+//! file's BLAKE3 tree. Each piece is verified against its own hash, and the piece hashes are verified against the
+//! file's hash. [`path`] says which names a file may have.
 //!
 //! Each node lists the packages that it offers in its [`catalog`], and merges the catalogs of all others. A
-//! [`download`] requests missing pieces from many sources at once, [`serve`] shares the uplink among the requesting
-//! peers, and [`push`] gives different pieces to different peers, so that the source uploads a package about once for
-//! any number of targets.
+//! [`download`] requests missing pieces from many sources at once. [`serve`] shares the uplink among the requesting
+//! peers. [`push`] gives different pieces to different peers, so that the source uploads a package about once for any
+//! number of targets.
 //!
 //! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`, which re-exports these modules in `library`.
 

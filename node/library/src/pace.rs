@@ -1,49 +1,50 @@
 //! Rate limiting of package uploads while the node relays live tracks, which have priority.
 //!
 //! The sender of a live track reports how long its objects were queued for a child. A long delay cuts the rate of
-//! packages. Without delays the rate grows again, slowly near the rate of the last delay. This resembles TCP congestion
-//! control, with queueing delay in place of packet loss. Without a live track, packages are not limited. A child that
-//! stays slow at any package rate throttles packages only for a while.
+//! packages. Without delays the rate grows again, but only slowly near the rate at which the last delay occurred. This
+//! resembles TCP congestion control, with queueing delay in place of packet loss. Without a live track, packages are
+//! not limited. If a child stays slow at any package rate, the limit is lifted after a while.
 
 use std::time::{Duration, Instant};
 
-/// The reaction of a pacer to the waits of live objects.
+/// The parameters for how a pacer reacts to the queueing delay of live objects.
 #[derive(Debug, Clone, Copy)]
 struct Reaction {
-    /// Longest acceptable wait of a live object.
+    /// Longest acceptable queueing delay of a live object.
     wait_max: Duration,
-    /// Factor on the rate after a longer wait.
+    /// The rate is multiplied by this factor after a delay of `wait_max` or more.
     cut: f64,
-    /// Whether the pacer also cuts when a live track starts, and grows slowly near the rate of the last wait.
+    /// Whether to cut the rate when a live track starts, and to raise it slowly near the rate that last caused a delay.
     is_cautious: bool,
 }
 
-/// Packages fill every queue that they are given.
+/// The reaction for packages. It is strict, because package uploads fill any queue.
 const OF_PACKAGES: Reaction = Reaction { wait_max: LIVE_WAIT_MAX, cut: 0.5, is_cautious: true };
-/// The window of a reliable track keeps queues short by itself, and the track goes at the rate of its most cautious relay.
+/// The reaction for reliable tracks. It is mild, because their window already keeps queues short, and because the relay
+/// with the lowest limit sets the rate of the whole track.
 const OF_TRACKS: Reaction = Reaction { wait_max: Duration::from_millis(200), cut: 0.8, is_cautious: false };
 
-/// Longest acceptable wait of a live object behind packages.
+/// Longest acceptable time for a live object to be queued behind package data.
 const LIVE_WAIT_MAX: Duration = Duration::from_millis(10);
-/// Factor on the rate of packages at the start of a track whose needs are unknown.
+/// The package rate is multiplied by this factor when a live track starts, since the track's bandwidth is not known yet.
 const CUT_FACTOR_FIRST: f64 = 0.25;
-/// The rate stops growing at this multiple of the traffic, or a later cut would have no effect.
+/// The limit stops growing at this multiple of the measured rate. Cutting a higher limit would have no effect.
 const UNUSED_MAX: f64 = 4.0;
-/// Least interval between cuts: the time that a cut needs to take effect.
+/// Minimum interval between two rate cuts: the time that a cut needs to take effect.
 const CUT_EVERY: Duration = Duration::from_millis(100);
-/// Cuts with less than this time between them form one series.
+/// Rate cuts that are less than this time apart form one series.
 const SERIES_GAP: Duration = Duration::from_secs(1);
-/// Relative growth of the rate each second while no object waits. It is slower near the rate of the last wait, so that
-/// this rate is not hit again and again.
+/// Relative growth of the rate per second while no live object is delayed. `GROWTH_NEAR` applies instead just below the
+/// rate that last caused a delay, so that the pacer seldom reaches that rate again.
 const GROWTH: f64 = 0.4;
 const GROWTH_NEAR: f64 = 0.02;
-/// The growth is slower from this fraction of the rate at the last wait up to that rate.
+/// `GROWTH_NEAR` applies from this fraction of the ceiling (the rate that last caused a delay) up to the ceiling.
 const NEAR_CEILING_FRACTION: f64 = 0.75;
-/// Least rate, in bytes a second.
+/// Minimum rate, in bytes per second.
 const RATE_MIN: f64 = 256.0 * 1024.0;
-/// If objects wait for this long at the least rate, packages are not the cause.
+/// If live objects are still delayed after this long at the minimum rate, packages are not the cause.
 const INEFFECTIVE_AFTER: Duration = Duration::from_secs(3);
-/// Time for which the rate is not cut after packages were found not to be the cause.
+/// Rate cuts are suspended for this long once they have failed to reduce the delay of live objects.
 const CUTS_SUSPENDED_FOR: Duration = Duration::from_secs(10);
 /// Time without a live object after which packages are no longer paced.
 const LIVE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,14 +64,14 @@ pub struct Pace {
     /// Bytes per second sent in the last completed measurement window.
     measured: f64,
     window: (Instant, u64),
-    /// Time at which all bytes so far would have been sent at the rate.
+    /// The time at which all bytes so far would have been sent at the limited rate.
     due: Instant,
     /// Time at which an object of a live track was last sent.
     last_live_at: Option<Instant>,
     /// Time at which the rate was last cut.
     cut: Instant,
     grown: Instant,
-    /// Time since which objects have been waiting although the rate is at its minimum.
+    /// The time since which live objects have been delayed although the rate is at its minimum.
     ineffective_since: Option<Instant>,
     cuts_suspended_until: Instant,
 }
@@ -115,7 +116,7 @@ impl Pace {
         if (begins || long && since >= CUT_EVERY) && now >= self.cuts_suspended_until && self.is_sending(now) {
             self.cut = now;
             let before = self.rate.unwrap_or(self.measured);
-            // Later cuts of a series only meet the backlog from before the first, and say nothing about their own rates.
+            // Only the first cut of a series sets the ceiling. Later cuts react to the old backlog, not to the current rate.
             if long && (since >= SERIES_GAP || self.ceiling.is_infinite()) {
                 self.ceiling = before;
             }
@@ -130,7 +131,7 @@ impl Pace {
         }
     }
 
-    /// The delay before `bytes` of a package may be sent.
+    /// Counts `bytes` of package data, and returns the delay before they may be sent.
     pub fn handle_bulk(&mut self, now: Instant, bytes: u64) -> Duration {
         self.measure(now, bytes);
         if self.last_live_at.is_none_or(|at| now.saturating_duration_since(at) >= LIVE_IDLE_TIMEOUT) {

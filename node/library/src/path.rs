@@ -1,4 +1,4 @@
-//! Names of files in a package: relative, and the same file on every system that can hold them.
+//! Paths of files in a package. They are relative, and mean the same file on every system that can store them.
 
 use std::{borrow::Borrow, cmp::Ordering, fmt, str::FromStr};
 
@@ -20,13 +20,13 @@ pub const EMPTY_FOLDER: &str = ".banyan-folder";
 /// Device names on Windows, which are reserved with any extension.
 const DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 
-/// A valid path of a file in a package: parts separated by `/`, below the package's folder on every system. Ordered by
-/// its bytes.
+/// A valid path of a file in a package, with `/` between its parts.
+/// It stays inside the package's folder on every system. Paths are ordered bytewise.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PackagePath(Box<str>);
 
-/// A path that no package may have; its writer is at fault.
+/// The error for a path that is not allowed in a package; whoever wrote the path is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("path {path:?} {rule}")]
 pub struct InvalidPath {
@@ -60,7 +60,7 @@ pub enum PathRule {
     /// A part is a device's name on Windows.
     #[error("has a part that is a device on Windows")]
     Device,
-    /// A part ends with a dot or a space, which Windows leaves out.
+    /// A part ends with a dot or a space, which Windows strips.
     #[error("has a part that ends with a dot or a space")]
     Trailing,
 }
@@ -88,7 +88,8 @@ impl PackagePath {
         self.0.split('/')
     }
 
-    /// The folder that this file stands for, if it has the name of [`EMPTY_FOLDER`].
+    /// The path of the empty folder for which this file is the placeholder;
+    /// `None` unless the file is called [`EMPTY_FOLDER`].
     #[must_use]
     pub fn folder(&self) -> Option<&str> {
         self.0.strip_suffix(EMPTY_FOLDER)?.strip_suffix('/')
@@ -101,7 +102,7 @@ impl PackagePath {
         self.0.contains([':', '?', '*', '<', '>', '|', '"']) || self.parts().next().is_some_and(is_reserved_short_name)
     }
 
-    /// Whether the first part belongs to the node and not to the package: [`RESERVED_ROOTS`], [`OWN_PREFIX`].
+    /// Whether the path's first part is reserved for the node's own data, by [`RESERVED_ROOTS`] or [`OWN_PREFIX`].
     #[must_use]
     pub fn is_reserved(&self) -> bool {
         let root = fold(self.parts().next().expect("a path has a part"));
@@ -134,8 +135,8 @@ fn check_part(part: &str) -> Result<(), PathRule> {
     }
 }
 
-/// Whether `name` may be the Windows 8.3 short form of a name that begins with [`OWN_PREFIX`]: `BANYAN~1`, or the
-/// hashed form of `BA`, four hexadecimal digits and `~1`.
+/// Whether `name` may be the Windows 8.3 short form of a name that begins with [`OWN_PREFIX`]. Such a form is either
+/// like `BANYAN~1`, or hashed: `BA`, four hexadecimal digits and `~1`.
 fn is_reserved_short_name(name: &str) -> bool {
     let Some((stem, _)) = name.split_once('~') else { return false };
     let is_hashed = stem.len() == 6
@@ -156,15 +157,15 @@ fn is_device(part: &str) -> bool {
         && matches!(number, Some('1'..='9' | '¹' | '²' | '³'))
 }
 
-/// Two paths that some systems cannot hold beside each other.
+/// Two paths that cannot both exist on some file systems.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "paths {0} and {1} are one on systems that ignore case or how accents are written, or one is a folder of the other"
 )]
 pub struct Collision(pub PackagePath, pub PackagePath);
 
-/// Checks that these paths of files can lie in one folder: none twice, none a folder of another, and no two
-/// parts that differ in case alone or in how a character is composed (NFC, NFD), neither of files nor of folders.
+/// Checks that files with these `paths` can all exist in one folder. No path may appear twice or be a parent of
+/// another. No two file or folder names may differ only in case or in Unicode composition (NFC, NFD).
 ///
 /// # Errors
 /// [`Collision`] with the first two paths that collide.
@@ -218,7 +219,7 @@ impl fmt::Debug for PackagePath {
     }
 }
 
-/// Ordered and hashed as its text is.
+/// A path is ordered and hashed like its string, as `Borrow` requires.
 impl Borrow<str> for PackagePath {
     fn borrow(&self) -> &str {
         &self.0

@@ -1,8 +1,8 @@
 //! Pieces: the unit in which packages are fetched, verified and journaled.
 //!
-//! A piece is 1 MiB of one file, the last one of a file the rest of it; an empty file has none. The pieces of a
-//! package are numbered through all its files, in the manifest's order. A piece is a subtree of its file's
-//! BLAKE3 tree, so that its hash and the hash of the file are made in one pass.
+//! A piece is 1 MiB of one file. A file's last piece may be shorter, and an empty file has no pieces. The pieces of a
+//! package are numbered consecutively across its files, in the manifest's order. A piece is a subtree of its file's
+//! BLAKE3 tree, so the piece hashes and the file's hash are computed in one pass.
 
 use blake3::{
     Hasher,
@@ -19,7 +19,7 @@ const PIECE: u64 = PIECE_BYTES as u64;
 /// The hash of a file or of a piece.
 pub type Hash = [u8; 32];
 
-/// A piece of a package: its number over all files.
+/// A piece of a package, identified by its number. The numbers run across all files of the package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Piece(pub u32);
 
@@ -40,7 +40,7 @@ pub enum PieceError {
     /// The package has no such piece.
     #[error("the package has no piece {0}")]
     NoSuchPiece(u32),
-    /// The piece has another size.
+    /// The number of bytes differs from the piece's size.
     #[error("piece {piece} has {expected} bytes, not {found}")]
     Length {
         /// The piece's number.
@@ -76,7 +76,7 @@ pub fn verify(manifest: &Manifest, piece: Piece, bytes: &[u8]) -> Result<(), Pie
         pieces => {
             let mut hasher = Hasher::new();
             hasher.set_input_offset(at.offset).update(bytes);
-            // As `blake3::Hash` it is compared in constant time: a peer learns nothing from how long it takes.
+            // `blake3::Hash` compares in constant time, so a peer learns nothing from the timing.
             blake3::Hash::from(hasher.finalize_non_root()) == pieces[(at.offset / PIECE) as usize]
         }
     };
@@ -90,7 +90,8 @@ pub struct FileHashes {
     pub size: u64,
     /// BLAKE3 of the file.
     pub root: Hash,
-    /// The chaining values of its pieces; empty if it has at most one, whose hash is the root.
+    /// The hashes (BLAKE3 chaining values) of the file's pieces. Empty for a file of at most one piece,
+    /// which needs only `root`.
     pub pieces: Box<[Hash]>,
 }
 
@@ -100,8 +101,8 @@ pub struct FileHasher {
     /// The hasher of the current piece.
     hasher: Hasher,
     bytes: u64,
-    /// Hashes of the finished pieces. A piece is finished only once more bytes follow, as a sole piece is hashed as the
-    /// root.
+    /// Hashes of the finished pieces. A piece is finished only when more bytes follow,
+    /// because the only piece of a file must be hashed as the root.
     pieces: Vec<Hash>,
 }
 
@@ -140,7 +141,7 @@ impl FileHasher {
     }
 }
 
-/// The hash of the file that has these pieces, two or more.
+/// Combines the hashes of two or more `pieces` into the hash of their file.
 pub(super) fn merge(pieces: &[Hash]) -> Hash {
     let (left, right) = halves(pieces);
     merge_subtrees_root(&merge_subtree(left), &merge_subtree(right), Mode::Hash).into()

@@ -28,13 +28,13 @@ pub enum TitleError {
     /// The sentinel is too large.
     #[error("the sentinel has more than 65536 bytes")]
     Large,
-    /// The sentinel is no text.
+    /// The sentinel's text encoding is invalid or cannot be determined.
     #[error("the sentinel does not say in which encoding it is: save it as UTF-8")]
     Encoding,
     /// The name or version is missing, too long or has control characters.
     #[error("{0} is empty, too long, or has control characters")]
     Field(&'static str),
-    /// The given name of the sentinel is no file name.
+    /// The name chosen for the sentinel is not a valid file name.
     #[error("the sentinel {0:?} is not the name of a file in the package's folder")]
     Name(String),
 }
@@ -43,7 +43,7 @@ impl Title {
     /// Checks a name and a version.
     ///
     /// # Errors
-    /// [`TitleError::Field`] with the one that is not valid.
+    /// [`TitleError::Field`], which says whether the name or the version is invalid.
     pub fn new(name: &str, version: &str) -> Result<Self, TitleError> {
         let valid = |text: &str, max| !text.is_empty() && text.len() <= max && !text.contains(char::is_control);
         if !valid(name, TITLE_BYTES_MAX) {
@@ -55,12 +55,12 @@ impl Title {
         Ok(Self { name: name.to_owned(), version: version.to_owned() })
     }
 
-    /// Reads a sentinel: lines `name=…` and `version=…`, the first of each; sections, comments and other keys
-    /// are left out. A name that is missing is that of the package's folder. The text is in any encoding that
-    /// editors on Windows save: UTF-8, UTF-16, Windows-1252.
+    /// Parses the title from a sentinel's first `name=…` line and first `version=…` line. Sections, comments and other
+    /// keys are ignored. A missing name defaults to `folder`. The text may be in any encoding that editors on Windows
+    /// save: UTF-8, UTF-16 or Windows-1252.
     ///
     /// # Errors
-    /// [`TitleError`] if there is no valid title in it.
+    /// [`TitleError`] if the sentinel has no valid title.
     pub fn read(sentinel: &[u8], folder: &str) -> Result<Self, TitleError> {
         if sentinel.len() > SENTINEL_BYTES_MAX {
             return Err(TitleError::Large);
@@ -81,7 +81,7 @@ pub(crate) fn unpack_patterns(sentinel: &[u8]) -> Result<Option<Vec<String>>, Ti
     Ok((!lines.is_empty()).then(|| patterns.collect()))
 }
 
-/// The values of the lines with a key, without comments and quotes.
+/// The values of all `key=…` lines in `text`, without comments and quotes.
 fn values<'a>(text: &'a [u8], key: &'a str) -> impl Iterator<Item = Result<String, TitleError>> + 'a {
     text.split(|byte| matches!(byte, b'\r' | b'\n')).filter_map(move |line| {
         let (found, value) = line.split_at(line.iter().position(|byte| *byte == b'=')?);
@@ -90,7 +90,7 @@ fn values<'a>(text: &'a [u8], key: &'a str) -> impl Iterator<Item = Result<Strin
     })
 }
 
-/// A value up to its comment, which begins with `;` or `#` after a space and outside of quotes. `Game #2` has none.
+/// Strips a trailing comment, which begins with `;` or `#` after a space and outside quotes. `Game #2` has no comment.
 fn without_comment(value: &[u8]) -> &[u8] {
     let (value, mut is_quoted) = (value.trim_ascii_start(), false);
     for (at, pair) in value.windows(2).enumerate() {
@@ -115,7 +115,7 @@ fn to_ascii_compatible(bytes: &[u8]) -> Result<Cow<'_, [u8]>, TitleError> {
         [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
         [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        // A zero beside the first letter: UTF-16 without a mark.
+        // A zero byte next to the first letter means UTF-16 without a byte-order mark.
         [1..=255, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
         [0, 1..=255, ..] => from_utf16(bytes, u16::from_be_bytes),
         _ => Ok(bytes.into()),

@@ -4,11 +4,11 @@
 //! length of its body (u32 BE), and the body:
 //! - control: an [`Ask`] or an [`Answer`] as CBOR;
 //! - chunk: the request's id (u64 BE), then bytes of the response, whose size [`Answer::Blob`] has announced;
-//! - block: a [`Block`], then bytes of the piece, as they lie on the disk;
-//! - zeros: a [`Block`], then how many bytes of the piece are zero (u32 BE), which are not sent.
+//! - block: a [`Block`], then bytes of the piece, exactly as stored on the disk;
+//! - zeros: a [`Block`], then a count (u32 BE) of zero bytes in the piece. The zeros themselves are not sent.
 //!
-//! The requester chooses the ids, in increasing order. Requests for pieces are answered one after the other, and the
-//! pieces of each in order. Every frame has a size limit.
+//! The requester chooses the request ids, in increasing order. Requests for pieces are answered one after the other,
+//! and the pieces of a request are sent in order. Every frame has a size limit.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -16,7 +16,7 @@ use banyan_gossip::PeerId;
 
 use super::{manifest::PackageId, serve::BLOCK_BYTES};
 
-/// Bytes before each frame.
+/// Size of a frame's header, in bytes.
 pub const HEAD_BYTES: usize = 5;
 /// Largest control frame.
 pub const CONTROL_BYTES_MAX: u32 = 64 * 1024;
@@ -28,7 +28,7 @@ pub const RANGES_MAX: usize = 4096;
 pub const OFFER_PEERS_MAX: usize = 64;
 /// Size of a block's header, in bytes.
 pub const BLOCK_HEAD_BYTES: usize = 16;
-/// Bytes of a block of zeros.
+/// Size of the body of a zeros frame, in bytes.
 pub const ZEROS_BYTES: usize = BLOCK_HEAD_BYTES + 4;
 /// Size of a chunk's header, in bytes.
 pub const CHUNK_HEAD_BYTES: usize = 8;
@@ -55,7 +55,7 @@ pub enum WireError {
 pub enum Kind {
     /// A message.
     Control,
-    /// A part of a blob.
+    /// A part of a blob, which is a large response such as a catalog or a manifest.
     Chunk,
     /// Bytes of a piece.
     Block,
@@ -68,30 +68,30 @@ pub enum Kind {
 pub struct Head {
     /// The frame's kind.
     pub kind: Kind,
-    /// Bytes that follow.
+    /// The size of the frame's body, in bytes.
     pub bytes: u32,
 }
 
-/// A request.
+/// A request. The first field of each variant is the request id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// The catalog with this digest. Answered by a blob.
+    /// Requests a catalog: (request id, the catalog's digest). Answered by a blob.
     Catalog(u64, #[serde(with = "serde_bytes")] [u8; 32]),
-    /// The manifest of a package. Answered by a blob.
+    /// Requests a package's manifest: (request id, package). Answered by a blob.
     Manifest(u64, PackageId),
     /// Subscribes to the set of pieces that the peer has of a package. Answered by a blob with the current set, and
     /// then by [`Answer::Has`] as pieces arrive.
     Follow(u64, PackageId),
     /// Ends an [`Ask::Follow`] subscription.
     Unfollow(u64),
-    /// Pieces of a package: the first, and how many.
+    /// Requests a range of pieces: (request id, package, first piece, number of pieces).
     Pieces(u64, PackageId, u32, u32),
-    /// Cancels one piece of a request.
+    /// Cancels one piece of an earlier request: (id of that request, piece).
     Cancel(u64, u32),
     /// Offers a package to the peer. Answered by [`Answer::Push`] whenever the state changes, and by [`Answer::Has`] as
     /// pieces arrive, until [`Ask::Unfollow`].
     Push(u64, Offer),
-    /// All targets are ready: install the pushed package.
+    /// Tells the peer to install the package of the push with this request id, since enough targets are ready.
     Install(u64),
     /// Cancels a push. The peer removes the fetched data, unless the package is already in place.
     Withdraw(u64),
@@ -106,7 +106,7 @@ pub struct Offer {
     pub name: String,
     /// The package's version.
     pub version: String,
-    /// Whether to install it, but not before [`Ask::Install`].
+    /// Whether the peer is to install the package. It waits for [`Ask::Install`] before it does so.
     pub install: bool,
     /// Other targets of the push, which will soon have pieces of the package; at most [`OFFER_PEERS_MAX`].
     pub peers: Vec<PeerId>,
@@ -127,18 +127,18 @@ pub enum PushState {
     Failed(String),
 }
 
-/// An answer.
+/// A response. The first field of each variant is the id of the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The request's id, and the number of bytes that follow in chunks.
+    /// Announces a blob, which follows in chunks: (request id, size in bytes).
     Blob(u64, u64),
-    /// The peer has new pieces, given as half-open ranges.
+    /// The peer has new pieces: (request id, ranges). Each range is (first piece, exclusive end).
     Has(u64, Vec<(u32, u32)>),
     /// The end of the response to a request. The peer does not have the pieces that it has not sent.
     End(u64),
-    /// The request is not served; the peer may ask again after the given milliseconds.
+    /// The peer is too busy to serve the request: (request id, milliseconds after which to retry).
     Busy(u64, u32),
-    /// The requested item is not there, or no longer.
+    /// The peer does not have the requested item, or no longer has it.
     Gone(u64),
     /// The peer's progress with a pushed package.
     Push(u64, PushState),
@@ -147,7 +147,7 @@ pub enum Answer {
 /// The header of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Block {
-    /// The request.
+    /// The id of the request that the block answers.
     pub id: u64,
     /// The piece.
     pub piece: u32,
@@ -156,7 +156,7 @@ pub struct Block {
 }
 
 impl Head {
-    /// Reads the beginning of a frame.
+    /// Decodes a frame's header.
     ///
     /// # Errors
     /// [`WireError::Kind`], [`WireError::Length`].
@@ -245,7 +245,7 @@ impl Block {
         self.put_fields(out);
     }
 
-    /// Appends a frame that stands for `bytes` zeros of a piece, at most [`BLOCK_BYTES`].
+    /// Appends a zeros frame, which represents `bytes` zero bytes of a piece. `bytes` is at most [`BLOCK_BYTES`].
     pub fn put_zeros(&self, out: &mut Vec<u8>, bytes: u32) {
         put_head(out, Kind::Zeros, ZEROS_BYTES);
         self.put_fields(out);

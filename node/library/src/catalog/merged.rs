@@ -12,8 +12,8 @@ use crate::manifest::{Manifest, PackageId};
 
 /// Maximum number of peers whose catalogs are stored.
 pub const PEERS_MAX: usize = 4096;
-/// Maximum total entries in all stored catalogs; a package counts once per peer that offers it. They take about 300 MiB
-/// at worst, usually a quarter of that.
+/// Maximum total entries in all stored catalogs; a package counts once per peer that offers it. This many entries take
+/// about 300 MiB at worst, and usually a quarter of that.
 pub const MERGED_ENTRIES_MAX: usize = 500_000;
 
 /// The reason why a catalog was rejected. Nothing has changed.
@@ -52,11 +52,11 @@ pub struct MergedCatalog {
 struct PeerCatalog {
     /// The digest in the peer's newest row.
     announced: LibraryDigest,
-    /// The last accepted catalog, which may be outdated, and the digest under which it was announced.
+    /// The last accepted catalog, as (digest under which it was announced, catalog). It may be outdated.
     catalog: Option<(LibraryDigest, Arc<Catalog>)>,
     /// Whether the announced catalog was rejected. It is not requested again.
     refused: bool,
-    /// Whether the announced catalog exceeded the entry limit. It is fetched again when another one shrinks or is removed.
+    /// Whether the announced catalog exceeded the total entry limit. It is fetched again once the stored catalogs shrink.
     full: bool,
 }
 
@@ -78,15 +78,15 @@ pub struct ListedVersion {
     pub version: String,
     /// The package.
     pub package: PackageId,
-    /// Bytes of all its files.
+    /// The total size of the package's files, in bytes.
     pub bytes: u64,
-    /// Other peers that have the complete package.
+    /// The number of files in the package.
     pub files: u32,
-    /// Other peers that have a part of the package.
+    /// Other peers that have the complete package.
     pub peers: Vec<PeerId>,
-    /// Peers that have a part of it, without this node.
+    /// Other peers that have only a part of the package.
     pub partial: Vec<PeerId>,
-    /// This node's holding of the package.
+    /// How much of the package this node has; `None` if it has nothing.
     pub here: Option<Holding>,
 }
 
@@ -97,8 +97,8 @@ impl MergedCatalog {
         Self { me, peers: BTreeMap::new(), entries: 0 }
     }
 
-    /// Records the catalog digest in the newest gossip row of `peer`; `None` removes the peer. The row counts even if
-    /// its revision is lower than before, as after a peer has lost its disk.
+    /// Records the catalog digest from the newest gossip row of `peer`; `None` removes the peer. The digest is accepted
+    /// even if its revision is lower than before, which happens when a peer has lost its disk.
     pub fn handle_row(&mut self, peer: PeerId, library: Option<LibraryDigest>) {
         let Some(announced) = library.filter(|_| peer != self.me) else {
             if let Some(held) = self.peers.remove(&peer) {
@@ -135,7 +135,7 @@ impl MergedCatalog {
     /// Stores a fetched catalog for all peers that announce it, replacing their previous catalogs.
     ///
     /// # Errors
-    /// [`TakeError`]: nothing changed, and the catalog is not wanted any more, unless nobody announced it.
+    /// [`TakeError`]. The catalog is then no longer listed as wanted for the peers that announce it.
     pub fn handle_catalog(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
         let digest = digest(bytes);
         if self.announcers(digest).is_empty() {
@@ -169,7 +169,7 @@ impl MergedCatalog {
         error.map_or(Ok(()), Err)
     }
 
-    /// Sets the total of entries. If it shrank, catalogs that found no room are fetched again.
+    /// Sets the total number of entries. If the total shrinks, catalogs that exceeded the limit are fetched again.
     fn set_entries(&mut self, entries: usize) {
         if entries < std::mem::replace(&mut self.entries, entries) {
             self.peers.values_mut().for_each(|held| held.full = false);
@@ -192,8 +192,8 @@ impl MergedCatalog {
         catalogs.filter_map(move |(peer, catalog)| Some((*peer, catalog.entry(package)?.holding)))
     }
 
-    /// A peer in `had`, the former holders of `package`, that now offers another package under `name`. `None` if there
-    /// is none, or if a former holder still has `package` or may come back with it.
+    /// Returns a peer that has replaced `package` with another package called `name`. `had` lists the former holders of
+    /// `package`. `None` if none of them has replaced it, or if one of them still has it or may come back with it.
     #[must_use]
     pub fn replaced(&self, package: PackageId, name: &str, had: &BTreeSet<PeerId>) -> Option<PeerId> {
         let mut replaced = None;
@@ -261,7 +261,7 @@ impl PeerCatalog {
         self.catalog().map_or(0, |catalog| catalog.entries().len())
     }
 
-    /// Whether the catalog is the one that is announced.
+    /// Whether the stored catalog is the one that the peer currently announces.
     fn is_current(&self) -> bool {
         self.catalog.as_ref().is_some_and(|(announced, _)| *announced == self.announced)
     }

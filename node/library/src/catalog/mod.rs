@@ -42,9 +42,9 @@ pub struct Entry {
     pub package: PackageId,
     /// The package's name and version.
     pub title: Title,
-    /// Bytes of all its files.
+    /// The total size of the package's files, in bytes.
     pub bytes: u64,
-    /// Number of its files.
+    /// The number of files in the package.
     pub files: u32,
     /// The extent to which the node has the package.
     pub holding: Holding,
@@ -115,7 +115,7 @@ impl Catalog {
         if catalog.encode().len() > CATALOG_BYTES_MAX { Err(CatalogError::Large) } else { Ok(catalog) }
     }
 
-    /// A catalog of as many leading `entries` as fit the limits. The entries must name distinct packages.
+    /// Builds a catalog from the first `entries`, as many as fit the size limits. The entries must name distinct packages.
     #[must_use]
     pub fn fitting(revision: u64, entries: Vec<Entry>) -> Self {
         // Reserve bytes for the format, the revision and the number of packages.

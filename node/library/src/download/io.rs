@@ -17,7 +17,7 @@ pub struct Config {
     pub window_bytes: u64,
     /// Bytes to request from a source whose rate is not known yet.
     pub first_bytes: u64,
-    /// Divisor of the duplicate budget: the package's size divided by this may arrive twice, and at least one piece.
+    /// Sets the budget for bytes that arrive twice: the package's size divided by this number, but at least one piece.
     pub duplicates: u64,
     /// Interval at which sources are checked while requests are outstanding.
     pub tick: Duration,
@@ -43,7 +43,7 @@ pub struct RequestId(pub u64);
 /// An event for a download to handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// A peer is available as a source. This resets a known source, unless it is quarantined.
+    /// A peer is available as a source. If the source is already known, its state is reset, unless it is quarantined.
     SourceUp {
         /// The peer.
         source: PeerId,
@@ -62,7 +62,7 @@ pub enum Input {
         /// The peer.
         source: PeerId,
     },
-    /// Bytes of a piece have arrived. The caller buffers them until an output stores, discards or cancels the piece.
+    /// Bytes of a piece have arrived. The caller buffers them until an output says to store, discard or cancel the piece.
     Received {
         /// The sender.
         source: PeerId,
@@ -87,21 +87,22 @@ pub enum Input {
         /// The peer.
         source: PeerId,
     },
-    /// A piece was checked and written, after [`Output::Store`].
+    /// The result of [`Output::Store`]: the piece was verified and written.
     Stored {
         /// The peer that sent the piece.
         source: PeerId,
         /// The piece.
         piece: Piece,
     },
-    /// A piece does not match its hash and was dropped, after [`Output::Store`].
+    /// The result of [`Output::Store`]: the piece does not match its hash and was dropped.
     Corrupt {
         /// The peer that sent the piece.
         source: PeerId,
         /// The piece.
         piece: Piece,
     },
-    /// A piece could not be written and was dropped, after [`Output::Store`]. No requests are sent until [`Input::Resume`].
+    /// The result of [`Output::Store`]: the write failed and the piece was dropped.
+    /// The download pauses until [`Input::Resume`].
     StoreFailed {
         /// The piece.
         piece: Piece,
@@ -174,16 +175,16 @@ pub enum Output {
 /// The reason why a source is quarantined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// It sent [`CORRUPT_MAX`](super::CORRUPT_MAX) pieces that do not match their hash.
+    /// The source sent [`CORRUPT_MAX`](super::CORRUPT_MAX) pieces that do not match their hash.
     #[error("it sent pieces that do not match their hash")]
     Corrupt,
-    /// It sent a piece that was not asked for.
+    /// The source sent a piece that was not requested.
     #[error("it sent what was not asked for")]
     Unasked,
-    /// It sent more bytes than the piece has.
+    /// The source sent more bytes than the piece has.
     #[error("it sent more bytes than a piece has")]
     Oversent,
-    /// It broke the protocol.
+    /// The source violated the protocol.
     #[error("it broke the protocol")]
     Protocol,
 }

@@ -1,16 +1,17 @@
 //! Downloading a package: scheduling which piece is requested from which source, and when.
 //!
-//! [`Download`] is the state machine of one job. It requests spans of pieces that a source delivers in about a quarter
-//! of a second at its measured rate, two spans at a time, so that a fast source never waits for a slow one. One window
-//! limits all bytes that are requested or waiting for the disk. The rarest pieces come first (Legout and others,
-//! "Rarest first and choke algorithms are enough", 2006). Equally rare ones go in order, or at random while other nodes
-//! fetch the package too. Near the end, an idle source takes over pieces that other sources have not begun, and then
-//! duplicates those that they have begun, within a budget of duplicates.
+//! [`Download`] is the state machine of one job. It requests *spans*: runs of pieces that a source delivers in about a
+//! quarter of a second at its measured rate. Each source has two spans outstanding, so a fast source never waits for a
+//! slow one. One window limits all bytes that are requested or waiting for the disk. The rarest pieces come first
+//! (Legout and others, "Rarest first and choke algorithms are enough", 2006). Equally rare pieces are requested in
+//! order, or at random while other nodes also fetch the package. Near the end, an idle source takes over pieces that
+//! other sources have not begun. After that, pieces that they have begun are requested a second time, within a budget
+//! of duplicate bytes.
 //!
 //! Each piece comes from a single source, so a wrong hash identifies the sender. A source that sends two corrupt
-//! pieces, or an unrequested one, is quarantined. Until one of its pieces is verified, at most two are requested from
-//! it. A stall is detected relative to the source's own rate, and its outstanding pieces are requested from other
-//! sources.
+//! pieces, or an unrequested one, is *quarantined*: it is not used again. A source gets requests for at most two pieces
+//! until one of its pieces has been verified. The stall timeout depends on the source's own rate. The outstanding
+//! pieces of a stalled source are requested from other sources.
 //!
 //! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
 //!
@@ -59,7 +60,7 @@ pub const SOURCES_MAX: usize = 256;
 /// Number of corrupt pieces after which a source is quarantined.
 pub const CORRUPT_MAX: u32 = 2;
 
-/// A job that fetches one package. Takes about 12 bytes a piece, and a bit a piece for each source.
+/// A job that fetches one package. Takes about 12 bytes of memory per piece, plus one bit per piece for each source.
 #[derive(Debug)]
 pub struct Download {
     config: Config,
@@ -70,11 +71,11 @@ pub struct Download {
     gone: BTreeMap<PeerId, Record>,
     /// Total size of the pending pieces. A piece counts in full, once for each request.
     requested_bytes: u64,
-    /// Bytes that came and were not needed.
+    /// Received bytes that were not needed.
     duplicate_bytes: u64,
     /// The combined goodput of all sources.
     goodput: Goodput,
-    /// Set while this node shares its site with others, and there are other sites.
+    /// The state for sharing the download within this node's site. Set if the site has other nodes and there are other sites.
     site: Option<Site>,
     next_request: u64,
     paused: bool,
@@ -133,8 +134,8 @@ impl Download {
         self.pieces.stored()
     }
 
-    /// Bytes asked for, each piece counted as a whole until it is stored or given up; at most
-    /// [`Config::window_bytes`].
+    /// The bytes that are requested or waiting for the disk; at most [`Config::window_bytes`].
+    /// A piece counts in full until it is stored or cancelled.
     #[must_use]
     pub const fn in_flight_bytes(&self) -> u64 {
         self.requested_bytes + self.pieces.arrived_bytes()
@@ -241,7 +242,7 @@ impl Download {
         }
     }
 
-    /// Removes a source and loses its partial pieces. A quarantine, or a record that may lead to one, is kept.
+    /// Removes a source and drops its partly received pieces. Keeps its quarantine, or a record that may lead to quarantine.
     fn on_source_down(&mut self, now: Instant, peer: PeerId) {
         self.give_up_all(now, peer);
         if let Some(source) = self.sources.get_mut(&peer) {
@@ -317,7 +318,7 @@ impl Download {
             self.pieces.on_request_over(number);
         }
         if given_up && needed {
-            // It was counted as a duplicate while it came.
+            // The piece's bytes were counted as duplicates while they arrived; undo that.
             self.duplicate_bytes -= bytes;
         }
         if needed && self.pieces.requests(number) > 0 {

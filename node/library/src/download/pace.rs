@@ -1,10 +1,11 @@
-//! The rate at which a node brings pieces into its site, averaged over seconds: other nodes see only whole pieces.
+//! The rate at which a node fetches pieces into its site. It is averaged over seconds,
+//! because other nodes see only whole pieces.
 
 use std::time::Duration;
 
 use crate::piece::PIECE_BYTES;
 
-/// The byte and time counters are halved once they reach both this time and this many bytes.
+/// (time, bytes): the time counter and the byte counter are halved once both have reached these values.
 const DECAY_THRESHOLD: (Duration, u64) = (Duration::from_secs(2), 16 * PIECE_BYTES as u64);
 /// Minimum time over which a rate is computed.
 const SAMPLE: Duration = Duration::from_millis(10);
@@ -21,7 +22,7 @@ impl Pace {
         self.bytes += u64::from(bytes);
     }
 
-    /// Time has passed in which the node had something to fetch.
+    /// Adds `time` during which the node had pieces to fetch.
     pub(super) fn work(&mut self, time: Duration) {
         self.time += time;
         if self.time >= DECAY_THRESHOLD.0 && self.bytes >= DECAY_THRESHOLD.1 {

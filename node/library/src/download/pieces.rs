@@ -1,11 +1,11 @@
-//! The pieces of a job: which are stored, which are asked for, how many sources have each.
+//! The state of a job's pieces: which are stored, which are requested, and how many sources have each piece.
 
 use std::ops::Range;
 
 use crate::{bitfield::PieceSet, piece::Piece};
 
-/// Maximum number of candidates examined to find the rarest piece. This covers a package of up to 4 GiB; a larger one
-/// is sampled from a random position.
+/// Maximum number of candidates examined to find the rarest piece. This covers a package of up to 4 GiB. In a larger
+/// package, the search starts at a random piece and sees only a sample.
 const CANDIDATES_MAX: u32 = 4096;
 
 /// Which of the rarest pieces comes next.
@@ -151,8 +151,8 @@ impl Pieces {
         have.iter().any(|piece| !self.stored.contains(piece))
     }
 
-    /// The next pieces to request from a source that has `have`: a run of the rarest, of at most `bytes`. `None` if
-    /// there is no candidate, or the first piece is already too large.
+    /// Picks the next pieces to request from a source that has the pieces `have`. Returns a run of the rarest pieces,
+    /// of at most `bytes` in total. `None` if there is no candidate, or the first piece is already too large.
     pub(super) fn pick(
         &self,
         have: &PieceSet,

@@ -10,19 +10,20 @@ use crate::{
     piece::{PIECE_BYTES, Piece},
 };
 
-/// Factor and margin by which a source must be slower for another to take over a piece that it has not begun. The piece
-/// may be in flight already, so a stricter threshold applies once the duplicate budget is spent.
+/// (factor, margin) by which a source must be slower before a faster source takes over one of its unstarted pieces. The
+/// piece may already be in flight, so the strict threshold applies once the duplicate budget is spent.
 const TAKE_OVER_THRESHOLD: (f64, Duration) = (1.5, Duration::from_millis(50));
 const TAKE_OVER_THRESHOLD_STRICT: (f64, Duration) = (2.0, Duration::from_millis(500));
-/// Factor and margin by which a source must be slower for a piece that it has begun to be requested a second time.
+/// (factor, margin) by which a source must be slower before a piece that it has begun is also requested from a faster source.
 const DUPLICATE_THRESHOLD: (f64, Duration) = (2.0, Duration::from_millis(100));
-/// Minimum time saved for which a source outside the site takes over or duplicates a piece. Such sources mostly share
-/// one link, so their rates fluctuate against each other, and every duplicate delays the whole site.
+/// A source outside the site takes over or duplicates a piece only if that saves at least this much time. Such sources
+/// mostly share one link, so their rates fluctuate against each other, and every duplicate delays the whole site.
 const OUTSIDE_GAIN_MIN: Duration = Duration::from_secs(2);
 /// A source that delivers a piece within this time is always used, even if the rest of the job would finish sooner.
 const FAST_PIECE_TIME: Duration = Duration::from_secs(1);
 
-/// Consecutive stalls, each with twice the timeout, after which even pieces that only this source has are requested again.
+/// After this many consecutive stalls, even pieces that only the stalled source has are cancelled and requested again.
+/// The stall timeout doubles with each stall.
 const STALLS_MAX: u32 = 3;
 
 /// A piece that is pending at a slower source.
@@ -36,14 +37,14 @@ struct Overdue {
 }
 
 impl Download {
-    /// Fills the window with requests, starting with the sources that are furthest below their target.
+    /// Fills the window with requests. Sources that are furthest below their target of outstanding bytes come first.
     pub(super) fn plan(&mut self, now: Instant) {
         if self.paused || self.complete {
             return;
         }
         self.review_site(now);
         for (peer, target) in self.room() {
-            // A source is asked when a span is due, not for each piece.
+            // Requests go out a span at a time, not piece by piece.
             while self.sources[&peer].outstanding < target && self.sources[&peer].is_ready() {
                 let asked = self.request_span(now, peer, target) || self.take_over(now, peer);
                 if !asked && !self.repeat(now, peer) {
@@ -69,8 +70,8 @@ impl Download {
         room.into_iter().map(|(peer, _, target)| (peer, target)).collect()
     }
 
-    /// Requests a span of unrequested pieces from `peer`: up to its `target`, but at least one piece. Returns whether
-    /// it did.
+    /// Requests a span of unrequested pieces from `peer`, up to its `target` of outstanding bytes but at least one
+    /// piece. Returns whether a request was made.
     fn request_span(&mut self, now: Instant, peer: PeerId, target: u64) -> bool {
         let source = &self.sources[&peer];
         let room = self.config.window_bytes - self.in_flight_bytes();
@@ -85,7 +86,7 @@ impl Download {
         true
     }
 
-    /// The rarest pieces of a source: a run of at most `due` bytes, or one piece if it fits into `room`.
+    /// Picks the rarest pieces of `peer`: a run of at most `due` bytes, or else a single piece of at most `room` bytes.
     fn pick(&mut self, peer: PeerId, due: u64, room: u64) -> Option<std::ops::Range<u32>> {
         let source = &self.sources[&peer];
         let others_fetch = self.sources.values().any(|other| other.fault.is_none() && !other.have.is_full());
@@ -93,7 +94,7 @@ impl Download {
         let pick = |bytes, rng: &mut _| self.pieces.pick(&source.have, bytes, order, rng);
         let mut rng = self.rng.fork();
         pick(due.min(room), &mut rng).or_else(|| {
-            // The share may be less than a piece, of which a source always gets one.
+            // `due` may be less than one piece, but a source always gets at least one.
             let picked = pick(room, &mut rng)?;
             Some(picked.start..picked.start + 1)
         })
@@ -106,14 +107,16 @@ impl Download {
         let ready = || self.sources.values().filter(|source| source.is_ready());
         let rate: f64 = ready().filter_map(|source| source.goodput.rate()).sum();
         let rest = (self.pieces.bytes() - self.pieces.stored_bytes() - self.pieces.arrived_bytes()) as f64;
-        // A faster source on the other side of the site's border may not be asked for this piece.
+        // Compare near sources only with near ones, and outside sources with outside ones.
+        // The other group may not be asked for this piece.
         let mut alike = self.sources.iter().filter(|(other, _)| self.is_outside(other) == self.is_outside(&peer));
         let is_faster = |source: &Source| source.is_ready() && source.time(bytes).is_some_and(|other| other < time);
         time.as_secs_f64() <= rest / rate
             || !alike.any(|(_, source)| is_faster(source) && source.have.contains(Piece(piece)))
     }
 
-    /// Moves to `faster` a piece that another source has not begun and would deliver much later. Returns whether it did.
+    /// Moves a request to the source `faster`, if a much slower source has not begun that piece.
+    /// Returns whether one was moved.
     fn take_over(&mut self, now: Instant, faster: PeerId) -> bool {
         let overdue = |source: PeerId, slow: &Source, have: &PieceSet| {
             let mut pieces = slow.pending_pieces().rev().take_while(|(_, _, got)| *got == 0);
@@ -128,7 +131,8 @@ impl Download {
         true
     }
 
-    /// At the end, asks a second source for a piece that the first has begun but would bring much later.
+    /// Near the end, also requests from `second` a piece that a much slower source has begun.
+    /// Returns whether a request was made.
     fn repeat(&mut self, now: Instant, second: PeerId) -> bool {
         if !self.pieces.pool().is_empty() {
             return false;
@@ -140,7 +144,7 @@ impl Download {
         };
         let Some(overdue) = self.slowest(second, DUPLICATE_THRESHOLD, overdue) else { return false };
         let bytes = u64::from(self.pieces.size(overdue.piece));
-        // A slow neighbour's last pieces hold up the whole site, so the duplicate budget does not apply to them.
+        // The last pieces of a slow near source delay the whole site, so the duplicate budget does not apply to them.
         let affords = self.is_slow_neighbour(&overdue.source) || self.affords_duplicate(bytes);
         if self.in_flight_bytes() + bytes > self.config.window_bytes || !affords {
             return false;
@@ -154,7 +158,8 @@ impl Download {
         self.pieces.requests(piece) == 1 && have.contains(Piece(piece))
     }
 
-    /// The piece that another source would deliver last, if that takes over `times` as long as from `faster`, plus `margin`.
+    /// The pending piece that another source would deliver last. `None` unless its delivery time exceeds `times` × the
+    /// time that `faster` would need, plus `margin`.
     fn slowest(
         &self,
         faster: PeerId,

@@ -1,13 +1,13 @@
 //! Fetching each piece into a site once.
 //!
-//! A piece that a near source has is not asked of a source outside. Each other piece has an *owner* among the near nodes
-//! that fetch the package, chosen by rendezvous hashing (Thaler and Ravishankar, "Using name-based mappings to increase
-//! hit rates", 1998), and only the owner asks outside. The nodes exchange no message about this: all compute the same
-//! owners, and see each other's progress in the announced pieces.
+//! A piece that a near source has is not requested from outside the site. Every other piece has an *owner* among the
+//! near nodes that fetch the package, and only the owner requests it from outside. Owners are chosen by rendezvous
+//! hashing (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998). The nodes exchange no
+//! messages for this: all compute the same owners, and see each other's progress in the announced pieces.
 //!
-//! An owner that is much slower than this node, or brings nothing, *lags*. Its pieces pass to the next node in each
-//! piece's ranking, which fetches them in the reverse of the owner's order. If all others lag, this node owns everything,
-//! so nearness never keeps a piece from a node.
+//! An owner *lags* if it is much slower than this node, or fetches nothing. Each of its pieces then passes to the next
+//! node in that piece's ranking. That node fetches such pieces in the reverse of the owner's order. If all other owners
+//! lag, this node owns every piece, so this scheme never keeps a node from getting a piece.
 
 use std::{
     cmp::Reverse,
@@ -27,20 +27,20 @@ use super::{
 };
 use crate::piece::{PIECE_BYTES, Piece};
 
-/// The interval between reviews of the owners: at least the first duration, and the second for each piece.
+/// (minimum, time per piece): the owners are recomputed at an interval that grows with the package's number of pieces.
 const REVIEW_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(10));
 /// An owner lags if this node's rate from outside exceeds the owner's by this factor.
 const LAG_RATIO: f64 = 2.5;
 /// An owner cannot count as lagging until it has had pieces to fetch for this long.
 const LAG_GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// If the site gets no new piece for this long, a node without a measured rate of its own treats the owners as lagging.
+/// If the site gets no new piece for this long and this node has no measured rate yet, it treats all other owners as lagging.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// If all near sources together need longer than this for a piece, faster sources outside may be used instead.
 const NEAR_SLOW: Duration = Duration::from_secs(1);
-/// Connections over which all owners together fetch; each owner has one at least. More connections through one
-/// narrow link only lose packets, and finish all their pieces late.
+/// Total number of connections over which the site's owners fetch from outside; each owner gets at least one. More
+/// connections through one narrow link would only cause packet loss and delay every piece.
 const OUTSIDE_CONNECTIONS: usize = 6;
-/// The interval at which a source outside whose rate is unknown is tried.
+/// The interval between trial requests to outside sources whose rate is unknown.
 const EXPLORE_EVERY: Duration = Duration::from_secs(4);
 /// Maximum number of near nodes that are presumed to start the same download.
 const PRESUMED_MAX: usize = 32;
@@ -53,19 +53,19 @@ pub(super) struct Site {
     paces: BTreeMap<PeerId, Pace>,
     own_pace: Pace,
     near_goodput: Goodput,
-    /// The time at which the site last got a new piece, or lacked none.
+    /// The last time at which the site got a new piece, or had no piece left to fetch.
     last_new_piece_at: Instant,
     /// The pieces that this node fetches from outside, in order.
     share: Vec<u32>,
     owner_count: usize,
     /// Near sources that are relied on: pieces that they have are not requested from outside.
     covering: Vec<PeerId>,
-    /// Sources in third sites, which are asked only for what the sites with a whole copy cannot send.
+    /// Sources in sites that have no complete copy. They get requests only for pieces that no other outside source can send.
     detours: BTreeSet<PeerId>,
     /// The time at which a source of unknown rate was last asked.
     explored: Option<Instant>,
     reviewed: Instant,
-    /// The sources or the surroundings have changed since the last review.
+    /// Whether the sources or their sites have changed since the owners were last computed.
     pub(super) changed: bool,
 }
 
@@ -115,13 +115,14 @@ impl Download {
         self.site.as_ref().is_some_and(|site| site.around.is_near(peer) && !site.covering.contains(peer))
     }
 
-    /// The time of the next review.
+    /// The time of the next review, which recomputes the owners of the pieces.
     pub(super) fn review_at(&self) -> Option<Instant> {
         let site = self.site.as_ref().filter(|_| !self.paused && !self.sources.is_empty())?;
         Some(site.reviewed + REVIEW_INTERVAL.0.max(REVIEW_INTERVAL.1 * self.pieces.stored().len()))
     }
 
-    /// Credits a near source that announces a piece which is new to the site. Call it before the piece is recorded.
+    /// Counts `piece` towards the rate of the near source `peer`, if the piece is new to the site.
+    /// Call this before the piece is added to the source's set.
     pub(super) fn credit(&mut self, now: Instant, peer: &PeerId, piece: u32) {
         let Some(site) = self.site.as_ref().filter(|site| site.paces.contains_key(peer)) else { return };
         let has_it = |peer| self.sources.get(peer).is_some_and(|source: &Source| source.have.contains(Piece(piece)));
@@ -142,7 +143,7 @@ impl Download {
 
     /// Whether a near source can be relied on for the piece.
     fn covers(&self, site: &Site, piece: u32) -> bool {
-        // A pusher has every piece, and shows each to one target only.
+        // The pushing peer has every piece, although it announces each piece to only one target.
         let has_it = |peer: &PeerId| {
             site.around.pusher == Some(*peer)
                 || self.sources.get(peer).is_some_and(|source| source.have.contains(Piece(piece)))
@@ -150,7 +151,8 @@ impl Download {
         site.covering.iter().any(has_it)
     }
 
-    /// Rates the near nodes, computes this node's share, and cancels the outside requests that are no longer needed.
+    /// Updates the rates of the near nodes, recomputes which pieces this node fetches from outside,
+    /// and cancels outside requests that are no longer needed.
     pub(super) fn review_site(&mut self, now: Instant) {
         let is_due = self.review_at().is_some_and(|at| at <= now);
         let Some(mut site) = self.site.take_if(|site| is_due || site.changed) else { return };
@@ -196,7 +198,7 @@ impl Download {
         near.filter(|(_, source)| !(all_slow && is_slow(&source.goodput))).map(|(peer, _)| *peer).collect()
     }
 
-    /// Computes this node's share of the pieces that the site lacks. Returns the nodes that have some to fetch.
+    /// Computes this node's share of the pieces that the site lacks. Returns the nodes that have pieces to fetch.
     fn divide(&self, now: Instant, site: &mut Site) -> BTreeSet<PeerId> {
         let me = site.around.me;
         let best = || site.paces.values().filter_map(Pace::rate).fold(0.0, f64::max);
@@ -211,8 +213,8 @@ impl Download {
         };
         let owners = first(&mut site.paces.keys().copied(), OWNERS_MAX);
         let heirs = first(&mut site.paces.iter().filter(|(_, pace)| !lags(pace)).map(|(peer, _)| *peer), OWNERS_MAX);
-        // Nodes that start together learn of each other a second later. Until then, each begins with the pieces that it
-        // would own if all near nodes were fetching.
+        // Nodes that start together learn of each other only a second later. Until then, each node begins with the
+        // pieces that it would own if all near nodes were fetching.
         let presumed = first(&mut site.around.near().take(PRESUMED_MAX), usize::MAX);
         let outside: Vec<&Source> =
             self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)).map(|(_, source)| source).collect();
@@ -220,7 +222,7 @@ impl Download {
 
         let (mut share, mut working, mut offset) = (Vec::new(), BTreeSet::new(), 0);
         for piece in 0..self.pieces.stored().len() {
-            // Small pieces that follow each other have one owner, so that one request brings many.
+            // Adjacent small pieces get the same owner, so that one request covers many of them.
             let lot = offset / u64::from(PIECE_BYTES);
             offset += u64::from(self.pieces.size(piece));
             let has_it = |source: &Source| source.have.contains(Piece(piece));
@@ -233,7 +235,7 @@ impl Download {
             let ((top, owner), (_, heir)) = (winner(&owners, lot), winner(&heirs, lot));
             working.extend([owner, heir]);
             if offering.is_some_and(has_it) {
-                // No other node is shown this piece.
+                // The pushing peer offers this piece to no other node.
                 share.push((0, 0, piece));
             } else if owner == me {
                 share.push((if winner(&presumed, lot).1 == me { 1 } else { 2 }, !top, piece));
@@ -247,8 +249,9 @@ impl Download {
         working
     }
 
-    /// Cancels outside requests for pieces that a near source has. If the sources or sites `have_changed`, also cancels
-    /// other owners' pieces that are less than half received: nodes unaware of each other often request the same piece.
+    /// Cancels outside requests for pieces that a near source has. If `have_changed` is set (the sources or sites have
+    /// changed), also cancels other owners' pieces that are less than half received. Nodes that did not know of each
+    /// other have often requested the same piece.
     fn withdraw_misplaced(&mut self, now: Instant, have_changed: bool) {
         let Some(site) = &self.site else { return };
         let mut misplaced = Vec::new();
@@ -265,7 +268,7 @@ impl Download {
         misplaced.into_iter().for_each(|(peer, request, piece)| self.give_up(now, peer, request, piece));
     }
 
-    /// The next pieces of this node's share to ask of a source outside: a run of about `bytes`, and at most `bytes_max`.
+    /// Picks the next pieces of this node's share for the outside source `peer`: a run of about `bytes`, at most `bytes_max`.
     pub(super) fn pick_outside(
         &mut self,
         now: Instant,
@@ -328,7 +331,7 @@ fn winner(nodes: &[PeerId], lot: u64) -> (u64, PeerId) {
     nodes.iter().map(|node| (score(node, lot), *node)).max().expect("the list has this node or others")
 }
 
-/// The rendezvous score. All versions must agree on it.
+/// The rendezvous score of `node` for `lot`. All versions of Banyan must compute the same score.
 fn score(node: &PeerId, lot: u64) -> u64 {
     mix_peer(lot, node)
 }

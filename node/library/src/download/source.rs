@@ -15,8 +15,8 @@ const SLOTS_MAX: usize = 8192;
 /// The stall timeout is the time that this many bytes take at the source's rate, clamped to the bounds below.
 const STALL_BYTES: u64 = 256 * 1024;
 const STALL_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// The stall timeout of a source that has sent nothing yet. It doubles with each consecutive stall, so that even a
-/// slower source gets through eventually.
+/// The stall timeout of a source that has sent nothing yet. It doubles with each consecutive stall, so that even a very
+/// slow source eventually delivers in time.
 const STALL_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
 /// Minimum stall timeout of a source outside the site.
 const STALL_TIMEOUT_OUTSIDE: Duration = Duration::from_secs(2);
@@ -58,19 +58,19 @@ pub(super) struct Source {
     /// Requested bytes that have neither arrived nor been cancelled.
     pub(super) outstanding: u64,
     pub(super) goodput: Goodput,
-    /// Start of the stall timer: the last receipt, or the first request after an idle period.
+    /// Start of the stall timer: the time when bytes last arrived, or of the first request after an idle period.
     silent_since: Instant,
-    /// The stall timeout, from the rate at the last receipt. The rate's decay since then does not extend it.
+    /// The stall timeout, computed from the rate when bytes last arrived. A later drop of the rate does not extend it.
     stall_timeout: Duration,
     /// End of the current backoff.
     pub(super) backoff: Option<Instant>,
     /// The kind of the last failure since the source last sent a whole piece.
     pub(super) failing: Option<Backoff>,
-    /// Stalls and refusals in a row.
+    /// The number of consecutive stalls and busy responses.
     failures: u32,
     pub(super) record: Record,
     pub(super) fault: Option<Fault>,
-    /// The piece after the last that was asked for.
+    /// The number of the piece that follows the last requested piece.
     pub(super) next: u32,
 }
 
@@ -105,7 +105,7 @@ impl Source {
         self.fault.is_none() && self.backoff.is_none() && self.room() > 0
     }
 
-    /// Whether the source has done nothing wrong, and has not stalled or refused twice in a row.
+    /// Whether the source is not quarantined, and has had fewer than two consecutive stalls or busy responses.
     pub(super) const fn is_healthy(&self) -> bool {
         self.fault.is_none() && self.failures < 2
     }
@@ -182,7 +182,7 @@ impl Source {
         self.silent_since = (self.silent_since + late).min(now);
     }
 
-    /// Stalls and refusals in a row.
+    /// The number of consecutive stalls and busy responses.
     pub(super) const fn stalls(&self) -> u32 {
         self.failures
     }

@@ -1,12 +1,13 @@
-//! Where the peers of a download are, and which of them to ask.
+//! The sites of a download's peers, and the choice of sources by site.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_gossip::PeerId;
 
-/// Most nodes of a site that fetch from outside: those with the lowest ids. Every node of the site follows them all.
+/// Maximum number of nodes in a site that fetch from outside. The nodes with the lowest ids are chosen, and every node
+/// of the site uses all of them as sources.
 pub(super) const OWNERS_MAX: usize = 8;
-/// Maximum number of sites that fetch only from sites with a whole copy. If more fetch, they also use each other.
+/// Up to this many sites fetch only from sites with a complete copy. If more sites are fetching, they also use each other.
 const SERVED_SITES_MAX: usize = 4;
 
 /// The position of a peer relative to this node.
@@ -14,18 +15,18 @@ const SERVED_SITES_MAX: usize = 4;
 pub struct Position {
     /// The peer's site, if it has one.
     pub site: Option<String>,
-    /// Whether that is this node's site.
+    /// Whether the peer is in this node's site.
     pub is_near: bool,
-    /// Whether the path to the peer had a queue when it was last measured.
+    /// Whether the network path to the peer showed queueing delay at the last measurement.
     pub queues: Option<bool>,
 }
 
-/// The peers that share folders, in a mesh with several sites.
+/// The positions of the peers that have a library, in a mesh with several sites.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Surroundings {
     /// This node.
     pub me: PeerId,
-    /// The other nodes. One that is missing counts as outside, in an unknown site.
+    /// The positions of the other nodes. A node that is not listed counts as being outside, in an unknown site.
     pub peers: BTreeMap<PeerId, Position>,
     /// The peer that pushes the package to this node.
     pub pusher: Option<PeerId>,
@@ -52,10 +53,10 @@ impl Surroundings {
         self.peers.get(peer)?.queues
     }
 
-    /// The `sources` in third sites that should be spared, given the sources with a `whole` copy.
+    /// Returns the `sources` to avoid: those in other sites without a complete copy. `whole` lists the sources that have one.
     ///
-    /// A piece from a third site loads that site's link a second time. That pays only if the whole copies lie behind a
-    /// narrow link themselves, or would have to serve many sites.
+    /// Fetching a piece from such a site loads that site's link a second time. This is worthwhile only if the complete
+    /// copies are behind a narrow link themselves, or would have to serve many sites.
     pub(super) fn detours<'a>(&self, whole: &[PeerId], sources: impl Iterator<Item = &'a PeerId>) -> BTreeSet<PeerId> {
         let stocked: BTreeSet<&str> = whole.iter().filter_map(|peer| self.site(peer)).collect();
         let third = sources.filter(|peer| !self.is_near(peer)).filter_map(|peer| Some((*peer, self.site(peer)?)));
@@ -72,8 +73,9 @@ impl Surroundings {
             .collect()
     }
 
-    /// The `targets` of a push from this node to [exempt](crate::push::Offers::exempt) from its offers: those in other
-    /// sites. If every node has a site of its own, sites carry no information and no target is exempt.
+    /// Returns the `targets` of this node's push that are in other sites, and so are to be
+    /// [exempt](crate::push::Offers::exempt) from offers. If every node has a site of its own, sites carry no
+    /// information and no target is exempt.
     #[must_use]
     pub fn exempt(&self, targets: &[PeerId]) -> Vec<PeerId> {
         let far: Vec<PeerId> =
@@ -82,8 +84,9 @@ impl Surroundings {
         if sites.len() < far.len() || targets.iter().any(|peer| self.is_near(peer)) { far } else { Vec::new() }
     }
 
-    /// Chooses at most `count` of the `holders` as sources: the pusher, the owners of this site, a quarter from outside,
-    /// then near ones. Within each group the order of `holders` decides. `is_whole` tells who has a whole copy.
+    /// Chooses at most `count` of the `holders` as sources. The pushing peer comes first, then the nodes that fetch for
+    /// this site from outside, some complete copies, outside peers up to a quarter of `count`, and near peers. Within
+    /// each group the order of `holders` decides. `is_whole` says whether a peer has a complete copy.
     #[must_use]
     pub fn choose(&self, holders: &[PeerId], is_whole: impl Fn(&PeerId) -> bool, count: usize) -> BTreeSet<PeerId> {
         let (near, outside): (Vec<PeerId>, Vec<PeerId>) = holders.iter().partition(|peer| self.is_near(peer));

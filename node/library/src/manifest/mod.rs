@@ -1,11 +1,14 @@
 //! Manifests: every file of a package, by name and hash.
 //!
-//! On the wire and on disk a manifest is CBOR, and always the same CBOR: `[1, [[path, size, mode, root, pieces],
-//! …]]`, sorted by path, `root` 32 bytes, `pieces` 32 bytes for each piece of a file that has several, otherwise
-//! nothing. Its BLAKE3 hash is the package's id. An empty folder is an empty file in it that is called
-//! [`EMPTY_FOLDER`]: nodes without support for empty folders create that file, and so the folder. A decoded manifest is
-//! consistent: its piece hashes combine to the roots, and its paths do not collide. The hashes are checked against the
-//! file contents only when the pieces arrive.
+//! On the wire and on disk a manifest is canonical CBOR: `[1, [[path, size, mode, root, pieces], …]]`, sorted by path.
+//! `root` has 32 bytes. `pieces` has 32 bytes per piece, and is empty unless the file has several pieces. The BLAKE3
+//! hash of this encoding is the package's id.
+//!
+//! An empty folder is listed as an empty file called [`EMPTY_FOLDER`] inside that folder. Nodes without support for
+//! empty folders create that file, and so the folder.
+//!
+//! A decoded manifest is consistent: its piece hashes combine to the roots, and its paths do not collide. The hashes
+//! are checked against the file contents only when the pieces arrive.
 
 use std::{fmt, str::FromStr};
 
@@ -19,8 +22,8 @@ use super::{
 
 /// Maximum number of files in a package.
 pub const FILES_MAX: usize = 1_000_000;
-/// Largest manifest, in bytes. It bounds the pieces, too: a package has at most 2 TiB in large files. In memory
-/// a manifest takes a few times as much.
+/// Largest encoded manifest, in bytes. This also limits the number of pieces, so that a package has at most 2 TiB in
+/// large files. A decoded manifest takes a few times its encoded size in memory.
 pub const MANIFEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The mode of a file that is not executable.
 pub const MODE_FILE: u32 = 0o644;
@@ -29,7 +32,7 @@ pub const MODE_PROGRAM: u32 = 0o755;
 
 const FORMAT: u8 = 1;
 
-/// Names a package by its content: the BLAKE3 hash of its manifest. As text 64 hexadecimal digits.
+/// A package's id: the BLAKE3 hash of its manifest. It is written as 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PackageId(pub Hash);
 
@@ -49,7 +52,8 @@ pub struct FileEntry {
     pub mode: u32,
     /// BLAKE3 of the file.
     pub root: Hash,
-    /// The chaining values of its pieces; empty if it has at most one, whose hash is the root.
+    /// The hashes (BLAKE3 chaining values) of the file's pieces. Empty for a file of at most one piece,
+    /// which needs only `root`.
     pub pieces: Box<[Hash]>,
 }
 
@@ -57,7 +61,7 @@ pub struct FileEntry {
 #[derive(Clone)]
 pub struct Manifest {
     files: Vec<FileEntry>,
-    /// For each file its first piece, and at the end the number of pieces.
+    /// The number of each file's first piece, followed by the package's total number of pieces.
     first_pieces: Vec<u32>,
     bytes: u64,
     id: PackageId,
@@ -87,7 +91,7 @@ pub enum ManifestError {
     /// A mode is neither [`MODE_FILE`] nor [`MODE_PROGRAM`].
     #[error("the manifest has a file with another mode than 644 or 755, {0:?}")]
     Mode(PackagePath),
-    /// The pieces of a file do not make up its size and hash.
+    /// A file's piece hashes do not match its size or its root hash.
     #[error("the manifest has a file whose pieces are not those of its hash, {0:?}")]
     Pieces(PackagePath),
 }
@@ -168,7 +172,8 @@ impl Manifest {
             return Err(ManifestError::Large);
         }
         let mut first_pieces = Vec::with_capacity(files.len() + 1);
-        // Neither overflows: each piece of a large file takes 32 bytes of the manifest, each other file has one.
+        // Neither counter overflows: each piece of a large file takes 32 bytes of the manifest,
+        // and a small file has at most one piece.
         let (mut pieces, mut bytes) = (0, 0);
         for file in &files {
             first_pieces.push(pieces);
@@ -236,7 +241,8 @@ impl Manifest {
         if piece.0 >= self.piece_count() {
             return None;
         }
-        // The last file that begins at or before it: an empty file begins where the next one does.
+        // Take the last file that begins at or before the piece. This skips empty files,
+        // which begin where the next file does.
         let file = self.first_pieces.partition_point(|first| *first <= piece.0) - 1;
         let offset = u64::from(piece.0 - self.first_pieces[file]) * u64::from(PIECE_BYTES);
         let bytes = (self.files[file].size - offset).min(PIECE_BYTES.into()) as u32;
@@ -252,7 +258,7 @@ impl Manifest {
         }
     }
 
-    /// The bytes of each piece, in order.
+    /// The size of each piece in bytes, in order.
     pub fn piece_sizes(&self) -> impl Iterator<Item = u32> {
         self.files.iter().flat_map(|file| {
             let whole = file.size / u64::from(PIECE_BYTES);
@@ -277,7 +283,7 @@ impl PartialEq for Manifest {
 
 impl Eq for Manifest {}
 
-/// Hashes and counts what is written to it.
+/// A writer that hashes and counts the bytes written to it.
 #[derive(Default)]
 struct Encoding {
     hasher: blake3::Hasher,

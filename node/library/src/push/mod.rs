@@ -2,11 +2,11 @@
 //! each other ("super-seeding").
 //!
 //! The source offers each peer a few pieces that no other peer was offered, and more once the peer has fetched those. A
-//! piece is offered a second time only if it is overdue: its peer is much slower than the others, or a peer gets
-//! nothing from other peers. So every piece leaves the source once before any piece leaves it twice.
+//! piece is offered a second time in two cases only: the peer that was offered it is much slower than the others, or a
+//! peer gets nothing from other peers. So every piece leaves the source once before any piece leaves it twice.
 //!
 //! Targets in other sites are *exempt*: they see all pieces, and divide them within their site as in any download. If
-//! they got pieces that no other target has, those would cross the link between the sites again on their way back.
+//! they were the only targets to get a piece, that piece would have to cross the link between the sites a second time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,21 +22,21 @@ pub use policy::{Accept, NoTarget, Targets};
 
 mod policy;
 
-/// Maximum number of peers in one push. Each takes two bits a piece.
+/// Maximum number of peers in one push. Each peer takes two bits of memory per piece.
 pub const PEERS_MAX: usize = 4096;
 
-/// Total bytes offered to all peers ahead of their progress.
+/// Budget for the bytes that are offered but not yet fetched, summed over all peers.
 const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
-/// Minimum bytes offered to one peer ahead of its progress, unless the package is smaller.
+/// Minimum budget of one peer for bytes that are offered but not yet fetched. A small package may lower it.
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
-/// A peer is late after this multiple of the usual time for a piece, and at least after this duration.
+/// (factor, minimum): a peer is late after this multiple of the average time per piece, but not before the minimum.
 const LATE_THRESHOLD: (u32, Duration) = (3, Duration::from_secs(1));
 /// The time assumed for a piece before any was fetched.
 const INITIAL_PIECE_TIME: Duration = Duration::from_secs(3);
 
-/// The bytes that each of `peers` is offered ahead of its progress: half a second of a fast link, but little more than
-/// its share of a small package, so that each piece leaves the source once.
+/// The bytes to offer each of `peers` beyond those that it has fetched. This is half a second of a fast link. For a
+/// small package it is little more than the peer's share, so that each piece leaves the source once.
 #[must_use]
 pub fn ahead_bytes(package_bytes: u64, peers: usize) -> u64 {
     let peers = peers.max(1) as u64;
@@ -70,7 +70,7 @@ struct Peer {
     known: PieceSet,
     /// Bytes that the peer was offered and still lacks.
     open_bytes: u64,
-    /// Time at which the peer got its last offered piece, or was offered one while it had none open.
+    /// The start of the peer's current wait: when it last got an offered piece, or got an offer while none was pending.
     waiting_since: Instant,
     /// Time at which the peer last got a piece from another peer.
     last_from_peer_at: Instant,
@@ -96,8 +96,8 @@ impl Peer {
 }
 
 impl Offers {
-    /// No offers yet, for a package with pieces of `sizes` and the given targets. Each peer is offered about
-    /// `ahead_bytes` more than it has fetched, so that it never waits for an offer.
+    /// Creates the state of a push to the targets `meant`, for a package with pieces of `sizes`. Each peer is offered
+    /// about `ahead_bytes` more than it has fetched, so that it never waits for an offer.
     #[must_use]
     pub fn new(
         sizes: impl IntoIterator<Item = u32>,
@@ -119,7 +119,7 @@ impl Offers {
         }
     }
 
-    /// Exempts a target for the rest of the push. The pieces that it was offered go to others.
+    /// Lets the target `peer` see all pieces for the rest of the push. The pieces that it was offered are offered to others.
     #[doc(hidden)]
     pub fn exempt(&mut self, now: Instant, peer: PeerId) {
         if self.exempt.contains(&peer) {
@@ -191,7 +191,7 @@ impl Offers {
         }
     }
 
-    /// The pieces that `peer` may see: those that it has or was offered. `None` if the peer is no target, or exempt.
+    /// The pieces that `peer` may see: those that it has or was offered. `None` if the peer is not a target, or is exempt.
     #[must_use]
     pub fn known(&self, peer: &PeerId) -> Option<&PieceSet> {
         let meant = || self.meant.contains(peer).then_some(&self.none);
@@ -216,8 +216,8 @@ impl Offers {
         (self.peers.values().filter(|peer| peer.have.is_full()).count(), self.peers.len())
     }
 
-    /// The next offer: a run of fresh pieces for the peer with the fewest open bytes, or a second offer of an overdue
-    /// piece.
+    /// The next offer, as (peer, pieces). Pieces that were never offered go first, to the peer with the fewest pending
+    /// bytes. After that, overdue pieces are offered a second time.
     pub fn poll_offer(&mut self, now: Instant) -> Option<(PeerId, Range<u32>)> {
         let fresh = self.copies.iter().position(|copies| *copies == 0);
         let (id, first, most) = match fresh {
@@ -260,7 +260,7 @@ impl Offers {
         stuck.retain(|piece, late| *late == copies(*piece));
         let mut idle = self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full());
         idle.find_map(|(id, peer)| {
-            // A peer that gets nothing from other peers is offered only pieces that they have and could have sent.
+            // If the peer gets nothing from other peers, offer it the pieces that they have and could have sent.
             let unfed = is_late(peer.last_from_peer_at).then(|| peer.known.missing().filter(|piece| had(*piece) > 0));
             let stuck = stuck.keys().copied().filter(|piece| !peer.known.contains(*piece));
             let piece = stuck.chain(unfed.into_iter().flatten()).min_by_key(|piece| (had(*piece), copies(*piece)))?;

@@ -39,7 +39,7 @@ impl Accept {
     }
 }
 
-/// The text names no peers.
+/// The error for a text that names no peers. Holds the text and the accepted keywords.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is neither {1} nor the id of a peer")]
 pub struct NoTarget(String, &'static str);
@@ -96,7 +96,7 @@ impl FromStr for Targets {
     }
 }
 
-/// Whether `text` matches the glob `pattern`. Backtracks only to the last `*`, so it takes at most pattern times text steps.
+/// Whether `text` matches the glob `pattern`. Backtracks only to the last `*`, so it takes O(pattern × text) steps.
 pub(crate) fn is_like(pattern: &str, text: &str) -> bool {
     let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
     let (mut at, mut read, mut star) = (0, 0, None);

@@ -16,20 +16,21 @@ use crate::{
     store::{Metadata, Store, StoreError, path_of, read_all, replace_file},
 };
 
-/// Largest index that is read or written, in bytes; a file takes about 150 and 32 for each MiB.
+/// Largest index that is read or written, in bytes. Each file takes about 150 bytes, plus 32 bytes per MiB of its size.
 pub const INDEX_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// Timestamp granularity, in ns. A file modified this shortly before it was read may change again and keep its
-/// timestamp.
+/// Timestamp granularity, in ns. If a file is read within this time of its last change,
+/// it may change again without getting a new timestamp.
 pub(crate) const TICK_NS: i128 = 2_000_000_000;
 
-/// The first row, which marks the format. An index without it predates empty folders in packages.
+/// The path in the index's first row, which marks the format. An index without this row predates support for empty folders.
 const FORMAT: &str = "";
 
 /// File hashes by path, with the size, time and inode that show whether a file has changed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Index {
     files: BTreeMap<String, CachedFile>,
-    /// Packages whose ids were made without their empty folders. They keep their ids until their sentinels change.
+    /// The packages whose ids were computed without their empty folders.
+    /// Such a package keeps its id until its sentinel changes.
     without_folders: BTreeSet<String>,
 }
 
@@ -82,7 +83,7 @@ impl Index {
         }
     }
 
-    /// A copy without hashes, which forces a full read of each package but gives the same package ids.
+    /// A copy of the index without hashes. A scan with this copy rereads every file, but gives the same package ids.
     #[must_use]
     pub fn without_hashes(&self) -> Self {
         Self { files: BTreeMap::new(), without_folders: self.without_folders.clone() }
@@ -102,7 +103,7 @@ impl Index {
     /// # Errors
     /// The disk fails.
     pub fn learn<S: Store>(&mut self, store: &S, dir: &str, manifest: &Manifest) -> Result<(), StoreError> {
-        // If the package had no empty folders, those that a program creates later must not change its id.
+        // If the package has no empty folders, empty folders that a program creates later must not change its id.
         self.set_folders(dir, (0..manifest.files().len()).any(|file| manifest.empty_folder(file).is_some()));
         for FileEntry { path, size, root, pieces, .. } in manifest.files() {
             let path = path_of(dir, path.as_str());

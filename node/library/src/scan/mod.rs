@@ -31,10 +31,10 @@ pub enum ScanError {
     /// Neither file nor folder.
     #[error("{0}: neither a file nor a folder")]
     Kind(String),
-    /// A link that does not lead to a file or folder of the package.
+    /// A link that does not lead to a file or folder of the package: (path, reason).
     #[error("{0}: a link that {1}; put in its place what it leads to")]
     Link(String, &'static str),
-    /// A limit is exceeded.
+    /// A limit is exceeded: (path, limit, unit).
     #[error("{0}: more than {1} {2}")]
     TooMuch(String, usize, &'static str),
     /// The file was written to while it was read.
@@ -62,7 +62,7 @@ pub struct Contents {
 pub struct Found {
     /// The file's path in the package.
     pub path: PackagePath,
-    /// The file's path in the store. It differs behind a link, and for a sentinel in another spelling.
+    /// The file's path in the store. It differs from `path` if it goes through a link, or for a sentinel in another case.
     pub place: String,
     /// The file's metadata.
     pub metadata: Metadata,
@@ -102,7 +102,7 @@ pub fn place<S: Store>(store: &S, dir: &str, path: &PackagePath) -> Result<Strin
     Ok(links::follow(store, dir, dir, path.as_str())?.0)
 }
 
-/// The name of the sentinel in a folder, which may be spelt in any case. `None`: there is none, or more than one.
+/// The actual name of the sentinel in `dir`, which may be in any letter case. `None` if there is no match, or several.
 ///
 /// # Errors
 /// The disk fails.
@@ -137,7 +137,7 @@ struct Walk<'a, S> {
 }
 
 impl<S: Store> Walk<'_, S> {
-    /// Visits a folder of the package, which is at `place` in the store.
+    /// Visits the folder whose path is `below` in the package and `place` in the store.
     fn folder(&mut self, below: &str, place: String) -> Result<(), ScanError> {
         if self.within.len() > TREE_DEPTH_MAX {
             return Err(ScanError::TooMuch(path_of(self.top, below), TREE_DEPTH_MAX, "nested folders"));
@@ -192,8 +192,8 @@ impl<S: Store> Walk<'_, S> {
     }
 }
 
-/// Hashes the package in `dir`, skipping files that the index knows. `now_ns` is the Unix time of the clock that stamps
-/// the files. `progress` is called with the bytes hashed; if it returns `false`, the scan ends with
+/// Hashes the package in `dir`, skipping unchanged files that are in `index`. `now_ns` is the current Unix time on the
+/// clock that sets file times. `progress` is called with the bytes hashed; if it returns `false`, the scan ends with
 /// [`ScanError::Changed`].
 ///
 /// # Errors

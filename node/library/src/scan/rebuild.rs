@@ -1,7 +1,7 @@
-//! The manifest of a fetched folder that has no receipt, worked out from its files and the id in its marker.
+//! Rebuilds the manifest of a fetched folder that has no receipt, from its files and the package id in its marker file.
 //!
-//! Users may have added files since. Each guess of which files are the package's is checked against the id, so the
-//! result is certain, or there is none.
+//! Users may have added files since the fetch, so this module guesses which files belong to the package. Each guess is
+//! checked against the id, so a manifest that is found is always the right one.
 
 use super::{Found, Index, ScanError, hash_file, kept_modes};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     store::{Kind, Store, TREE_DEPTH_MAX, path_of},
 };
 
-/// Limit on the number of guesses times the files in each: about a second of work.
+/// Limit on the total number of files over all guesses: about a second of work.
 const EFFORT_MAX: usize = 400_000;
 /// Maximum number of uncertain files and folders. Every combination of them is tried.
 const UNCERTAIN_MAX: usize = 10;
@@ -47,7 +47,8 @@ pub fn rebuild<S: Store>(
             hash_file(store, dir, file, index, now_ns, &mut progress)?,
         ));
     }
-    // Each guess is a range of files, and whether to try every combination of empty folders or only all and none.
+    // Each guess is (range of files, thorough). A thorough guess tries every combination of empty folders;
+    // other guesses try only all of them and none.
     let likely = [(0..fetched, false), (0..entries.len(), false), (0..fetched, true)];
     let without_oldest = (1..fetched).map(|first| (first..fetched, false));
     let mut effort = EFFORT_MAX.max(8 * entries.len());
@@ -71,7 +72,7 @@ pub fn rebuild<S: Store>(
     Ok(None)
 }
 
-/// The entries for those of `folders` that hold none of `files`, in the order of `folders`.
+/// Placeholder entries for the `folders` that contain none of `files`, in the order of `folders`.
 fn empty_folders(files: &[FileEntry], folders: &[(i128, String)]) -> Vec<FileEntry> {
     let mut paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
     paths.sort_unstable();
@@ -82,8 +83,8 @@ fn empty_folders(files: &[FileEntry], folders: &[(i128, String)]) -> Vec<FileEnt
     folders.iter().filter(|(_, folder)| is_empty(folder)).filter_map(|(_, it)| FileEntry::empty_folder(it)).collect()
 }
 
-/// Lists the files that could be a package's, and the folders that could be its empty ones, the latest changed first.
-/// Links and names that no package may have are the user's.
+/// Collects the `files` that could belong to a package, and the `folders` that could be its empty folders. The folders
+/// are sorted newest first. Links and invalid names are skipped, since they must be the user's.
 fn list<S: Store>(
     store: &S,
     top: &str,

@@ -112,13 +112,13 @@ struct Request {
     id: RequestId,
     manifest: Arc<Manifest>,
     pieces: Range<u32>,
-    /// The bytes of the first piece that were sent.
+    /// The number of bytes of the first piece that were already sent.
     offset: u32,
     cancelled: BTreeSet<u32>,
 }
 
 impl Request {
-    /// The piece that is being sent, and its size, if any is left.
+    /// The piece that is being sent, as (number, size); `None` if no piece is left.
     fn front(&mut self) -> Option<(u32, u32)> {
         while self.cancelled.remove(&self.pieces.start) {
             self.pieces.start += 1;
@@ -193,7 +193,7 @@ impl Serve {
         Ok(())
     }
 
-    /// Cancels a requested piece, or its unsent rest.
+    /// Cancels a requested piece, or the part of it that was not sent yet.
     pub fn handle_cancel(&mut self, peer: PeerId, id: RequestId, piece: Piece) {
         let Some(queue) = self.peers.get_mut(&peer) else { return };
         let Ok(index) = queue.requests.binary_search_by_key(&id, |request| request.id) else { return };
@@ -228,7 +228,7 @@ impl Serve {
     pub fn handle_down(&mut self, peer: PeerId) {
         if let Some(queue) = self.peers.get_mut(&peer) {
             self.bytes -= queue.bytes;
-            // Keep the peer's entry in the ring until its turn; otherwise reconnecting could give it a second entry.
+            // Keep the peer in the round-robin queue until its turn; otherwise a reconnect could add it a second time.
             *queue = Queue { in_ring: queue.in_ring, ..Queue::default() };
             if !queue.in_ring {
                 self.peers.remove(&peer);

@@ -3,13 +3,13 @@
 //! A [`Store`] is one folder, the library's root. Paths are relative to it, with `/` between parts;
 //! the empty path is the root itself. No operation ever follows a symbolic link.
 //!
-//! What is durable, that is, outlives a loss of power:
+//! A change is *durable* if it survives a power loss. The guarantees are:
 //! - The content, length and mode of a file: after [`Store::sync`] of the file.
 //! - The names in a folder (made, removed, renamed): after [`Store::sync_dir`] of that folder. A
 //!   rename is durable as a whole or not at all, once either of its two folders is synced.
 //! - Nothing else. Without a sync, each write and each name may be lost or kept on its own, in any
-//!   combination. A file whose sync failed may have lost everything since the sync before, even if
-//!   a later sync succeeds; a failed [`Store::sync_dir`] leaves it open what is durable.
+//!   combination. A file whose sync failed may have lost everything since the previous sync, even if
+//!   a later sync succeeds. After a failed [`Store::sync_dir`] it is unknown which names are durable.
 
 pub(crate) mod conformance;
 pub(crate) mod ops;
@@ -48,7 +48,7 @@ pub struct Metadata {
     pub kind: Kind,
     /// Bytes of a file.
     pub size: u64,
-    /// Whether the owner may execute it.
+    /// Whether the owner may execute the file.
     pub executable: bool,
     /// Last change of the content, in nanoseconds since 1970.
     pub modified_ns: i128,
@@ -59,7 +59,7 @@ pub struct Metadata {
 /// One name in a folder.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
-    /// The name. Lossy if the real one is not UTF-8; `nameable` is false then.
+    /// The name. If the real name is not UTF-8, this is a lossy conversion and `nameable` is false.
     pub name: String,
     /// Whether `name` can be used in a path.
     pub nameable: bool,
@@ -85,16 +85,16 @@ pub enum StoreError {
     /// The name is taken.
     #[error("{0}: exists already")]
     Exists(String),
-    /// The folder holds something.
+    /// The folder is not empty.
     #[error("{0}: the folder is not empty")]
     NotEmpty(String),
-    /// A file where a folder should be, a folder where a file should be, or a symbolic link.
+    /// The entry is of the wrong kind, such as a file instead of a folder, or a symbolic link: (path, expected kind).
     #[error("{0}: not a {1}")]
     WrongKind(String, &'static str),
     /// The path is absolute, leads out of the store, or is too long.
     #[error("{0:?}: not a path within the library")]
     BadPath(String),
-    /// A limit is exceeded.
+    /// A limit is exceeded: (path, limit, unit).
     #[error("{0}: more than {1} {2}")]
     TooMuch(String, u64, &'static str),
     /// The file system cannot represent the name, such as `what?` on Windows.
@@ -209,7 +209,7 @@ pub trait Store {
     /// The disk fails.
     fn set_executable(&self, file: &Self::File, executable: bool) -> Result<(), StoreError>;
 
-    /// The permission bits of a file or folder; `None`: it is not there, or the store has none.
+    /// The permission bits of a file or folder; `None` if the path does not exist or the store has no permissions.
     ///
     /// # Errors
     /// The disk fails.
@@ -222,7 +222,7 @@ pub trait Store {
     /// Limits the group and other permissions of a file or folder to those in `mode`.
     ///
     /// # Errors
-    /// It is not there, or the disk fails.
+    /// The path does not exist, or the disk fails.
     #[doc(hidden)]
     fn restrict(&self, path: &str, mode: u32) -> Result<(), StoreError> {
         let _ = (path, mode);
@@ -295,7 +295,7 @@ pub trait Store {
     /// Removes a file or symbolic link.
     ///
     /// # Errors
-    /// It is not there, or a folder.
+    /// The path does not exist, or is a folder.
     fn remove_file(&self, path: &str) -> Result<(), StoreError>;
 
     /// Removes an empty folder.
@@ -305,7 +305,7 @@ pub trait Store {
     fn remove_dir(&self, path: &str) -> Result<(), StoreError>;
 }
 
-/// The parts of a path, checked: none is empty, `.` or `..` or holds a NUL.
+/// Splits `path` into its parts. No part may be empty, `.` or `..`, or contain a NUL.
 ///
 /// # Errors
 /// [`StoreError::BadPath`].

@@ -28,7 +28,7 @@ pub(crate) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
-/// Makes a folder and those above it, as far as they are missing. Not durable: see [`sync_dirs`].
+/// Creates a folder and any missing parents. The new folders are not durable until [`sync_dirs`] is called.
 ///
 /// # Errors
 /// A file is in the way, or the disk fails.
@@ -43,7 +43,7 @@ pub fn create_dirs<S: Store>(store: &S, path: &str) -> Result<(), StoreError> {
     }
 }
 
-/// Makes the names of folders durable: all of `dirs`, and the folders above them up to `top`.
+/// Makes the entries durable in all of `dirs`, and in their parent folders up to `top`.
 ///
 /// # Errors
 /// The disk fails.
@@ -64,10 +64,10 @@ pub fn sync_dirs<'a, S: Store>(
     store.sync_all(&all)
 }
 
-/// Makes a folder durable with all that it holds, but not its own name.
+/// Makes a folder and all its contents durable, but not its entry in the parent folder.
 ///
 /// # Errors
-/// The disk fails, or something in it is neither file nor folder.
+/// The disk fails, or the folder contains an entry that is neither a file nor a folder.
 pub fn sync_tree<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
     let mut batch = Vec::new();
     walk(store, dir, &mut |path, kind| {
@@ -84,7 +84,7 @@ pub fn sync_tree<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
 /// links are removed, not followed.
 ///
 /// # Errors
-/// The disk fails, or a name cannot be used in a path. Some may be removed already.
+/// The disk fails, or a name cannot be used in a path. Some entries may have been removed already.
 pub fn remove_tree<S: Store>(store: &S, path: &str) -> Result<(), StoreError> {
     match store.metadata(path)? {
         None => Ok(()),
@@ -138,7 +138,7 @@ pub fn keeps_modes<S: Store>(store: &S, path: &str) -> Result<bool, StoreError> 
     Ok(true)
 }
 
-/// Reads a whole file; `None`: there is none.
+/// Reads a whole file; `None` if the file does not exist.
 ///
 /// # Errors
 /// The file is longer than `bytes_max` or not a regular file, or the disk fails.
@@ -161,7 +161,7 @@ pub fn read_all<S: Store>(store: &S, path: &str, bytes_max: u64) -> Result<Optio
     }
 }
 
-/// Writes a file that is not there yet, and makes its content durable, not its name.
+/// Creates a new file with the content `bytes`. Makes the content durable, but not the file's name.
 ///
 /// # Errors
 /// The name is taken, or the disk is full or fails; then a part of the file may be left.
@@ -171,12 +171,12 @@ pub fn write_new<S: Store>(store: &S, path: &str, bytes: &[u8]) -> Result<(), St
     store.sync(&file)
 }
 
-/// Replaces a file: after a crash at any moment either the old or the new content is there, after
-/// success the new. Writes `PATH.tmp` first.
+/// Replaces a file atomically, by writing `PATH.tmp` and renaming it. After a crash the file has either the old or the
+/// new content. After success the new content is durable.
 ///
 /// # Errors
-/// The disk is full or fails; the old content is still there, or after a failed sync of the folder
-/// maybe the new one.
+/// The disk is full or fails. The file then has its old content. If only the final sync of the folder failed,
+/// it may have the new content.
 pub fn replace_file<S: Store>(store: &S, path: &str, bytes: &[u8]) -> Result<(), StoreError> {
     let temporary = format!("{path}.tmp");
     remove_tree(store, &temporary)?;
@@ -198,7 +198,7 @@ impl<'a, S: Store> ReadAt<'a, S> {
     /// Opens a file to read.
     ///
     /// # Errors
-    /// It is not there, no regular file, or the disk fails.
+    /// The path does not exist or is not a regular file, or the disk fails.
     pub fn open(store: &'a S, path: &str) -> Result<Self, StoreError> {
         let file = store.open(path, Access::Read)?;
         let len = store.metadata(path)?.map_or(0, |metadata| metadata.size);

@@ -1,7 +1,7 @@
-//! Users' files in a folder that is replaced: saved games, settings, additions. They move to the new folder.
+//! Moves users' files, such as saved games and settings, from a folder that is being replaced to the new folder.
 //!
-//! Only a file that is known to be the library's own stays behind to be removed. Moving is all that happens here, so an
-//! attempt that was interrupted can simply be repeated.
+//! Only files that the library is known to have written stay behind to be removed. This module only moves files, so an
+//! interrupted attempt can simply be repeated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,16 +24,16 @@ use crate::{
 const NAME_BYTES_MAX: usize = 240;
 /// Name of the file that is created and moved to test whether a folder can be changed.
 const PROBE: &str = ".banyan-probe";
-/// The library's records at the top of a package or of `local/`.
+/// The names of the library's metadata files at the top of a package or of `local/`.
 const RECORDS: [&str; 5] = [INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
 
-/// The rule for which modified files keep their names, when the old and the new package have the same version of them.
-/// The other files get the suffix `.old`.
+/// Decides which files modified by the user keep their names. The other modified files get the suffix `.old`. The rule
+/// applies only to files that are the same in the old and the new package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeepRule {
     None,
     Settings,
-    /// All but those that were cut short or silently corrupted.
+    /// All modified files keep their names, except truncated or silently corrupted ones.
     Undamaged,
 }
 
@@ -48,11 +48,11 @@ pub(super) struct Move<'a> {
     pub(super) sentinel: &'a str,
     /// Whether the folder has a `local/` that is carried over separately.
     pub(super) skips_local: bool,
-    /// Whether an earlier attempt may have moved files, and not made that durable.
+    /// Whether an earlier attempt may have moved files without syncing the moves.
     pub(super) again: bool,
 }
 
-/// The inventory of a folder by folded path, since not every disk tells cases apart.
+/// A folder's inventory, keyed by case-folded path because some disks are case-insensitive.
 struct FoldedInventory<'a, S> {
     store: &'a S,
     dir: &'a str,
@@ -71,8 +71,8 @@ impl<'a, S: Store> FoldedInventory<'a, S> {
         self.files.as_ref()?.get(&fold(path))
     }
 
-    /// The inventory entry of the file `found` at `path`. An entry in a different case counts only on a
-    /// case-insensitive disk.
+    /// The inventory entry for the file at `path`, whose metadata is `found`. An entry whose path differs in case
+    /// matches only on a case-insensitive disk.
     fn entry(&self, path: &str, found: &Metadata) -> Result<Option<&Written>, StoreError> {
         let Some(written) = self.get(path) else { return Ok(None) };
         let spelt = written.file.path.as_str();
@@ -245,7 +245,7 @@ impl<S: Store> Carrier<'_, S> {
         for count in 1u32.. {
             let other = if count == 1 { format!("{stem}.old") } else { format!("{stem}.old{count}") };
             let is_free = match kind_at(self.what.new, &other)? {
-                // A file that is still to be moved keeps its name.
+                // Do not take the name of a file that has yet to be moved.
                 None => kind_at(self.what.old, &other)?.is_none(),
                 found => found == Some(Kind::Dir) && suits == found,
             };
@@ -282,8 +282,8 @@ pub(super) fn list_users_files<S: Store>(
     })
 }
 
-/// Whether everything in `dir` can be moved next to `probe`. Obstacles are folders of another user, other disks, and
-/// names that are not UTF-8. Leaves no trace unless it is interrupted.
+/// Checks that everything in `dir` can be moved, by renaming a test file from each subfolder to `probe`. This fails for
+/// folders of another user, other disks, and names that are not UTF-8. Leaves no file in `dir` unless interrupted.
 pub(super) fn check_movable<S: Store>(store: &S, dir: &str, probe: &str) -> Result<(), StoreError> {
     walk(store, dir, &mut |path, kind| {
         if kind != Kind::Dir {

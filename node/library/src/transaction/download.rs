@@ -140,13 +140,13 @@ impl<S: Store> Download<S> {
         &self.manifest
     }
 
-    /// The pieces that are there, and can be read.
+    /// The pieces that are written and can be read.
     #[must_use]
     pub const fn have(&self) -> &PieceSet {
         &self.have
     }
 
-    /// The dates and private modes that the files get; `None`: none were set.
+    /// The modification times and private modes for the downloaded files; `None` if none were set.
     ///
     /// # Errors
     /// The disk fails.
@@ -156,7 +156,7 @@ impl<S: Store> Download<S> {
         Ok(bytes.and_then(|bytes| Attributes::decode(&bytes, &self.manifest)))
     }
 
-    /// Makes private files private at once, and keeps the dates for the commit.
+    /// Saves `attributes`. Private modes are applied at once, and modification times at the commit.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -174,7 +174,7 @@ impl<S: Store> Download<S> {
     /// Gives the finished files their attributes, if there are any.
     fn apply_attributes(&self) -> Result<Option<Attributes>, TransactionError> {
         let Some(attributes) = self.attributes()? else { return Ok(None) };
-        // Restrict again, since files that had vanished were recreated.
+        // Apply the private modes again, since missing files may have been recreated.
         self.restrict(&attributes)?;
         for (file, modified_ns) in attributes.modified_ns.iter().enumerate() {
             if let Some(modified_ns) = modified_ns.filter(|_| self.manifest.empty_folder(file).is_none()) {
@@ -214,7 +214,7 @@ impl<S: Store> Download<S> {
         Ok(true)
     }
 
-    /// Reads a piece that is there, to serve it.
+    /// Reads a stored piece, to serve it to a peer.
     ///
     /// # Errors
     /// The piece is missing or corrupt, or the disk fails.
@@ -248,13 +248,14 @@ impl<S: Store> Download<S> {
     /// Syncs the written pieces, then records them in the journal.
     ///
     /// # Errors
-    /// The disk is full or fails. The download has to be opened again then: what was written since
-    /// the last checkpoint may be lost.
+    /// The disk is full or fails. The download must then be opened again,
+    /// since the pieces written after the last checkpoint may be lost.
     pub fn checkpoint(&mut self) -> Result<(), TransactionError> {
         if self.broken {
             return Err(TransactionError::Broken);
         }
-        // Cleared only on success: after a failure it is unknown which data is durable, even if a later sync succeeds.
+        // `broken` is cleared only on success. After a failure it is unknown which data is durable,
+        // even if a later sync succeeds.
         self.broken = true;
         let written = std::mem::take(&mut self.written);
         self.sync_files(&written)?;
@@ -285,8 +286,8 @@ impl<S: Store> Download<S> {
         self.commit_reporting(&name, Vec::new(), install, cancel).map(drop)
     }
 
-    /// As [`Download::commit`], and reports which existing files were kept, renamed or removed. The receipt records
-    /// `authors`, and `title` as the name if the sentinel has none.
+    /// As [`Download::commit`], and reports which existing files were kept, renamed or removed. `authors` is saved in
+    /// the receipt. `title` is saved as the package's name if the sentinel has no name.
     ///
     /// # Errors
     /// As [`Download::commit`].
@@ -308,12 +309,12 @@ impl<S: Store> Download<S> {
         if install.is_none() && library.installed_or_foreign(&name)?.is_some() {
             return Err(TransactionError::Installed(name));
         }
-        // Data, then folders, then the sentinel.
+        // Sync the file contents first, then the folders. The sentinel gets its real name last.
         let attributes = self.apply_attributes()?;
         self.checkpoint()?;
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_files(&unsynced)?;
-        // Not every system moves a folder in which a file is open.
+        // Close the files: some systems cannot move a folder that contains an open file.
         (self.open, self.journal) = (None, None);
         let (new, package) = (work.fresh(), self.manifest.id());
         let marker = path_of(&new, PACKAGE_MARKER);
@@ -350,7 +351,7 @@ impl<S: Store> Download<S> {
             })?;
             library.check_installed(&name, unpacker, cancel)?;
         }
-        // Hash the old files, so that one that was edited without a new modification time counts as the user's.
+        // Hash the old files, so that a file that was edited without a new modification time counts as the user's.
         library.audit_package(&name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled())?;
         store.sync_dir(&new)?;
         if cancel.is_cancelled() {
@@ -407,7 +408,7 @@ impl<S: Store> Download<S> {
             store.set_executable(&file, entry.mode == MODE_PROGRAM)?;
         }
         self.sync_dirs()?;
-        // Compact the journal into one record, which also drops a torn tail.
+        // Compact the journal into one record. This also drops a partly written last record.
         let mut text = journal::header(package);
         text.extend(journal::record(package, text.len() as u64, have.iter()));
         replace_file(store, &journal, &text)?;

@@ -59,10 +59,10 @@ impl<S: Store> Library<S> {
         Ok(Report { remarks, ..report })
     }
 
-    /// Unpacks a package that is in place without writing anything. Returns which archives would only be copied, and why.
+    /// A dry run of installing the package `name`; writes nothing. Returns notes on the archives that would stay packed.
     ///
     /// # Errors
-    /// As [`Library::install`] would fail because of the package.
+    /// The errors of [`Library::install`] that are caused by the package.
     #[doc(hidden)]
     pub fn try_install(
         &self,
@@ -73,11 +73,11 @@ impl<S: Store> Library<S> {
         Ok(unpack::list(&self.source(name)?, unpacker, limits, cancel)?.remarks)
     }
 
-    /// Creates the inventory of a `local/` that version 0.1.0 installed without one, by a dry run of unpacking. If that
-    /// fails, all files in `local/` count as the user's.
+    /// Creates the missing inventory of a `local/` that version 0.1.0 installed. The files are found by a dry run of
+    /// unpacking. If the dry run fails, all files in `local/` count as the user's.
     ///
     /// # Errors
-    /// The name is not valid, it was cancelled, or the disk fails.
+    /// The name is not valid, the operation was cancelled, or the disk fails.
     #[doc(hidden)]
     pub fn take_inventory(
         &self,
@@ -114,7 +114,8 @@ impl<S: Store> Library<S> {
         self.audit_installed(name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled()).map(drop)
     }
 
-    /// The files that users have added or changed in `local/`, and with `in_package` in the rest of the folder.
+    /// The files that users have added or changed in `local/`. With `in_package`,
+    /// also those in the rest of the package's folder.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.

@@ -20,7 +20,7 @@ pub enum Target {
     Installed,
 }
 
-/// The commit record of a transaction: the target is removed, and `new/`, if any, takes its place.
+/// The commit record of a transaction. It says that the target folder is removed, and replaced by `new/` if that exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The folder that changes.

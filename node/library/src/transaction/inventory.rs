@@ -1,6 +1,6 @@
 //! Inventories: the files that the library has written into a folder. Everything else there is the user's.
 //!
-//! A fetched package has one, and so has its `local/`. An audit compares a folder with its inventory.
+//! A fetched package has an inventory, and so does its `local/`. An *audit* compares a folder with its inventory.
 
 use std::sync::PoisonError;
 
@@ -42,9 +42,9 @@ const SETTINGS: [&str; 14] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Written {
     pub(super) file: Unpacked,
-    /// A modification time at which the file had this content, in nanoseconds since 1970.
+    /// A modification time at which the file was known to match `file`, in nanoseconds since 1970.
     pub(super) modified_ns: i64,
-    /// A modification time at which the file had other content. Equal to `modified_ns` after silent corruption.
+    /// A modification time at which the file was found to differ from `file`. Equal to `modified_ns` after silent corruption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) differed_ns: Option<i64>,
 }
@@ -63,11 +63,11 @@ pub enum Depth {
 pub struct Audit {
     /// Files that are gone.
     pub missing: Vec<String>,
-    /// Files with other content, apart from `edited`.
+    /// Files whose content has changed, except the settings files in `edited`.
     pub changed: Vec<String>,
-    /// Settings files with other content.
+    /// Settings files whose content has changed.
     pub edited: Vec<String>,
-    /// For each file of the inventory, the modification time at which the audit saw it.
+    /// The modification time that the audit found for each file of the inventory.
     pub modified_ns: Vec<i64>,
 }
 
@@ -86,7 +86,7 @@ impl Audit {
 }
 
 impl Written {
-    /// An entry for a file whose content is not known to be right.
+    /// An entry for a file whose content has not been verified.
     pub(super) const fn unchecked(file: Unpacked) -> Self {
         Self { file, modified_ns: UNKNOWN_NS, differed_ns: None }
     }
@@ -105,7 +105,7 @@ impl Written {
         self.differed_ns == Some(self.modified_ns) && modified_ns(found) == self.modified_ns
     }
 
-    /// Whether `found`, which differs from this file, is a settings file that somebody has edited.
+    /// Whether this file is a settings file that the user has edited. The caller knows that `found` differs from this entry.
     pub(super) fn is_edited(&self, found: &Metadata, sentinel: &str) -> bool {
         let path = self.file.path.as_str();
         let is_known = |(_, end): (&str, &str)| SETTINGS.iter().any(|known| end.eq_ignore_ascii_case(known));
@@ -115,8 +115,8 @@ impl Written {
             && !self.is_corrupt(found)
     }
 
-    /// The entry, updated after hashing the file. A timestamp is trusted only if no later write can produce the same
-    /// one.
+    /// Returns this entry, updated with the result of hashing the file. The file's timestamp is recorded only if no
+    /// later write can produce the same timestamp.
     fn hashed(&self, found: &Metadata, is_intact: bool, now_ns: i128) -> Self {
         let time = modified_ns(found);
         let is_settled = found.modified_ns + TICK_NS <= now_ns || time == self.modified_ns;
@@ -128,7 +128,7 @@ impl Written {
     }
 }
 
-/// The modification time as inventories hold it.
+/// The modification time in an inventory's format: nanoseconds since 1970 as an `i64`.
 #[must_use]
 pub fn modified_ns(metadata: &Metadata) -> i64 {
     i64::try_from(metadata.modified_ns).unwrap_or(0)
@@ -161,7 +161,7 @@ fn encode(files: &[Written]) -> Vec<u8> {
     bytes
 }
 
-/// The inventory of `dir`; `None`: it has none, or a damaged one.
+/// Reads the inventory of `dir`; `None` if it is missing or damaged.
 pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<Vec<Written>>, StoreError> {
     let bytes = match read_all(store, &path_of(dir, INVENTORY), INVENTORY_BYTES_MAX) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
@@ -191,7 +191,7 @@ pub(super) fn hash<S: Store>(
     Ok(Some(hasher.finalize().into()))
 }
 
-/// The metadata of a path; `None` also if a file or link stands where one of its folders should.
+/// The metadata of `path`. `None` if the path does not exist, or if one of its parents is a file or a link.
 pub(super) fn look<S: Store>(store: &S, path: &str) -> Result<Option<Metadata>, StoreError> {
     match store.metadata(path) {
         Err(StoreError::WrongKind(..)) => Ok(None),
@@ -202,8 +202,8 @@ pub(super) fn look<S: Store>(store: &S, path: &str) -> Result<Option<Metadata>, 
 impl<S: Store> Library<S> {
     /// Compares a fetched package with its inventory. `None` if it has no inventory.
     ///
-    /// `now_ns` is the Unix time of the clock that stamps the files. `progress` is called with the bytes read, and
-    /// cancels the audit by returning `false`.
+    /// `now_ns` is the current Unix time on the clock that sets file times. `progress` is called with the bytes read,
+    /// and cancels the audit by returning `false`.
     ///
     /// # Errors
     /// The name is not valid, the audit was cancelled, or the disk fails.
@@ -226,7 +226,7 @@ impl<S: Store> Library<S> {
         self.audit(name, files, depth, now_ns, progress).map(Some)
     }
 
-    /// Compares a folder with a receipt that could not be written there, as [`Library::audit_package`] does.
+    /// Like [`Library::audit_package`], but compares the folder with `receipt`. Used if the receipt could not be saved there.
     ///
     /// # Errors
     /// The audit was cancelled, or the disk fails.
@@ -240,7 +240,7 @@ impl<S: Store> Library<S> {
         self.audit(name, receipt.files().map(Written::unchecked).collect(), Depth::Content, i128::MIN, progress)
     }
 
-    /// Compares `local/` of a package with what was installed, as [`Library::audit_package`] does with the package.
+    /// Like [`Library::audit_package`], but compares the package's `local/` with the inventory of the installed files.
     ///
     /// # Errors
     /// The name is not valid, the audit was cancelled, or the disk fails.
@@ -302,8 +302,8 @@ impl<S: Store> Library<S> {
             }
             learned.extend(latest.map(|latest| (index, latest)));
         }
-        // Other findings are only a cache. Silent corruption must be saved, or the file would be replaced as if it were
-        // intact.
+        // Silent corruption must be saved, or the file would later be replaced as if it were intact. The other findings
+        // are only a cache, so a failure to save them is ignored.
         let found_corrupt = learned.iter().any(|(_, latest)| latest.differed_ns == Some(latest.modified_ns));
         match self.note_findings(dir, files, learned) {
             Err(error) if found_corrupt && !error.is_read_only() => Err(error.into()),
@@ -311,7 +311,8 @@ impl<S: Store> Library<S> {
         }
     }
 
-    /// Updates inventory entries, keeping any that another audit has written since `files` was read.
+    /// Saves the updated entries `learned` in the inventory.
+    /// Keeps changes that another audit has made since `files` was read.
     fn note_findings(&self, dir: &str, files: Vec<Written>, learned: Vec<(usize, Written)>) -> Result<(), StoreError> {
         if learned.is_empty() || self.read_only.is_some() {
             return Ok(());

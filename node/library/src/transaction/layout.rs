@@ -170,7 +170,7 @@ pub(super) fn marker(library: LibraryId, package: PackageId) -> String {
     format!("{library:?}\n{package}\n")
 }
 
-/// The package named by a marker. `None` if this library has no marker there.
+/// The package named by the marker file `name` in `dir`. `None` if there is no marker, or it is another library's.
 pub(super) fn read_marker<S: Store>(
     store: &S,
     library: LibraryId,

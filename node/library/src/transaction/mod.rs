@@ -1,4 +1,4 @@
-//! Crash-safe operations on the packages on the disk: a crash at any moment leaves no torn state.
+//! Crash-safe operations on the packages on the disk: a crash at any moment leaves no half-finished change.
 //!
 //! ```text
 //! ROOT/                          the library
@@ -25,15 +25,16 @@
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
 //!
-//! Each operation prepares and syncs `new/`, and commits by writing the intent. Only renames follow, each durable
-//! before the next: the existing folder moves to `old/`, users' files move from there to `new/`, and `new/` moves into
-//! place. Then `old/` and the intent are removed. Recovery runs at start-up and before the next operation on the
-//! package. It finishes an operation that has an intent. Without an intent it clears the work folder, but keeps a
-//! download so that it can resume.
+//! Each operation prepares and syncs `new/`, and commits by writing the *intent*, its commit record. Only renames
+//! follow, and each is durable before the next begins. The existing folder moves to `old/`, users' files move from
+//! there to `new/`, and `new/` moves into place. Then `old/` and the intent are removed.
 //!
-//! Between the two renames the package is found in `old/`: see [`Library::place`], and
-//! [`Library::installed_place`] for what is installed. While an update
-//! runs the old version thus stays usable until the new one is in place and durable.
+//! Recovery runs at start-up and before the next operation on the package. It finishes an operation that has an intent.
+//! Without an intent it clears the work folder, but keeps a download so that it can resume.
+//!
+//! After the existing folder has moved and until `new/` is in place, the package is in `old/`. [`Library::place`] finds
+//! it there, and [`Library::installed_place`] finds the installed files. So during an update the old version stays
+//! usable until the new one is in place and durable.
 //!
 //! Nothing without a marker of this library is ever replaced or removed. In the work folders, only the names listed
 //! above are ever removed.
@@ -84,7 +85,7 @@ use layout::{Area, Work};
 /// An operation on a package was refused or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransactionError {
-    /// Not the name of a package's folder.
+    /// The text is not a valid name for a package's folder.
     #[error("{0:?} cannot be the name of a package's folder")]
     Name(String),
     /// Nothing in the library can be changed.
@@ -113,7 +114,7 @@ pub enum TransactionError {
     /// The manifest lacks the sentinel, or the sentinel is too large.
     #[error("the package has no valid {0}")]
     NoSentinel(String),
-    /// Pieces are missing.
+    /// The download is incomplete: this many pieces are missing.
     #[error("{0} pieces are missing")]
     Incomplete(u32),
     /// Another package is being downloaded into the folder.
@@ -181,7 +182,7 @@ pub struct Library<S> {
 struct Claim<S: Store> {
     library: Arc<Library<S>>,
     name: String,
-    /// The interrupted transaction that was finished when the claim was taken.
+    /// The interrupted transactions that were finished when this lock was taken.
     finished: Vec<Intent>,
 }
 

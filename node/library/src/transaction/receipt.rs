@@ -117,7 +117,7 @@ impl<S: Store> Library<S> {
         Ok(replace_file(&self.store, &path_of(name, RECEIPT), &receipt.encode())?)
     }
 
-    /// Turns a fetched folder into one that was made by hand.
+    /// Removes the library's metadata from a fetched folder, so that the folder counts as created by the user.
     ///
     /// # Errors
     /// The package is busy, the library is read-only, or the disk fails.

@@ -15,9 +15,9 @@ use crate::{
 /// The interrupted operations found at start-up.
 #[derive(Debug, Default)]
 pub struct Recovered {
-    /// The outcome for each recovered package.
+    /// The outcome for each recovered package, as (folder name, outcome).
     pub done: Vec<(String, Recovery)>,
-    /// The packages or work folders whose recovery failed. It is retried before their next operation.
+    /// The packages whose recovery failed, as (folder name, error). Recovery is retried before the package's next operation.
     pub failed: Vec<(String, TransactionError)>,
 }
 
@@ -66,7 +66,8 @@ impl<S: Store> Library<S> {
             return Ok(Some(Recovery::Finished(intent)));
         }
         if self.store.metadata(&work.old())?.is_some() {
-            // Recovery cannot have left this: `old/` is created only after the intent, and removed before it.
+            // The library cannot have left this `old/`: it creates `old/` only after the intent,
+            // and removes it before the intent.
             return Err(TransactionError::NotOwned(work.old()));
         }
         if work.area == Area::Get
@@ -118,8 +119,8 @@ impl<S: Store> Library<S> {
         Ok(report)
     }
 
-    /// Moves users' files from `old/` to `new/`. Putting the same version in place again is a repair, which restores more
-    /// files than an update does.
+    /// Moves users' files from `old/` to `new/`. If both folders hold the same package, the operation is a repair. A
+    /// repair resets more modified files than an update does.
     fn keep_users_files(
         &self,
         work: &Work,
@@ -159,8 +160,8 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
-    /// Moves stray files to `new/`. They appear if a program saves between the two renames, and so recreates the target
-    /// folder.
+    /// Moves stray files from `target` to `new/`.
+    /// They appear if a program saves a file after `target` has moved to `old/`, and so recreates the folder.
     fn absorb_stray(
         &self,
         work: &Work,
@@ -200,7 +201,7 @@ impl<S: Store> Library<S> {
 
     /// Removes a work folder that is no longer needed.
     pub(super) fn clean(&self, work: &Work) -> Result<(), StoreError> {
-        // Remove the journal and manifest first and the intent last, so that after a crash in between recovery neither
+        // Remove the journal and manifest first, and the intent last. After a crash in between, recovery then neither
         // resumes a partly removed download nor rolls back a committed operation.
         let steps = [
             vec![work.journal(), work.manifest()],

@@ -44,7 +44,7 @@ impl fmt::Display for Listing {
     }
 }
 
-/// The fate of the files in a replaced folder. Paths are relative to the package's folder.
+/// What happened to the files of a replaced folder. Paths are relative to the package's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Users' files and folders that kept their paths.
@@ -53,7 +53,7 @@ pub struct Report {
     pub renamed: Listing,
     /// Files of the old version that the new one does not have.
     pub removed: Listing,
-    /// Which archives were only copied, and why.
+    /// Notes on the archives that were copied instead of unpacked, with the reasons.
     pub remarks: Vec<String>,
 }
 

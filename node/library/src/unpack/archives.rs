@@ -11,9 +11,9 @@ use super::{Sink, Source, SourceFile, UnpackError, Unpacker, sink::Stamp, tar, z
 use crate::attributes::{folders_of, is_private};
 
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Most memory of an xz decoder, in KiB: `xz -9` needs 65 MiB, the highest level of 7-Zip 257 MiB.
+/// Memory limit of an xz decoder, in KiB. `xz -9` needs 65 MiB, and the highest level of 7-Zip needs 257 MiB.
 const XZ_MEMORY_KIB_MAX: u32 = 320 * 1024;
-/// Largest window of a zstd frame: what `zstd --long` makes. Unpacking takes about as much memory.
+/// Largest accepted window of a zstd frame, the size that `zstd --long` uses. Unpacking takes about this much memory.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// The magic number of a skippable zstd frame. Parallel and seekable compressors write such frames.
 const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
@@ -21,16 +21,16 @@ const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
 /// Unpacks a package's archives, including those in subfolders, into the top folder. Copies all other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Archives {
-    /// Files that end with `.zip`.
+    /// Whether to unpack files that end with `.zip`.
     pub zip: bool,
-    /// Files that end with `.tar.zst`.
+    /// Whether to unpack files that end with `.tar.zst`.
     pub tar_zst: bool,
 }
 
 impl Archives {
     /// Copies all files as they are.
     pub const COPY: Self = Self { zip: false, tar_zst: false };
-    /// Unpacks both kinds.
+    /// Unpacks both `.zip` and `.tar.zst` archives.
     pub const ALL: Self = Self { zip: true, tar_zst: true };
 }
 
@@ -52,7 +52,7 @@ impl Unpacker for Archives {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     Zip,
-    /// With the ending `.tar.zst`.
+    /// A tar archive with the extension `.tar.zst`.
     TarZstd,
     /// A tar archive with any other extension.
     OtherTar(Option<Compression>),
@@ -127,7 +127,7 @@ pub(super) fn ends_with(path: &str, ending: &str) -> bool {
     path.len().checked_sub(ending.len()).is_some_and(|at| path.as_bytes()[at..].eq_ignore_ascii_case(ending.as_bytes()))
 }
 
-/// Creates the package's empty folders, and its private folders before any file is written into them.
+/// Creates the package's empty folders and its private folders. Call this before writing any file into them.
 pub(super) fn copy_folders(package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
     let empty = package.empty_folders().iter().map(String::as_str);
     let mut folders = folders_of(package.files().iter().map(|file| file.path.as_str()).chain(empty.clone()));
@@ -173,7 +173,7 @@ struct Frames<R: BufRead> {
     frame: Option<Frame<R>>,
 }
 
-/// Reads a frame whose first bytes were taken off the input.
+/// The decoder of one zstd frame. The frame's first four bytes were already read, so they are put back before the input.
 type Frame<R> = StreamingDecoder<io::Chain<Cursor<[u8; 4]>, R>, FrameDecoder>;
 
 impl<R: BufRead> Read for Frames<R> {

@@ -1,4 +1,4 @@
-//! The unpacker that nodes install with: decides for each file of a package whether it is copied, unpacked, or both.
+//! The unpacker that nodes use to install packages. It decides for each file whether to copy it, unpack it, or both.
 
 use super::{
     Sink, Source, SourceFile, UnpackError, Unpacker,
@@ -13,7 +13,7 @@ use std::io::Read;
 
 /// Endings of archives that cannot be unpacked.
 const UNSUPPORTED: [&str; 8] = [".7z", ".7z.001", ".rar", ".zip.001", ".z01", ".tar.lz", ".tar.lz4", ".tar.lzma"];
-/// Extensions of documentation files. Such a file is no program, so it cannot need an archive that lies beside it.
+/// Extensions of documentation files. Such a file is not a program, so it cannot need an archive in its packed form.
 const DOCUMENTS: [&str; 10] = [".txt", ".md", ".nfo", ".pdf", ".html", ".png", ".jpg", ".ico", ".sha256", ".sig"];
 
 /// Unpacks the archives named by `unpack=` in the sentinel, each in its own folder. Without that line, these rules apply:
@@ -41,9 +41,9 @@ struct Treatment<'a> {
 }
 
 impl Installer {
-    /// The first attempt.
+    /// The installer that is tried first; it unpacks the most.
     pub const FULL: Self = Self::new(true, true, true);
-    /// All attempts. The third gives what version 0.1.0 installs.
+    /// The installers to try, in order. The third gives the same result as version 0.1.0.
     const ATTEMPTS: [Self; 5] = [
         Self::FULL,
         Self::new(false, true, true),
@@ -95,7 +95,8 @@ fn patterns(package: &dyn Source) -> Result<Option<Vec<String>>, UnpackError> {
         .map_err(|error| UnpackError::Archive { path: SENTINEL.to_owned(), reason: error.to_string() })
 }
 
-/// Unpacks the archives that match a pattern. Each pattern has to match one.
+/// Plans to unpack the archives that match one of `patterns`, and to copy all other files.
+/// Fails if a pattern matches no archive.
 fn chosen<'a>(files: &'a [SourceFile], patterns: &[String]) -> Result<Vec<Treatment<'a>>, UnpackError> {
     let mut plan = vec![Treatment { unpack: None, copy: true }; files.len()];
     for pattern in patterns {
@@ -145,7 +146,7 @@ impl Unpacker for Installer {
     }
 
     fn left_packed(&self, package: &dyn Source) -> Vec<String> {
-        // Do not report nested archives, or any if `unpack=` is given: they are probably meant to stay packed.
+        // Report no archives in subfolders, and none at all if `unpack=` is given. Those are probably meant to stay packed.
         let is_guessed = matches!(patterns(package), Ok(None));
         let paths = package.files().iter().map(|file| file.path.as_str());
         paths

@@ -41,9 +41,9 @@ pub(super) use source::StoreSource;
 /// Limits on the output of unpacking a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum total size of all files, in bytes.
+    /// Maximum total size of all unpacked files, in bytes.
     pub bytes_max: u64,
-    /// Maximum number of files and folders. Each takes up to 150 bytes plus its path while unpacking.
+    /// Maximum number of files and folders. During unpacking, each takes up to 150 bytes of memory plus its path.
     pub entries_max: u64,
     /// Maximum output bytes per byte of the package, beyond the first [`RATIO_FREE_BYTES`].
     pub ratio_max: u64,
@@ -62,7 +62,7 @@ impl Default for Limits {
     }
 }
 
-/// A file that came out of a package.
+/// A file that unpacking has produced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unpacked {
     /// The file's path.
@@ -87,7 +87,7 @@ pub enum UnpackError {
     /// An archive holds a device or the like.
     #[error("{0:?} is neither a file nor a folder")]
     Kind(String),
-    /// A link in an archive does not lead to files that come out of the package.
+    /// A link in an archive does not lead to any unpacked file.
     #[error("{path:?} is a link to {to:?}, which is not in the package")]
     Link {
         /// The link.
@@ -112,7 +112,7 @@ pub enum UnpackError {
     /// The path is reserved for the node's own files.
     #[error("{0:?} is a name that belongs to the node")]
     Reserved(String),
-    /// The output exceeds a limit.
+    /// The output exceeds a limit: (limit, unit).
     #[error("more than {0} {1} come out of the package")]
     TooMuch(u64, &'static str),
     /// The operation was cancelled.
@@ -127,7 +127,8 @@ pub enum UnpackError {
 }
 
 impl UnpackError {
-    /// An archive cannot be read: because it is damaged, or because the disk fails.
+    /// Converts an `error` from reading the archive at `path`.
+    /// The result says whether the disk failed or the archive is damaged.
     #[must_use]
     pub fn reading(path: &str, error: io::Error) -> Self {
         match error.downcast::<StoreError>() {
@@ -145,7 +146,7 @@ pub trait Unpacker {
     /// [`UnpackError`].
     fn unpack(&self, package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError>;
 
-    /// Unpackers to try in turn if this one fails because of the package. Each unpacks less.
+    /// Unpackers to try in turn if this one fails because of the package's content. Each of them unpacks fewer archives.
     #[doc(hidden)]
     fn fallbacks(&self, package: &dyn Source) -> Vec<Box<dyn Unpacker>> {
         let _ = package;
@@ -165,7 +166,7 @@ pub trait Unpacker {
 pub(super) struct Outcome {
     /// The unpacked files, sorted by path.
     pub(super) files: Vec<Unpacked>,
-    /// Which archives were only copied, and why.
+    /// Notes on the archives that were copied instead of unpacked, with the reasons.
     pub(super) remarks: Vec<String>,
 }
 
@@ -203,7 +204,7 @@ pub(super) fn list(
     with_fallbacks(from, unpacker, |unpacker, _| run(from, &mut Discard, unpacker, limits, cancel))
 }
 
-/// Makes an attempt with `unpacker`, and further ones with its fallbacks as long as the package is at fault.
+/// Runs `attempt` with `unpacker`. While it fails because of the package's content, retries with the unpacker's fallbacks.
 fn with_fallbacks(
     source: &dyn Source,
     unpacker: &dyn Unpacker,

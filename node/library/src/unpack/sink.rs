@@ -79,12 +79,12 @@ pub trait Target {
     /// # Errors
     /// The disk fails, or the file already exists.
     fn create(&mut self, path: &str, executable: bool) -> Result<(), StoreError>;
-    /// Writes to the file made last.
+    /// Writes to the most recently created file.
     ///
     /// # Errors
     /// The disk fails.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
-    /// Sets the length of the file. Added bytes read as zeros.
+    /// Sets the length of the most recently created file. Added bytes read as zeros.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -98,7 +98,7 @@ pub trait Target {
         let _ = (offset, buffer);
         Err(StoreError::WrongKind(path.to_owned(), "file that can be read again"))
     }
-    /// Removes the group's and others' permissions that `mode` lacks from a file or folder.
+    /// Limits the group and other permissions of a file or folder to those in `mode`. The owner's are unchanged.
     ///
     /// # Errors
     /// The disk fails.
@@ -107,7 +107,7 @@ pub trait Target {
         let _ = (path, mode);
         Ok(())
     }
-    /// Sets the modification time of the file made last, in nanoseconds since 1970.
+    /// Sets the modification time of the most recently created file, in nanoseconds since 1970.
     #[doc(hidden)]
     fn set_modified(&mut self, modified_ns: i64) {
         let _ = modified_ns;
@@ -161,7 +161,7 @@ impl<'a> Sink<'a> {
         Ok(self.restrict(&path, mode)?)
     }
 
-    /// Lets `unpack` make its files in `folder`.
+    /// Runs `unpack` with all paths relative to `folder`.
     pub(super) fn within<T>(&mut self, folder: &str, unpack: impl FnOnce(&mut Self) -> T) -> T {
         let above = std::mem::replace(&mut self.folder, folder.to_owned());
         let done = unpack(self);
@@ -176,7 +176,7 @@ impl<'a> Sink<'a> {
     /// Creates a file and its parent folders, and fills it from `content`. Returns the file's size in bytes.
     ///
     /// # Errors
-    /// [`UnpackError`]; `archive` names what is read, for the message.
+    /// [`UnpackError`]. `archive` is the name of the input, for the error message.
     pub fn file(
         &mut self,
         path: &str,
@@ -207,8 +207,8 @@ impl<'a> Sink<'a> {
         })
     }
 
-    /// Records a link to `to`, relative to the folder `dir`. It becomes a copy of its target once all files are
-    /// unpacked.
+    /// Records a link at `path` whose target `to` is relative to the folder `dir`.
+    /// The link becomes a copy of its target once all files are unpacked.
     ///
     /// # Errors
     /// [`UnpackError`].
@@ -219,7 +219,7 @@ impl<'a> Sink<'a> {
         self.links.add(path, &path_of(&self.folder, dir), to, archive)
     }
 
-    /// Number of the archive that a file comes from, unless it is a file of the package itself.
+    /// The index of `archive`, from which the file `path` comes. `None` if the file is copied directly from the package.
     fn archive(&mut self, path: &str, archive: &str) -> Option<u32> {
         if path == archive {
             return None;
@@ -282,7 +282,7 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Makes the copies that links stand for. Returns all files, sorted.
+    /// Creates a copy of each link's target in place of the link. Returns all unpacked files, sorted by path.
     pub(super) fn finish(mut self) -> Result<Vec<Unpacked>, UnpackError> {
         let copies = std::mem::take(&mut self.links).copies(&self.files, self.limits.entries_max)?;
         for Copy { path, from, archive } in copies {
@@ -376,7 +376,7 @@ pub(super) struct StoreTarget<'a, S: Store> {
     store: &'a S,
     dir: &'a str,
     file: Option<S::File>,
-    /// The file that was last opened to be copied in place of a link.
+    /// The link target that was last opened for copying, as (path, open file).
     source: Option<(String, S::File)>,
 }
 

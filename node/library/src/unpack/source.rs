@@ -37,7 +37,7 @@ pub trait Source {
         &[]
     }
 
-    /// The permission bits of a file and its modification time in nanoseconds since 1970, as far as they are known.
+    /// A file's (permission bits, modification time in nanoseconds since 1970). Each is `None` if it is unknown.
     #[doc(hidden)]
     fn attributes(&self, file: &SourceFile) -> (Option<u32>, Option<i64>) {
         let _ = file;

@@ -1,4 +1,4 @@
-//! Sparse files in tar archives, in every form that GNU tar and the tar of macOS write: their holes are left out.
+//! Sparse files in tar archives, in every format that GNU tar and macOS tar write. The archive omits the files' holes.
 
 use std::io::{self, Read};
 
@@ -40,8 +40,8 @@ impl Keys {
         Some(())
     }
 
-    /// The map of data parts, and the number of bytes read from `data` for it. Since format 1.0 the map precedes the
-    /// data.
+    /// Returns the map of data parts, and the number of bytes read from `data` to get it.
+    /// In format 1.0 the map precedes the file's data.
     pub(super) fn parts(self, data: &mut dyn Read) -> io::Result<(Sparse, u64)> {
         let bytes = self.bytes.ok_or_else(invalid)?;
         let (numbers, read) = match self.version {
@@ -54,7 +54,8 @@ impl Keys {
     }
 }
 
-/// Reads a sparse map: a count, then that many pairs, each a decimal number on a line, padded to whole blocks.
+/// Reads a sparse map: a count, then that many (offset, length) pairs. Each number is a decimal line, and the map is
+/// padded to whole blocks. Returns the pairs as a flat list, and the number of bytes read.
 fn read_numbers(data: &mut dyn Read) -> io::Result<(Vec<u64>, u64)> {
     let (mut numbers, mut number, mut read) = (Vec::new(), None, 0);
     let mut count = None;

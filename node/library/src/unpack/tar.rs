@@ -16,7 +16,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// Maximum size of an entry's extended attributes, in bytes.
 const ATTRIBUTES_BYTES_MAX: u64 = 64 * 1024;
 
-/// Unpacks an archive. It ends with a block of zeros or where the input ends.
+/// Unpacks a tar archive. The archive ends at a block of zeros, or at the end of the input.
 pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -> Result<(), UnpackError> {
     let reading = |error| UnpackError::reading(archive, error);
     let bad = |reason: &str| UnpackError::Archive { path: archive.to_owned(), reason: reason.to_owned() };
@@ -177,7 +177,7 @@ fn is_checksum_right(header: &[u8; BLOCK_BYTES]) -> bool {
         .iter()
         .enumerate()
         .map(|(at, byte)| {
-            // The sum itself counts as spaces.
+            // The checksum field itself is summed as if it held spaces.
             u64::from(if (148..156).contains(&at) { b' ' } else { *byte })
         })
         .sum();

@@ -1,4 +1,4 @@
-//! Zip archives: files, folders and links, stored or in one of the usual compressions; also of more than 4 GiB.
+//! Zip archives with files, folders and links. Supports stored entries, the usual compressions, and sizes over 4 GiB.
 //!
 //! Parsed here rather than by a crate, so that the untrusted central directory is read entry by entry and never held in
 //! memory as a whole.
@@ -28,11 +28,11 @@ const XZ: u16 = 95;
 const UTF_8: u16 = 1 << 11;
 /// The id of the Zip64 extra field.
 const ZIP64_FIELD: u16 = 1;
-/// Field with the name in UTF-8.
+/// The id of the extra field that holds the entry's name in UTF-8.
 const UTF_8_NAME: u16 = 0x7075;
-/// Field with times in seconds since 1970.
+/// The id of the extra field that holds times in seconds since 1970.
 const UNIX_TIMES: u16 = 0x5455;
-/// Field with times in units of 100 ns since 1601.
+/// The id of the extra field that holds times in units of 100 ns since 1601.
 const NTFS_TIMES: u16 = 0x000a;
 /// The Unix epoch in NTFS time.
 const NTFS_1970: i64 = 116_444_736_000_000_000;
@@ -40,7 +40,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// Longest target of a link, in bytes.
 const LINK_BYTES_MAX: u64 = 4096;
 
-/// An entry of the directory.
+/// An entry of the archive's central directory.
 struct Entry {
     name: Vec<u8>,
     flags: u16,
@@ -50,14 +50,14 @@ struct Entry {
     size: u64,
     /// The Unix file type and permissions. 0 if the archive was made on another system.
     mode: u32,
-    /// Nanoseconds since 1970.
+    /// The modification time, in nanoseconds since 1970.
     modified_ns: Option<i64>,
     local: u64,
-    /// Made on Unix, where names have no code page and may hold a backslash.
+    /// Whether the entry was made on Unix, where names have no code page and may contain a backslash.
     from_unix: bool,
     /// Whether the DOS attributes mark the entry as a folder.
     is_dir: bool,
-    /// The name in UTF-8, as some tools repeat it beside one in a code page.
+    /// The name in UTF-8, which some tools store in addition to the name in a code page.
     utf8_name: Option<String>,
 }
 
@@ -117,7 +117,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
     Ok(())
 }
 
-/// Where the directory begins, and how many entries it has.
+/// Finds the central directory. Returns its offset and its number of entries.
 fn directory(input: &mut (impl Read + Seek)) -> io::Result<(u64, u64)> {
     let len = input.seek(SeekFrom::End(0))?;
     let tail_at = len.saturating_sub(END_BYTES + u64::from(u16::MAX));
@@ -212,7 +212,7 @@ fn exact_time(extra: &[u8]) -> Option<i64> {
     ntfs().and_then(|units| units.checked_mul(100)).or_else(unix)
 }
 
-/// A date and time of DOS. It has no time zone, and is taken for UTC.
+/// Converts a DOS date and time to nanoseconds since 1970. DOS times have no time zone, so UTC is assumed.
 fn dos_time(date: u16, time: u16) -> Option<i64> {
     const DAYS_BEFORE_MONTH: [i64; 12] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334];
     let (year, month, day) = (1980 + i64::from(date >> 9), usize::from((date >> 5) & 15), i64::from(date & 31));
@@ -235,7 +235,7 @@ fn dos_name(bytes: &[u8]) -> Option<String> {
         _ => FROM_A0.chars().nth(usize::from(byte.checked_sub(0xa0)?)),
     };
     let name: String = bytes.iter().map(char).collect::<Option<_>>()?;
-    // Russian and Japanese names look like `îÄæèéÇ` and `âeâXâg`.
+    // Russian and Japanese names decode to mixed case, like `îÄæèéÇ` and `âeâXâg`.
     let mut pairs = name.chars().zip(name.chars().skip(1));
     let is_mixed = pairs.any(|(a, b)| a.is_lowercase() && b.is_uppercase() && !(a.is_ascii() && b.is_ascii()));
     (!is_mixed).then_some(name)
@@ -261,7 +261,7 @@ fn field(mut extra: &[u8], kind: u16) -> Option<&[u8]> {
     None
 }
 
-/// Goes to the data of the file whose header is at `local`.
+/// Seeks to the data of the file whose local header is at the offset `local`.
 fn seek_data(input: &mut (impl Read + Seek), local: u64) -> io::Result<()> {
     input.seek(SeekFrom::Start(local))?;
     let header: [u8; 30] = read(input)?;

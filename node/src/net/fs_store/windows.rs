@@ -1,7 +1,7 @@
 //! The store for Windows, built on paths since there is no `openat`.
 //!
-//! Each folder on a path is held open so that others cannot rename or remove it. So a folder that was checked cannot
-//! become a link before the path is used.
+//! Each folder on a path is held open, so that other processes cannot rename or remove it. A folder that was checked
+//! therefore cannot become a link before the path is used.
 
 use std::{
     fs::{self, File, Metadata as FileMetadata, OpenOptions},
@@ -128,8 +128,8 @@ fn retry_while_shared<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<
     opened.flatten()
 }
 
-/// Rejects components that Windows would reinterpret: `a:b` is a stream of `a`, `a.` is `a`, `BANYAN~1` may be
-/// `.banyan`.
+/// Rejects path components that Windows would reinterpret. `a:b` names a data stream of `a`, `a.` means `a`,
+/// and `BANYAN~1` may mean `.banyan`.
 fn check_name<'a>(path: &str, part: &'a str) -> Result<&'a str, StoreError> {
     match PackagePath::new(part) {
         Ok(name) if !name.is_foreign_to_windows() => Ok(part),

@@ -19,8 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPTS_MAX: usize = 3;
 
 impl Shared {
-    /// The response to a request for attributes, which is a manifest request with a derived package id. `None` if
-    /// `request` is no such id, or the attributes are unknown.
+    /// The response to a request for attributes. Such a request is a manifest request whose id, `request`, is derived
+    /// from the package's id. `None` if `request` matches no package here, or the attributes are unknown.
     pub(super) async fn attributes_blob(&self, request: PackageId) -> Option<Vec<u8>> {
         let held = self.held(request_id(request))?;
         let encode = move || match &held {

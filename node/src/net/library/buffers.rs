@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use super::lock;
 
-/// Smaller buffers are not pooled: many small pieces would then take as much memory as whole pieces.
+/// Minimum size of a pooled buffer. If small pieces used the pool, each would take as much memory as a full-size piece.
 const POOLED_BYTES_MIN: usize = 256 * 1024;
 /// Maximum number of pooled buffers, each of at most about 1 MiB.
 const POOLED_MAX: usize = 16;

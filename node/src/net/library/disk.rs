@@ -24,7 +24,7 @@ const WRITTEN_MAX: usize = 256;
 /// A download on this machine's disk.
 pub(super) type DiskDownload = transaction::Download<FsStore>;
 
-/// A piece to write, with its source and its bytes. The planner's window bounds the number of queued writes.
+/// A piece to write, as (source, piece, bytes). The download's window bounds the number of queued writes.
 type Write = (PeerId, Piece, Vec<u8>);
 
 /// The result of writing a piece.

@@ -1,4 +1,5 @@
-//! Fetching a package: drives the planner between peers and disk, then puts the package in place.
+//! Fetching a package: drives the *planner* (the `Download` state machine) with network and disk events,
+//! then puts the package in place.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -117,7 +118,7 @@ impl Shared {
         result
     }
 
-    /// The peers to ask for the authors of the job's package: the pushing peer, or else the holders except `liars`.
+    /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.
     fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let mut holders: Vec<PeerId> = self.holders(job).difference(liars).copied().collect();
         fastrand::shuffle(&mut holders);
@@ -125,7 +126,8 @@ impl Shared {
     }
 
     /// Reserves a folder, starts or resumes the download there, and copies the pieces that exist locally. Returns the
-    /// folder, the purpose and the download. The download is `None` if an earlier attempt has already been committed.
+    /// folder, the saved download parameters, and the download with its attributes. The download is `None` if an
+    /// earlier attempt has already been committed.
     async fn open_download(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -448,7 +450,7 @@ impl Fetch {
                     }
                 }
                 Output::Cancel { source, request, piece } => {
-                    // If the cancel cannot be queued, the piece merely arrives needlessly.
+                    // If the cancellation cannot be queued, the only harm is that an unneeded piece arrives.
                     self.send_command(source, Command::Cancel(self.job.id, request, piece));
                 }
                 Output::Store { source, request, piece } => match self.pieces.remove(&(source, request, piece)) {
@@ -497,7 +499,8 @@ impl Fetch {
                     self.planner.handle_input(now, Input::SourceHas { source, pieces: first..end });
                 }
             }
-            // The source may only be committing its own download. It is attached again if it still advertises the package.
+            // The source may just be committing its own download.
+            // It is attached again if it still advertises the package.
             SourceEvent::Down => {
                 self.planner.handle_input(now, Input::SourceDown { source });
                 self.detach(&source, Command::Detach(self.job.id));

@@ -98,7 +98,7 @@ pub(in crate::net) struct Memory {
 struct Lists {
     /// Folders that were added while the node ran: they are shared at each start.
     added: Vec<PathBuf>,
-    /// Configured folders that have existed before, so their absence is not due to a typo.
+    /// The configured folders that have existed before. If such a folder is missing, the cause is not a typo.
     seen: Vec<PathBuf>,
 }
 
@@ -224,7 +224,8 @@ impl Shared {
         Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
     }
 
-    /// Opens a folder and resumes its interrupted downloads. A folder that fails to open is listed only if `may_wait`.
+    /// Opens a folder and resumes its interrupted downloads. If opening fails,
+    /// the folder is listed only if `may_wait` is set.
     async fn open(self: &Arc<Self>, path: &Path, id: LibraryId, may_wait: bool) -> Result<(), LibraryError> {
         let at = path.to_owned();
         let opened = self.blocking(move || Root::open_as(&at, id)).await;
@@ -248,7 +249,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Checks the folders until the node stops.
+    /// Periodically checks which shared folders exist, until the node stops.
     async fn follow_folders(self: Arc<Self>) {
         let follow = async {
             loop {

@@ -29,7 +29,7 @@ const ENDED_MAX: usize = 256;
 /// Minimum interval between two progress events of a job.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The phase in which a pushed package is fully fetched and waits for the other targets.
+/// The phase in which a pushed package is fully fetched, and the job waits for the other targets of the push.
 pub(super) const HOLDING: &str = "holding";
 
 /// The operation that a job performs on a package.
@@ -71,7 +71,7 @@ impl Kind {
     }
 }
 
-/// A package that a peer pushes here.
+/// The details of a push that this node receives.
 #[derive(Debug)]
 pub(super) struct Pushed {
     pub(super) by: PeerId,

@@ -22,7 +22,8 @@ const PARALLEL_REQUESTS_MAX: usize = 4;
 /// Delay before a retry, after no peer has supplied the manifest.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// One peer's response: `None` if it lacks the manifest or is unreachable; an error if the response is invalid.
+/// One peer's response to a manifest request. `None` if the peer lacks the manifest or is unreachable;
+/// an error if the response is invalid.
 type Answer = Result<Option<Arc<Manifest>>, String>;
 
 impl Shared {

@@ -99,7 +99,7 @@ struct Shared {
     liar: liars::Liar,
     /// Notified when this node's catalog has changed.
     catalog_changed: Notify,
-    /// Whether a folder has ever been shared. From then on, the catalogs of peers are fetched.
+    /// Whether any folder has been shared since the start. Once this is set, the catalogs of peers are fetched.
     used: AtomicBool,
 }
 
@@ -112,7 +112,7 @@ struct State {
     own: Catalog,
     /// The catalog that other nodes see.
     announced: Catalog,
-    /// The packages of `own` whose folders differ from what was fetched.
+    /// The packages in `own` whose files no longer match what was fetched.
     damaged: BTreeSet<PackageId>,
     /// Whether `announced` has been built from the local packages at least once.
     has_announced: bool,
@@ -306,7 +306,7 @@ impl Library {
     }
 
     /// Pushes a local package to other nodes, which fetch it from this node and from each other. If `activate_when` is
-    /// set, the nodes install the package once that percentage of them has all of it.
+    /// set, the nodes install the package once that percentage of them has the complete package.
     ///
     /// # Errors
     /// As [`get`](Self::get); [`LibraryError::NotFound`] if no node matches.

@@ -125,7 +125,7 @@ impl Shared {
         Ok(job.view())
     }
 
-    /// The location of a local package, whole or damaged.
+    /// Finds a local package, intact or damaged. Returns its root, its folder and its state.
     pub(super) fn find_local(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
         let state = lock(&self.state);
         let found = state.roots().find_map(|root| {
@@ -231,7 +231,7 @@ pub(super) fn short_id(package: PackageId) -> String {
     package.to_string()[..16].to_owned()
 }
 
-/// Uninstalls or removes a package, and lists in the job's note the user's files that were deleted with it. Blocks.
+/// Uninstalls or removes a package. The job's note lists the user's files that were deleted with the package. Blocks.
 fn remove(root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
     let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
     let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };

@@ -62,10 +62,10 @@ pub(crate) struct PeerRow {
 /// A request from the library to the core task.
 #[derive(Debug)]
 pub(crate) enum LibraryRequest {
-    /// The rows, if they have changed since this revision of the table.
+    /// Requests the peers' rows. The reply is `None` if the peer table is still at revision `since`.
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
-    /// Returns the peers' positions if there are several sites. If `is_flowing` is set, also checks for saturated
-    /// links. A check before data flows would find nothing, and would delay the next check.
+    /// Requests the peers' positions; the reply is `None` unless there are several sites. If `is_flowing` is set, also
+    /// checks for saturated links. A check before data flows would find nothing, and would delay the next check.
     Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
     /// Reports the package bytes sent to each peer since the last report.
     Served(BTreeMap<PeerId, u64>),
@@ -148,7 +148,7 @@ impl Port {
         (Self { requests, node, host }, received)
     }
 
-    /// Does nothing once the core has stopped.
+    /// Sends `request` to the core task. Does nothing once that task has stopped.
     async fn send(&self, request: LibraryRequest) {
         let _ = self.requests.send(request).await;
     }
@@ -160,14 +160,14 @@ impl Port {
         answer.await.ok().flatten()
     }
 
-    /// See [`LibraryRequest::Positions`].
+    /// The peers' positions, if there are several sites. See [`LibraryRequest::Positions`].
     pub(super) async fn positions(&self, is_flowing: bool) -> Option<BTreeMap<PeerId, Position>> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Positions { is_flowing, reply }).await;
         answer.await.ok().flatten()
     }
 
-    /// See [`LibraryRequest::Served`].
+    /// Reports the package bytes sent to each peer. See [`LibraryRequest::Served`].
     pub(super) async fn served(&self, served: BTreeMap<PeerId, u64>) {
         if !served.is_empty() {
             self.send(LibraryRequest::Served(served)).await;

@@ -238,7 +238,8 @@ impl Push {
     fn attach(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
         let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
         for (at, (peer, target)) in self.targets.iter_mut().filter(|(_, it)| it.can_succeed()).enumerate() {
-            // List the targets after this one, wrapping around, so that each target appears in about equally many offers.
+            // List the targets that follow this one, wrapping around.
+            // Each target then appears in about the same number of offers.
             let others = all[at + 1..].iter().chain(&all[..at]);
             let offer = Offer {
                 package: self.job.package,
@@ -354,7 +355,7 @@ impl Push {
         }
     }
 
-    /// Opens the install barrier once enough targets have the package. Returns the result if the push has ended.
+    /// Lets the targets install once enough of them have the package. Returns the result if the push has ended.
     fn decide(&mut self) -> Option<Result<(), LibraryError>> {
         let all = self.targets.len();
         let count = |is: fn(&Target) -> bool| self.targets.values().filter(|target| is(target)).count();

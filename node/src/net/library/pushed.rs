@@ -61,7 +61,7 @@ impl Shared {
             return Err("it takes no pushed packages; start it with --library-accept".to_owned());
         }
         let title = Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
-        // A fetched copy is checked by a new job, unless another job is already working on it.
+        // A fetched copy falls through to a new job that verifies it, unless another job is already working on that title.
         if let Ok((_, _, local)) = self.find_local(offer.package)
             && local.intact_manifest().is_some()
             && (!local.fetched || lock(&self.state).jobs.is_busy(&offer.name))
@@ -84,7 +84,8 @@ impl Shared {
         job.map(Handling::By).map_err(|error| error.to_string())
     }
 
-    /// The response to a request for a package's path; `None` if `request` is no such request, or `peer` may not push.
+    /// The response to a request for a pushed package's path. `None` if `request` matches no package here,
+    /// or `peer` may not push.
     pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let (root, folder, _) = self.accept.permits(peer).then(|| self.find_local(request_id(request)).ok())??;
         Some(root.path.join(folder).display().to_string().into_bytes())
@@ -124,7 +125,7 @@ impl Shared {
         }
     }
 
-    /// Appends to `out` the new pieces and any change of state, for the pushing `peer`.
+    /// Appends to `out` the messages that tell the pushing `peer` of new pieces and of any change of state.
     pub(super) fn notify_pusher(
         self: &Arc<Self>,
         peer: PeerId,

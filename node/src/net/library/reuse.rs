@@ -1,5 +1,5 @@
 //! Fills a download with pieces that are already on this machine. They may come from the version being replaced, from
-//! its `local/` folder, or from any other package. Each is verified like a piece from a peer.
+//! its `local/` folder, or from any other package. Each piece is verified like a piece from a peer.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -22,8 +22,8 @@ pub(super) struct Donor {
 }
 
 impl Shared {
-    /// The packages from which a download into `folder` of the root `into` may copy pieces. Packages that are hidden
-    /// from peers are excluded, except for the one being replaced.
+    /// The packages from which pieces may be copied for a download into `folder` of the root `into`. Packages that are
+    /// hidden from peers are excluded, except for the package being replaced.
     pub(super) fn donors(&self, into: &Arc<Root>, folder: &str) -> Vec<Donor> {
         let roots: Vec<Arc<Root>> = lock(&self.state).roots().cloned().collect();
         let mut donors = Vec::new();
@@ -71,8 +71,8 @@ pub(super) fn fill(
             copier.copy(&donor.root, &path_of(&donor.folder, file.path.as_str()), pieces)?;
         }
     }
-    // Also try the files at the same paths. No manifest may list them, or a file may have grown beyond one piece, which
-    // changes the hash of its first piece.
+    // Also try the files at the same paths, even if no hash matched. They may be in no manifest. Or a file may have
+    // grown beyond one piece, which changes the hash of its first piece.
     for dir in [folder.to_owned(), path_of(folder, INSTALLED_DIR)] {
         if root.library.store().metadata(&dir).is_ok_and(|found| found.is_some()) {
             for (index, file) in manifest.files().iter().enumerate() {

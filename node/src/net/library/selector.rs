@@ -73,7 +73,7 @@ fn without_v(version: &str) -> &str {
     rest.unwrap_or(version)
 }
 
-/// The next part of a version.
+/// One token of a version string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Run<'a> {
     /// A pre-release marker; a larger stage is closer to the release.
@@ -109,8 +109,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The pre-release stage that the first word of `run` denotes, if any. `numbered` says that a number follows. Only then
-/// does a single letter count: `1.0b2` comes before `1.0`, but `1.0b` after it.
+/// The pre-release stage that the first word of `run` denotes, if any. `numbered` says whether a number follows. A
+/// single letter counts only before a number: `1.0b2` sorts before `1.0`, but `1.0b` sorts after `1.0`.
 fn stage(run: &str, numbered: bool) -> Option<u8> {
     let word = run.split(|char: char| !char.is_alphabetic()).find(|word| !word.is_empty())?.to_lowercase();
     match &*word {

@@ -233,7 +233,7 @@ impl Shared {
         false
     }
 
-    /// Periodically restores missing receipts from the manifests of peers, until the node stops.
+    /// Until the node stops, periodically restores the missing receipts of fetched packages, using manifests from peers.
     pub(super) async fn restore_receipts(self: Arc<Self>) {
         let identify = async {
             loop {

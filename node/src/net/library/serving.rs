@@ -41,10 +41,10 @@ use crate::{
 
 /// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes three times this much memory.
 const BATCH_BYTES: u64 = 512 * 1024;
-/// The first and the least size of a batch. A block is no larger than a batch, so a peer on a slow link sees steady progress.
+/// Initial and minimum size of a batch. A block is no larger than a batch, so a peer on a slow link sees steady progress.
 const BATCH_BYTES_MIN: u64 = 16 * 1024;
-/// Target time for writing a batch. The batch size shrinks if a write takes longer, and grows if it takes less than a
-/// quarter of this. Batches are kept short because data in flight cannot be cancelled.
+/// Target time for writing a batch. The batch size shrinks if a write takes longer, and grows if a write takes less
+/// than a quarter of this time. Batches are kept short because data in flight cannot be cancelled.
 const BATCH_TIME: Duration = Duration::from_millis(100);
 /// Maximum batches scheduled for a peer but not yet written. Scheduled data is no longer subject to fair sharing.
 const QUEUED_BATCHES_MAX: u64 = 2;
@@ -60,7 +60,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The scheduler and the sessions of all peers that are being served.
 #[derive(Debug)]
 pub(super) struct Serving {
-    /// Locked before `sessions`.
+    /// The scheduler of the requested pieces. Lock it before `sessions`.
     serve: Mutex<Serve>,
     sessions: Mutex<BTreeMap<PeerId, Arc<PeerSession>>>,
     next: AtomicU64,
@@ -122,7 +122,7 @@ impl SendQueue {
         }
     }
 
-    /// Removes the scheduled blocks of the piece `cancelled` in the request `of`.
+    /// Removes the scheduled blocks of the piece `cancelled` that belong to the request with the id `of`.
     fn cancel(&mut self, of: u64, cancelled: Piece) {
         self.parts.retain(|part| match part {
             Part::Block { request, piece, bytes, .. } if *request == of && *piece == cancelled => {
@@ -376,8 +376,8 @@ impl Shared {
         }
     }
 
-    /// Reads `parts` from disk into a batch. Blocks. A request with an unreadable block is answered with `Gone`: the
-    /// files of a download move when it is committed, and the peer may then request them again.
+    /// Reads `parts` from disk into a batch, blocking the thread. If a block cannot be read, its request is answered
+    /// with `Gone`. This happens when a commit moves a download's files; the peer may then send the request again.
     fn read_parts(&self, session: &PeerSession, parts: Vec<Part>) -> Batch {
         let mut gone = lock(&session.gone);
         let mut out = Batch::new(&self.buffers);

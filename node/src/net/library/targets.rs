@@ -34,8 +34,8 @@ impl Absent {
     }
 }
 
-/// Selects the nodes that match `to` among the `live` and all `known` peers. Returns the live ones with a library, and
-/// the others. A departed node is not selected if a live node has its label.
+/// Selects the nodes that match `to`, from the `live` peers and all `known` peers. Returns (live nodes with a library,
+/// nodes that cannot receive the push). A departed node is not selected if a live node has the same label.
 pub(super) fn select(to: &Targets, live: &[PeerRow], known: &[Peer]) -> (Vec<PeerId>, Vec<Absent>) {
     let meant = live.iter().filter(|row| to.matches(&row.peer, row.label.as_deref()));
     let (able, unable): (Vec<&PeerRow>, Vec<&PeerRow>) = meant.partition(|row| row.library.is_some());

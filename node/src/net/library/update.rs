@@ -109,7 +109,8 @@ impl Shared {
             return Ok(job.view());
         };
         accepted.retain(|(version, _)| compare_versions(&version.version, &newest).is_eq());
-        // If several packages have the same version, prefer those that an author still holds: they are the latest.
+        // If several packages have the same version, prefer those that an author still holds,
+        // since those are the most recent.
         let is_firsthand = |from: &Provenance| from.authors.iter().any(|author| from.holders.contains(&author.peer));
         if accepted.iter().any(|(_, from)| is_firsthand(from)) {
             accepted.retain(|(_, from)| is_firsthand(from));
@@ -123,7 +124,7 @@ impl Shared {
         }
     }
 
-    /// The holders of `version`, and the authors that they report. The authors of the `current` version are asked first.
+    /// The holders of `version`, and the authors that they report. Holders that wrote the `current` version are asked first.
     async fn provenance(self: &Arc<Self>, version: &ListedVersion, current: &Current) -> Provenance {
         let mut asked: Vec<PeerId> = version.peers.iter().chain(&version.partial).copied().collect();
         asked.sort_by_key(|peer| !current.provenance.authors.iter().any(|author| author.peer == *peer));

@@ -7,8 +7,8 @@ use std::{
 
 /// The quiet period: a folder is scanned when nothing in it has changed for this long.
 const QUIET: Duration = Duration::from_millis(700);
-/// The longer quiet period if other files changed after the sentinel. A copy that wrote the sentinel first may still be
-/// running.
+/// The longer quiet period, used if other files changed after the sentinel.
+/// A copy operation that wrote the sentinel first may still be running.
 pub(super) const QUIET_UNMARKED: Duration = Duration::from_secs(3);
 /// The interval between checks of a folder that never becomes quiet.
 const BUSY_EVERY: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ pub(in crate::net::library) enum ScanReason {
     Requested,
 }
 
-/// The folders with changes that were not read yet.
+/// The folders that have changed since their last scan.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     folders: BTreeMap<String, Pending>,

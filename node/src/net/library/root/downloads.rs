@@ -90,7 +90,8 @@ impl Root {
             Some(purpose) => Some(purpose.name.clone()),
             None => {
                 let dir = self.library.place(folder).ok()??;
-                // A sentinel without a name defaults to its folder's name, which differs between nodes; so assume `name`.
+                // A sentinel without a name uses its folder's name, which differs between nodes.
+                // So treat it as having `name`.
                 Some(self.title(&dir, name).ok()??.name)
             }
         };

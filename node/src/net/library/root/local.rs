@@ -24,8 +24,8 @@ pub(in crate::net::library) struct Local {
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
 pub(in crate::net::library) enum Content {
-    /// Created by the user: the folder's files define the package. Also caches the encoded attributes once a peer
-    /// requests them.
+    /// Created by the user: the folder's files define the package. Holds the manifest and a cache of the encoded
+    /// attributes, which is filled when a peer first requests them.
     Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>),
     /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
     /// the files that differ from the receipt.

@@ -82,7 +82,7 @@ pub(super) type DiskLibrary = transaction::Library<FsStore>;
 pub(super) struct Root {
     pub(super) path: PathBuf,
     pub(super) library: Arc<DiskLibrary>,
-    /// See [`OUTBOX_MARKER`].
+    /// Whether this root is shared only for a single push. See [`OUTBOX_MARKER`].
     pub(super) is_outbox: bool,
     /// The packages, by folder.
     packages: Mutex<BTreeMap<String, Local>>,
@@ -104,7 +104,7 @@ pub(super) struct Root {
     pub(super) scanning: AtomicBool,
     /// The package that was last refused as too large for the disk.
     pub(super) too_large: Mutex<Option<PackageId>>,
-    /// The number of running or waiting operations. Scans yield while it is not zero.
+    /// The number of running or waiting operations. Scans stop while it is not zero, so that operations go first.
     operations: AtomicUsize,
     /// Held by the running operation or scan.
     operation_lock: tokio::sync::Mutex<()>,
@@ -121,7 +121,7 @@ pub(super) enum Presence {
     Gone,
 }
 
-/// The error of a scan that yielded to an operation.
+/// The error of a scan that stopped so that an operation could run.
 #[derive(Debug)]
 pub(super) struct Interrupted;
 
@@ -266,7 +266,7 @@ impl Root {
         Some((folder.clone(), local.clone()))
     }
 
-    /// Runs an operation on packages on a thread that may block; nothing else changes the root meanwhile.
+    /// Runs `operation` on a blocking thread, and returns its result. Nothing else changes the root meanwhile.
     pub(super) async fn operate<T: Send + 'static>(
         self: &Arc<Self>,
         shared: &Shared,

@@ -24,7 +24,8 @@ use crate::library::{
 /// Minimum interval between saves of the hash index, which covers all packages and is large. A full scan ignores the
 /// interval.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
-/// If a busy folder's size changes by less than this between two checks, assume that it is in use rather than being copied.
+/// If the size of a constantly changing folder differs by less than this between two checks,
+/// assume that the folder is in use rather than being copied.
 const TRICKLE_BYTES: u64 = 64 * 1024;
 /// The version of a fetched package whose sentinel and receipt are both gone.
 const UNKNOWN_VERSION: &str = "0";
@@ -76,7 +77,7 @@ pub(super) enum ReadError {
 }
 
 impl Root {
-    /// Scans every folder, yielding to operations. Blocks for as long as the disk needs.
+    /// Scans every folder, but stops early if an operation is waiting. Blocks for as long as the disk needs.
     pub(in crate::net::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
@@ -99,7 +100,7 @@ impl Root {
         self.read_folders(&due, stop).map_err(|_| Interrupted)
     }
 
-    /// Scans the folders whose changes are due, yielding to operations. Blocks.
+    /// Scans the changed folders that are due, but stops early if an operation is waiting. Blocks.
     pub(in crate::net::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let due = lock(&self.changes).poll_due(Instant::now());
@@ -150,7 +151,7 @@ impl Root {
                 self.set_local(folder, local);
                 return Ok(());
             }
-            // The package that was read last stays listed.
+            // The result of the previous scan stays listed.
             Ok(Reading::Busy(size)) => {
                 let others = vec![format!("{folder}: being written; it is read when that has ended")];
                 lock(&self.remarks)

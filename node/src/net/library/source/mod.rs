@@ -52,17 +52,17 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A command to the task that sends requests to one peer.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// Subscribes a job to the peer's set of pieces of a package, or starts the job's push.
+    /// (job id, attachment): subscribes the job to the pieces that the peer has of a package, or starts the job's push.
     Attach(u64, Attachment),
-    /// The job no longer needs the peer.
+    /// The job with this id no longer needs the peer.
     Detach(u64),
-    /// The job has excluded the peer for misbehaving, and does not wait for data in flight.
+    /// The job with this id has excluded the peer for misbehaving, and does not wait for data in flight.
     LeaveOut(u64),
     Pieces(u64, RequestId, Range<u32>),
     Cancel(u64, RequestId, Piece),
-    /// Allows the peer to install the package that the job has pushed, since enough targets have it.
+    /// Allows the peer to install the package that the job with this id has pushed, since enough targets have it.
     Install(u64),
-    /// Withdraws the job's push.
+    /// Withdraws the push of the job with this id.
     Withdraw(u64),
     Question(Question),
 }
@@ -82,7 +82,8 @@ pub(super) enum BlobKind {
     Manifest(PackageId),
     /// The authors of a package. Sent as a catalog request with the package's id, so older nodes answer `Gone`.
     Authors(PackageId),
-    /// The path of a pushed package at its target. Sent as a catalog request with the inverted package id.
+    /// The path at which the peer stored a pushed package.
+    /// Sent as a catalog request with the bitwise inverse of the package id.
     Place(PackageId),
 }
 
@@ -166,7 +167,7 @@ struct PeerClient {
     peer: PeerId,
     queue: mpsc::Receiver<Command>,
     jobs: BTreeMap<u64, Attachment>,
-    /// The questions that have not been sent yet.
+    /// The blob requests that have not been sent yet.
     questions: VecDeque<Question>,
 }
 
@@ -215,7 +216,7 @@ impl PeerClient {
             };
             self.shared.port.release_link(self.peer).await;
             tracing::debug!(peer = %self.peer, error, "asked for packages");
-            // Dropping the questions makes their callers try another peer.
+            // Dropping the pending blob requests makes their callers try another peer.
             self.questions.clear();
             self.pause(wait).await;
             wait = (2 * wait).min(BACKOFF.1);
@@ -299,7 +300,8 @@ impl PeerClient {
                 timeout(WRITE_TIMEOUT, write).await.map_err(|_| StreamError::Stuck)??;
                 out.clear();
             }
-            // Switch paths only if no question is pending. Jobs request their pieces again, but a question would be lost.
+            // Switch to the better network path only if no blob request is pending, since such a request would be lost.
+            // Jobs request their pieces again.
             if moved.load(Ordering::Relaxed) && !lock(table).has_questions() {
                 return Err(StreamError::Moved);
             }

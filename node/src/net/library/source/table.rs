@@ -18,10 +18,10 @@ use crate::library::{
 pub(super) struct Table {
     next: u64,
     pub(super) questions: BTreeMap<u64, (Question, Blob)>,
-    /// The follow and push requests, each with its job's id.
+    /// The follow and push requests, each as (job id, attachment, response blob).
     follows: BTreeMap<u64, (u64, Attachment, Blob)>,
     pub(super) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
-    /// The request id on the stream for each pair of job id and planner request.
+    /// Maps (job id, the download's request id) to the request id on the stream.
     ids: BTreeMap<(u64, RequestId), u64>,
 }
 
@@ -31,7 +31,7 @@ impl Table {
         self.next
     }
 
-    /// Whether a caller still waits for the answer to any question.
+    /// Whether any caller still waits for the response to a blob request.
     pub(super) fn has_questions(&self) -> bool {
         self.questions.values().any(|(question, _)| !question.answer.is_closed())
     }
