@@ -16,7 +16,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Creates a backoff with no failures yet. `range` is the first and the longest wait.
+    /// Creates a backoff with no failures yet. `range` is (first wait, longest wait).
     #[must_use]
     pub const fn new(range: (Duration, Duration)) -> Self {
         Self { range, failures: 0 }

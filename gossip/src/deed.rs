@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Keys, MeshName, PeerId, Signed, TrackName};
 
-/// The origin's signed statement that it publishes a track under an epoch, and on which terms. It is passed down with the
-/// root path, so that no node pulls objects of a forged publication.
+/// The origin's signed statement that it publishes a track under an epoch, with the publication's flags.
+/// Parents pass the deed down with the root path, so that no node pulls objects of a forged publication.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deed {
     /// Flags that say how the track is published. This crate does not interpret them.

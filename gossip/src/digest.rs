@@ -1,4 +1,4 @@
-//! A Bloom filter (Bloom, 1970) of the tracks that do not fit into a row.
+//! The track *digest*: a Bloom filter (Bloom, 1970) of the tracks that do not fit into a row.
 //!
 //! A row lists few tracks. For any other track the filter says only that the peer may be a member, so a seeker asks the
 //! peer itself. About one match in a hundred is false.
@@ -36,7 +36,7 @@ impl TrackKey {
 /// The fact that a digest records about a peer and a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Said {
-    /// The peer is a node of the track's tree.
+    /// The peer is in the track's tree.
     Here = 0,
     /// The peer publishes the track, or has published it and still serves it.
     Published = 1,

@@ -1,4 +1,4 @@
-//! Fields of a row that [`Row`] does not have. They travel under the key `x`, which nodes of version 0.1.0 skip.
+//! Additional fields of a [`Row`]. They are encoded under the key `x`, which nodes of version 0.1.0 skip.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ impl RowExtension {
         Self { site: site.filter(|site| is_site(site)).map(str::to_owned), ..self }
     }
 
-    /// The owner's site: a name or a subnet, followed by `~` and a tag if the owner has learned the site from delays.
+    /// The owner's site: a name or a subnet. If the owner has inferred the site from delays, `~` and an identifier follow.
     #[must_use]
     pub fn site(&self) -> Option<&str> {
         self.site.as_deref()

@@ -23,18 +23,18 @@ pub struct Config {
     pub mesh: MeshName,
     /// Minimum interval between pushes. Ops that arrive meanwhile are sent as one batch.
     pub coalesce: Duration,
-    /// Number of links that forward other nodes' ops to this node. Each op arrives roughly that many times. The node uses
-    /// one link less once the table holds half of `table_rows_max` rows.
+    /// Number of links that forward other nodes' ops to this node. Each op arrives roughly that many times. Once the
+    /// table holds half of `table_rows_max` rows, the node uses one link less.
     pub feeds: usize,
     /// Least interval between publications of the own row, unless a change is urgent.
     pub row_interval: Duration,
-    /// Range of the random interval between rounds of anti-entropy.
+    /// The (shortest, longest) random interval between table comparisons with a peer (anti-entropy).
     pub sync_interval: (Duration, Duration),
-    /// Maximum table size for which anti-entropy sends a digest of all entries instead of checksums.
+    /// Up to this table size, a comparison lists the versions of all entries. A larger table sends checksums first.
     pub full_digest_max: usize,
     /// The suspicion timeouts.
     pub suspicion: SuspicionConfig,
-    /// Time for which dead and departed peers are remembered. Their tombstones are shared during the first half of this time.
+    /// How long dead and departed peers are remembered. For the first half of this time, their tombstones are sent to peers.
     pub tombstone_life: Duration,
     /// Maximum number of other peers' rows in the table.
     pub table_rows_max: usize,
@@ -79,8 +79,8 @@ pub enum Input {
         /// Whether the link was closed on purpose. If so, the peer is not suspected.
         graceful: bool,
     },
-    /// A dial to the addresses in a peer's row has failed. Only such a dial detects a peer that has died together with
-    /// all its neighbours.
+    /// A dial to the addresses in a peer's row has failed.
+    /// This is the only way to detect a dead peer if all nodes linked to it have died too.
     Unreachable {
         /// The dialled peer.
         peer: PeerId,
@@ -112,7 +112,7 @@ pub enum Output {
     Event(Event),
     /// A user event for the whole mesh. Each is delivered once.
     UserEvent(UserEvent),
-    /// Persist this incarnation before carrying out any later output.
+    /// Save this incarnation to disk before carrying out any later output.
     PersistIncarnation(u64),
 }
 
@@ -155,14 +155,14 @@ pub enum Event {
         /// The peer.
         peer: PeerId,
     },
-    /// The peer breaks the rules of gossip. Repeated at intervals while that lasts.
+    /// The peer violates the gossip protocol. The event is repeated at intervals while the violation lasts.
     Misbehaved {
         /// The peer.
         peer: PeerId,
         /// The broken rule.
         offence: Offence,
     },
-    /// Another node has this node's key, and so its id. Repeated at intervals while that lasts.
+    /// Another node uses this node's key, and therefore its id. The event is repeated at intervals while both nodes run.
     Doubled,
 }
 

@@ -4,7 +4,7 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
 use crate::{MeshName, PeerId};
 
-/// The input of a signature: a kind, a mesh and a body.
+/// The data that a signature covers: the kind of message, the mesh name and a body.
 #[derive(Debug, Clone, Copy)]
 pub struct Signed<'a> {
     kind: &'static str,
@@ -13,19 +13,19 @@ pub struct Signed<'a> {
 }
 
 impl<'a> Signed<'a> {
-    /// The input for an encoded op.
+    /// The data to sign for an encoded op.
     #[must_use]
     pub const fn op(mesh: &'a MeshName, op: &'a [u8]) -> Self {
         Self { kind: "op", mesh, body: op }
     }
 
-    /// The input for an encoded deed, by which a peer announces that it publishes a track.
+    /// The data to sign for an encoded deed (a peer's announcement that it publishes a track).
     #[must_use]
     pub const fn track(mesh: &'a MeshName, deed: &'a [u8]) -> Self {
         Self { kind: "track", mesh, body: deed }
     }
 
-    /// The input for a seal: the hash of a group of frames of a track.
+    /// The data to sign for a seal. `digest` is the hash of a group of frames of a track.
     #[must_use]
     pub const fn seal(mesh: &'a MeshName, digest: &'a [u8]) -> Self {
         Self { kind: "seal", mesh, body: digest }

@@ -21,14 +21,14 @@ pub enum Message {
     /// Ops, oldest first.
     #[serde(rename = "o")]
     Ops(Vec<SignedOp>),
-    /// The checksum of the table. A receiver with another checksum answers with its buckets or, for a small table, its
-    /// digest.
+    /// The checksum of the sender's table.
+    /// If the receiver's checksum differs, it responds with `Buckets`, or with a `Digest` if its table is small.
     #[serde(rename = "r")]
     Root(u64),
-    /// The checksum of each bucket. The answer has digests of the buckets that differ.
+    /// The checksum of each bucket of the sender's table. The receiver responds with digests of the buckets that differ.
     #[serde(rename = "b")]
     Buckets(Vec<u64>),
-    /// The versions that the sender holds.
+    /// The versions of the rows that the sender holds.
     #[serde(rename = "d")]
     Digest(Digest),
     /// A request to stop forwarding other nodes' ops to the sender, which gets them over enough other links.
@@ -37,12 +37,12 @@ pub enum Message {
     /// A request to undo a `Prune`: to forward all ops to the sender again, and to compare tables.
     #[serde(rename = "g")]
     Graft,
-    /// A request for the rows of the origins of these tracks; the sender knows none.
+    /// A request for the rows of the origins of these tracks. The sender knows no origin for them.
     #[serde(rename = "w")]
     Want(Vec<TrackName>),
 }
 
-/// The versions that the sender holds in some buckets.
+/// A list of the row versions that the sender holds in some buckets of its table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     /// The buckets that the digest covers; `None` means all.
@@ -51,7 +51,7 @@ pub struct Digest {
     /// The sender's entries in those buckets.
     #[serde(rename = "e")]
     pub entries: Vec<DigestEntry>,
-    /// Whether the receiver should answer with its own digest of those buckets if it lacks an entry.
+    /// Whether the receiver should respond with its own digest of the same buckets if it lacks one of the entries.
     #[serde(rename = "r")]
     pub reply: bool,
     /// Whether the sender's table is full. If so, it wants updates only for the peers in `entries`.
@@ -59,7 +59,7 @@ pub struct Digest {
     pub full: bool,
 }
 
-/// The versions that the sender holds of one peer.
+/// The row version and the death certificate that the sender holds for one peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestEntry(
     /// The peer.

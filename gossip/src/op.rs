@@ -12,24 +12,24 @@ use crate::{
 
 /// Largest incarnation that a peer may give itself.
 pub const INCARNATION_MAX: u64 = u64::MAX >> 1;
-/// Largest incarnation that may be accused. It is far below [`INCARNATION_MAX`], so that the accused node can still
-/// raise its incarnation, now and at every later restart.
+/// Largest incarnation that a suspicion or death certificate may name. It is far below [`INCARNATION_MAX`], so that the
+/// accused node can still raise its incarnation, now and at every later restart.
 pub const ACCUSED_MAX: u64 = u64::MAX >> 2;
 /// Longest name of a user event, in bytes.
 pub const EVENT_NAME_BYTES_MAX: usize = 64;
 /// Longest payload of a user event, in bytes.
 pub const EVENT_PAYLOAD_BYTES_MAX: usize = 512;
 
-/// The rule that an op breaks; its sender or its author is at fault.
+/// Why an op was rejected. Its sender or its author is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The op cannot be decoded.
     #[error("malformed")]
     Malformed,
-    /// A bound is exceeded.
+    /// A field of the op exceeds its limit.
     #[error("out of bounds")]
     OutOfBounds,
-    /// The signature is not its author's for this mesh.
+    /// The signature was not made by the op's author, or not for this mesh.
     #[error("bad signature")]
     BadSignature,
     /// The op's author exceeds its rate.
@@ -60,7 +60,7 @@ pub enum Op {
     /// The author has lost touch with a peer.
     #[serde(rename = "s")]
     Suspicion(Claim),
-    /// The author declares a peer dead, because no refutation came in time.
+    /// The author declares a peer dead, because the peer did not disprove a suspicion in time.
     #[serde(rename = "d")]
     Death(Claim),
     /// A user event that the author broadcasts to the whole mesh.
@@ -77,7 +77,7 @@ pub struct Claim {
     /// The peer that the claim is about.
     #[serde(rename = "p")]
     pub suspect: PeerId,
-    /// The claim holds for this incarnation and those before it.
+    /// The claim applies to this incarnation of the suspect, and to all earlier ones.
     #[serde(rename = "n")]
     pub suspect_incarnation: u64,
 }
@@ -99,7 +99,7 @@ pub struct UserEvent {
 /// Why a user event was not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UserEventError {
-    /// The name breaks the rule.
+    /// The name is empty, too long, or contains a control character.
     #[error("an event's name has 1 to 64 bytes and no control characters")]
     Name,
     /// The payload is too long.
@@ -198,7 +198,8 @@ impl SignedOp {
         Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into(), extension: OnceLock::new() }))
     }
 
-    /// Wraps a row that includes track entries reported only to this node. The result has no encoding and is never sent.
+    /// Wraps a local view of a row, extended by track entries that only this node was told.
+    /// The result is never encoded or sent.
     pub(crate) fn shown(row: Row) -> Self {
         let op = Ok(Op::Row(row)).into();
         Self(Arc::new(Inner { bytes: Box::default(), signature: [0; 64], op, extension: None.into() }))
@@ -214,8 +215,9 @@ impl SignedOp {
         self.read().ok()
     }
 
-    /// The author of a row that may be delayed. `None` for any other op, and for the rows that decide whether a peer is
-    /// alive: the first of an incarnation, which refutes suspicions, and that of a peer that has left.
+    /// The op's author, if the op is a routine row update that may be delayed; otherwise `None`. Two kinds of row are not
+    /// routine, because they decide whether a peer is alive: the first row of an incarnation, which refutes suspicions,
+    /// and the row of a peer that has left.
     #[doc(hidden)]
     #[must_use]
     pub fn routine_row_author(&self) -> Option<PeerId> {

@@ -12,15 +12,15 @@ use crate::{
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LibraryDigest, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, tag_fits},
 };
 
-/// Minimum average interval between publications, even urgent ones: half the rate that peers accept from one author.
+/// Minimum average interval between publications of the row, even urgent ones. Peers accept twice this rate from one author.
 const URGENT_INTERVAL: Duration = Duration::from_millis(100);
-/// Burst size: the number of publications that may exceed that rate after a pause.
+/// Burst size: after a pause, this many publications may ignore `URGENT_INTERVAL`.
 const URGENT_BURST: u32 = 20;
 
 /// Delay before the loss of a place in a tree is published. Most repairs are done by then.
 const LOST_PLACE_DELAY: Duration = Duration::from_millis(50);
 
-/// Delay before a sparse row publishes depths and counts. An outdated value costs a seeker one refusal.
+/// Delay before changed depths and counts are published in a sparse row. An outdated value only causes one refused join.
 const SPARSE_DELAY: Duration = Duration::from_secs(5);
 
 /// Bytes that each row leaves free for its extension.
@@ -45,7 +45,7 @@ pub struct RowBody {
     pub tracks: BTreeMap<TrackName, TrackEntry>,
     /// A digest of all the node's tracks, if `tracks` does not list them all.
     pub more: TrackDigest,
-    /// A counter that is raised to publish the row at once. Used for an urgent change that shows only in `more`.
+    /// Increment this counter to publish the row at once. Needed for an urgent change that is visible only in `more`.
     pub news: u64,
     /// The digest of the node's library.
     pub library: Option<LibraryDigest>,
@@ -117,7 +117,7 @@ impl RowBody {
     }
 }
 
-/// Shrinks `row` by one step. Tracks go first, since peers can query them. Returns `false` if nothing is left to remove.
+/// Shrinks `row` by one step. Tracks are removed first, since peers can ask for them. Returns `false` if nothing is left.
 fn shorten(row: &mut Row) -> bool {
     let said = row.more.as_mut().filter(|more| !more.is_empty());
     said.is_some_and(|more| row.tracks.pop_last().is_some() || more.fold())
@@ -128,13 +128,13 @@ fn shorten(row: &mut Row) -> bool {
 /// The urgency of a change of the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// A change that other nodes wait for: new addresses, a new place in a tree, or a switch between full and not full.
+    /// A change that other nodes wait for: new addresses, a new place in a tree, or free slots appearing or running out.
     Urgent,
     /// The node has lost its place in a tree, and will often find another a moment later.
     LostPlace,
-    /// Only the node's positions in trees or its wanted tracks have changed. That can wait, and more changes are likely.
+    /// Only the node's tree positions or wanted tracks have changed. Publishing can wait, and more changes are likely.
     Placement,
-    /// A change by the node's user.
+    /// A change that the node's user has made, such as a new label or tag.
     Other,
 }
 

@@ -26,7 +26,7 @@ pub const TRACKS_BUDGET_BYTES: usize = 2048;
 pub struct Row {
     /// The owner.
     pub peer: PeerId,
-    /// Grows at each restart and at each refutation of a suspicion.
+    /// The owner's incarnation. It grows at each restart, and each time that the owner refutes a suspicion.
     pub incarnation: u64,
     /// Grows with each op of the owner within an incarnation.
     pub version: u64,
@@ -66,25 +66,25 @@ pub enum Presence {
     Left,
 }
 
-/// Whether a peer relays tracks that it does not follow. Peers with a greater variant are asked first.
+/// Whether a peer relays tracks that it does not follow. Peers with a later variant are asked to relay first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayPolicy {
     /// The peer never relays a track that it does not follow.
     Never,
-    /// The peer relays on the request of a node that has found every slot of the track taken.
+    /// The peer relays a track on request, when the requesting node has found no free slot in the track's tree.
     #[default]
     WhenAsked,
     /// As [`RelayPolicy::WhenAsked`], but the peer is asked before peers with that policy.
     Always,
 }
 
-/// A peer's part in the tree of one track.
+/// A peer's role and position in the tree of one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrackEntry {
     /// Whether the peer is the track's origin.
     pub role: Role,
-    /// The origin that the peer publishes for or follows; `None` while it knows none.
+    /// The track's origin as this peer sees it; `None` while the peer knows no origin.
     pub origin: Option<PeerId>,
     /// The origin's publishing epoch; 0 while unknown.
     pub epoch: u64,
@@ -101,7 +101,7 @@ pub struct TrackEntry {
     pub volunteer: bool,
 }
 
-/// A peer's part in a track.
+/// A peer's role in a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// Publishes the track.
@@ -160,7 +160,7 @@ impl RelayPolicy {
 }
 
 impl TrackEntry {
-    /// The origin of the publication that this entry of `peer` belongs to.
+    /// The origin of the publication that this entry belongs to. `peer` is the owner of the entry.
     #[must_use]
     pub const fn publisher(&self, peer: PeerId) -> Option<PeerId> {
         if matches!(self.role, Role::Member) { self.origin } else { Some(peer) }

@@ -1,4 +1,4 @@
-//! Suspicions: peers with which a node has lost contact, and their deadlines for a refutation.
+//! Suspicions: peers with which a node has lost contact. Each such peer must prove by a deadline that it is alive.
 //!
 //! The timeout shrinks with the number of independent accusers, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). It is
 //! longest with one accuser, and falls to the minimum with the logarithm of the number of confirmations.
@@ -23,10 +23,10 @@ pub struct SuspicionConfig {
     pub min: Duration,
     /// The timeout without confirmations.
     pub max: Duration,
-    /// Number of confirmations that reduce the timeout to `min`. Further ones are not forwarded.
+    /// Number of confirmations (further accusers) that reduce the timeout to `min`. Later confirmations are not forwarded.
     pub confirmations: u32,
-    /// Extra wait of a node that only knows of the suspicion from other nodes: a random 1 to 2 times this value. Without
-    /// it, all nodes would certify the death at once.
+    /// A node that only heard of the suspicion waits longer, by a random 1 to 2 times this value.
+    /// Otherwise all nodes would declare the death at the same time.
     pub hearsay: Duration,
 }
 
@@ -60,7 +60,7 @@ struct Suspicion {
     /// raise the suspicion again.
     cleared: bool,
     since: Instant,
-    /// This node's extra wait if it only heard of the suspicion.
+    /// The extra wait that applies if this node only heard of the suspicion from others.
     hearsay: Duration,
     deadline: Instant,
 }

@@ -37,7 +37,7 @@ pub struct Config {
     pub max_depth: u8,
     /// Number of slots that only repairs may take. At most a quarter of the capacity is reserved in this way.
     pub repair_slots: u16,
-    /// Cap on the number of slots that a peer's row is trusted to have.
+    /// A peer's free slots count only up to this number, whatever its row claims.
     pub capacity_ceiling: u16,
     /// The settings that this node sends to its children.
     pub settings: LinkSettings,
@@ -49,22 +49,22 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// Timeout for the answer to a first join.
     pub join_timeout: Duration,
-    /// Timeout for the answer in a repair, in addition to the round-trip time. A late answer is still used if no other
-    /// candidate has accepted.
+    /// Timeout for the response to a join during a repair; the round-trip time is added.
+    /// A late response is still used if no other candidate has accepted.
     pub repair_timeout: Duration,
     /// Time for which a peer that refused is not asked again, unless its row changes.
     pub refused_for: Duration,
-    /// First and longest backoff of a search that has no candidate to ask.
+    /// The backoff of a search that has no candidate to ask: (first wait, longest wait).
     pub backoff: (Duration, Duration),
     /// Number of candidates that a search asks in succession before it backs off.
     pub burst: u32,
-    /// The origin counts as alive if it was heard of within this time.
+    /// The origin counts as alive if its last sign of life is more recent than this.
     pub origin_fresh: Duration,
     /// Time that a shed child has to find another parent.
     pub shed_patience: Duration,
     /// Time that the children of a leaving node have to find other parents.
     pub leave_patience: Duration,
-    /// Minimum gain in levels for which a node moves at once.
+    /// A node moves at once if a new parent would bring it at least this many levels closer to the origin.
     pub move_gain: u8,
     /// A move that gains only one level is made after it has been possible for this long.
     pub one_level_patience: Duration,
@@ -76,12 +76,12 @@ pub struct Config {
     pub upkeep_pause: Duration,
     /// Time after which a node in a fragment (a subtree cut off from the origin) looks for a parent by itself.
     pub stalled_patience: Duration,
-    /// First and longest wait before another volunteer is asked while every slot is taken.
+    /// The backoff between requests for a volunteer relay while every slot is taken: (first wait, longest wait).
     pub summon_backoff: (Duration, Duration),
     /// Time after which an unused volunteer leaves.
     pub volunteer_patience: Duration,
-    /// Whether to open a second parent on trial when the parent delivers nothing. Off by default, since a tree without
-    /// objects has nothing to test.
+    /// Whether to try a second parent in parallel when the parent delivers nothing.
+    /// Off by default, since a tree without objects has nothing to test.
     pub doubts: bool,
     /// The rules on who may publish and follow the track.
     pub rules: Arc<Rules>,

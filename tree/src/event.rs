@@ -76,7 +76,7 @@ pub enum MoveReason {
     ParentLost,
     /// The parent was silent for a moment.
     ParentSilent,
-    /// The table says that the parent is gone.
+    /// The peer table says that the parent is gone.
     ParentGone,
     /// A place nearer to the origin is free.
     MovedUp,
@@ -122,7 +122,7 @@ pub enum ShedFor {
     Capacity,
     /// The node's uplink has no bandwidth for the child.
     Link,
-    /// The child cannot relay, and a peer that can takes its place.
+    /// The child cannot relay, and its slot goes to a peer that can.
     Newcomer,
     /// The node leaves the track.
     Leaving,
@@ -153,7 +153,7 @@ pub enum DetachReason {
     StreamClosed,
     /// The parent forwarded objects that the origin has not published.
     Forged,
-    /// The child has another parent. Not sent: a child that moves announces that on the data stream.
+    /// The child has another parent. Never sent in a message: a child announces its move on the data stream.
     Moved,
     /// The child does not need the slot that was reserved for it.
     Cancelled,
@@ -161,7 +161,7 @@ pub enum DetachReason {
     Leaving,
     /// The origin stopped publishing.
     OriginLeft,
-    /// One of the two follows another publication.
+    /// Parent and child follow different publications of the track.
     OriginChanged,
     /// The parent lowered its capacity, or needs the slot for a peer that can relay.
     Shed,
@@ -210,7 +210,7 @@ pub enum StuckReason {
     DepthLimit,
     /// Only this node's descendants have free slots.
     OnlyDescendants,
-    /// All peers with free slots refused, the last one for this reason.
+    /// All peers with free slots have refused. Holds the reason that the last one gave.
     Refused(RefuseReason),
     /// No peer with a free slot can be reached.
     Unreachable,
@@ -239,7 +239,7 @@ impl fmt::Display for StuckReason {
 /// The state of a node in a tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// The node has no part in the track.
+    /// The node is not in the track.
     Idle,
     /// The node publishes the track.
     Origin,
@@ -247,7 +247,7 @@ pub enum State {
     Attached,
     /// The node has no parent.
     Seeking {
-        /// Why; `None` before the first search has ended.
+        /// Why the node has no parent; `None` before the first search has ended.
         reason: Option<StuckReason>,
     },
     /// The node has a parent, but the origin has not been heard of for a while.

@@ -38,7 +38,7 @@ pub trait Links {
     fn last_heard(&self, _peer: &PeerId) -> Option<Instant> {
         None
     }
-    /// The peers that feed this node on any track. They have a slot for it even if their rows show none free.
+    /// The peers that feed this node on any track. They already hold a slot for this node, even if their rows show none free.
     fn feeders(&self) -> &[PeerId] {
         &[]
     }
@@ -63,24 +63,24 @@ pub enum Input {
     EndPublish,
     /// This node wants the track.
     Subscribe,
-    /// This node relays the track until no other node needs that. Ignored if the node is in the track already.
-    /// [`Input::Subscribe`] turns a volunteer into an ordinary member.
+    /// Relay the track for as long as other nodes need this relay.
+    /// Ignored if the node is in the track already. [`Input::Subscribe`] turns a volunteer into an ordinary member.
     Volunteer,
-    /// This node no longer wants the track: hand the children over, then [`Output::Left`].
+    /// This node no longer wants the track. The tree sends its children to other parents, then emits [`Output::Left`].
     Unsubscribe,
-    /// The objects `oldest..next` that the node's ring can serve. At most 20 such inputs a second.
+    /// The node's ring can now serve the objects `oldest..next`. Pass this input at most 20 times a second.
     Ring {
         /// Oldest object id held.
         oldest: u64,
         /// The id of the next object; 0 if no object has been received yet.
         next: u64,
     },
-    /// The data stream from a parent has delivered objects up to `next`. Needed only while a parent is
-    /// [on trial](crate::Tree::on_trial). At most 20 such inputs a second.
+    /// The data stream from a parent has delivered objects up to `next`. Needed only while a parent is [on
+    /// trial](crate::Tree::on_trial). Pass this input at most 20 times a second.
     Brought {
-        /// The ticket of the stream.
+        /// The ticket (session id) of the stream.
         ticket: u64,
-        /// The id after that of the newest object on this stream.
+        /// The id of the newest object on this stream, plus one.
         next: u64,
     },
     /// A message came.
@@ -161,7 +161,7 @@ pub enum Input {
     CapacityChanged,
     /// The measured load of the track that this node publishes.
     Load(Load),
-    /// The node's uplink carries at most `children_max` children of this track. Further ones are shed at once.
+    /// The node's uplink has bandwidth for at most `children_max` children of this track. Surplus children are shed at once.
     Fit {
         /// The maximum number of children.
         children_max: u16,
@@ -173,9 +173,9 @@ pub enum Input {
         /// The child.
         peer: PeerId,
     },
-    /// New access rules. Children that may not follow the track are dropped, and so is an origin that may not publish it.
+    /// New access rules. The tree drops children that may not follow the track, and leaves an origin that may not publish it.
     Rules(Arc<Rules>),
-    /// The node shuts down: hand the children over, then [`Output::Left`].
+    /// The node shuts down. The tree sends its children to other parents, then emits [`Output::Left`].
     Leave,
 }
 
@@ -205,20 +205,21 @@ pub enum Output {
         epoch: u64,
         /// The publisher.
         origin: PeerId,
-        /// This node's distance from the origin below this parent.
+        /// The depth that this node will have as a child of this parent.
         depth: u8,
-        /// The parent's settings for this edge.
+        /// The parent's settings for this session.
         settings: LinkSettings,
     },
-    /// Close the data stream from a parent, without an answer.
+    /// Close the data stream from a parent. No input is expected in response.
     Close {
         /// The parent.
         parent: PeerId,
         /// The ticket of the session.
         ticket: u64,
         /// Whether the parent must keep this node's claim (its unacknowledged objects). If `true`, just drop the stream.
-        /// If `false`, release the claim on the stream, but not at once: a new parent may have dropped older objects.
-        /// Wait until local readers have consumed the objects that the new parent had when its stream opened.
+        /// If `false`, release the claim on the stream, but not at once, because a new parent may have dropped older
+        /// objects. First wait until local readers have consumed the objects that the new parent had when its stream
+        /// opened.
         owed: bool,
     },
     /// Feed a child.
@@ -244,7 +245,7 @@ pub enum Output {
         /// The ticket that the child presented.
         ticket: u64,
     },
-    /// Stop feeding a child and close its stream, without an answer.
+    /// Stop feeding a child and close its stream. No input is expected in response.
     Drop {
         /// The child.
         child: PeerId,

@@ -26,8 +26,8 @@
 //! nobody has needed it for a while.
 //!
 //! # Crowds
-//! In a large mesh the table lists few members of a track. A seeker also knows the places of its linked peers, asks those
-//! at once, and dials a listed peer only after a random delay that grows with the crowd.
+//! In a large mesh the table lists few members of a track. A seeker also knows the tree positions of its linked peers,
+//! and asks those peers at once. It dials a peer from the table only after a random delay, which grows with the mesh.
 //!
 //! # Sites
 //! If rows name several sites, a tree enters each site once. Inside a site the shallowest parent with room is chosen, as

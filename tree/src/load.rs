@@ -13,12 +13,12 @@ pub struct Load {
     /// Bytes a second that are sent to each child; 0 while unknown.
     #[serde(rename = "r", default)]
     pub rate: u64,
-    /// Limit on each node's children, whatever its bandwidth. It is small for an unpaced track, and 0 if the link of the
-    /// receiving node is too slow.
+    /// Limit on each node's children, whatever its bandwidth. It is small for a track that is published at full speed. It
+    /// is 0 if the link of the receiving node is too slow.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub children_max: Option<u16>,
     /// The fastest uplink measured at the sender or any of its ancestors, in bytes a second. A node without a measurement
-    /// assumes this value for itself. The fastest is used because one slow relay says nothing about the nodes below.
+    /// assumes this value for itself. The maximum is used because one slow relay says nothing about the nodes below it.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
     /// Whether the publisher's uplink seems to be full, so that it may soon shed children.
@@ -36,7 +36,7 @@ impl Load {
         self.children_max.is_some_and(|most| most > 0)
     }
 
-    /// Whether the track sends too little to matter to a link.
+    /// Whether the track's rate is too low to load a link noticeably.
     #[doc(hidden)]
     #[must_use]
     pub fn is_light(&self) -> bool {
@@ -67,11 +67,11 @@ impl Load {
     }
 }
 
-/// A track is light if it sends less than this to each child. Regular pulses, probes and a connection of its own would
-/// add a tenth or more to such a track.
+/// A track is light if it sends fewer bytes a second than this to each child.
+/// Regular heartbeats, probes and a dedicated connection would add a tenth or more to the traffic of such a track.
 pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
-/// Share of an uplink that the children of a paced track may take; the rest lets them catch up.
+/// Share of an uplink that the children of a rate-limited track may use. The rest is headroom for catching up.
 pub const SHARE: f64 = 0.7;
 /// Share of an uplink that a single child may take.
 pub const SHARE_ALONE: f64 = 0.95;

@@ -31,7 +31,7 @@ pub enum Message {
         height: u8,
         /// First object id that the asker needs; `None` accepts any start.
         need: Option<u64>,
-        /// The asker has lost its parent, or is about to: slots kept for repairs may be taken.
+        /// Whether the asker has lost its parent, or is about to. If so, it may take a slot that is reserved for repairs.
         repair: bool,
         /// The asker's lost parent, if that is silent or no longer linked.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,7 @@ pub enum Message {
         origin_age_ms: u64,
         /// Other children of the sender.
         backups: Vec<PeerId>,
-        /// The parent's settings, which are binding for this edge.
+        /// The parent's settings, which are binding for this session.
         settings: LinkSettings,
     },
     /// The negative answer to a `Join`.
@@ -111,14 +111,14 @@ pub enum Message {
         /// The reason for a refusal. `None` if the peer relays the track; its row will show when it has a free slot.
         refused: Option<Unwilling>,
     },
-    /// A notice to a follower of a striped track that the sender keeps a place for it. Sent only to peers whose rows
-    /// have a digest of tracks.
+    /// An invitation to a follower of a striped track: the sender has reserved a place for it.
+    /// Sent only to peers whose rows have a digest of tracks.
     Call {
         /// The publication that the sender follows.
         source: Source,
         /// The load that the sender's pulses will carry.
         load: Load,
-        /// The peers that the receiver must call in turn.
+        /// The peers that belong below the recipient. The recipient must call them in turn.
         below: Vec<PeerId>,
     },
     /// The negative answer to a `Call`.
@@ -137,7 +137,7 @@ pub enum Unwilling {
     /// The peer has too few free slots to be of use.
     #[error("too few free slots")]
     Full,
-    /// The peer relays as many tracks for others as it may, or its row has no room for another.
+    /// The peer has reached its limit of tracks relayed as a volunteer, or its row has no room for another track.
     #[error("relays too many tracks")]
     TooManyTracks,
     /// The sender has asked too often.
@@ -152,7 +152,7 @@ pub enum Unwilling {
     /// The peer is leaving the mesh.
     #[error("leaving")]
     Leaving,
-    /// The peer's rules forbid the origin to publish the track, or the sender or the peer to follow it.
+    /// The peer's rules forbid it: the origin may not publish the track, or the sender or the peer may not follow it.
     #[error("its rules forbid it")]
     Forbidden,
 }
@@ -160,7 +160,7 @@ pub enum Unwilling {
 /// Why a parent does not take a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefuseReason {
-    /// The peer has no part in the track.
+    /// The peer is not in the track.
     NotHere,
     /// The peer follows an older publication.
     OldSource,
@@ -174,7 +174,7 @@ pub enum RefuseReason {
     Ancestor,
     /// The peer's ring no longer holds the object that the asker needs.
     Behind,
-    /// The peer is moving below the asker at this moment.
+    /// Both nodes have asked each other at the same time, and the peer is moving below the asker.
     Crossing,
     /// The peer is leaving the track.
     Leaving,

@@ -1,7 +1,7 @@
 //! Access rules, set by the node's user: which peers may publish and which may follow each track.
 //!
 //! Each node enforces its own rules and does not share them. It follows no origin that may not publish, and accepts no child
-//! that may not follow. If all nodes have the same rules, a node that ignores them cannot get forbidden traffic through.
+//! that may not follow. If all nodes have the same rules, one node that ignores them cannot spread forbidden traffic.
 //!
 //! A rule is a line of text: `PATTERN: publish=WHO subscribe=WHO`. The pattern is a track name, or a prefix followed by `*`.
 //! WHO is `all`, `none`, or a comma-separated list of peer ids, `tag:KEY` and `tag:KEY=VALUE`; an omitted right is `all`.
@@ -15,7 +15,7 @@ use banyan_gossip::{
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX},
 };
 
-/// Maximum number of rules of a node. That many take at most 256 KiB as text, and 5 MB in memory.
+/// Maximum number of rules of a node. A full set takes at most 256 KiB as text, and 5 MB in memory.
 pub const RULES_MAX: usize = 64;
 /// Longest rule, in bytes of its text; room for 70 peer ids.
 pub const RULE_BYTES_MAX: usize = 4 * 1024;

@@ -53,8 +53,8 @@ impl SlotPool {
         self.peers.contains_key(peer) && !self.shedding.contains(peer)
     }
 
-    /// Changes the capacity. Then pass [`Input::CapacityChanged`](crate::Input::CapacityChanged) to every tree twice,
-    /// because a peer that one tree sheds must be shed by the others too.
+    /// Changes the capacity. Afterwards, pass [`Input::CapacityChanged`](crate::Input::CapacityChanged) to all trees, in
+    /// two rounds. The second round lets each tree shed the peers that other trees shed in the first.
     pub const fn set_capacity(&mut self, capacity: u16) {
         self.capacity = capacity;
     }

@@ -8,13 +8,13 @@ use std::{
 use banyan_gossip::{PeerId, TrackEntry};
 use serde::{Deserialize, Serialize};
 
-/// One publication of a track. Of several, the greatest is followed: the newest epoch, then the
-/// greatest origin id.
+/// One publication of a track.
+/// If there are several, nodes follow the greatest: the newest epoch wins, and the greater origin id breaks a tie.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Source {
-    /// Grows each time that the track is published anew.
+    /// The publication's number. It grows each time that the track is published anew.
     pub epoch: u64,
-    /// The peer that publishes it.
+    /// The peer that publishes the track.
     pub origin: PeerId,
 }
 

@@ -17,10 +17,10 @@ pub struct Stripes {
     /// The number of lenders that a fork needs; set by the origin.
     #[serde(rename = "l")]
     pub lenders: u8,
-    /// Whether the track is live. If so, a called node moves to its new place even if it misses objects.
+    /// Whether the track is live. If so, a node that is invited to a new place moves there even if it misses objects.
     #[serde(rename = "v")]
     pub live: bool,
-    /// Whether nodes are being called to new places. No child is shed meanwhile.
+    /// Whether the tree is being rebuilt by inviting (*calling*) nodes to new places. No child is shed meanwhile.
     #[serde(rename = "c")]
     pub calling: bool,
     /// The number of consecutive nodes, from the sender upwards, that could lend.
@@ -38,7 +38,7 @@ impl Stripes {
         rate.saturating_add(rate / (lenders as u64 + 1))
     }
 
-    /// The depth of a tree of `followers` nodes that forks wherever it has `lenders` lenders.
+    /// The depth of a tree of `followers` nodes in which every run of `lenders` lenders is followed by a fork.
     #[must_use]
     pub const fn depth(lenders: u8, followers: usize) -> usize {
         let (mut depth, mut placed) = (0, 0_usize);

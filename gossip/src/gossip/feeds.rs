@@ -4,10 +4,11 @@
 //! that would leave most nodes with far feeds, and each op would travel between two sites dozens of times. So in such a
 //! mesh a node chooses its feeds, and *keeps* them:
 //!
-//! - Its feeds are near links, and one of them leads to a lower id.
-//! - A node without a near link to a lower id is a *gateway*, and also keeps far feeds. So each path of falling ids ends at a
-//!   gateway, and no group of near nodes feeds only itself.
-//! - Another far link is pruned as soon as a feed has brought news from that link's site first. The only link between two sites stays.
+//! - A node's feeds are links to near peers. One of these peers has a lower id than the node.
+//! - A node that has no near link to a lower id is a *gateway*, and also keeps far feeds. Following the feeds to lower
+//!   ids therefore always leads to a gateway, and no group of near nodes feeds only itself.
+//! - Any other far link is pruned once it delivers an op from its own site that a feed has already delivered. The only
+//!   link between two sites is never pruned.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::{PeerId, message::Message};
 const FAR_FEEDS: usize = 2;
 
 impl Gossip {
-    /// The target number of links that feed this node: one less in a large mesh, where duplicates are costly.
+    /// The target number of links that push ops to this node. It is one less in a large mesh, where duplicates are costly.
     pub(super) fn feeds(&self) -> usize {
         let large = self.table.live_len() > self.config.table_rows_max / 2;
         if large { self.config.feeds.saturating_sub(1).max(1) } else { self.config.feeds }
@@ -47,7 +48,7 @@ impl Gossip {
         }
     }
 
-    /// The number of feeds that must have delivered an op of `author` before a duplicate prunes the link to `from`.
+    /// The number of feeds that must deliver an op of `author` before a duplicate from `from` causes that link to be pruned.
     pub(super) fn feeds_before_prune(&self, from: &PeerId, author: &PeerId) -> usize {
         let is_second_way = || self.table.is_far(&self.me, from) && self.table.is_near(from, author);
         if self.push.has_chosen_feeds() && is_second_way() { 1 } else { self.feeds() }

@@ -14,8 +14,8 @@ use crate::{
 /// Upper limit of the lateness score in `Health`.
 const LATENESS_MAX: u32 = 8;
 
-/// This node's local health, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). A node whose timers run late also
-/// processes refutations late, so it gives suspects more time.
+/// This node's local health, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). If its timers run late, a node is also
+/// late to process a suspect's proof of life. So it gives suspects more time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Health {
     /// The lateness score: 0 while this node's timers run on time.
@@ -42,7 +42,7 @@ impl Health {
 }
 
 impl Gossip {
-    /// Applies a death certificate of `peer` that was deferred while the link to the peer worked.
+    /// Declares `peer` dead if its death certificate was put on hold because the link to the peer still worked.
     pub(super) fn apply_deferred_death(&mut self, now: Instant, peer: PeerId) {
         let before = self.table.status(&peer);
         self.table.confirm_death(now, peer);
@@ -53,8 +53,7 @@ impl Gossip {
         }
     }
 
-    /// Raises a suspicion of `peer`, with which this node has lost contact. The op is not sent if enough nodes accuse the
-    /// peer.
+    /// Raises a suspicion of `peer` after contact was lost. No op is sent if enough nodes already accuse the peer.
     pub(super) fn raise_suspicion(&mut self, now: Instant, peer: PeerId) {
         if self.presence == Presence::Left {
             return;
@@ -87,7 +86,7 @@ impl Gossip {
         cleared
     }
 
-    /// Sends `peer` the accusation against it, so that it can refute at once.
+    /// Sends `peer` the accusation against it, so that the peer can prove at once that it is alive.
     pub(super) fn send_accusation(&mut self, peer: PeerId) {
         if let Some(signed) = self.suspicions.accusation(&peer) {
             let message = Message::Ops(vec![signed.clone()]);

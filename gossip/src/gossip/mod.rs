@@ -66,7 +66,7 @@ pub struct Gossip {
     comparisons: Tokens,
     /// The newest known versions of the peers that are not in the table.
     outside: Versions,
-    /// The forwarded suspicions of peers that are not in the table.
+    /// Hashes of the suspicions that this node has forwarded about peers that are not in the table.
     forwarded_suspicions: Recent,
     user_events: UserEvents,
     wanted: Wanted,
@@ -77,8 +77,8 @@ pub struct Gossip {
 
 /// Range of the delay before a deferred table comparison.
 const SYNC_DELAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
-/// Rate limit for comparisons of a large table: (per second, burst). While many rows change, a comparison takes about 40
-/// KB, and hundreds of peers may request one from the same node.
+/// Rate limit for comparisons of a large table: (per second, burst). While many rows change, one comparison transfers
+/// about 40 KB. Hundreds of peers may request a comparison from the same node.
 const COMPARISON_RATE: (u32, u32) = (10, 50);
 /// Maximum number of deferred table comparisons. Further ones are left to the periodic comparisons.
 const DEFERRED_SYNCS_MAX: usize = 1024;
@@ -187,15 +187,16 @@ impl Gossip {
         self.table.take_parts(now, peer, parts);
     }
 
-    /// As [`Input::Update`], for a row with an extension. If `relaxed`, changes of depths and counts are delayed by seconds.
+    /// Like [`Input::Update`], but also sets the row's extension.
+    /// With `relaxed`, changed depths and counts are published some seconds late.
     #[doc(hidden)]
     pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
         (self.own.extension, self.own.relaxed) = (Some(extension), relaxed);
         self.handle_input(now, Input::Update(body));
     }
 
-    /// Queues a table comparison with `peer`, behind the comparisons already queued. They run one at a time, because each
-    /// may transfer a whole table while many rows change.
+    /// Queues a table comparison with `peer`, behind those already queued.
+    /// Comparisons run one at a time: while many rows change, each may transfer a whole table.
     #[doc(hidden)]
     pub fn queue_comparison(&mut self, now: Instant, peer: PeerId) {
         if self.deferred_syncs.len() < DEFERRED_SYNCS_MAX && self.deferred_syncs.iter().all(|(_, other)| *other != peer)
@@ -284,7 +285,7 @@ impl Gossip {
         }
     }
 
-    /// The view of the table that anti-entropy compares.
+    /// The part of the table that is compared with peers (anti-entropy).
     fn shared(&mut self, now: Instant) -> Shared<'_> {
         self.table.stop_sharing(now, self.config.tombstone_life / 2);
         let slice = self.is_full().then(|| self.rng.u8(..));
@@ -305,8 +306,8 @@ impl Gossip {
         if !fed {
             return self.open_sync(now, peer);
         }
-        // This node has enough feeds, so one deferred comparison is enough for all new links. While a crowd joins a tree,
-        // tables always differ, and comparing with every peer would overload the parents.
+        // This node has enough feeds, so one deferred comparison covers all new links.
+        // While many nodes join a tree, tables always differ, and comparing with every peer would overload the parents.
         self.push.prune(now, &peer);
         self.send(peer, Message::Prune);
         if self.deferred_syncs.is_empty() {
@@ -416,8 +417,7 @@ impl Gossip {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Removes expired tombstones. Also removes the oldest ones while there are more than twice as many tombstones as
-    /// live rows.
+    /// Removes expired tombstones, and the oldest ones while tombstones outnumber live rows by more than two to one.
     fn sweep_tombstones(&mut self, now: Instant) {
         if self.table.forget(now, self.config.tombstone_life) {
             // A removed peer may return with the same row, which must not be dropped as a duplicate.

@@ -55,8 +55,8 @@ impl Gossip {
         applied
     }
 
-    /// Records an offence: of the sender for a bad signature, or of the author for a flood. A relayed op that exceeds the
-    /// rate limit counts against nobody, because it has not been verified.
+    /// Records an offence. A bad signature counts against the sender, and a flood against the author. A relayed op over
+    /// the rate limit counts against nobody, because its signature has not been verified.
     fn note_offence(&mut self, now: Instant, from: PeerId, author: PeerId, reason: Reason) {
         let (peer, offence) = match reason {
             Reason::BadSignature => (from, Offence::ForgedOp),
@@ -68,8 +68,8 @@ impl Gossip {
         }
     }
 
-    /// Prunes the link to `from` if enough other links delivered the op first. Grafts a pruned link if it delivers a new
-    /// op by anti-entropy, since the feeds should have pushed that op.
+    /// Prunes the link to `from` if enough other links delivered the op first. Grafts (un-prunes) a pruned link that
+    /// delivers a new op in a table comparison, because the feeds have evidently missed that op.
     fn prune_or_graft(&mut self, now: Instant, from: PeerId, author: &PeerId, mark: u64, applied: Applied) {
         match applied {
             Applied::Applied if self.push.on_new_op(now, &from, author, mark) => self.graft(from),
@@ -151,7 +151,7 @@ impl Gossip {
         dead && tombstones >= most && *subject != self.me && self.table.entry(subject).is_none()
     }
 
-    /// Sends the death certificate to a peer that has sent the dead node's row.
+    /// Sends the death certificate `contradiction` to `from`, which has just sent a row of the dead node.
     fn send_death_certificate(&mut self, from: Option<PeerId>, contradiction: Option<SignedOp>) {
         if let (Some(to), Some(signed)) = (from, contradiction)
             && self.push.is_linked(&to)
@@ -208,7 +208,7 @@ impl Gossip {
         }
     }
 
-    /// Raises this node's incarnation above `incarnation`, which another node has used in an op about this node.
+    /// Raises this node's incarnation above `incarnation`. Called when a received op about this node names that number.
     fn raise_incarnation(&mut self, now: Instant, incarnation: u64) {
         self.incarnation = incarnation.saturating_add(1).min(INCARNATION_MAX);
         self.version = 0;

@@ -3,8 +3,8 @@
 //! With flooding, a node would get each op once per link. So each node lets a few links *feed* it, and *prunes* the rest:
 //! it asks them to stop forwarding. A *graft* undoes a prune. This follows Plumtree (Leitão et al. 2007, "Epidemic
 //! Broadcast Trees"), but with a few redundant feeds instead of lazy announcements. A link is pruned when it delivers an
-//! op that enough other links have delivered already. A pruned peer still sends its own ops, but only once into each
-//! other site. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
+//! op that enough other links have delivered already. A pruned peer still sends the ops that it authors, but only one copy
+//! to each other site. The measurements are in `docs/decisions/0004-gossip-is-pushed-by-a-few-links.md`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -17,7 +17,7 @@ use crate::{
     op::{Op, OpId, SignedOp},
 };
 
-/// Maximum number of ops that wait to be pushed. Beyond it the oldest is dropped, and left to anti-entropy.
+/// Maximum number of ops that wait to be pushed. Beyond it the oldest op is dropped; table comparisons repair the loss.
 const PENDING_MAX: usize = 4096;
 /// Size of the cache that records which links delivered each op. An entry takes 16 bytes.
 const SEEN_OPS_MAX: usize = 4096;
@@ -33,15 +33,15 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// The push state of one link. The two directions are independent.
 #[derive(Debug, Default)]
 struct Link {
-    /// The link's bit in the masks of [`Heard`]. It is 0 beyond 64 links, and such a link's deliveries are not recorded.
+    /// The link's bit in the masks of [`Heard`]. Links beyond the first 64 have 0, and their deliveries are not recorded.
     seat: u64,
-    /// The peer has pruned this node, and gets at most this node's own ops.
+    /// Whether the peer has pruned this node. If so, it gets at most the ops that this node authors.
     silenced: bool,
     /// Time at which this node pruned the peer.
     pruned: Option<Instant>,
-    /// The link is a [chosen feed](super::feeds), which is not pruned.
+    /// Whether the link is a [chosen feed](super::feeds). Such a link is never pruned.
     kept: bool,
-    /// The peer gets news without the delay of the other links.
+    /// Whether the link gets new ops at once, rather than after `PUSH_DELAY`.
     prompt: bool,
 }
 
@@ -140,8 +140,8 @@ impl Push {
         self.heard.places.fill((0, 0));
     }
 
-    /// Records that `from` delivered a new op. Returns whether that link was pruned long ago, which means that the feeds
-    /// have missed the op.
+    /// Records that `from` delivered a new op.
+    /// Returns `true` if that link was pruned longer than `IN_FLIGHT` ago: the feeds have then missed the op.
     pub(super) fn on_new_op(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
         self.heard.insert(mark);
         let Some(link) = self.links.get(from).filter(|_| author != from) else {
@@ -177,7 +177,7 @@ impl Push {
         self.has_chosen_feeds
     }
 
-    /// Makes `peers` the chosen feeds. Returns those that must be grafted.
+    /// Makes `peers` the chosen feeds. Returns the peers among them that are pruned, and so must be grafted.
     pub(super) fn keep(&mut self, peers: &BTreeSet<PeerId>) -> Vec<PeerId> {
         self.has_chosen_feeds = !peers.is_empty();
         self.links.iter_mut().for_each(|(peer, link)| link.kept = peers.contains(peer));
@@ -221,7 +221,7 @@ impl Push {
 
     // --- News --------------------------------------------------------------------------------
 
-    /// Queues an op. It is due at once if the last push is at least `coalesce` ago; otherwise it is batched with later ops.
+    /// Queues an op. It is due at once if `coalesce` has passed since the last push; otherwise it is batched with later ops.
     pub(super) fn queue(&mut self, now: Instant, coalesce: Duration, news: News) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
@@ -242,8 +242,8 @@ impl Push {
     }
 
     /// Takes the ops that are due, in one batch per link. An op goes to each peer that has neither pruned this node nor
-    /// delivered that op. This node's own ops also go to the other peers, so that they cannot get stuck. Of those peers,
-    /// at most one in each far site gets them. `far_site` returns the site of a far peer.
+    /// delivered that op. Ops that this node authors also go to peers that have pruned it, so that they always spread. In
+    /// each far site, at most one such peer gets them. `far_site` returns a peer's site if the peer is far.
     pub(super) fn take_due<'a>(
         &mut self,
         now: Instant,
@@ -311,7 +311,7 @@ impl Push {
     }
 }
 
-/// Drops each row that a later row of the same author replaces.
+/// Drops each queued row for which `news` has a later row of the same author.
 fn newest(news: VecDeque<News>) -> VecDeque<News> {
     let mut authors = BTreeSet::new();
     let is_newest = |news: &News| !matches!(news.op.op(), Some(Op::Row(_))) || authors.insert(news.author);

@@ -1,8 +1,9 @@
 //! User events: one-time broadcasts from a user to the whole mesh.
 //!
 //! Events are not stored in the table. A node forwards an event when it first receives it, and keeps it for
-//! [`RETENTION`]. It resends the event with each table comparison, in case the peer has missed it. A node that has just
-//! started keeps only its own events. Those of other nodes may be old, and would circulate for as long as new nodes join.
+//! [`RETENTION`]. The node resends the event with each table comparison, in case the peer has missed it. A node that has
+//! just started keeps only its own events. Other nodes' events may be old, and would circulate for as long as new nodes
+//! join.
 
 use std::{
     collections::VecDeque,

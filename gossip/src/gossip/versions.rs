@@ -53,7 +53,7 @@ impl Versions {
         true
     }
 
-    /// The index of the set of `peer`, and the peer's tag. The tag is never 0, since 0 marks an empty entry.
+    /// The index of the cache set that holds `peer`, and the peer's fingerprint. The fingerprint is never 0 (an empty entry).
     fn locate(&self, peer: &PeerId) -> (usize, u32) {
         let hash = mix_peer(self.salt, peer);
         (hash as usize % (PLACES / WAYS), (hash >> 32) as u32 | 1)

@@ -14,13 +14,13 @@ use crate::{
     table::Publication,
 };
 
-/// Of the new peers that are neither linked nor useful, a full table admits one in this many.
+/// A full table admits one in this many of the new peers that are neither linked nor useful.
 const ADMIT_ONE_IN: u8 = 16;
 /// The version recorded for a dead incarnation, so that none of its rows counts as new.
 const DEAD: u32 = u32::MAX;
 /// Maximum number of rows sampled to find one to evict.
 const PROBES_MAX: usize = 32;
-/// The possible parents of one track have priority for at most `table_rows_max` divided by this number of rows.
+/// Possible parents on one track count as useful until the table holds `table_rows_max / PARENT_SHARE_DIVISOR` of them.
 const PARENT_SHARE_DIVISOR: usize = 4;
 
 impl Gossip {
@@ -35,7 +35,7 @@ impl Gossip {
         match op {
             Op::Row(row) => {
                 let (row_is, known) = ((row.incarnation, version_of(row.version)), known(&row.peer));
-                // A row that was only forwarded before may be useful now, and is then stored.
+                // This node may have forwarded the row earlier without storing it. If the row is useful now, store it.
                 let wanted = row_is == known && self.is_wanted(row);
                 if row_is > known || wanted { Applied::Applied } else { Applied::AlreadySeen }
             }
@@ -66,7 +66,7 @@ impl Gossip {
         }
     }
 
-    /// Whether this claim is among the first few against its suspect. Later ones are not passed on.
+    /// Whether `claim` is among the first few accusations of its suspect. Later accusations are not forwarded.
     fn is_among_first_accusers(&mut self, claim: &Claim) -> bool {
         let suspect = mix_peer(self.salt, &claim.suspect);
         let mut accusers = 0..=u64::from(self.config.suspicion.confirmations);
@@ -77,8 +77,8 @@ impl Gossip {
         row.presence == Presence::Alive && (self.push.is_linked(&row.peer) || self.is_useful(row))
     }
 
-    /// Whether `row` belongs to an origin, or to a possible parent on a track with too few known parents. Origins are
-    /// always useful: they announce a track only once, and this node may subscribe later.
+    /// Whether `row` belongs to an origin, or to a possible parent on a track with too few known parents.
+    /// An origin's row is always useful: an origin announces a track only once, and this node may subscribe later.
     fn is_useful(&self, row: &Row) -> bool {
         row.tracks.iter().any(|(track, entry)| entry.role != Role::Member || self.lacks_parents(row.peer, track, entry))
     }

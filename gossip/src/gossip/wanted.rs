@@ -1,8 +1,8 @@
 //! Requests for the origin of a wanted track, when the table is full and does not hold that origin.
 //!
-//! A push is not repeated, and full tables compare only the rows that both hold. So a node that missed the origin's row
-//! would not get it until that row changes. Instead the node asks a few links, which answer with the origin's row and
-//! the rows of some possible parents.
+//! A pushed op is never resent, and full tables compare only the rows that both hold. So a node that missed the origin's
+//! row would not get it until that row changes. Instead the node asks a few linked peers. They respond with the origin's
+//! row and the rows of some possible parents.
 
 use std::time::{Duration, Instant};
 
@@ -69,8 +69,9 @@ impl Gossip {
         wished.map(|(track, _)| track).filter(move |track| !known(*track))
     }
 
-    /// Whether `row` is the origin of a track that this node is requesting. Such a row is accepted even as a duplicate, and
-    /// may exceed the table's limit if no peer can be evicted. There is at most one for each of this node's tracks.
+    /// Whether `row` belongs to the origin of a track that this node is requesting. Such a row is accepted even if it was
+    /// seen before. It may exceed the table's limit if no peer can be evicted. Each track of this node has at most one
+    /// such row.
     pub(super) fn is_requested_origin(&self, row: &Row) -> bool {
         let publishes = |track| row.tracks.get(track).is_some_and(|entry| entry.role == Role::Origin);
         self.wanted.at.is_some() && self.tracks_without_origin().any(publishes)

@@ -4,8 +4,8 @@
 //! entries. A large one is first sent as one checksum per bucket, so nearly equal tables exchange little more than the
 //! checksums. Tombstones are included for the first half of their lifetime.
 //!
-//! Full tables hold different samples of the mesh and never agree. Each node then sends a digest of a random slice, and gets
-//! updates only for the peers that both tables hold.
+//! Full tables hold different samples of the mesh and never agree. A node with a full table therefore sends a digest of a
+//! *slice* (a random range of buckets), and gets updates only for the peers that both tables hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +22,11 @@ pub(crate) struct Shared<'a> {
     table: &'a PeerTable,
     /// Maximum table size for a digest of all entries.
     full_max: usize,
-    /// If the table is full: the first bucket of the slice that its digests cover.
+    /// If the table is full: the first of the range of buckets (the *slice*) that its digests cover.
     slice: Option<u8>,
 }
 
-/// Minimum size of a slice: in buckets (of 256), and in rows. The larger of the two applies.
+/// Minimum size of the part of a full table that one digest covers: (buckets out of 256, rows). The larger one applies.
 const SLICE: (usize, usize) = (32, 64);
 
 impl<'a> Shared<'a> {
@@ -103,13 +103,13 @@ impl<'a> Shared<'a> {
         digests.into_iter().map(Message::Digest).collect()
     }
 
-    /// The response to the peer's digest: the ops that the peer lacks, and this node's digest if this node lacks any.
+    /// The response to the peer's digest: the ops that the peer lacks. If this node lacks ops too, its own digest follows.
     pub(crate) fn answer_digest(&self, theirs: &Digest) -> Vec<Message> {
         let covered: Option<BTreeSet<u8>> = theirs.buckets.as_ref().map(|buckets| buckets.iter().copied().collect());
         let covers = |peer: &PeerId| covered.as_ref().is_none_or(|covered| covered.contains(&bucket(peer)));
         let known: BTreeMap<&PeerId, &DigestEntry> = theirs.entries.iter().map(|entry| (&entry.0, entry)).collect();
         let mut lacking_there = Vec::new();
-        // Include tombstones that are no longer shared if the digest names their peers: they correct outdated rows.
+        // If the digest names a peer, send even a tombstone that is no longer shared: it corrects an outdated row.
         let shared = self.table.shared().filter(|(peer, _)| !theirs.full && covers(peer) && !known.contains_key(peer));
         let named = known.keys().filter_map(|peer| Some((*peer, self.table.entry(peer)?)));
         for (peer, entry) in shared.chain(named) {
@@ -133,7 +133,8 @@ impl<'a> Shared<'a> {
             None => self.slice.is_none(),
         };
         if theirs.reply && theirs.entries.iter().any(lacks_here) {
-            // A node with a full table wants only the peers in its digest. Any other peer that it holds is in a later slice.
+            // A peer with a full table wants only the entries that its digest names.
+            // It covers its other entries in later digests.
             let mine =
                 self.table.shared().filter(|(peer, _)| covers(peer) && (!theirs.full || known.contains_key(peer)));
             let entries = mine.map(digest_entry).take(DIGEST_ENTRIES_MAX).collect();

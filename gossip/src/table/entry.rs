@@ -20,9 +20,9 @@ pub(crate) struct Entry {
 struct Rare {
     death: Option<SignedOp>,
     suspect: bool,
-    /// Whether the peer's death is deferred because its link to this node still works. Soon the peer will refute, or the
-    /// link will break. A certificate from the other side of a healed partition must not break the trees that use the
-    /// link.
+    /// Whether the peer's death certificate is on hold because its link to this node still works. Soon the peer will
+    /// refute the certificate, or the link will break. After a partition heals, certificates from the other side must not
+    /// break the trees that use the link.
     spared: bool,
     /// Time at which the peer died or left; its tombstone ages from then.
     tombstone_since: Option<Instant>,
@@ -131,7 +131,8 @@ impl Entry {
                 (rare.death, rare.spared) = (None, false);
             }
         }
-        // Keep the last known entry of an unlisted track if the digest names the track, or if a sparse member reported it.
+        // Keep the last known entry of an unlisted track in two cases: the new digest contains the track, or the row is
+        // sparse and the peer has reported the entry directly.
         let sparse = signed.extension().is_some_and(RowExtension::is_sparse);
         let has_digest = row.more.as_ref().is_some_and(|more| !more.is_empty());
         let lives_on = row.incarnation == known.0 && row.presence == Presence::Alive;

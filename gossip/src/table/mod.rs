@@ -1,8 +1,8 @@
-//! The peer table: for each peer the greatest row and the greatest death certificate.
+//! The peer table: for each peer, the newest row and the newest death certificate.
 //!
-//! A merge keeps the greater value: rows compare by (incarnation, version), certificates by incarnation alone. So merging is
-//! commutative, associative and idempotent. A peer's status follows from the two: left if the row says so, dead if the
-//! certificate covers the row's incarnation, alive otherwise. Suspicion is local and changes no row.
+//! A merge keeps the greater value: rows compare by (incarnation, version), certificates by incarnation alone. So merging
+//! is commutative, associative and idempotent. A peer has left if its row says so. It is dead if the certificate covers
+//! the row's incarnation, and alive otherwise. Suspicion is local and changes no row.
 
 mod entry;
 mod sites;
@@ -69,11 +69,11 @@ pub(crate) struct Merged {
     pub(crate) after: Option<Status>,
 }
 
-/// Number of consecutive entries among which a random sample chooses.
+/// A random sample picks among this many consecutive entries, which begin at a random id.
 const SAMPLE_WINDOW: usize = 64;
 
 impl PeerTable {
-    /// An empty table. `salt` must be secret; it breaks ties between equal candidates of a track.
+    /// Creates an empty table. `salt` must be secret; it breaks ties between equally good parents on a track.
     #[must_use]
     pub fn new(salt: u64) -> Self {
         Self { derived: Derived::new(salt), ..Self::default() }
@@ -125,7 +125,7 @@ impl PeerTable {
         self.derived.digests
     }
 
-    /// The extension of a live peer's row; `None` also for a node of version 0.1.0.
+    /// The extension of a live peer's row. `None` if the peer is not live, or runs version 0.1.0.
     #[doc(hidden)]
     #[must_use]
     pub fn extension(&self, peer: &PeerId) -> Option<&RowExtension> {
@@ -190,7 +190,8 @@ impl PeerTable {
         let mut start = [0; 32];
         start[..16].copy_from_slice(&rng.u128(least..=greatest.saturating_add(gap)).to_be_bytes());
         let start = PeerId::from_key_bytes(start);
-        // The first id after `start` would be drawn in proportion to the gap before it. Over many ids the gaps even out.
+        // Taking the first id after `start` would favour ids that follow large gaps.
+        // Over a window of many ids the gaps even out.
         let mut circle = self.entries.range(start..).chain(self.entries.range(..start));
         let drawn = circle.nth(rng.usize(..self.entries.len().min(SAMPLE_WINDOW)));
         let near = drawn.filter(|(_, entry)| entry.is_live());
@@ -216,7 +217,7 @@ impl PeerTable {
     }
 
     /// Stores the entries of `peer` for tracks that its row does not list; `None` removes one. The entries must come from
-    /// the peer itself. They last until its row is removed or contradicts them. Returns whether any entry was new.
+    /// the peer itself. They last until the peer's row is removed or contradicts them. Returns whether any entry was new.
     pub(crate) fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
         self.entries.contains_key(&peer) && self.change(now, peer, |entry| entry.take_parts(parts))
     }
@@ -279,7 +280,7 @@ impl PeerTable {
         }
     }
 
-    /// Stops sharing the tombstones that are at least `age` old.
+    /// Excludes the tombstones that are at least `age` old from table comparisons.
     pub(crate) fn stop_sharing(&mut self, now: Instant, age: Duration) {
         let is_due = |at: &Instant| now.saturating_duration_since(*at) >= age;
         while let Some((_, peer)) = self.derived.tombstones.oldest_shared().filter(|(at, _)| is_due(at))
@@ -304,7 +305,7 @@ impl PeerTable {
         self.len() < before
     }
 
-    /// The checksum of all shared entries.
+    /// The checksum of all entries that table comparisons include.
     pub(crate) const fn root(&self) -> u64 {
         self.derived.sums.root()
     }
@@ -385,7 +386,7 @@ impl Derived {
     }
 }
 
-/// An entry's term in the checksums; `None` if the entry is not shared.
+/// An entry's contribution to the checksums; `None` if table comparisons exclude the entry.
 fn term(peer: &PeerId, entry: &Entry) -> Option<Term> {
     let known = entry.row().is_some() || entry.death().is_some();
     (known && entry.is_shared()).then(|| Term::new(peer, entry.row_version(), entry.death_incarnation()))

@@ -1,4 +1,4 @@
-//! Checksums of the shared entries of a table, by which two nodes see at once whether their tables agree.
+//! Checksums of the entries that table comparisons include. They show two nodes at once whether their tables agree.
 //!
 //! Each entry has a hash of its key and its versions. A bucket's checksum is the sum of its entries' hashes, and the root is
 //! the sum of all. Order does not matter, so a change costs one subtraction and one addition.
@@ -15,7 +15,7 @@ pub(super) struct Sums {
     root: u64,
 }
 
-/// An entry's term in the checksums.
+/// An entry's contribution to the checksums: its bucket and its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Term {
     bucket: u8,

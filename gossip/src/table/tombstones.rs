@@ -8,7 +8,7 @@ use crate::PeerId;
 pub(super) struct Tombstones {
     /// Tombstones that are shared with other nodes.
     shared: BTreeSet<(Instant, PeerId)>,
-    /// Tombstones that are only remembered; all are older than the shared ones.
+    /// Tombstones that are no longer sent to other nodes. All are older than those in `shared`.
     silent: BTreeSet<(Instant, PeerId)>,
 }
 

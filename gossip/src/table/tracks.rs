@@ -1,9 +1,10 @@
-//! An index of each track's origins and possible parents, so that a choice among ten thousand peers reads only a few
-//! rows.
+//! An index of each track's origins and possible parents.
+//! With it, choosing a parent among ten thousand peers reads only a few rows.
 //!
-//! The index has each publication (track, epoch, origin) with a live origin or a live attached member. For each it holds
-//! the rows with a free slot, in the order in which to ask them: least depth first, ordinary slots before slots kept for
-//! repairs, then the fewest children. This node's salt breaks ties, so that nodes with the same table choose differently.
+//! The index has each publication (track, epoch, origin) with a live origin or a live attached member. For each
+//! publication it holds the rows with a free slot, sorted in the order in which to ask them: least depth first, ordinary
+//! slots before slots reserved for repairs, then the fewest children. This node's salt breaks ties, so that nodes with
+//! the same table choose differently.
 
 use std::{
     cmp::Ordering,
@@ -40,7 +41,7 @@ impl Publication {
         self.candidates.len()
     }
 
-    /// The least depth, at or beyond `depth`, at which a peer has a free slot.
+    /// The smallest depth that is at least `depth` and at which a peer has a free slot.
     #[must_use]
     pub fn depth_from(&self, depth: u8) -> Option<u8> {
         let from = Candidate::bound(rank(depth, false, 0, 0));
@@ -59,7 +60,7 @@ impl Publication {
         depths.take_while(move |depth| *depth <= deepest).flat_map(|depth| self.open_at(depth))
     }
 
-    /// The rows at a depth that have a slot for repairs only.
+    /// The rows at `depth` whose only free slots are reserved for repairs.
     pub fn reserved_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
         self.ranks(rank(depth, true, 0, 0)..=rank(depth, true, u16::MAX, u32::MAX))
     }
@@ -113,7 +114,7 @@ impl PartialEq for Candidate {
 
 impl Eq for Candidate {}
 
-/// Sorts as (depth, reserved, load, tie).
+/// Packs a sort key that orders by `depth`, then `reserved`, then `load` (the number of children), then `tie`.
 const fn rank(depth: u8, reserved: bool, load: u16, tie: u32) -> u64 {
     (depth as u64) << 56 | (reserved as u64) << 48 | (load as u64) << 32 | tie as u64
 }
@@ -193,7 +194,7 @@ impl TrackIndex {
     }
 }
 
-/// The track entries of a row in which the peer is the origin or is attached.
+/// The entries of a row for the tracks that its owner publishes or is attached to.
 fn parts(signed: &SignedOp) -> impl Iterator<Item = (&Row, &TrackName, &TrackEntry)> {
     let row = signed.row();
     let entries = row.into_iter().flat_map(|row| row.tracks.iter().map(move |(track, entry)| (row, track, entry)));

@@ -14,7 +14,7 @@ const SUBACK: u8 = 0x90;
 /// The id of the property Subscription Identifier.
 const SUBSCRIPTION_ID: u8 = 0x0b;
 
-/// Takes the next whole packet off `input`. Before the version is known it must be a CONNECT.
+/// Takes the next whole packet off `input`. While `version` is `None`, the packet must be a CONNECT.
 pub(crate) fn next(
     input: &mut BytesMut,
     version: Option<Protocol>,
@@ -168,7 +168,7 @@ pub(crate) struct Publish<'a> {
     pub(crate) qos: u8,
     pub(crate) packet_id: u16,
     pub(crate) topic: &'a str,
-    /// For version 5: the properties, and the identifiers of the matching subscriptions.
+    /// For version 5: (the properties, the identifiers of the matching subscriptions).
     pub(crate) properties: Option<(PublishProperties, &'a [u32])>,
     pub(crate) payload: &'a [u8],
 }

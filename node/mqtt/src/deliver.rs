@@ -1,4 +1,4 @@
-//! Messages to a client, under flow control.
+//! Sends messages to a client, with flow control.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use crate::{
     session::{Connection, Delivery, Session, State},
 };
 
-/// No further message is sent while the unacknowledged ones have this many bytes.
+/// No further QoS 1 or 2 message is sent while this many bytes are unacknowledged.
 const IN_FLIGHT_BYTES_MAX: usize = 512 * 1024;
 
 impl Server {
-    /// Appends responses and messages to `out`. The error is the id of a client whose session must end due to lost messages.
+    /// Appends responses and messages to `out`. Fails with the client's id if its session has lost messages and must end.
     pub(crate) fn deliver(
         &mut self,
         topics: &mut Topics,
@@ -60,7 +60,7 @@ impl Server {
 }
 
 impl Session {
-    /// Makes one delivery of a message for all subscriptions that match it.
+    /// Queues `message` for the client once, however many of its subscriptions match.
     fn enqueue(&mut self, message: Arc<Message>, is_value: bool) {
         let is_own = !is_value && message.draft().client == Some(self.listener);
         let (mut qos, mut retain, mut subscription_ids) = (None, is_value && !message.payload().is_empty(), Vec::new());

@@ -27,7 +27,7 @@ pub type ConnectionId = u64;
 /// The limits of one MQTT port. Only tests change the defaults.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Maximum number of sessions, connected or not. At the limit, the session disconnected for longest is evicted.
+    /// Maximum number of sessions, connected or not. At the limit, the session that has been disconnected longest is evicted.
     pub sessions: usize,
     /// Maximum number of connections without a session. At the limit, the oldest is closed.
     pub strangers: usize,
@@ -43,8 +43,9 @@ impl Default for Limits {
 
 /// The MQTT server of one node.
 ///
-/// After any call, take [`Server::poll_woken`] and [`Server::poll_notice`] until they are empty. Call [`Server::poll_bytes`] for a
-/// connection after its input, when it or its [listener](Server::listener) is woken, and at its [deadline](Server::deadline).
+/// After any call, call [`Server::poll_woken`] and [`Server::poll_notice`] until they return `None`. Call
+/// [`Server::poll_bytes`] for a connection in three cases: after it has received input, when it or its
+/// [listener](Server::listener) is woken, and at its [deadline](Server::deadline).
 #[derive(Debug)]
 pub struct Server {
     pub(crate) limits: Limits,
@@ -52,7 +53,7 @@ pub struct Server {
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
     pub(crate) strangers: BTreeSet<ConnectionId>,
     pub(crate) sessions: BTreeMap<Arc<str>, Session>,
-    /// No will is due, and no session expires, before this time.
+    /// The earliest time at which a will message may be due or a session may expire.
     timeout: Option<Instant>,
     last_id: ConnectionId,
     woken: BTreeSet<ConnectionId>,
@@ -76,7 +77,7 @@ impl Server {
         }
     }
 
-    /// A new connection; `is_local` if it comes from this machine.
+    /// Registers a new connection, and returns its id. `is_local` says whether the client runs on this machine.
     pub fn accept(&mut self, now: Now, is_local: bool) -> ConnectionId {
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()
@@ -221,7 +222,7 @@ impl Server {
         }
     }
 
-    /// Removes a session; its connection ends for `reason`, and its will is published.
+    /// Removes the session of `client`, closes its connection with `reason`, and publishes its will message.
     pub(crate) fn end_session(&mut self, topics: &mut Topics, now: Now, client: &str, reason: Reason) {
         if let Some(id) = self.sessions.get(client).and_then(|session| session.connection) {
             self.disconnect(topics, now, id, Some(reason));

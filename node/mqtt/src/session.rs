@@ -1,4 +1,4 @@
-//! The state of a connection, and of a session, which may outlive it.
+//! The state of a connection and of a session. A session may outlive its connection.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,7 +25,7 @@ pub(crate) struct Connection {
     pub(crate) deadline: Option<Instant>,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
-    /// The client's limits.
+    /// The client's limit on unacknowledged messages. The next two fields are its limits on packet size and topic aliases.
     pub(crate) in_flight_max: usize,
     pub(crate) packet_bytes_max: usize,
     pub(crate) aliases_max: usize,
@@ -37,9 +37,9 @@ pub(crate) struct Connection {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Waits for CONNECT.
+    /// The server waits for CONNECT.
     New,
-    /// Has the session of this client id.
+    /// The connection is bound to the session with this client id.
     Connected(Arc<str>),
     /// The password was wrong. The answer is delayed, which slows guessing.
     Refused,
@@ -83,9 +83,9 @@ pub(crate) struct Session {
     pub(crate) expiry_s: u32,
     /// When the client disconnected; `None` while it is connected.
     pub(crate) away: Option<Instant>,
-    /// The will, and its delay in seconds.
+    /// The will message, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
-    /// Subscriptions without wildcards, and subscriptions with wildcards.
+    /// The subscriptions without wildcards. Those with wildcards are in `wild`.
     exact: BTreeMap<Filter, Subscription>,
     wild: BTreeMap<Filter, Subscription>,
     /// Packet ids of the client's QoS 2 messages that have been published and still await PUBREL.
@@ -113,7 +113,7 @@ pub(crate) struct Delivery {
     pub(crate) qos: u8,
     pub(crate) retain: bool,
     pub(crate) subscription_ids: Vec<u32>,
-    /// Whether the packet was sent on the current connection, and whether it was ever sent.
+    /// Whether the packet was sent on the current connection. `dup` is whether it was ever sent.
     pub(crate) sent: bool,
     pub(crate) dup: bool,
 }
@@ -148,7 +148,7 @@ impl Session {
         self.exact.get(topic.as_str()).into_iter().chain(wild)
     }
 
-    /// When the will is due, and when the session expires.
+    /// Returns `[when the will message is due, when the session expires]`.
     pub(crate) fn deadlines(&self) -> [Option<Instant>; 2] {
         let after = |seconds: u32| self.away?.checked_add(Duration::from_secs(seconds.into()));
         [

@@ -46,7 +46,7 @@ fn first_level(name: &str) -> &str {
     name.split_once('/').map_or(name, |(first, _)| first)
 }
 
-/// Encoding: a length byte, then the indexes of up to 31 set bits; or the length 32 and a bitmap.
+/// Encoding: a length byte, then the indexes of the set bits. With more than 31 set bits: the length 32, then a bitmap.
 impl Field for Levels {
     fn put(&self, out: &mut Vec<u8>, _: crate::Micros) {
         let bits: Vec<u8> = (0..=u8::MAX).filter(|bit| self.overlaps(Self::bit(*bit))).collect();

@@ -26,13 +26,14 @@ pub struct Config {
     pub log_bytes: usize,
     /// Maximum total size of the copies of other writers' messages.
     pub copies_bytes: usize,
-    /// Maximum size of the index of evicted messages, which makes gap counts exact. The own log and the copies get one each.
+    /// Maximum size of an index of evicted messages, which is kept to count lost messages exactly.
+    /// The limit applies separately to this node's own log and to the copies.
     pub index_bytes: usize,
     /// Maximum number of last values of topics that were written on this node.
     pub values: usize,
     /// Maximum size of the last values of topics that were written on this node.
     pub values_bytes: usize,
-    /// Maximum number of cached last values, of topics that were written only on other nodes.
+    /// Maximum number of cached last values. A value is only cached if its topic was never written on this node.
     pub cached_values: usize,
     /// Maximum size of the cached last values.
     pub cached_values_bytes: usize,
@@ -42,11 +43,12 @@ pub struct Config {
     pub queue_bytes: usize,
     /// Maximum number of filters over all listeners of a node.
     pub filters: usize,
-    /// Maximum number of writers that a node reads from, and of readers that it serves.
+    /// Maximum number of writers that a node reads from. The same limit applies to the readers that it serves.
     pub peers: usize,
     /// Maximum number of additional peers that are asked for copies of lost writers' messages.
     pub holders: usize,
-    /// Limit for each of: pending outgoing questions, pending incoming questions, responders, and messages awaiting receipts.
+    /// A limit that applies separately to pending outgoing questions, pending incoming questions, responders, and
+    /// messages that await acknowledgements.
     pub questions: usize,
     /// Maximum size of the pending questions in each direction. Unread answers count with the outgoing questions.
     pub questions_bytes: usize,

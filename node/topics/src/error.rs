@@ -11,7 +11,7 @@ pub enum TopicError {
     InvalidName {
         /// `topic` or `filter`.
         kind: &'static str,
-        /// The beginning of the text.
+        /// The first characters of the invalid text.
         name: String,
         /// The rule that the text violates.
         rule: &'static str,

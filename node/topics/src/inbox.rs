@@ -1,4 +1,4 @@
-//! The queues of this node's listeners. All queues share one size limit, in which a shared message counts once.
+//! The queues of this node's listeners. One size limit covers all queues; a message that is in several queues counts once.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -18,8 +18,9 @@ const ENTRY_BYTES: usize = 96;
 pub enum Item {
     /// A message. Each is delivered once, and the messages of one writer are delivered in order.
     Message(Arc<Message>),
-    /// The last value of a topic. Sent when the subscription starts, and whenever the messages alone would leave the
-    /// listener with a different value than the mesh. An empty payload means that the value was removed.
+    /// The last value of a topic. Sent when the subscription starts. Also sent whenever the delivered messages would
+    /// leave the listener with a different value than the rest of the mesh. An empty payload means that the value was
+    /// removed.
     Value(Arc<Message>),
     /// All initial last values and requested past messages have been delivered. Sent once.
     Synced {
@@ -28,7 +29,7 @@ pub enum Item {
     },
     /// Messages are permanently lost.
     Gap(Gap),
-    /// This writer is not read for now: it has too many readers, or this node reads too many writers.
+    /// This node does not read from this writer for now: the writer has too many readers, or this node has too many writers.
     Refused(PeerId),
 }
 
@@ -73,11 +74,11 @@ impl GapReason {
 
 #[derive(Debug)]
 pub(crate) enum Entry {
-    /// A message, and whether its loss sets [`Queue::broken`]. Only queues share the outer `Arc`, so its last owner
-    /// subtracts the message's size from the total.
+    /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::broken`].
+    /// Only queues share the outer `Arc`, so the last queue to release it subtracts the message's size from the total.
     #[expect(clippy::redundant_allocation, reason = "the two counts mean different things")]
     Message(Arc<Arc<Message>>, bool),
-    /// The last value of a topic. Skipped if the value no longer has this (stamp, number) when the entry is dequeued.
+    /// The last value of a topic, with its (timestamp, message number). Skipped on dequeue if the value has changed since.
     Value(Topic, (u64, u64)),
     Gap(Box<Gap>),
     Note(Box<Item>),
@@ -92,13 +93,13 @@ pub(crate) struct Queue {
     gaps: BTreeMap<(PeerId, GapReason), Option<u64>>,
     notes: VecDeque<Item>,
     pub(crate) subscriptions: BTreeSet<u64>,
-    /// The number of subscriptions that still wait for their last values. The listener gets nothing until it is 0.
+    /// The number of subscriptions that still wait for their last values. The listener gets nothing until this number is 0.
     pub(crate) holding: usize,
     /// Topics whose last value the listener may lack, each with the earliest time to send the value.
     pub(crate) owed: BTreeMap<Topic, Micros>,
     /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
     pub(crate) stale: bool,
-    /// Subscriptions whose last values are queued at the listener's next read, each with whether to include removals.
+    /// Subscriptions whose last values will be queued at the listener's next read. The flag says whether to include removals.
     pub(crate) unlisted: BTreeMap<u64, bool>,
     /// Whether the listener's client is disconnected. If so, only messages for reliable subscriptions are queued.
     pub(crate) away: bool,
@@ -111,13 +112,13 @@ pub(crate) struct Queue {
 pub(crate) struct Inbox {
     pub(crate) queues: BTreeMap<Handle, Queue>,
     pub(crate) bytes: usize,
-    /// The number of gaps reported to listeners, and the sum of their known message counts.
+    /// The number of gaps reported to listeners. `missed` is the sum of their known message counts.
     pub(crate) gaps: u64,
     pub(crate) missed: u64,
 }
 
 impl Inbox {
-    /// Queues `message` for `listeners`. Each listener comes with a flag for whether its delivery must be reliable.
+    /// Queues `message` for `listeners`, given as (listener, whether its delivery must be reliable).
     pub(crate) fn push_message(&mut self, message: &Arc<Message>, listeners: &[(Handle, bool)]) {
         let shared = Arc::new(Arc::clone(message));
         for (listener, reliable) in listeners {

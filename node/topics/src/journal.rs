@@ -69,7 +69,8 @@ fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
     blake3::hash(hashed).as_bytes().starts_with(checksum).then_some((message, rest))
 }
 
-/// Whether `bytes` is a truncated last record. If a whole message ends elsewhere, the length field is corrupt instead.
+/// Whether `bytes` is a truncated last record.
+/// Not so if it holds a whole message of another length: the length is then corrupt.
 fn is_cut_off(bytes: &[u8]) -> bool {
     let Some((length, body)) = bytes.split_first_chunk() else { return true };
     let (length, mut rest) = (u32::from_be_bytes(*length) as usize, body);

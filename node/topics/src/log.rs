@@ -13,7 +13,7 @@ pub(crate) struct Log {
     held: BTreeMap<u64, Arc<Message>>,
     /// Runs of evicted messages, keyed by their first message number. Runs do not overlap.
     index: BTreeMap<u64, Run>,
-    /// Messages before this number have been dropped from the index too.
+    /// Messages before this number have been evicted, and have also been dropped from the index.
     forgotten: u64,
     /// When the newest message that was dropped from the index was written.
     forgotten_born: Micros,
@@ -24,7 +24,7 @@ pub(crate) struct Log {
     pub(crate) newest: Micros,
 }
 
-/// Evicted messages with consecutive numbers and one topic.
+/// A *run*: evicted messages that have consecutive numbers and the same topic.
 #[derive(Debug)]
 struct Run {
     end: u64,
@@ -61,7 +61,7 @@ impl Log {
         self.held.len()
     }
 
-    /// Returns the first message number that the log or its index covers, and the time from which they cover all messages.
+    /// The start of what the log and its index cover: (first message number, time from which all messages are covered).
     pub(crate) const fn horizon(&self) -> (u64, Micros) {
         (self.forgotten, self.forgotten_born + 1)
     }

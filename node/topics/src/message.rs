@@ -48,13 +48,13 @@ pub struct Draft {
     pub topic: Topic,
     /// The content.
     pub payload: Bytes,
-    /// Whether it becomes the topic's last value. An empty payload then removes the value.
+    /// Whether the message becomes the topic's last value. An empty payload then removes the value.
     pub retain: bool,
-    /// Whether readers acknowledge it.
+    /// Whether readers acknowledge the message.
     pub receipt: bool,
-    /// The highest MQTT quality of service with which it is delivered.
+    /// The highest MQTT quality of service with which the message is delivered.
     pub qos: u8,
-    /// Seconds after which it is no longer delivered.
+    /// Seconds after which the message is no longer delivered.
     pub expiry_s: Option<u32>,
     /// Encoded MQTT 5 properties; only the MQTT server reads them.
     pub properties: Bytes,
@@ -76,7 +76,8 @@ impl Draft {
 pub struct Message {
     pub(crate) id: MessageId,
     pub(crate) draft: Draft,
-    /// The writer's wall clock in microseconds. For a last value, raised if needed to exceed the stamp of the replaced value.
+    /// The writer's wall clock in microseconds.
+    /// For a last value, it is raised if necessary to exceed that of the replaced value.
     pub(crate) stamp: u64,
     /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
     pub(crate) born: Micros,
@@ -101,13 +102,13 @@ impl Message {
         &self.draft.payload
     }
 
-    /// Whether the writer made it the topic's last value. With an empty payload it removes that value.
+    /// Whether the writer made this message the topic's last value. If the payload is empty, the message removes the value.
     #[must_use]
     pub const fn is_retained(&self) -> bool {
         self.draft.retain
     }
 
-    /// When it was written, by the writer's clock, in microseconds since 1970.
+    /// When the message was written, by the writer's clock, in microseconds since 1970.
     #[must_use]
     pub const fn unix_us(&self) -> u64 {
         self.stamp

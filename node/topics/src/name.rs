@@ -8,7 +8,7 @@ use crate::{TOPIC_BYTES_MAX, TopicError, WILDCARD_LEVELS_MAX};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Topic(Arc<str>);
 
-/// A pattern of topics. The level `+` matches any one level, and a last level `#` any number of levels, also none. A wildcard in
+/// A pattern of topics. The level `+` matches any one level. A final level `#` matches zero or more levels. A wildcard in
 /// the first level does not match topics that begin with `$`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Filter(Arc<str>);

@@ -1,4 +1,4 @@
-//! An index of filters: finds those that match a topic, or that cover another filter, without trying each.
+//! An index of filters. It finds the filters that match a topic, or that include another filter, without trying each one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,8 @@ impl Trie {
         }
     }
 
-    /// The sorted, distinct ids of the subscriptions with a filter that covers `name`, which is a topic or another filter.
+    /// The sorted, distinct ids of the subscriptions whose filters match `name`.
+    /// If `name` is itself a filter, they must match every topic that it matches.
     pub(crate) fn covering(&self, name: &str) -> Vec<u64> {
         let mut ids: Vec<u64> = self.exact.get(name).into_iter().flatten().copied().collect();
         self.root.collect(name.split('/'), !name.starts_with('$'), &mut ids);

@@ -17,7 +17,7 @@ pub(crate) struct Values {
     pub(crate) changes: u64,
     pub(crate) durable: Usage,
     pub(crate) cached: Usage,
-    /// Durable topics that have changed since the last save.
+    /// The topics whose values are stored on disk and have changed since the last save.
     pub(crate) unsaved: BTreeSet<Topic>,
     /// Whether the file must be rewritten, because it contains an entry that was dropped.
     pub(crate) needs_rewrite: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Usage {
 /// The result of a merge.
 #[derive(Debug)]
 pub(crate) enum Merged {
-    /// The message is now the last value; holds the value that it replaced.
+    /// The message is now the last value. The field is the value that it replaced.
     Won(Option<Arc<Message>>),
     /// The message is the current value, or an older one.
     Known,
@@ -145,7 +145,8 @@ impl Values {
         Some(entry.message)
     }
 
-    /// Drops all durable removals and expired values. Runs at most once a second, unless a new removal was stored.
+    /// Drops the removals and expired values among the entries stored on disk.
+    /// Runs at most once a second, unless a new removal was stored.
     pub(crate) fn sweep_void(&mut self, now: Micros) {
         if self.next_sweep <= now {
             self.next_sweep = now + SECOND;

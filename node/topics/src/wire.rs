@@ -24,7 +24,7 @@ pub(crate) trait Field: Sized {
 
 macro_rules! frames {
     ($($(#[$doc:meta])* $tag:literal $name:ident { $($field:ident: $kind:ty),* })*) => {
-        /// One frame; `id` is that of a subscription or of a question, chosen by the node that opened the stream.
+        /// One frame. An `id` field names a subscription or a question, and is chosen by the node that opened the stream.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub(crate) enum Frame {
             $($(#[$doc])* $name { $($field: $kind),* },)*
@@ -44,7 +44,7 @@ macro_rules! frames {
                 out[at..at + 4].copy_from_slice(&length.to_be_bytes());
             }
 
-            /// `Ok(None)`: an empty frame, or one of an unknown type.
+            /// Decodes one frame. Returns `Ok(None)` for an empty frame, or a frame of an unknown type.
             fn decode(mut input: &[u8], now: Micros) -> Result<Option<Self>, Malformed> {
                 Ok(match input.split_off_first() {
                     $(Some(&$tag) => Some(Self::$name { $($field: Field::take(&mut input, now).ok_or(Malformed)?),* }),)*
@@ -61,10 +61,10 @@ frames! {
     /// Registers a subscription. With `values`, the peer also sends the matching last values.
     2 Want { id: u64, filters: Vec<Filter>, values: bool }
     3 Unwant { id: u64 }
-    /// Asks for the log; takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
+    /// Requests the log from `start` on. Takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
     4 Follow { id: u64, start: Start }
     5 Go {}
-    /// Asks for all last values below these first levels, now and when they change.
+    /// Requests the last values of all topics with these first levels, now and whenever they change.
     6 Keep { levels: Levels }
     /// Asks for copies that were offered.
     7 Recall { id: u64, source: Source, start: Start }
@@ -87,21 +87,21 @@ frames! {
     37 Lost { first: u64, end: u64, topic: Topic }
     /// The messages before `end` have been evicted, and their topics are no longer known.
     38 Forgotten { end: u64 }
-    /// The log has nothing more for this reader before `end`.
+    /// The log has no further messages for this reader before message number `end`.
     39 Progress { end: u64 }
     /// The subscription has received all messages that were in the log when it started.
     40 CaughtUp { id: u64 }
     /// The writer is leaving, and has written `end` messages.
     41 End { end: u64 }
     42 Value { message: Arc<Message> }
-    /// The last values and offers for a subscription are complete.
+    /// All last values and offers of copies for subscription `id` have been sent.
     43 Listed { id: u64 }
     /// Access rules have withheld a message from this reader, so its copies are incomplete.
     44 Withheld { source: Source }
-    /// Offers copies: the sender has every matching message in `start..end`. That includes all written from `since` on; the
-    /// newest was written at `newest`.
+    /// Offers copies: the sender has every matching message in `start..end`. The range includes all messages written at
+    /// or after `since`. The newest message was written at `newest`.
     45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros }
-    /// Copies follow, as after [`Frame::Started`].
+    /// Copies follow, beginning at message `from`. `unsure` has the same meaning as in [`Frame::Started`].
     46 Resumed { id: u64, source: Source, from: u64, unsure: bool }
     47 Copy { id: u64, message: Arc<Message> }
     48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic }
@@ -186,7 +186,7 @@ impl Outbox {
     }
 }
 
-/// LEB128.
+/// Encoded as LEB128.
 impl Field for u64 {
     fn put(&self, out: &mut Vec<u8>, _: Micros) {
         let mut rest = *self;
@@ -210,7 +210,7 @@ impl Field for u64 {
     }
 }
 
-/// Zigzag.
+/// Encoded as LEB128 after a zigzag mapping, which keeps small negative numbers short.
 impl Field for Micros {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
         (((self << 1) ^ (self >> 63)) as u64).put(out, now);

@@ -1,4 +1,4 @@
-//! Candidates: the live rows that could feed this node, weighted and drawn.
+//! Candidates: the live peers that could feed this node. This module weights them and draws some at random.
 //!
 //! The table's index of the publication is read in order until a few suitable rows are found: least depth first, then
 //! fewest children. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its link is slow. The draw is
@@ -21,19 +21,19 @@ const LEVEL_FACTOR: f64 = 0.25;
 const HALF_WEIGHT_RTT: Duration = Duration::from_millis(10);
 /// The round-trip time assumed for a peer without a link.
 const RTT_UNKNOWN: Duration = Duration::from_millis(1);
-/// Factor on the weight of a linked peer in a repair or a sparse mesh: a dial takes longer than a refusal. It also
-/// applies to a peer that feeds this node on another track, since that peer needs no further slot.
+/// Weight multiplier for a linked peer during a repair or in a sparse mesh, because a dial takes longer than a refused
+/// request. It also applies to a peer that feeds this node on another track, since that peer needs no further slot.
 const LINKED_FACTOR: f64 = 4.0;
 
 /// Size of the pool of candidates, as a multiple of the number to draw.
 const POOL_FACTOR: usize = 3;
-/// Maximum number of candidates read in one walk: more than can be excluded at a time.
+/// Maximum number of candidates that one scan of the index reads. It exceeds the maximum number of excluded peers.
 const READ_MAX: usize = 1_024;
 
 /// Number of random rows that one sample examines.
 pub(crate) const SAMPLES: usize = 32;
 
-/// A candidate's eligibility, by this node's own knowledge.
+/// Whether a candidate may be asked, judged by this node's own state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Eligibility {
     /// The peer may be asked.
@@ -58,9 +58,9 @@ pub(crate) struct Query<'a> {
     pub(crate) deepest: u8,
     /// Whether slots that are reserved for repairs may be taken.
     pub(crate) repair: bool,
-    /// A peer that is gone, or about to go. Candidates that are fed through it come last.
+    /// A peer that is gone, or about to leave. Candidates that are fed through this peer come last.
     pub(crate) avoid: Option<PeerId>,
-    /// Whether to fall back on doubtful candidates if there is no other.
+    /// Whether to fall back on candidates whose path to the origin is doubtful, if there are no others.
     pub(crate) allow_doubtful: bool,
     /// Whether to skip peers without a link.
     pub(crate) linked_only: bool,
@@ -122,7 +122,7 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
     let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    // All seekers of one site must ask the same far parent, which makes one of them the site's entry.
+    // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
     if enters_site || origin_has_room_for_all(query) {
         keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
@@ -131,8 +131,8 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     survey
 }
 
-/// Whether the origin has slots for the whole mesh. Then no load needs spreading, and on Wi-Fi a relay would double the
-/// airtime.
+/// Whether the origin has a slot for every node in the mesh.
+/// If so, relays are not needed to spread the load, and on Wi-Fi a relay would double the airtime.
 fn origin_has_room_for_all(query: &Query<'_>) -> bool {
     let entry = query.peers.live(&query.source.origin).and_then(|row| row.tracks.get(query.track));
     let slots = entry.map_or(0, |entry| usize::from(entry.free) + usize::from(entry.children));
@@ -158,7 +158,7 @@ pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     drawn
 }
 
-/// Whether this node's own row is among those attached.
+/// Whether this node's own row shows it as attached to the publication.
 fn is_attached(query: &Query<'_>) -> bool {
     let entry = query.peers.live(&query.me).and_then(|row| row.tracks.get(query.track));
     entry.is_some_and(|entry| entry.depth.is_some() && Source::of(query.me, entry) == Some(query.source))
@@ -167,8 +167,8 @@ fn is_attached(query: &Query<'_>) -> bool {
 /// Candidates with their weights.
 type WeightedPeers = Vec<(f64, PeerId)>;
 
-/// Collects the first suitable candidates: up to `most` with a clean path to the origin, and up to `most` with a doubtful
-/// one.
+/// Collects the first suitable candidates. Returns two lists of at most `most` each: the candidates with a clean path to
+/// the origin, and those with a doubtful path.
 fn walk(
     query: &Query<'_>,
     publication: &Publication,
@@ -213,11 +213,11 @@ fn walk(
     (clean, doubtful)
 }
 
-/// Whether a peer's uplink is full: the peer offers no slot on this track, although it has more free slots than it reserves
-/// for repairs. Such a peer accepts no child, even in a repair.
+/// Whether a peer's uplink is full. The sign: the peer offers no slot on this track, although it has more free slots than
+/// it reserves for repairs. Such a peer accepts no child, even in a repair.
 fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
-    // An origin without a measured uplink may only have reached its child limit. A member counts as full even without a
-    // measurement, since unpaced tracks give none.
+    // If an origin has not measured its uplink, it may only have reached its child limit.
+    // A member counts as full even without a measurement, since tracks published at full speed yield none.
     let is_full = |entry: &TrackEntry| entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member);
     row.free > query.config.repair_slots && row.tracks.get(query.track).is_some_and(is_full)
 }
@@ -301,12 +301,12 @@ pub(crate) fn chain(query: &Query<'_>, candidate: PeerId) -> Chain {
     Chain::Doubtful
 }
 
-/// Whether the owner of `row` has a part in `track`, or may have one that the table does not show.
+/// Whether the owner of `row` is in `track`, or may be in it although the table does not show that.
 pub(crate) fn may_have(peers: &PeerTable, row: &Row, track: &TrackName) -> bool {
     row.may_have(track) || peers.is_sparse(&row.peer)
 }
 
-/// The greatest publication of `track` that is still published. Skips origins for which `counts` returns `false`.
+/// The newest publication of `track` that is still served. Skips origins for which `counts` returns `false`.
 pub(crate) fn greatest_source(
     peers: &PeerTable,
     track: &TrackName,

@@ -14,7 +14,7 @@ use crate::{
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
-/// An orphan may take the slot of its lost parent once this node has not heard from that parent for this long.
+/// How long an orphan's lost parent must have been silent towards this node before the orphan may take that parent's slot.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 
 /// The fields of a `Join` message.
@@ -79,24 +79,24 @@ impl Tree {
         uplink.is_none_or(|uplink| self.load.fits_alone(uplink)) && !self.is_slow(now, peer)
     }
 
-    /// The child that the joiner may replace: the joiner's lost parent, if that is a silent child of this node and this
-    /// node lacks only bandwidth. A chain has no other place. Also, the orphan's claim expires before a dead host's link
-    /// times out.
+    /// The child that the joining orphan may replace: its lost parent. That parent must be a silent child of this node,
+    /// and this node must lack only bandwidth, not slots. In a chain there is no other place for the orphan. Waiting is
+    /// no option either: the orphan's claim expires before the link to a dead host times out.
     fn silent_child(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
         let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + SILENT_AFTER);
         join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && cx.slots.free().min(self.free_root_slots()) > 0)
     }
 
     /// The leaf that must give its slot to `newcomer`. Relays have priority over leaves that cannot relay; otherwise such
-    /// leaves could take every slot in reach. A displaced leaf displaces nobody, so the process ends. If there is no such
-    /// leaf, a far child may [yield](Self::yields_to_near).
+    /// leaves could take every reachable slot. A displaced leaf displaces no other node, so there is no cascade. If there
+    /// is no such leaf, a far child may [give up its slot](Self::yields_to_near).
     fn leaf_to_replace(&self, now: Instant, cx: &Context<'_>, newcomer: &PeerId, join: &Join) -> Option<PeerId> {
         let feeds = join.height > 0 && self.uplink_carries_child(now, cx, newcomer);
         if !feeds && self.may_feed(now, cx, newcomer) != Some(true) || cx.slots.is_shedding(newcomer) {
             return None;
         }
-        // A peer that is also fed on other tracks keeps its slot. No slot is passed on while the node is over its
-        // capacity.
+        // Dropping a peer that is also fed on other tracks frees no slot.
+        // No slot is handed over while the node exceeds its capacity.
         let passes_on = cx.slots.used() <= cx.slots.capacity();
         let frees = |peer: &PeerId| {
             cx.slots.free() > 0 || cx.slots.is_held_by(newcomer) || passes_on && cx.slots.has_single_track(peer)
@@ -114,8 +114,8 @@ impl Tree {
         self.children.iter().find(useless).or_else(far).map(|(peer, _)| *peer)
     }
 
-    /// Takes a slot for `newcomer`, and sends `leaf` to it. If a slot is free (only the uplink is full), the leaf stays
-    /// until the newcomer is fed ([`Tree::on_child_opened`]). Otherwise the leaf is dropped at once.
+    /// Takes a slot for `newcomer`, and tells `leaf` to move below it. If a slot is free (only the uplink is full), the
+    /// leaf stays until the newcomer is fed ([`Tree::on_child_opened`]). Otherwise the leaf is dropped at once.
     fn make_room(&mut self, now: Instant, cx: &mut Context<'_>, leaf: PeerId, newcomer: PeerId) -> bool {
         if self.free_root_slots() > 0 && cx.slots.take(newcomer) {
             let until = now + self.config.reserve + self.config.shed_patience;
@@ -152,9 +152,9 @@ impl Tree {
         if depth + 1 + usize::from(join.height) > usize::from(self.config.max_depth).min(PATH_MAX) {
             return Err(RefuseReason::TooDeep);
         }
-        // An empty ring cannot serve a repair. A chain under construction has no other place, though.
+        // An empty ring cannot serve a repair. The exception is a chain that is still being built: it has no other place.
         let oldest = self.ring.filter(|(_, next)| *next > 0 || self.load.takes_all()).map(|(oldest, _)| oldest);
-        // Ids of another publication mean nothing here.
+        // Object ids of another publication cannot be compared with those in this ring.
         let behind = match (join.need.filter(|_| join.source == Some(source)), oldest) {
             (None, _) => false,
             // A relay that has received nothing cannot promise any object: its own parent decides where it begins.
@@ -165,7 +165,7 @@ impl Tree {
             return Err(RefuseReason::Behind);
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
-        // Both children of a lost fork get a place at the fork's parent, which sheds one of them later.
+        // When a fork is lost, its parent accepts both of the fork's children, and sheds one of them later.
         let stands_in = join.lost.is_some_and(|lost| !self.stays(&lost))
             && self.is_narrow()
             && self.fitting > 0
@@ -194,7 +194,7 @@ impl Tree {
         if repair { cx.slots.free() } else { cx.slots.free_for_joins(self.config.repair_slots) }
     }
 
-    /// The part of `free` slots that this track may take.
+    /// How many of the `free` slots this track may use, given its limits on children.
     fn cap_free_slots(&self, free: u16) -> u16 {
         free.min(self.admitted_max().saturating_sub(self.staying() + self.awaited_calls())).min(self.free_root_slots())
     }
@@ -262,8 +262,8 @@ impl Tree {
         cx.peers.live(peer)?.tracks.get(&self.track)?.parent
     }
 
-    /// Other peers that `from` may ask: attached children, those with free slots first. A leaving node names its parent
-    /// and its backups.
+    /// Other peers that `from` may ask: this node's children, those with free slots first.
+    /// If this node is leaving, it suggests its parent and its backups instead.
     pub(super) fn try_instead(&mut self, now: Instant, cx: &Context<'_>, from: PeerId) -> Vec<PeerId> {
         if self.leaving.is_some() {
             let parent = self.upstream.parent.as_ref().map(|parent| parent.peer);
@@ -284,9 +284,10 @@ impl Tree {
             ranked.push((rank, self.rng.u32(..), *peer));
         }
         ranked.sort_unstable();
-        // Name the end of a chain, or the seeker would be sent from each node to the next.
+        // Suggest the last node of a chain directly. Otherwise each node would redirect the seeker to the next.
         let last = self.last_below().filter(|last| self.admitted_max() == 1 && !self.is_narrow() && *last != from);
-        // Do not name a far end to a near seeker: in a chain, the seeker belongs before the next site.
+        // Do not suggest a last node in another site to a seeker from this site: the seeker belongs in this site's part
+        // of the chain.
         let last = last.filter(|last| !cx.peers.is_near(&self.me, &from) || !cx.peers.is_far(&self.me, last));
         let mut named: Vec<PeerId> = last.into_iter().collect();
         named.extend(ranked.into_iter().map(|(.., peer)| peer).filter(|peer| Some(*peer) != last));
@@ -294,7 +295,7 @@ impl Tree {
         named
     }
 
-    /// A few other children, for a child to fall back on.
+    /// A few siblings of `child`, which it can use as backup parents.
     pub(super) fn siblings_of(&mut self, child: PeerId) -> Vec<PeerId> {
         let others = self.children.iter().filter(|(peer, other)| **peer != child && other.is_open());
         let mut others: Vec<PeerId> = others.map(|(peer, _)| *peer).collect();

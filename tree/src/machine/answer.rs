@@ -22,8 +22,8 @@ enum Expected {
     Not,
 }
 
-/// Time for which a peer is excluded after a refusal whose cause may soon pass. The peer may be moving below this node,
-/// may not know this node's tags yet, may soon have a leaf to replace, or may be in a fragment under repair.
+/// How long a peer is excluded after a refusal with a short-lived cause. For example, the peer is moving below this node,
+/// does not know this node's tags yet, will soon have a leaf to replace, or is in a subtree under repair.
 const SHORT_EXCLUSION: Duration = Duration::from_millis(500);
 
 impl Tree {
@@ -45,7 +45,7 @@ impl Tree {
             RefuseReason::Detached if is_entry => sites::RETRY,
             RefuseReason::Full if referral.is_some() => SHORT_EXCLUSION,
             RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => SHORT_EXCLUSION,
-            // The origin may gain a leaf meanwhile, whose place this node can take.
+            // The origin may soon have a leaf as a child, and this node could then take the leaf's slot.
             RefuseReason::Full if Some(from) == origin && !self.children.is_empty() => SHORT_EXCLUSION,
             _ => self.cap_if_urgent(self.config.refused_for),
         };
@@ -106,7 +106,7 @@ impl Tree {
         }
     }
 
-    /// Matches an answer with the open request or a timed-out one.
+    /// Checks whether a response belongs to the pending request, or to one that has timed out.
     fn match_request(&mut self, from: PeerId, request: u64) -> Expected {
         let late = self.upstream.timed_out.iter().position(|late| *late == (from, request));
         if let Some(index) = late {

@@ -1,7 +1,7 @@
 //! One search for a parent: choose a candidate, connect, send a join, open the stream; on failure try the next candidate.
 //!
-//! One request is outstanding at a time. The former parent, if it is still there, is given up only
-//! when the stream of the new one works.
+//! One request is pending at a time.
+//! If the former parent still feeds this node, it is released only when the stream from the new parent works.
 
 use std::{
     collections::VecDeque,
@@ -22,7 +22,7 @@ pub(super) struct Attempt {
     pub(super) phase: Phase,
     pub(super) started: Instant,
     pub(super) tries: u32,
-    /// Tries since the last wait.
+    /// The number of candidates asked since the last backoff.
     pub(super) burst: u32,
     /// Peers to ask first: backups, and peers that other nodes have suggested.
     pub(super) hints: VecDeque<PeerId>,
@@ -32,7 +32,8 @@ pub(super) struct Attempt {
     pub(super) deepest: u8,
     /// The number of candidates that no longer held the needed object.
     pub(super) behind: u32,
-    /// Whether a candidate was full. Such a candidate holds the needed object, or it would have named that reason.
+    /// Whether a candidate refused as full.
+    /// Such a candidate holds the needed object; otherwise it would have refused as `Behind`.
     pub(super) has_met_holder: bool,
     /// Whether the stream may start at any object, because no peer holds the needed one. The gap is reported.
     pub(super) accepts_gap: bool,
@@ -79,13 +80,13 @@ pub(super) struct Opening {
     pub(super) deadline: Instant,
     /// Start of the trial, while the former parent may still recover. Both feed this node, and duplicates are dropped.
     pub(super) trial: Option<Instant>,
-    /// For a trial beside an idle parent: the id of the next object when the trial began.
+    /// If the trial tests a parent that delivers nothing: the id of the next object when the trial began.
     pub(super) known: u64,
     /// Whether the candidate on trial has delivered the object `known`.
     pub(super) has_delivered: bool,
     /// The peers named in a `Shed` that came before the stream opened.
     pub(super) shed: Option<Vec<PeerId>>,
-    /// The load from a pulse that came before the stream opened.
+    /// The track's load, if a pulse (heartbeat) reported it before the stream opened.
     pub(super) load: Option<Load>,
     /// Whether the candidate's last pulse said that the origin is alive.
     pub(super) fresh: bool,
@@ -97,8 +98,8 @@ pub(super) const HINTS_MAX: usize = 16;
 const TIMED_OUT_MAX: usize = 4;
 /// Timeout for a link during a repair, or while a crowd may be dialling the same peer.
 const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Join timeout of a shed node in a chain. It is longer than in a repair, because a node that gives up and asks elsewhere
-/// takes the place planned for another node.
+/// Join timeout of a shed node in a chain. It is longer than in a repair: a node that times out asks another peer, and
+/// takes the place that was planned for a different node.
 const CHAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The round-trip time assumed for a link without a measurement.
 const RTT_ASSUMED: Duration = Duration::from_millis(100);
@@ -193,7 +194,7 @@ impl Tree {
     }
 
     fn cancel_pending_session(&mut self, cx: &Context<'_>, opening: &Opening) {
-        // The parent that was silent for a moment feeds this node as before.
+        // The current parent was silent only briefly, and still feeds this node. So release the trial session's claim.
         if opening.trial.is_some() && self.upstream.parent.is_some() {
             return self.release_session(opening.peer, opening.ticket);
         }
@@ -201,7 +202,7 @@ impl Tree {
         self.decline(cx, opening, DetachReason::Cancelled);
     }
 
-    /// Tells a candidate that has accepted that this node will not use the slot.
+    /// Tells the candidate of `opening` that this node will not use the reserved slot.
     pub(super) fn decline(&mut self, cx: &Context<'_>, opening: &Opening, reason: DetachReason) {
         if cx.links.linked(&opening.peer) {
             self.send(opening.peer, Message::Detach { ticket: opening.ticket, reason });
@@ -276,7 +277,7 @@ impl Tree {
         self.send(peer, Message::Join { request, source, height, need, repair, lost });
     }
 
-    /// Repeats the request when a new link replaces the one that carried it. The deadline stays.
+    /// Resends the pending join request after a new link to `peer` has replaced the old one. The deadline is unchanged.
     pub(super) fn resend_join(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let deadline = match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Asked { peer: asked, until, .. }) if *asked == peer => *until,
@@ -328,7 +329,7 @@ impl Tree {
             Some(attempt) if attempt.phase.deadline() <= now => match attempt.phase {
                 Phase::Waiting { .. } => self.scan_table(now, cx),
                 Phase::Opening(ref opening) if opening.trial.is_some() && doubts => self.conclude_trial(now, cx),
-                // The silent parent was neither heard nor lost: the candidate on trial takes over.
+                // The silent parent has neither responded nor been declared lost, so the candidate on trial takes over.
                 Phase::Opening(ref opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
                 _ => self.fail_candidate(now, cx),
             },

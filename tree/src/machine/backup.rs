@@ -15,17 +15,17 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Backups {
     pub(super) list: Vec<PeerId>,
-    /// Peers that were dialled or have failed, and the time before which they are not dialled again.
+    /// For each peer that was dialled or has failed: the earliest time to dial it again.
     redial_at: BTreeMap<PeerId, Instant>,
-    /// Whether the last scan found no backup among the linked peers. Used only for a fast track in a crowd.
+    /// Whether the last scan found no backup among the linked peers. Used only for a busy track in a large mesh.
     found_none: bool,
 }
 
 /// Maximum number of entries in [`Backups::redial_at`].
 const REDIALS_MAX: usize = 64;
 
-/// Factor on a backup's weight for each level of depth. Depth counts less than in an ordinary choice, and the number of
-/// free slots is cubed. The reason: many nodes lose a parent at once, and extra levels can be removed later.
+/// Weight multiplier of a backup for each level of depth. Compared with an ordinary choice, depth counts less and free
+/// slots count more (cubed). This is because many nodes lose a parent at once, and extra levels can be removed later.
 const LEVEL_FACTOR: f64 = 0.8;
 
 impl Tree {
@@ -66,8 +66,8 @@ impl Tree {
         };
         let wanted = usize::from(parent.settings.backups).min(BACKUPS_MAX);
         let deepest = self.upstream.last_depth.unwrap_or(u8::MAX);
-        // In a crowd all nodes would dial the same few listed peers. So use linked peers, and dial one only if there is
-        // none.
+        // In a large mesh all nodes would dial the same few peers from the table.
+        // So prefer linked peers, and dial one peer only if no linked peer qualifies.
         let has_linked = self.backups.list.iter().any(|peer| cx.links.linked(peer));
         let (in_crowd, has_waited) = (self.is_in_crowd(cx), std::mem::take(&mut self.backups.found_none));
         let linked_only = in_crowd && (has_linked || !has_waited);
@@ -121,8 +121,8 @@ impl Tree {
         self.dial_backups(now, cx, unknown);
     }
 
-    /// Whether a peer may have a place in the track that its row does not list. The peer reports such a place once it
-    /// is linked.
+    /// Whether `peer` may be in the track although its row does not list the track.
+    /// Once linked, the peer reports its position.
     fn is_unlisted(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
         let unlisted =
             |row: &Row| !row.tracks.contains_key(&self.track) && candidates::may_have(cx.peers, row, &self.track);

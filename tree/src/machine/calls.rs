@@ -1,10 +1,10 @@
 //! A *call* invites a node to a new place in the tree. Calls rebuild a tree in one pass: they turn a flat tree into a
 //! [striped](crate::Stripes) one, or reorder a chain so that it visits each site once.
 //!
-//! Nearly every node needs another parent, and few places are free at a time. So the origin lists the followers and
-//! calls the first one. A node that has reached its place calls the next, and hands it the rest of the list; a fork
-//! calls two, and hands each a half. A node keeps its former parent until the new one feeds it. A node that is not
-//! called, or does not come, is shed afterwards like any child that does not fit.
+//! Nearly every node needs another parent, and few places are free at a time. So the origin lists the followers and calls
+//! the first one. A node that has reached its place calls the next follower, and hands it the rest of the list. A fork
+//! calls two followers, and hands each half of the list. A node keeps its former parent until the new one feeds it. A
+//! node that is not called, or does not follow its call, is shed afterwards like any surplus child.
 
 use std::{
     collections::BTreeSet,
@@ -16,32 +16,32 @@ use banyan_gossip::{PeerId, Role, Row, unstable::backoff};
 use super::{Tree, children::Shed, sites};
 use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
 
-/// Duration of the call phase: for each level of the tree, and in total.
+/// Duration of the call phase for each level of the tree. `CALL_PHASE_MAX` caps the total.
 const CALL_PHASE_PER_LEVEL: Duration = Duration::from_millis(300);
 const CALL_PHASE_MAX: Duration = Duration::from_secs(8);
-/// Timeout for a called peer, after which the next one is called instead.
+/// Time that a called (invited) peer has to join. After that, the next peer is called instead.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// First and longest wait before a chain that enters a site more than once is rebuilt. It doubles while rebuilding fails.
+/// Backoff before a chain that enters a site more than once is rebuilt: (first wait, longest wait).
 const REGROUP_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(300));
-/// The lender count in the [`Stripes`] that an unstriped chain sends during its calls. No node has that many lenders, so
-/// no node becomes a fork.
+/// A placeholder lender count. An unstriped chain sends it in [`Stripes`] while it is being rebuilt. No node has that
+/// many lenders, so no node becomes a fork.
 const NO_FORKS: u8 = u8::MAX;
 
 /// The calls (invitations to a new position in the tree) that this node has sent and received.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// Time at which this node last began to call.
+    /// Time at which this node last began to call other peers.
     last: Option<Instant>,
-    /// At the origin: the end of the call phase.
+    /// At the origin: the time at which the call phase ends.
     until: Option<Instant>,
     /// Whether the previous publication was striped. If so, all its followers need a place again.
     was_striped: bool,
-    /// The call that this node follows: the caller, the caller's load, and the peers that belong below this node.
+    /// The call that this node is following: (caller, load sent with the call, peers to place below this node).
     received: Option<(PeerId, Load, Vec<PeerId>)>,
     /// The pending calls from this node to other peers.
     pending: Vec<Call>,
-    /// Peers that did not follow their call and were moved to the end of the list, once each.
+    /// Peers that did not follow their call and were moved to the end of the list. Each peer is moved only once.
     requeued: BTreeSet<PeerId>,
 }
 
@@ -101,8 +101,8 @@ impl Tree {
         self.calls.pending.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
     }
 
-    /// Applies the load that this node has measured as the origin. Starts the calls if the tree is far from the shape
-    /// that the stripes need.
+    /// Applies the load that this node has measured as the origin.
+    /// Starts to rebuild the tree if its shape is far from the one that the stripes need.
     pub(super) fn on_own_load(&mut self, now: Instant, cx: &mut Context<'_>, mut load: Load) {
         let before = self.lenders_of_forks();
         let Some(stripes) = &mut load.stripes else {
@@ -115,7 +115,8 @@ impl Tree {
             load.stripes = self.regrouping.chain;
             return self.on_load(now, cx, load);
         };
-        // A chain is not rebuilt, since the rows of a crowd may not have arrived yet. It forks where new nodes join it.
+        // Do not rebuild a chain: in a large mesh some rows may not have arrived yet.
+        // The chain forks where new nodes join it.
         let is_no_chain = self.children.len() > 1 || self.calls.was_striped;
         let misshapen = before.map_or(is_no_chain, |before| before < stripes.lenders);
         let begins = misshapen && !self.calls.is_recent(now);
@@ -134,7 +135,8 @@ impl Tree {
         self.load.stripes.map(|stripes| stripes.lenders).filter(|lenders| *lenders != NO_FORKS)
     }
 
-    /// Rebuilds the origin's chain or striped tree if it keeps entering a site more than once. All followers must be in the table.
+    /// At the origin: rebuilds a chain or striped tree that keeps entering a site more than once.
+    /// The table must list all followers.
     #[doc(hidden)]
     pub fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) {
         if !self.is_origin() || !self.is_chain() || self.is_calling() {
@@ -181,7 +183,7 @@ impl Tree {
         members.into_iter().map(|(peer, _)| peer).take(CALLED_MAX).collect()
     }
 
-    /// Splits `peers`, which belong below this node, among its places, and calls the first of each part.
+    /// Splits `peers` into one branch for each child that this node can feed, and calls the first peer of each branch.
     fn call_below(&mut self, now: Instant, cx: &Context<'_>, mut peers: Vec<PeerId>) {
         self.children.keys().copied().collect::<Vec<_>>().iter().for_each(|child| self.defer_until_called(now, child));
         self.count_slots_to_lend(cx);
@@ -191,7 +193,7 @@ impl Tree {
         // Call this node's children early, which frees its uplink. The first of them need not move at all.
         peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
         let places = if self.is_narrow() { self.narrow_children_max() } else { self.unstriped_children_max() };
-        // At least one place, even on a narrow uplink: nobody else would call these peers.
+        // Use at least one branch, even on a slow uplink: no other node would call these peers.
         let places = usize::from(places.max(1).min(cx.slots.capacity())).min(peers.len());
         self.calls = Calls { last: Some(now), ..Calls::default() };
         for mut branch in sites::split_into_branches(cx.peers, &self.me, peers, places) {
@@ -200,8 +202,8 @@ impl Tree {
         }
     }
 
-    /// Lowers a child's priority until another node calls it. Meanwhile it gets only the bandwidth that the called peers
-    /// leave.
+    /// Lowers a child's priority until another node calls it.
+    /// Meanwhile the child gets only the bandwidth that the called peers do not use.
     fn defer_until_called(&mut self, now: Instant, child: &PeerId) {
         if let Some(child) = self.children.get_mut(child) {
             child
@@ -248,10 +250,10 @@ impl Tree {
         }
     }
 
-    /// Ends the call phase: children that are still here are no longer deferred.
+    /// Ends the call phase, and restores the priority of the remaining children.
     pub(super) fn end_calls(&mut self) {
         self.calls.pending.clear();
-        // A member follows one call in each phase.
+        // A member follows one call per phase. Reset its timer, so that it can follow a call in the next phase.
         self.calls.last = self.calls.last.filter(|_| self.is_origin());
         self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link)).for_each(|child| child.shed = None);
     }
@@ -303,7 +305,8 @@ impl Tree {
         }
     }
 
-    /// Called when this node has a parent. If a call led here, calls the peers that belong below this node.
+    /// Runs when this node gets a parent.
+    /// If that parent had called it, this node in turn calls the peers that belong below it.
     pub(super) fn continue_calls(&mut self, now: Instant, cx: &mut Context<'_>) {
         if let Some((_, load, below)) = self.calls.received.take().filter(|(caller, ..)| self.parent() == Some(*caller))
         {

@@ -18,17 +18,17 @@ pub(super) struct Child {
     pub(super) last: Option<PeerId>,
     pub(super) stage: Stage,
     pub(super) shed: Option<Shed>,
-    /// The value of the last [`Output::Defer`].
+    /// Whether the child has a lower priority, as last sent in [`Output::Defer`].
     pub(super) deferred: bool,
     /// Time until which the child may not relay, because its link is too slow for the track.
     pub(super) slow_until: Option<Instant>,
     /// The leaf that this child replaces. The leaf is shed once this child is fed.
     pub(super) instead_of: Option<PeerId>,
-    /// Whether the child was [rescued](super::rescue), so that a child must be shed once this one is fed.
+    /// Whether the child was [accepted beyond the limit](super::rescue). If so, some child is shed once this one is fed.
     pub(super) is_surplus: bool,
     /// The parent that this child had lost before it joined this node.
     pub(super) lost: Option<PeerId>,
-    /// Whether the child treats a pulse as a lease, valid until the next pulse.
+    /// Whether the child treats each pulse (heartbeat) as valid until the next, and so needs no periodic pulses.
     pub(super) leased: bool,
     /// The content of the last pulse sent to the child.
     pub(super) last_pulse: Option<PulseContent>,
@@ -70,7 +70,7 @@ impl Child {
 }
 
 impl Tree {
-    /// Levels below this node. Reservations count with their subtrees.
+    /// The number of tree levels below this node. A child with only a reservation counts too, with its subtree.
     #[must_use]
     pub fn height(&self) -> u8 {
         self.children.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
@@ -89,7 +89,7 @@ impl Tree {
         self.children.get(peer).is_some_and(|child| child.shed.is_none())
     }
 
-    /// The last node of the longest branch below this one, as far as it is known.
+    /// The deepest known node in this node's subtree.
     pub(super) fn last_below(&self) -> Option<PeerId> {
         let (peer, child) = self.children.iter().max_by_key(|(_, child)| child.height)?;
         Some(child.last.unwrap_or(*peer))
@@ -146,7 +146,7 @@ impl Tree {
     /// Called after every step: lowers the priority of children that are shed because the uplink is full. They get only
     /// spare bandwidth. The remaining children thus receive every object, and can feed the shed ones.
     pub(super) fn defer_children(&mut self) {
-        // A fork carries both children until the shed one has gone.
+        // A fork feeds both children at full priority until the shed child has left.
         let carries_all = self.is_narrow() && !self.is_calling() && self.children.len() <= 2;
         let mut outputs = Vec::new();
         for (peer, child) in &mut self.children {
@@ -182,13 +182,13 @@ impl Tree {
         }
     }
 
-    /// Sheds children while more slots are used than the capacity allows, and cancels that when there is room again.
+    /// Sheds children while more slots are used than the capacity allows. Cancels the shedding when there is room again.
     pub(super) fn on_capacity_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut kept: Vec<(u8, PeerId)> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(|(peer, c)| (c.height, *peer)).collect();
         // The smallest subtrees go first: they disturb the fewest nodes.
         kept.sort_unstable();
-        // A peer that another track sheds keeps its slot until it has left this track too.
+        // A peer that another track sheds keeps its slot until it has also left this track. So shed that peer here too.
         let (mut going, staying): (Vec<_>, Vec<_>) =
             kept.into_iter().map(|(_, peer)| peer).partition(|peer| cx.slots.is_shedding(peer));
         going.extend(staying.into_iter().take(usize::from(cx.slots.overflow())));

@@ -50,8 +50,8 @@ const NAMED_TRIES: u32 = 3;
 const MOVE_TRIES: u32 = 3;
 /// After this many refusals, assume that no peer has the needed object, and accept a gap.
 const BEHIND_MAX: u32 = 16;
-/// After this many failed searches for a place that fits the whole subtree, its deepest branches are detached. With the
-/// default backoff these searches take about a second.
+/// After this many failed searches for a place where the whole subtree fits within the depth limit, the subtree's deepest
+/// branches are detached. With the default backoff these searches take about a second.
 const TOO_TALL_FAILURES: u32 = 3;
 
 impl Tree {
@@ -82,7 +82,8 @@ impl Tree {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);
                 return self.back_off(now, cx, reason);
             }
-            // A file with a gap is useless, and a shed node is still fed while it searches.
+            // Accept no gap if the move is optional, or if an orphan awaits its rescue. A shed node on a full-speed track
+            // accepts none either: a file with a gap is useless, and the node is still fed while it searches.
             let takes_no_gap = only_better
                 || attempt.reason == MoveReason::Shed && self.load.takes_all()
                 || self.awaits_rescue(now, attempt);
@@ -109,8 +110,8 @@ impl Tree {
         }
     }
 
-    /// Pauses the search because no peer that may be asked yet has a free slot. The search resumes at `until`, when more
-    /// peers may be eligible. An optional search is ended instead, and tried again later.
+    /// Pauses the search until `until`, when more peers may be asked. Called when none of the peers allowed so far has a
+    /// free slot. An optional search is ended instead, and tried again later.
     fn wait_for_more_peers(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
         match self.upstream.attempt.as_mut() {
             Some(attempt) if attempt.reason == MoveReason::Withheld => self.abandon_trial(now, cx),
@@ -137,7 +138,8 @@ impl Tree {
             return self.abandon_trial(now, cx);
         }
         let full = backoff((first, longest), self.upstream.failures);
-        // Table changes end a wait early, so a young search may have failed many times.
+        // Table changes end a wait early, so even a recent search may have failed many times.
+        // Cap the wait by the search's age.
         let full = full.min(first + now.saturating_duration_since(attempt.started));
         // Jitter, so that nodes which failed together do not retry together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
@@ -180,7 +182,7 @@ impl Tree {
             Some(MoveReason::MovedUp) => self.site_of_moves(cx),
             _ => cx.peers.site(&self.me).filter(|_| confined),
         };
-        // Each refusal suggests deeper peers. A shed node has time, so it does not follow these hints to the bottom.
+        // Each refusal suggests deeper peers. A shed node is in no hurry, so it follows only the first few suggestions.
         let astray = |attempt: &Attempt| attempt.reason == MoveReason::Shed && attempt.burst >= NAMED_TRIES;
         let astray = self.upstream.attempt.as_ref().is_some_and(astray);
         if let Some(peer) = if astray { None } else { self.next_hint(now, cx, linked_only, site) } {
@@ -233,15 +235,15 @@ impl Tree {
         peers.find(|peer| self.may_ask(now, cx, *peer))
     }
 
-    /// The parent that was given up as silent, if it responds again. It may look full, as its row still counts this node's
-    /// slot.
+    /// The former parent, if it was dropped as silent and now responds again.
+    /// It may look full, because its row still counts this node's slot.
     fn recovered_parent(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
         (survey.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
     }
 
-    /// The origin, as a last candidate when every slot is taken and this node can relay. The origin may drop a leaf that
-    /// cannot relay in favour of this node, or suggest peers that could do so.
+    /// The origin, as a last resort when every slot is taken and this node can relay.
+    /// The origin may give this node the slot of a leaf that cannot relay, or suggest peers that have such a leaf.
     fn origin_as_fallback(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
         let feeds = cx.slots.capacity() > 0 || !self.children.is_empty();
         let only_better = self.upstream.attempt.as_ref()?.reason == MoveReason::MovedUp;
@@ -266,8 +268,8 @@ impl Tree {
         if !near.drawn.is_empty() {
             return near;
         }
-        // In a crowd, each accepted offer of a far member would give the site another entry. So this node accepts only
-        // the origin's offer until it may dial.
+        // In a large mesh, each node that accepted a far member's offer would become another entry of the site.
+        // So until this node may dial, the only far offer that it accepts is the origin's.
         let restraint = restraint.map(|restraint| Restraint { deepest: 0, ..restraint });
         let beside_origin = self.source.and_then(|source| cx.peers.site(&source.origin));
         let first = self.survey(now, cx, restraint, beside_origin);
@@ -279,7 +281,7 @@ impl Tree {
             return Survey::default();
         };
         let (only_better, is_shed) = (attempt.reason == MoveReason::MovedUp, attempt.reason == MoveReason::Shed);
-        // Where uplinks carry one child, or within a site, most free places are below the parent that sheds this node.
+        // If uplinks carry only one child, or the search stays in one site, most free places are below the shedding parent.
         let goes_down = is_shed && (self.is_tight() || site.is_some());
         let constraints = Constraints {
             source,

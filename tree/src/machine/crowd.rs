@@ -17,37 +17,37 @@ use banyan_gossip::PeerId;
 use super::Tree;
 use crate::{Context, MoveReason};
 
-/// Time in which the number of seekers that may dial doubles: long enough for a row that says "full" to spread.
+/// The number of seekers that may dial doubles at this interval. It is long enough for a full peer's row to spread.
 pub const DOUBLING: Duration = Duration::from_millis(250);
-/// Minimum and maximum number of seekers that dial at once. A slow host takes 15 ms for a handshake.
+/// The (minimum, maximum) number of seekers that dial without delay. A slow host takes 15 ms for a handshake.
 const FIRST_DIALS: (u16, u16) = (4, 16);
-/// A seeker that may not dial yet accepts offers from depth 1 at once, and from one level deeper after each such interval.
+/// A seeker that may not dial yet first accepts parents down to depth 1. The limit grows by one level at this interval.
 const LEVEL_WAIT: Duration = Duration::from_millis(80);
 /// A track is in dense demand if at least this share of the linked peers want it. One of those peers will probably have
 /// the track soon.
 const DENSE_DEMAND: f64 = 0.5;
 /// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
-/// How long the orphan of a slow track waits for offers of linked peers before it dials anybody.
+/// How long an orphan on a low-rate track waits for offers from linked peers before it dials another peer.
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
-/// A track is *fast* after this many consecutive objects with gaps of at most [`FAST_GAP`]. It stays fast for [`FAST_FOR`].
+/// A track counts as *fast* after this many consecutive objects at most [`FAST_GAP`] apart. It stays fast for [`FAST_FOR`].
 const FAST_STREAK: u8 = 4;
 const FAST_GAP: Duration = Duration::from_millis(300);
 const FAST_FOR: Duration = Duration::from_secs(10);
 
-/// The linked peers from which this node requests offers: their positions in the track.
+/// How many linked peers this node asks for offers. An offer is a peer's position in the track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Offers {
-    /// None: the node has a parent, and the track is slow.
+    /// Ask no peer: the node has a parent, and the track's rate is low.
     #[default]
     None,
-    /// A few: the node seeks a parent, or keeps backups for a fast track.
+    /// Ask a few peers: the node seeks a parent, or keeps backups for a fast track.
     Few,
-    /// All: the first few peers had no free slot.
+    /// Ask all linked peers: the first few had no free slot.
     All,
 }
 
-/// Demand for the track, and its speed.
+/// How many peers want the track, and whether its objects arrive in quick succession.
 #[derive(Debug, Default)]
 pub(super) struct Crowd {
     /// Share of the linked peers that ask about the track.
@@ -57,7 +57,7 @@ pub(super) struct Crowd {
     pub(super) fast_until: Option<Instant>,
 }
 
-/// The limits of a search that may not dial yet.
+/// The limits of a search that may only ask linked peers, because its turn to dial has not come yet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Restraint {
     /// Greatest depth of a linked peer that is asked.
@@ -91,20 +91,20 @@ impl Tree {
         }
     }
 
-    /// Records that `askers` of the `links` linked peers ask about the track. Their share estimates the size of the crowd.
+    /// Records that `askers` of the `links` linked peers ask about the track. The ratio estimates how many nodes want it.
     #[doc(hidden)]
     pub fn set_demand(&mut self, askers: usize, links: usize) {
         // Add half a peer to both counts: a few links without demand prove little about a large mesh.
         self.crowd.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
     }
 
-    /// Records a new offer from a linked peer, which cancels that peer's earlier refusal.
+    /// Records a new offer from the linked `peer`. If the peer had refused earlier, it may be asked again.
     #[doc(hidden)]
     pub fn note_offer(&mut self, peer: &PeerId) {
         self.upstream.forget_refusal(peer);
     }
 
-    /// The parent that this node has lost, until it has another.
+    /// The parent that this node has lost; `None` once the node has a new parent.
     #[doc(hidden)]
     #[must_use]
     pub const fn lost_parent(&self) -> Option<PeerId> {
@@ -144,12 +144,12 @@ impl Tree {
             return None;
         }
         let (waited, drawn) = (now.saturating_duration_since(attempt.started), attempt.dials_from);
-        // For an optional move, assume full demand. All nodes may want the same better place, but send no requests to show it.
+        // For an optional move, assume full demand: all nodes may want the same better place, and no requests reveal that.
         let demand = if optional { 1.0 } else { self.crowd.demand };
         let mut from = drawn.unwrap_or_else(|| {
             let rank = self.rng.f64() * demand * cx.peers.live_len() as f64;
             let turn = DOUBLING.mul_f64((rank / f64::from(self.listed_free_slots(cx))).max(1.0).log2());
-            // Tracks that begin in the same step do not see each other's dials.
+            // Searches of several tracks that start in the same step cannot see each other's dials, so spread them in time.
             let apart =
                 if demand >= DENSE_DEMAND && !optional { LEVEL_WAIT.mul_f64(self.rng.f64()) } else { Duration::ZERO };
             now + turn + apart + if is_repair { OFFERS_WAIT } else { Duration::ZERO }

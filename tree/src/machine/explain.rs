@@ -31,7 +31,7 @@ pub(super) const RECENT_MAX: usize = 16;
 pub struct Explanation {
     /// The search for a (better) parent, if there is one.
     pub search: Option<Search>,
-    /// Peers that have a part in the track, the best candidates first.
+    /// Peers that are in the track, the best candidates first.
     pub candidates: Vec<Candidate>,
     /// The number of candidates, including those beyond [`CANDIDATES_MAX`].
     pub candidates_total: usize,
@@ -50,7 +50,7 @@ pub struct Search {
     pub tries: u32,
     /// The event that the search waits for.
     pub step: Step,
-    /// Time left until that wait ends.
+    /// Time left until the current step times out.
     pub left: Duration,
     /// The reason why the last candidate failed.
     pub last_failure: Option<StuckReason>,
@@ -73,7 +73,7 @@ pub enum Step {
     Trial(PeerId),
 }
 
-/// A peer that has a part in the track.
+/// A peer that is in the track, rated as a possible parent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Candidate {
     /// The peer.
@@ -82,7 +82,7 @@ pub struct Candidate {
     pub depth: Option<u8>,
     /// Slots that a child of this track could get, by the peer's row.
     pub free: u16,
-    /// The peer's weight in the draw: `free · ¼^depth`, less if its link is slow. 0 if it has no place.
+    /// The peer's weight in the random draw: `free · ¼^depth`, less if its link is slow. 0 if the peer is not attached.
     pub weight: f64,
     /// Whether the peer is a backup parent.
     pub backup: bool,
@@ -97,9 +97,9 @@ pub enum Verdict {
     Parent,
     /// The peer would be asked.
     Open,
-    /// The peer is asked last: it is fed by the lost parent, or by an unattached node.
+    /// The peer is asked last: it is fed through this node's lost parent, or through an unattached node.
     Doubtful,
-    /// The peer is excluded until its row changes, or for this duration.
+    /// The peer is excluded. Holds the reason and the time left; a change of the peer's row may end the exclusion sooner.
     NotAsked(NotAsked, Duration),
     /// The peer's link is silent.
     Silent,
@@ -193,7 +193,7 @@ impl Recent {
 }
 
 impl Tree {
-    /// Explains this node's parent, or the lack of one. Reads every row that lists the track.
+    /// Explains why this node has its current parent, or why it has none. Reads every row that lists the track.
     #[must_use]
     pub fn explain(&self, now: Instant, cx: &Context<'_>) -> Explanation {
         let mut candidates = self.candidates(now, cx);

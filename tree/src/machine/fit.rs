@@ -25,14 +25,15 @@ impl Tree {
         is_heavy || self.load.takes_all() || self.load.stripes.is_some()
     }
 
-    /// Whether the track is tight, and its tree a chain or striped.
+    /// Whether the tree must be a chain or striped, because a node may feed only one child with the whole track.
     pub(super) fn is_chain(&self) -> bool {
         let is_heavy = || self.uplink.max(self.load.uplink).is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
         self.load.stripes.is_some() || self.own_children_max().map_or_else(is_heavy, |most| most == 1)
     }
 
-    /// Caps a search's `wait` on a tight track, where the tree may have only one free place. Until this node finds that
-    /// place, its parent's uplink is overloaded, or its claim on a reliable track is running out.
+    /// Caps a search's `wait` if the track takes most of an uplink. The tree may then have only one free place, and
+    /// finding it is urgent: meanwhile the parent's uplink is overloaded, or this node's claim on a reliable track is
+    /// running out.
     pub(super) fn cap_if_urgent(&self, wait: Duration) -> Duration {
         let is_urgent = self.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
         if is_urgent { wait.min(URGENT_WAIT) } else { wait }
@@ -65,7 +66,7 @@ impl Tree {
             self.update_fork(now, cx);
         }
         if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
-            // The children must know the limit before anybody asks them.
+            // Send the new limit at once: the children must know it before they get join requests.
             self.pulse(now);
             self.fit_children(now, cx);
         } else if before.stripes != load.stripes {
@@ -105,7 +106,7 @@ impl Tree {
         }
     }
 
-    /// The maximum number of children on this track, by the uplink's bandwidth and the origin's limit.
+    /// The maximum number of children on this track. Both the uplink's bandwidth and the origin's limit apply.
     #[must_use]
     pub fn children_max(&self) -> u16 {
         if self.is_narrow() {
@@ -126,7 +127,7 @@ impl Tree {
         let before = std::mem::replace(&mut self.uplink, uplink);
         self.fitting = children_max;
         if before != uplink {
-            // The staying children must know the limit before the shed ones ask them.
+            // The remaining children must know the limit before the shed children ask to join them.
             self.pulse(now);
         }
         self.fit_children(now, cx);
@@ -140,7 +141,7 @@ impl Tree {
         if staying > cap {
             self.shed_to_planned_places(now, cx, usize::from(staying - cap));
             if self.is_narrow() {
-                // This node can lend now, so the staying child may fork and take the shed one.
+                // This node can now be a lender. So the remaining child may become a fork, and accept the shed child.
                 self.pulse(now);
             }
         } else {

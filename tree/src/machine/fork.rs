@@ -1,4 +1,4 @@
-//! A node's part in a [striped](crate::Stripes) track: whether it may be a fork, whether it could lend, and whom it borrows from.
+//! A node's role in a [striped](crate::Stripes) track: whether it may be a fork or a lender, and which nodes it borrows from.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use banyan_gossip::PeerId;
 use super::{Tree, children::Child};
 use crate::{Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes};
 
-/// Time for which a fork may lack a lender before it sheds a child. A repair above the fork removes lenders briefly.
+/// How long a fork may lack a lender before it sheds a child. A repair above the fork takes its lenders away briefly.
 const MISSING_LENDER_GRACE: Duration = Duration::from_millis(200);
 /// Interval between dials of a lender.
 const DIAL_PAUSE: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ impl Tree {
         &above[above.len().saturating_sub(borrow.into())..]
     }
 
-    /// Whether the track is striped, and this node's uplink carries one child of it but not two.
+    /// Whether this node is *narrow*: the track is striped, and the node's uplink carries one child but not two.
     #[must_use]
     pub fn is_narrow(&self) -> bool {
         self.load.stripes.is_some() && self.unstriped_children_max() == 1
@@ -58,13 +58,13 @@ impl Tree {
         self.fitting.min(1) * if self.load.stripes.is_some_and(forks) { 2 } else { 1 }
     }
 
-    /// The number of consecutive ancestors, from the parent upwards, that could lend. It is 0 at a site's entry, where
-    /// stripes from outside the site would be extra copies.
+    /// The number of consecutive ancestors, from the parent upwards, that could lend.
+    /// It is 0 at a site's entry, because borrowed stripes would be extra traffic between the sites.
     fn lenders_above(&self, stripes: Stripes) -> u8 {
         if self.fork.is_entry { 0 } else { stripes.spare }
     }
 
-    /// Whether the uplink carries what a fork or a lender sends, as far as that is known.
+    /// Whether this node's uplink is fast enough for a fork or a lender. `true` if the uplink has not been measured.
     fn uplink_carries_stripes(&self) -> bool {
         let lenders = self.load.stripes.map_or(0, |stripes| stripes.lenders);
         self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
@@ -75,7 +75,8 @@ impl Tree {
         let stripes = self.load.stripes?;
         let (spare, called) = (self.lenders_above(stripes).min(LENDERS_MAX), self.awaited_calls());
         let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.uplink_carries_stripes();
-        // A shed child is fed until it has gone, unless it only waits for its call.
+        // A shed child is fed until it has left, so it counts.
+        // During the call phase it only waits for its call, and does not.
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
         Some(Stripes {
             spare: if lends { spare + 1 } else { 0 },

@@ -13,7 +13,7 @@ impl Tree {
     /// The children that are not shed, sorted so that the best to keep come first. Children that can relay rank highest.
     /// Among those, larger subtrees rank higher, so that the fewest nodes move.
     fn ranked(&self, now: Instant, cx: &Context<'_>) -> Vec<Ranked> {
-        // A slow uplink here says nothing about the children's uplinks.
+        // Assume the fastest known uplink for the children: that this node's uplink is slow says nothing about theirs.
         let best = self.uplink.max(self.load.uplink).map_or(self.fitting, |carries| self.load.fitting_into(carries));
         let each = self.own_children_max().unwrap_or(best);
         let rank = |(peer, child): (&PeerId, &Child)| {
@@ -36,7 +36,7 @@ impl Tree {
         let mut ranked: Vec<Ranked> =
             self.children.iter().filter(|(_, child)| child.shed.is_none()).map(rank).collect();
         ranked.sort_unstable_by(|a, b| b.cmp(a));
-        // The best near child comes first, since the other near children can only move below it.
+        // Put the best child of this site first, since the other children of this site can only move below that child.
         let is_near_relay = |child: &Ranked| child.feeds && child.open && cx.peers.is_near(&self.me, &child.peer);
         if let Some(index) = ranked.iter().position(is_near_relay) {
             ranked[..=index].rotate_right(1);
@@ -44,8 +44,8 @@ impl Tree {
         ranked
     }
 
-    /// Sheds `over` children, each to a planned place. The staying and the shed children form a tree in which each node
-    /// feeds as many children as fit here.
+    /// Sheds `over` children, each to a planned place. The remaining and the shed children then form a subtree, in which
+    /// each node feeds as many children as its uplink is expected to carry.
     pub(super) fn shed_to_planned_places(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked(now, cx);
         let mut going = ranked.split_off(ranked.len().saturating_sub(over));
@@ -58,7 +58,7 @@ impl Tree {
                 self.shed_child(now, cx, child.peer, Vec::new(), ShedFor::Link);
                 continue;
             }
-            // A place in the child's own site, else one in this node's, else any.
+            // Prefer a place in the child's own site, then a place in this node's site, then any place.
             let has_place_near = |of: &&PeerId| places.free.values().any(|(peer, _)| cx.peers.is_near(of, peer));
             let near = [&child.peer, &self.me].into_iter().find(has_place_near).copied();
             let (level, named) = places.take(|peer| near.is_none_or(|near| cx.peers.is_near(&near, peer)));
@@ -68,7 +68,7 @@ impl Tree {
         }
     }
 
-    /// The children that stay, in random order, if this node feeds more than fit.
+    /// If this node has more children than fit: the children that it will keep, in random order. Otherwise `None`.
     pub(super) fn staying_children(&mut self, now: Instant, cx: &Context<'_>) -> Option<Vec<PeerId>> {
         let fit = self.admitted_max();
         if self.staying() <= fit {
@@ -80,7 +80,7 @@ impl Tree {
         Some(staying)
     }
 
-    /// Peers for a child that has no place here or below: this node's parent and siblings.
+    /// The peers to suggest to a shed child for which this subtree has no place: this node's parent and siblings.
     fn fallback_parents(&mut self, now: Instant, cx: &Context<'_>, child: PeerId) -> Vec<PeerId> {
         let Some(parent) = self.upstream.parent.as_ref() else {
             return self.try_instead(now, cx, child);
@@ -100,7 +100,7 @@ struct Ranked {
     /// Whether the child has measured its uplink.
     known: bool,
     height: u8,
-    /// The number of children that the child feeds, and the number that fit.
+    /// The number of children that the child feeds. `fits` is the number that it could feed.
     fed: u16,
     fits: u16,
     peer: PeerId,
@@ -109,13 +109,13 @@ struct Ranked {
 /// Places for shed children, the nearest to this node first.
 #[derive(Debug, Default)]
 struct Places {
-    /// By level, then in order of insertion: the peer to ask, and its number of free places.
+    /// Maps (level, order of insertion) to (peer to ask, number of its free places).
     free: BTreeMap<(usize, usize), (PeerId, u16)>,
     found: usize,
 }
 
 impl Places {
-    /// Adds the free places of `child` at `level`. Also adds the places one level below it, to which `child` will redirect.
+    /// Adds the free places of `child` at `level`. Also adds the places at its children, to which `child` redirects seekers.
     fn add(&mut self, level: usize, child: &Ranked) {
         let below = child.fed.min(child.fits).saturating_mul(child.fits);
         for (level, room) in [(level, child.fits.saturating_sub(child.fed)), (level + 1, below)] {
@@ -126,8 +126,8 @@ impl Places {
         }
     }
 
-    /// Takes the nearest place whose peer satisfies `suits`. Returns its level and the peers to ask: that peer, then
-    /// fallbacks.
+    /// Takes the shallowest place whose peer satisfies `suits`.
+    /// Returns the level of the node placed there, and the peers to ask: the place's peer first, then fallbacks.
     fn take(&mut self, suits: impl Fn(&PeerId) -> bool) -> (usize, Vec<PeerId>) {
         let mut named: Vec<PeerId> = Vec::new();
         for (peer, _) in self.free.values().filter(|(peer, _)| suits(peer)) {

@@ -8,7 +8,7 @@ use super::{Part, Tree, children::Shed};
 use crate::{Context, DetachReason, Message, ShedFor};
 
 impl Tree {
-    /// Hands the children over, then leaves. An origin has nobody to hand them to.
+    /// Sends the children to other parents, then leaves. An origin leaves at once, since there is no other parent.
     pub(super) fn begin_leaving(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.leaving.is_some() {
             return;
@@ -26,7 +26,7 @@ impl Tree {
         for peer in self.children.keys().copied().collect::<Vec<PeerId>>() {
             let try_instead = self.try_instead(now, cx, peer);
             if let Some(child) = self.children.get_mut(&peer) {
-                // A child shed for capacity keeps that reason, which the slot pool counts.
+                // A child that was shed for capacity keeps that reason, because the slot pool counts such children.
                 let counted = child.is_shed_for(ShedFor::Capacity);
                 let why = if counted { ShedFor::Capacity } else { ShedFor::Leaving };
                 child.shed = Some(Shed { until, why });

@@ -56,7 +56,7 @@ pub(crate) use upstream::EXCLUSIONS_MAX;
 pub use upstream::NotAsked;
 pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
-/// The part of this node in the tree of one track.
+/// This node's state machine for the tree of one track.
 ///
 /// Getters return the state after the last step, `handle_*` methods run a step, and `poll_*` methods return the outputs and
 /// the next timeout. The [crate's documentation](crate) says in which order to call them.
@@ -69,7 +69,8 @@ pub struct Tree {
     part: Part,
     source: Option<Source>,
     age: Option<OriginAge>,
-    /// Whether the parent's last pulse is a lease that says that the origin is alive. If so, `age` is ignored.
+    /// Whether the parent's last pulse says that the origin is alive, and is valid until the next pulse.
+    /// If so, `age` is ignored.
     vouched: bool,
     /// The range of objects that the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
@@ -133,7 +134,7 @@ enum Part {
 }
 
 impl Tree {
-    /// Creates the tree of a node that has no part in the track yet.
+    /// Creates the state machine of a node that is not in the track yet.
     #[must_use]
     pub fn new(me: PeerId, track: TrackName, mut config: Config, rng: fastrand::Rng, now: Instant) -> Self {
         config.max_depth = config.max_depth.min(PATH_MAX as u8);
@@ -363,7 +364,7 @@ impl Tree {
                 self.seek(now, cx, MoveReason::Joined);
             }
         } else if self.leaving.take().is_some() {
-            // Shed children may still leave, but are no longer dropped.
+            // The node stays after all. Its shed children may still leave, but are no longer dropped at the deadline.
             for child in self.children.values_mut() {
                 child.shed = child.shed.filter(|shed| shed.why != ShedFor::Leaving);
             }
@@ -440,7 +441,7 @@ impl Tree {
         if self.pushed.as_ref().is_some_and(|(pushed, to)| *pushed == source && *to == path) {
             return;
         }
-        // A path beyond the bound means that a loop is forming. The children get the path once the loop is gone.
+        // A path longer than the limit means that a loop is forming. The children get the path once the loop is gone.
         if path.len() <= PATH_MAX {
             for peer in self.children.keys().copied().collect::<Vec<_>>() {
                 if cx.links.linked(&peer) {
@@ -467,7 +468,7 @@ impl Tree {
         self.push(Output::Event(event));
     }
 
-    /// Whether a peer has a right to the track, by the tags in its row.
+    /// Whether the access rules give `peer` the `right` on this track. The tags in the peer's row are considered.
     fn allows(&self, cx: &Context<'_>, right: Right, peer: &PeerId) -> bool {
         let tags = cx.peers.row(peer).map(|row| &row.tags);
         self.config.rules.allow(right, &self.track, peer, tags)

@@ -18,7 +18,7 @@ pub(super) struct Moves {
     last_upkeep: Option<Instant>,
     /// Earliest time of the next optional move.
     not_before: Instant,
-    /// Time of a move that gains one level, if the gain lasts until then.
+    /// When to make a move that gains only one level, provided that the better place is still free then.
     one_level: Option<Instant>,
     /// Time from which this node believes the table's report that the parent is gone.
     parent_gone: Option<Instant>,
@@ -26,10 +26,10 @@ pub(super) struct Moves {
     stalled: Option<Instant>,
 }
 
-/// Time for which the table must say that the parent is gone: rows may lag behind the parent's acceptance.
+/// How long the table must show the parent as gone before this node reacts. The parent's row may lag behind its `Accept`.
 const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Pause of optional moves while a tree is fitted to its uplinks.
+/// Optional moves pause this long while nodes shed children to fit their uplinks.
 const FITTING_PAUSE: Duration = Duration::from_secs(5);
 
 /// If uplinks carry at most this many children of a track, bandwidth determines the shape of its tree.
@@ -46,7 +46,7 @@ impl Moves {
 }
 
 impl Tree {
-    /// Schedules an upkeep soon.
+    /// Schedules the periodic checks (backups, better places) to run soon.
     pub(super) fn wake_upkeep(&mut self, now: Instant) {
         let pause = self.config.upkeep_pause;
         let earliest = self.moves.last_upkeep.map_or(now, |last| last + pause).max(now);
@@ -74,8 +74,8 @@ impl Tree {
         self.wake_upkeep(now);
     }
 
-    /// Delays optional moves of a node that has just moved, alone or with its parent. While a tree is fitted to its
-    /// uplinks, many places look free but are planned for shed children.
+    /// Delays optional moves after this node or one of its ancestors has moved.
+    /// While nodes shed children to fit their uplinks, many places look free but are planned for those children.
     pub(super) fn postpone_moves(&mut self, now: Instant) {
         if self.load.uplink.is_some() {
             self.moves.not_before = self.moves.not_before.max(now + FITTING_PAUSE);
@@ -147,9 +147,9 @@ impl Tree {
         if now < self.moves.not_before {
             return self.wake_upkeep_at(self.moves.not_before);
         }
-        // A new parent at `depth - 1 - gain` gains that many levels.
+        // To gain `gain` levels, the new parent must be at depth `depth - 1 - gain` or above.
         let gaining = |gain: u8| depth.checked_sub(gain.saturating_add(1)).map(|deepest| deepest.min(parent_max));
-        // A slow track in a crowd is not worth a new connection at once.
+        // In a large mesh, a low-rate track does not justify a new connection at once.
         let linked_only = self.is_in_crowd(cx) && !self.is_fast();
         let has_place = |deepest: &u8, linked_only| self.has_place(now, cx, source, *deepest, linked_only);
         if let Some(deepest) = gaining(self.config.move_gain).filter(|deepest| has_place(deepest, linked_only)) {
@@ -175,9 +175,10 @@ impl Tree {
 
     /// The greatest depth of a new parent for which a move is worthwhile; `None` if no move is.
     ///
-    /// Where uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree shifts
-    /// in waves. There a node moves only if it is more than twice as deep as a binary tree of all followers, and only
-    /// to a place within that depth. In a striped tree a node moves if it is a whole fork deeper than necessary.
+    /// If uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree keeps
+    /// shifting. In that case the limit is twice the depth of a binary tree of all followers: only a deeper node moves,
+    /// and only to a place within the limit. In a striped tree a node moves if it is a whole fork (with its lenders)
+    /// deeper than necessary.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
         if let Some(Stripes { lenders, calling, .. }) = self.load.stripes {
@@ -185,7 +186,7 @@ impl Tree {
             let is_far = usize::from(depth) > Stripes::depth(lenders, followers) + usize::from(lenders);
             return (is_far && !calling).then_some(u8::MAX);
         }
-        // On an unpaced track depth costs little, while each move pauses the whole subtree.
+        // On a track that is published at full speed, depth costs little, and each move pauses the whole subtree.
         if self.load.takes_all() {
             return None;
         }
@@ -206,7 +207,8 @@ impl Tree {
         !self.with_query(now, cx, constraints, ask).drawn.is_empty()
     }
 
-    /// Called after every step: sets the time at which this node leaves its fragment, if the topmost node finds no parent.
+    /// Called after every step. If this node's subtree is cut off from the origin, sets the time at which the node stops
+    /// waiting for its topmost ancestor and seeks a parent itself.
     pub(super) fn update_stall_timer(&mut self, now: Instant, cx: &Context<'_>) {
         let waits = self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_some();
         let whole = self.state() == State::Attached && self.is_attached();

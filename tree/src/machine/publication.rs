@@ -14,8 +14,8 @@ use super::{
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
-    /// Follows the greatest publication of a live peer that may publish. A publication that still sends pulses is kept
-    /// even if the table calls its origin dead.
+    /// Follows the newest publication whose origin is live and may publish. The current publication is kept while its
+    /// pulses (heartbeats) still arrive, even if the table says that its origin is dead.
     pub(super) fn follow_source(&mut self, now: Instant, cx: &mut Context<'_>) {
         let counts = |origin: &PeerId| *origin != self.me && self.allows(cx, Right::Publish, origin);
         let Some(best) = candidates::greatest_source(cx.peers, &self.track, counts) else {
@@ -40,7 +40,7 @@ impl Tree {
         }
     }
 
-    /// Ends everything that belongs to the publication followed so far.
+    /// Ends all sessions of the current publication, and resets its state.
     pub(super) fn abandon_source(&mut self, cx: &mut Context<'_>, keep_attempt: bool) {
         self.end_all_children(cx, DetachReason::OriginChanged);
         if !keep_attempt {

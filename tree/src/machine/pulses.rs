@@ -1,8 +1,9 @@
-//! Pulses: a parent tells its children whether the origin is alive, and the track's [`Load`].
+//! Pulses are heartbeats from a parent to its children. They say whether the origin is alive, and carry the track's [`Load`].
 //!
-//! Between nodes of this version a pulse is a *lease*: it holds until the next one, or until the root path breaks. The
-//! links watch each hop, so a light track needs a pulse only when its content changes, and a silent one costs nothing. A
-//! heavy track, and any child of version 0.1.0, gets a pulse at each heartbeat.
+//! Between nodes of this version a pulse is a *lease*: it is valid until the next pulse, or until the root path breaks.
+//! Each link detects failures by itself. So a light track needs a pulse only when the pulse's content changes, and an
+//! idle track costs nothing. Children on a heavy track, and children of version 0.1.0, get a pulse at every heartbeat
+//! interval.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use crate::{LinkSettings, Load, Message, source::OriginAge};
 pub(super) type PulseContent = (bool, Option<Load>);
 
 impl LinkSettings {
-    /// Whether the parent's pulses are leases.
+    /// Whether each of the parent's pulses is valid until the next (a *lease*), rather than repeated periodically.
     pub(super) const fn leases(&self) -> bool {
         self.heartbeat_ms == 0
     }
@@ -31,7 +32,7 @@ impl Tree {
         self.next_pulse = self.needs_heartbeat().then_some(now + interval);
     }
 
-    /// Called after every step: renews the leases that have changed, and starts or stops the heartbeat.
+    /// Called after every step: sends the pulses whose content has changed, and starts or stops the periodic pulses.
     pub(super) fn update_pulses(&mut self, now: Instant) {
         if self.load.is_light() {
             self.send_pulses(now, false);
@@ -85,7 +86,8 @@ impl Tree {
         }
     }
 
-    /// Called after every step: keeps the origin's age at zero during a lease, so that the age counts from the lease's end.
+    /// Called after every step: keeps the origin's age at zero while the parent's pulse is valid.
+    /// The age grows only afterwards.
     pub(super) fn update_lease(&mut self, now: Instant) {
         let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.settings.leases() && parent.fresh);
         let vouched = leased && self.is_attached();
@@ -94,7 +96,7 @@ impl Tree {
         }
     }
 
-    /// Whether the origin counts as alive: it was heard of recently, or the parent's lease says so.
+    /// Whether the origin counts as alive: it was heard of recently, or the parent's still valid pulse says that it is.
     pub(super) fn is_fresh(&self, now: Instant) -> bool {
         self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
     }

@@ -1,4 +1,4 @@
-//! The rescue of an orphan for which a [tight](Tree::is_tight) tree has no usable place.
+//! Accepts an orphan beyond the child limit (a *rescue*) if a [tight](Tree::is_tight) tree has no usable place for it.
 //!
 //! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
 //! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
@@ -15,9 +15,10 @@ use banyan_gossip::PeerId;
 use super::{Tree, admission::Join, attempt::Attempt};
 use crate::Context;
 
-/// An orphan is rescued if it asks again this long after its first refusal. Until then it tries the free places.
+/// An orphan is accepted beyond the limit if it asks again this long after its first refusal.
+/// Until then it tries other peers.
 const RESCUE_AFTER: Duration = Duration::from_millis(400);
-/// Time for which a refusal is remembered, and for which an orphan waits for its rescue before it accepts a gap.
+/// How long a refusal is remembered. An orphan also waits this long to be accepted before it settles for a gap.
 const RESCUE_WITHIN: Duration = Duration::from_secs(4);
 /// Maximum number of remembered orphans.
 const ORPHANS_MAX: usize = 64;

@@ -1,10 +1,12 @@
-//! One copy for each site: a member whose parent is in another site is its site's *entry*, and a site needs only one.
+//! Sends one copy of a track to each site. A member with a parent in another site is its site's *entry*; one is enough.
 //!
-//! - A seeker asks the members of its own site while any of them can feed it. It goes outside only after a timeout, so a full
-//!   site or a wrong name leaves nobody unfed.
-//! - A parent that feeds the asker's site already refers the asker to that child. Seekers that come together thus get one entry.
-//! - Of several entries the shallowest stays, and the others move below it.
-//! - A full parent without a child in its own site takes one in place of a far child, or far children could take every place.
+//! - A seeker asks the members of its own site while any of them can feed it. After a timeout it also asks other sites, so
+//!   it is still fed if its site is full or wrongly named.
+//! - A parent that already has a child in the seeker's site refers the seeker to that child. So simultaneous seekers share
+//!   one entry.
+//! - If a site has several entries, the shallowest stays, and the others move below it.
+//! - A full parent without a child in its own site replaces a far child with a near seeker. Otherwise far children could
+//!   take every slot.
 //!
 //! None of this applies in a mesh of one site, or to a node that is alone in its site.
 
@@ -21,27 +23,27 @@ use crate::{
     candidates::{self, Chain},
 };
 
-/// Time for which an orphan searches only in its own site. Its claim lasts 1.5 s.
+/// How long an orphan searches only in its own site. Its claim (unacknowledged objects) is kept for only 1.5 s.
 const IN_SITE_REPAIR_TIMEOUT: Duration = Duration::from_millis(600);
-/// Time for which any other seeker searches only in its own site.
+/// How long a seeker that is not an orphan searches only in its own site.
 const IN_SITE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between requests to a near peer that is not attached yet.
 pub(super) const RETRY: Duration = Duration::from_millis(25);
-/// Time for which a referral is remembered. An asker that comes back within it has found no place in its site.
+/// How long a referral is remembered. If the referred peer asks again within this time, it has found no place in its site.
 const REFERRAL_LIFETIME: Duration = Duration::from_secs(10);
 /// Most referrals that are remembered.
 const REFERRALS_MAX: usize = 256;
-/// First and longest pause between the tries of a *surplus entry* (one whose site has a better entry) to move into its site.
+/// Backoff of a *surplus entry* (its site has a better entry) between tries to move below a near peer: (first, longest).
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
-/// Time that a surplus entry waits for the origin to reorder a chain. One reordering replaces a move of each entry.
+/// How long a surplus entry in a chain waits for the origin to reorder the chain. That saves each entry its own move.
 const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(4);
 
 /// A node's state about sites, for one publication.
 #[derive(Debug, Default)]
 pub(super) struct Sites {
-    /// For each referred peer: the child in its site that it was referred to, and the time.
+    /// For each referred peer: (the child of this node that it was referred to, the time of the referral).
     referrals: BTreeMap<PeerId, (PeerId, Instant)>,
-    /// While this node is a surplus entry: the time of its next try to move, and the number of tries.
+    /// Set while this node's site has a better entry: (time of the next try to move below a near peer, number of tries).
     merge: Option<(Instant, u32)>,
 }
 
@@ -86,7 +88,7 @@ impl Tree {
         let enters =
             |entry: &TrackEntry| entry.role != Role::Member || entry.parent.is_some_and(|of| peers.is_far(peer, &of));
         let entries = self.attached_near(peers, peer).filter(|(row, entry)| enters(entry) && self.can_feed(row, entry));
-        // The shallowest entry cannot be a descendant of another entry.
+        // Keep the shallowest entry, because it cannot be a descendant of another entry.
         let mut ranked: Vec<_> = entries.map(|(row, entry)| (entry.depth, row.peer)).collect();
         ranked.sort_unstable();
         ranked.into_iter().map(|(_, peer)| peer).collect()
@@ -130,7 +132,7 @@ impl Tree {
     }
 
     /// Near peers to ask although their rows show no free slot. Peers without a near child come first, since they will
-    /// make room. The other peers will suggest their children.
+    /// drop a far child to make room. The other peers will suggest their children.
     pub(super) fn near_without_room(&self, now: Instant, cx: &Context<'_>) -> Vec<PeerId> {
         let Some(attempt) = self.upstream.attempt.as_ref() else { return Vec::new() };
         let parents: Vec<PeerId> = self.attached_near(cx.peers, &self.me).filter_map(|(_, of)| of.parent).collect();
@@ -143,7 +145,7 @@ impl Tree {
     pub(super) fn merge_entries(&mut self, now: Instant, cx: &mut Context<'_>) {
         let is_entry = self.is_entry(cx.peers) && self.is_attached() && !self.is_calling();
         let best = is_entry.then(|| self.entries_near(cx.peers, &self.me).first().copied()).flatten();
-        // This node's own row may not be in the table yet, or be older than the other's.
+        // Use this node's live state: its row may not be in the table yet, or may be older than the other entry's row.
         let depth = |peer: &PeerId| cx.peers.live(peer)?.tracks.get(&self.track)?.depth;
         let feeds = self.entry().is_some_and(|own| own.free.saturating_add(own.children) > 0);
         let outranks = |best: &PeerId| *best != self.me && (!feeds || (depth(best), *best) < (self.depth(), self.me));
@@ -162,13 +164,13 @@ impl Tree {
         self.scan_at = Some(self.scan_at.map_or(again, |at| at.min(again)));
     }
 
-    /// Whether this node is a surplus entry. Its optional search then accepts any place in its own site.
+    /// Whether this node is an entry of a site that has a better one. Its optional search then accepts any place in the site.
     pub(super) const fn is_merging(&self) -> bool {
         self.sites.merge.is_some()
     }
 
-    /// The site in which an optional move must end, if any. A move never adds a hop between sites, or shifts one to another
-    /// link.
+    /// The site that the new parent of an optional move must be in, if any.
+    /// Such a move never adds a hop between sites, and never shifts such a hop to another link.
     pub(super) fn site_of_moves<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
         let beside = self.parent().filter(|_| !self.is_merging()).unwrap_or(self.me);
         cx.peers.site(&beside).filter(|_| self.has_site(cx))
@@ -176,7 +178,7 @@ impl Tree {
 
     // --- The parent --------------------------------------------------------------------------
 
-    /// The child to which a far `asker` is referred, because that child is the entry of its site.
+    /// If `asker` is in another site and a child of this node is that site's entry: the child, to which `asker` is referred.
     pub(super) fn refer(&mut self, now: Instant, cx: &Context<'_>, asker: PeerId, join: &Join) -> Option<PeerId> {
         if !cx.peers.is_far(&self.me, &asker) || self.calls.awaits(&asker) {
             return None;
@@ -204,7 +206,7 @@ impl Tree {
         self.stays(child) && self.may_feed(now, cx, child) != Some(false)
     }
 
-    /// Whether `child` must give its place to `newcomer`, and move below it.
+    /// Whether the far `child` must give its slot to the near `newcomer`, and become the newcomer's child.
     pub(super) fn yields_to_near(&self, now: Instant, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
         let is_near_relay = |child: &PeerId| cx.peers.is_near(&self.me, child) && self.is_relay(now, cx, child);
         cx.peers.is_far(&self.me, child)
@@ -212,14 +214,15 @@ impl Tree {
             && !self.children.keys().any(is_near_relay)
     }
 
-    /// Called when the path to the far `child` is too slow for the track. The bottleneck may be this site's own link,
-    /// which all far children share. Then another site can feed the child. So the child is sent to the site that precedes
-    /// its own in the order of names. The sites then form a chain, in which each link carries one copy each way. Returns
-    /// whether the child was shed.
+    /// Called when the path to the far `child` is too slow for the track. Returns whether the child was shed.
+    ///
+    /// The bottleneck may be this site's own link, which all far children share. In that case another site should feed the
+    /// child. So the child is sent to the site whose name precedes that of its own site. The sites then form a chain, in which
+    /// each link carries one copy each way.
     #[doc(hidden)]
     pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };
-        // A surplus entry is about to move anyway.
+        // Skip a child whose site has another entry: one of the two is about to move anyway.
         let is_sole = self.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
         let Some(site) = peers.site(&child).filter(|_| is_sole) else { return false };
         let is_beside = |entry: &PeerId| {
@@ -238,8 +241,8 @@ impl Tree {
     }
 }
 
-/// Distributes `peers` among `places` branches. Each site other than that of `me` goes into one branch as a whole, after the
-/// members of the own site. Without sites the distribution is round-robin.
+/// Distributes `peers` among `places` branches. All peers of another site go into the same branch, after the peers of the
+/// site of `me`. Without sites the distribution is round-robin.
 pub(super) fn split_into_branches(
     table: &PeerTable,
     me: &PeerId,
@@ -253,7 +256,8 @@ pub(super) fn split_into_branches(
     let mut sites: Vec<Vec<PeerId>> = sites.into_values().collect();
     // A node without slots can only be the last of a chain, so its site comes last.
     let has_leaf = |site: &[PeerId]| site.iter().any(|peer| table.live(peer).is_some_and(|row| row.capacity == 0));
-    // Each site but the last sends the track on through its own link, which may already carry the site's own publications.
+    // Every site but the last forwards the track over its own link.
+    // Sites that publish tracks already load that link, so they come later.
     let publications = |site: &[PeerId]| {
         let entries = site.iter().filter_map(|peer| table.live(peer)).flat_map(|row| row.tracks.values());
         entries.filter(|entry| entry.role == Role::Origin).count()

@@ -22,16 +22,17 @@ pub(super) struct Upstream {
     pub(super) parent: Option<Parent>,
     /// The search for a (better) parent.
     pub(super) attempt: Option<Attempt>,
-    /// The parent that was lost, until there is another.
+    /// The lost parent; `None` once there is a new parent.
     pub(super) lost: Option<PeerId>,
-    /// The session with a parent that was abandoned because it was silent. The session is closed gracefully once another
-    /// parent feeds this node. If the old parent was only slow, it then releases this node's claim.
+    /// The (peer, ticket) of the session with a parent that was abandoned because it was silent. The session is closed
+    /// gracefully once another parent feeds this node. If the old parent was only slow, it then releases this node's
+    /// claim.
     pub(super) given_up: Option<(PeerId, u64)>,
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
     /// Peers not to be asked for now.
     pub(super) exclusions: BTreeMap<PeerId, Exclusion>,
-    /// Join requests that have timed out, but whose responses may still arrive.
+    /// The (peer, request id) of each join request that has timed out, but whose response may still arrive.
     pub(super) timed_out: VecDeque<(PeerId, u64)>,
     /// The number of searches that found no candidate; sets the backoff.
     pub(super) failures: u32,
@@ -99,14 +100,14 @@ impl fmt::Display for NotAsked {
 pub(super) struct Exclusion {
     why: NotAsked,
     until: Instant,
-    /// The version of the peer's row at the refusal. A newer row ends the exclusion.
+    /// The (incarnation, version) of the peer's row when it refused. A newer row ends the exclusion.
     row: Option<(u64, u64)>,
 }
 
 /// Maximum number of excluded peers. Each takes about 100 bytes.
 pub(crate) const EXCLUSIONS_MAX: usize = 512;
-/// Time for which a parent whose link or stream broke is excluded, unless it reconnects. It is short, since a mesh may have
-/// no other candidate.
+/// How long a parent is excluded after its link or stream broke, unless it reconnects.
+/// The time is short, since the mesh may have no other candidate.
 const BROKEN_EXCLUSION: Duration = Duration::from_millis(200);
 /// Timeout for opening a stream from a candidate that has already shed this node. On a full uplink such a stream may get
 /// no bandwidth for seconds.
@@ -134,7 +135,7 @@ impl Upstream {
     }
 
     fn insert_exclusion(&mut self, now: Instant, peer: PeerId, exclusion: Exclusion) {
-        // A lie is not overwritten by a milder reason.
+        // Do not replace an exclusion for forged data with a shorter one.
         if self
             .exclusions
             .get(&peer)
@@ -154,7 +155,7 @@ impl Upstream {
         self.exclusion_of(now, peers, peer).is_some()
     }
 
-    /// Whether a peer has lied, or withheld objects, lately.
+    /// Whether `peer` has recently forged or withheld objects.
     pub(super) fn distrusts(&self, now: Instant, peer: &PeerId) -> bool {
         self.exclusions.get(peer).is_some_and(|exclusion| now < exclusion.until && exclusion.why.is_misbehaviour())
     }
@@ -167,7 +168,7 @@ impl Upstream {
         stands.then(|| (exclusion.why, exclusion.until.saturating_duration_since(now)))
     }
 
-    /// Ends the exclusion of `peer`, if it is one that lasts only until the peer's row changes.
+    /// Ends the exclusion of `peer`, but only if a change of the peer's row would also end it.
     pub(super) fn forget_refusal(&mut self, peer: &PeerId) {
         if self.exclusions.get(peer).is_some_and(|exclusion| exclusion.row.is_some()) {
             self.exclusions.remove(peer);
@@ -187,7 +188,7 @@ impl Tree {
         self.push(Output::Close { parent, ticket, owed: false });
     }
 
-    /// Closes the session with the parent, or with the given-up parent: there are never both.
+    /// Closes the session with the current parent, or with the parent that was abandoned as silent. At most one exists.
     pub(super) fn release_parent(&mut self) {
         let session = self.upstream.parent.take().map(|parent| (parent.peer, parent.ticket));
         if let Some((parent, ticket)) = session.or_else(|| self.upstream.given_up.take()) {
@@ -195,7 +196,8 @@ impl Tree {
         }
     }
 
-    /// Closes the session with a former parent, which keeps this subtree's unconsumed objects for a while.
+    /// Closes the session with a former parent.
+    /// That parent keeps the objects that this subtree has not consumed, for a while.
     pub(super) fn close_parent(&mut self, cx: &Context<'_>, parent: &Parent, reason: DetachReason) {
         self.push(Output::Close { parent: parent.peer, ticket: parent.ticket, owed: true });
         if cx.links.linked(&parent.peer) {
@@ -203,7 +205,7 @@ impl Tree {
         }
     }
 
-    /// Closes the session with the given-up parent. If `peer` is set, does so only if that parent is `peer`.
+    /// Closes the session with the parent that was abandoned as silent. If `peer` is set, that parent must be `peer`.
     pub(super) fn close_given_up(&mut self, peer: Option<PeerId>) {
         let matches = |(given_up, _): &mut (PeerId, u64)| peer.is_none_or(|peer| peer == *given_up);
         if let Some((parent, ticket)) = self.upstream.given_up.take_if(matches) {
@@ -234,9 +236,9 @@ impl Tree {
                 NotAsked::Lost(detach),
             ),
         }
-        // Ask the grandparent, even if it was full a moment ago. Where uplinks carry one child, the lost parent's place
-        // may be the only free one. In a crowd it may be the only one that this node knows of. And all orphans of a
-        // site's entry must ask the same far parent.
+        // Ask the grandparent first, even if it was full a moment ago, in three cases. If uplinks carry one child, the
+        // lost parent's place may be the only free one. In a large mesh it may be the only place that this node knows.
+        // With sites, all orphans of a site's entry must ask the same far parent.
         let asks_above = self.is_tight() || self.is_in_crowd(cx) || self.has_site(cx);
         let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| asks_above);
         let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
@@ -276,7 +278,8 @@ impl Tree {
         if self.is_testing_parent() {
             self.cancel_attempt(cx);
         }
-        // Full links often pause, and cannot carry a second parent: on a tight track, wait until the parent is lost.
+        // If the track takes most of an uplink, wait until the parent is lost: full links often pause, and cannot carry
+        // the stream of a second parent.
         if self.leaving.is_none() && !self.is_tight() {
             self.seek_among(now, cx, MoveReason::ParentSilent, named);
         }
@@ -373,7 +376,7 @@ impl Tree {
                 if attached {
                     self.upstream.last_depth = u8::try_from(path.len()).ok();
                 }
-                // An ancestor that moves up is no sign that the tree is being fitted to its uplinks.
+                // If an ancestor has only moved up, no children are being shed to fit uplinks, so moves need no delay.
                 let moved = parent.path != path && path.len() >= parent.path.len();
                 (parent.path, parent.siblings) = (path, siblings);
                 if moved {

@@ -27,8 +27,8 @@ impl Tree {
         };
         let depth = match self.part {
             Part::Origin { .. } => Some(0),
-            // A quick repair causes no gossip: the inner nodes of a fragment keep their depths until the origin counts as
-            // silent. Meanwhile they refuse joins.
+            // Nodes in a cut-off subtree keep their depths until the origin counts as silent, so that a quick repair
+            // causes no gossip. Meanwhile they refuse joins.
             _ if self.upstream.parent.is_some() && self.is_fresh(now) => self.upstream.last_depth,
             _ => None,
         };
@@ -46,7 +46,7 @@ impl Tree {
         })
     }
 
-    /// This node's part in the track, for its row; `None` if it has none.
+    /// This node's entry for the track, to be published in its row; `None` if the node is not in the track.
     #[must_use]
     pub fn entry(&self) -> Option<TrackEntry> {
         self.shown.clone()
@@ -70,8 +70,8 @@ impl Tree {
         self.shown.as_ref()?.depth
     }
 
-    /// The ancestors, topmost first. It begins at the origin unless this node's fragment is
-    /// detached; empty at the origin and at the top of a fragment.
+    /// This node's ancestors, topmost first. The list begins at the origin unless the node's subtree is cut off from it.
+    /// It is empty at the origin, and at a node without a parent.
     #[must_use]
     pub fn root_path(&self) -> &[PeerId] {
         self.upstream.parent.as_ref().map_or(&[], |parent| &parent.path)
@@ -112,7 +112,7 @@ impl Tree {
         self.volunteer
     }
 
-    /// Whether this node is giving the track up.
+    /// Whether this node is leaving the track.
     #[must_use]
     pub const fn is_leaving(&self) -> bool {
         self.leaving.is_some()

@@ -1,8 +1,9 @@
-//! Volunteers: nodes that relay a track which they do not follow, as long as somebody needs them.
+//! Volunteers: nodes that relay a track which they do not follow, for as long as other nodes need them.
 //!
-//! The seeker: when all followers' slots are taken, it *summons* (recruits) one peer with spare slots, and after a
-//! while another. Of two random peers it asks the one with more slots (the power of two choices). Each seeker first
-//! waits for a random time, and a volunteer's row soon shows its free slots, so many seekers recruit few volunteers.
+//! The seeker: when all followers' slots are taken, it *summons* (recruits) one peer with spare slots, and after a while
+//! another. It draws two random peers and asks the one with more slots (the power of two choices). Each seeker first
+//! waits for a random time, and a volunteer's row soon shows its free slots. So even many seekers recruit only a few
+//! volunteers.
 //!
 //! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
 //! unused for [`Config::volunteer_patience`](crate::Config).
@@ -20,14 +21,14 @@ use crate::{
 /// Free slots that a volunteer must have. It needs more than one, because it takes up a slot at its own parent.
 pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
 
-/// The search for a volunteer. Forgotten when this node is fed.
+/// The state of the search for a volunteer. It is reset when this node gets a parent.
 #[derive(Debug, Default)]
 pub(super) struct Summons {
     /// Time at which the next peer is summoned.
     pub(super) at: Option<Instant>,
     /// The peer that is being summoned. It may have to be dialled first.
     pub(super) asked: Option<PeerId>,
-    /// Whether the link to that peer is awaited.
+    /// Whether this node waits for its link to the `asked` peer to come up.
     connecting: bool,
     /// The number of peers summoned so far; sets the backoff.
     count: u32,
@@ -36,7 +37,7 @@ pub(super) struct Summons {
 impl Tree {
     // --- The seeker --------------------------------------------------------------------------
 
-    /// Schedules a summons if the search failed because every slot is taken.
+    /// Schedules a request for a volunteer if the search failed because every slot is taken.
     pub(super) fn want_volunteer(&mut self, now: Instant, reason: StuckReason) {
         if reason != StuckReason::AllFull || self.volunteer {
             self.summons.at = None;
@@ -130,7 +131,7 @@ impl Tree {
 
     // --- The volunteer -----------------------------------------------------------------------
 
-    /// Answers a summons when this node is in the track already. This node's row shows whether it has room.
+    /// Responds to a `Summon` when this node is in the track already. The sender sees in this node's row whether it has room.
     pub(super) fn on_summon(&mut self, from: PeerId) {
         let coming = self.volunteer && self.leaving.is_none();
         let refused = if coming { None } else { Some(Unwilling::Inside) };

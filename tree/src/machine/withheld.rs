@@ -1,8 +1,9 @@
 //! Detects a parent that answers but withholds objects.
 //!
-//! Such a parent looks like the parent of an idle track. So after an unusually long pause the node opens a second
-//! parent on trial. If that one delivers a new object which the parent does not deliver within [`PARENT_GRACE`], the parent is
-//! dropped, reported and excluded. If nothing new comes, the track was idle, and the next trial waits twice as long.
+//! Such a parent looks like the parent of an idle track. So after an unusually long pause the node opens a stream from a
+//! second parent, on trial. Suppose the second parent delivers a new object, and the first does not within
+//! [`PARENT_GRACE`]. Then the first parent is dropped, reported and excluded. If no new object comes, the track was idle,
+//! and the next trial waits twice as long.
 //!
 //! Deeper nodes wait longer, so the faulty node's own children notice first, and no relay below them is accused. A trial
 //! takes a slot, which changes a row for the whole mesh. So trials become rare after [`FREQUENT_TRIALS_MAX`] in a row have found
@@ -13,13 +14,13 @@ use std::time::{Duration, Instant};
 use super::{Tree, upstream::NotAsked};
 use crate::{Context, DetachReason, Event, MoveReason, State};
 
-/// Time that the parent has to deliver an object which the peer on trial has delivered.
+/// Once the peer on trial has delivered an object, the parent has this long to deliver it too.
 const PARENT_GRACE: Duration = Duration::from_millis(300);
-/// Longest wait of a trial for a new object.
+/// How long a trial waits for a new object.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest pause that starts a trial.
+/// The shortest pause between objects after which a second parent is tried.
 const TRIAL_AFTER: Duration = Duration::from_secs(1);
-/// Time added to that pause for each level of depth.
+/// Time added to `TRIAL_AFTER` for each level of this node's depth.
 const TRIAL_AFTER_PER_LEVEL: Duration = Duration::from_millis(250);
 /// A pause is unusual if it is this many times as long as the recent ones.
 const UNUSUAL_FACTOR: u32 = 4;
@@ -27,7 +28,7 @@ const UNUSUAL_FACTOR: u32 = 4;
 const USUAL_MAX: Duration = Duration::from_secs(60);
 /// After this many trials without a new object, trials become rare.
 const FREQUENT_TRIALS_MAX: u32 = 4;
-/// Interval between rare trials, for each peer in the table.
+/// Once trials are rare, their interval is this duration times the number of peers in the table.
 const RARE_INTERVAL_PER_PEER: Duration = Duration::from_secs(4);
 /// Minimum interval between rare trials.
 const RARE_INTERVAL_MIN: Duration = Duration::from_secs(60);
@@ -62,7 +63,7 @@ impl Tree {
             let pause = now.saturating_duration_since(self.pauses.since);
             self.pauses.usual = pause.max(self.pauses.usual.mul_f64(0.9)).min(USUAL_MAX);
             if self.crowd.on_objects(now, pause) {
-                // Only a fast track has backups in a crowd.
+                // In a large mesh only a fast track has backups, so choose them now.
                 self.wake_upkeep(now);
             }
             self.restart_pause(now);
@@ -70,7 +71,7 @@ impl Tree {
         self.ring = Some((oldest, next));
     }
 
-    /// Restarts the pause after an object or a change of parent.
+    /// Restarts the timer that measures the pause between objects. Called after an object or a change of parent.
     pub(super) const fn restart_pause(&mut self, now: Instant) {
         (self.pauses.since, self.pauses.fruitless, self.pauses.at) = (now, 0, None);
     }
@@ -109,18 +110,19 @@ impl Tree {
         }
     }
 
-    /// Whether a peer is on trial beside an idle parent. The driver must then report the objects of each stream.
+    /// Whether a second parent is on trial because the first delivers nothing.
+    /// The driver must then report each stream's objects.
     #[must_use]
     pub fn on_trial(&self) -> bool {
         self.is_testing_parent() && self.opening().is_some_and(|opening| opening.trial.is_some())
     }
 
-    /// Whether the running search is for a trial beside an idle parent.
+    /// Whether the running search looks for a second parent, to test a parent that delivers nothing.
     pub(super) fn is_testing_parent(&self) -> bool {
         self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Withheld)
     }
 
-    /// Starts the trial: the candidate feeds this node beside the parent.
+    /// Starts the trial: the candidate and the parent both feed this node.
     pub(super) fn begin_trial(&mut self, now: Instant) {
         let known = self.ring.map_or(0, |(_, next)| next);
         if let Some(opening) = self.opening_mut() {

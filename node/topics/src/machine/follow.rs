@@ -1,7 +1,8 @@
 //! Decides where a subscription gets the messages of each writer: from the writer, from a node with copies, or not at all.
 //!
-//! A subscription has a [`Place`] in each epoch of each writer. The epochs of a writer are read one after the other, and a place
-//! has one provider at a time, so that each message is delivered once and in order.
+//! A subscription has a position, a [`Place`], in each epoch of each writer. The epochs of a writer are read one after
+//! the other. Each position has one *provider* at a time: the writer, or a node with copies. So each message is delivered
+//! once and in order.
 
 use banyan_gossip::PeerId;
 
@@ -20,7 +21,7 @@ use crate::{
 const VALUES_WAIT_MAX: Micros = SECOND;
 /// Time for other nodes to notice that an epoch has ended, and to offer their copies.
 const OFFER_GRACE: Micros = 3 * SECOND;
-/// Wait before copies that would leave a gap are accepted; until then the writer may return with all messages.
+/// How long to wait before accepting copies that would leave a gap. Meanwhile the writer may return with all messages.
 const GAP_WAIT_MAX: Micros = 30 * SECOND;
 /// A measured clock offset is used for this long.
 const OFFSET_LIFE: Micros = SECOND;
@@ -31,9 +32,9 @@ const EPOCHS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Place {
     pub(super) state: State,
-    /// The range received so far. `None` until a provider has converted the subscription's start time to a message number.
+    /// The range of messages received so far. `None` until the sending node has converted the start time to a message number.
     pub(super) span: Option<Span>,
-    /// When the writer became unavailable, and when this node learned that the epoch has ended.
+    /// When the writer became unavailable. `over` is when this node learned that the epoch has ended.
     lost: Option<Micros>,
     over: Option<Micros>,
     /// Whether the listener has been notified that the messages after this position may be lost.
@@ -46,15 +47,15 @@ pub(super) enum State {
     Idle,
     /// The writer was asked for its log.
     Asked,
-    /// The writer sends its log. The position is the greater of the span's end and the stream's cursor.
+    /// The writer is sending its log. The position is `span.next` or the stream's cursor, whichever is greater.
     Attached { caught_up: bool },
-    /// `holder` is sending its copies. After a copy that the access rules forbid, the remaining ones are ignored.
+    /// `holder` is sending its copies. `untrusted` is set once the access rules forbid a copy; later copies are then ignored.
     Recalling { holder: PeerId, untrusted: bool },
     /// No more messages of this epoch will be delivered.
     Closed,
 }
 
-/// The node has every matching message in `start..next`, or a record of its loss.
+/// A range of message numbers, `start..next`. This node has every matching message in it, or a record of its loss.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span {
     pub(super) start: u64,
@@ -89,7 +90,8 @@ pub(super) const fn epochs(writer: PeerId) -> std::ops::RangeInclusive<Source> {
 }
 
 impl Interest {
-    /// Stops using `peer` as a provider of this subscription, and saves the positions reached at `cursor`.
+    /// Stops reading from `peer` for this subscription, and saves the positions reached.
+    /// `cursor` is that of the peer's stream.
     pub(super) fn detach(&mut self, peer: PeerId, cursor: u64) {
         self.offers.retain(|(_, holder), _| *holder != peer);
         for (source, place) in &mut self.places {
@@ -105,7 +107,7 @@ impl Interest {
         }
     }
 
-    /// Whether a later epoch of the same writer has been started, so that messages of `source` would arrive out of order.
+    /// Whether the subscription has begun a later epoch of the same writer. Messages of `source` would then be out of order.
     fn has_passed(&self, source: Source) -> bool {
         let mut later = self.places.range(epochs(source.writer)).filter(|(other, _)| **other > source);
         later.any(|(_, place)| place.span.is_some() || place.state != State::Idle)
@@ -128,7 +130,7 @@ struct Review {
 }
 
 impl Topics {
-    /// Takes the next steps for a subscription.
+    /// Advances subscription `id`: registers it at peers, requests missing messages, and updates its phase.
     pub(super) fn advance_subscription(&mut self, id: u64) {
         if self.interests.get(&id).is_none_or(|interest| interest.phase == Phase::Retired) {
             return;
@@ -219,7 +221,7 @@ impl Topics {
         }
     }
 
-    /// Creates a position in each offered epoch of a lost writer from which the subscription has missed messages.
+    /// Creates a position for each epoch that holders offer copies of, if the subscription has missed messages of that epoch.
     fn place_offers(&mut self, interest: &mut Interest) {
         let is_news = |source: &Source, offer: &Offer| {
             // While a writer is live, do not believe other nodes that claim a later epoch for it.
@@ -324,7 +326,7 @@ impl Topics {
         let (offset, measured) = client.offset;
         let start = match place.span {
             Some(span) => Start::Number(span.next),
-            // The subscription is older than this epoch, and copies of the previous epoch may still be offered.
+            // The subscription is older than this epoch. Wait, because copies of the previous epoch may still be offered.
             None if interest.since + offset < 0 && review.offering => {
                 review.timed = true;
                 return;

@@ -24,16 +24,17 @@ pub struct Now {
 pub struct StreamId {
     /// The other end.
     pub peer: PeerId,
-    /// Whether the peer has opened it.
+    /// Whether the peer opened the stream, so that this node is the server.
     pub serving: bool,
-    /// Woken when there are bytes to send.
+    /// The handle that is woken when the stream has bytes to send.
     pub handle: Handle,
 }
 
 /// An action for the driver (the code that does the IO).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Hold the link to the peer and open a stream. Report a failure with [`Topics::handle_closed`](super::Topics::handle_closed).
+    /// Keep the link to the peer up, and open a stream.
+    /// Report a failure with [`Topics::handle_closed`](super::Topics::handle_closed).
     Open(StreamId),
     /// The stream has been closed, by either end.
     Close(StreamId),
@@ -46,11 +47,11 @@ pub enum Output {
 /// A node's liveness according to the peer table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// It is alive, or only suspected.
+    /// The node is alive, or only suspected.
     Live,
-    /// It was declared dead, and may come back with its log.
+    /// The node was declared dead, but may come back with its log.
     Dead,
-    /// It has left gracefully.
+    /// The node has left gracefully.
     Left,
 }
 
@@ -84,7 +85,7 @@ pub struct Stats {
     pub sent_bytes: u64,
     /// Gaps reported to listeners.
     pub gaps: u64,
-    /// Messages in the gaps with a known count.
+    /// The number of lost messages, summed over the gaps whose size is known.
     pub missed: u64,
     /// Streams closed because the peer violated the protocol or exceeded a limit.
     pub broken_streams: u64,

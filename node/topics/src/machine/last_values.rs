@@ -21,7 +21,8 @@ use crate::{
     values::Merged,
 };
 
-/// Delay before changed values go to nodes that do not get them from the log. Changes of one topic within it are merged.
+/// Delay before changed last values are sent to nodes that do not get them from the log.
+/// Changes of one topic during the delay are sent as one.
 const PUSH_DELAY: Micros = 250 * MILLISECOND;
 /// A listener that got an outdated message gets the current value after this delay. More outdated messages often follow,
 /// and one correction then covers them all.
@@ -40,7 +41,8 @@ impl Topics {
         self.review_orphans();
     }
 
-    /// The number of changes of last values so far. A value is on disk once a save with at least this mark is done.
+    /// The number of changes of last values so far.
+    /// All these changes are on disk once a save completes that began at this count or later.
     #[must_use]
     pub const fn value_mark(&self) -> u64 {
         self.values.changes
@@ -52,7 +54,7 @@ impl Topics {
         self.values.needs_rewrite || !self.values.unsaved.is_empty()
     }
 
-    /// Returns the values to save, and whether they are the full set and must replace the file. `all` forces the full set.
+    /// Returns (values to save, whether they are the full set). The full set must replace the file; `all` forces it.
     pub fn take_unsaved(&mut self, all: bool) -> (Vec<Arc<Message>>, bool) {
         let all = std::mem::take(&mut self.values.needs_rewrite) || all;
         let unsaved = std::mem::take(&mut self.values.unsaved);
@@ -66,7 +68,7 @@ impl Topics {
 
     pub(super) fn store_own(&mut self, message: &Arc<Message>) -> Result<(), TopicError> {
         if !self.values.has_room(message, true, &self.config) {
-            // Remembering a removal matters less than storing a value.
+            // Make room by dropping the records of removals, which matter less than a new value.
             self.values.sweep_void(self.now);
         }
         if !self.values.has_room(message, true, &self.config) {
@@ -94,7 +96,8 @@ impl Topics {
         }
     }
 
-    /// Merges a last value; returns `false` if there was no room. `vouched` is the writer's epoch if the writer sent it, else 0.
+    /// Merges a last value; returns `false` if there was no room.
+    /// `vouched` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
         let (topic, writer) = (message.topic(), message.id.writer);
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
@@ -105,7 +108,7 @@ impl Topics {
             return !matches!(merged, Merged::Dropped);
         };
         let (durable, is_won) = (entry.durable, matches!(merged, Merged::Won(_)));
-        // Only `review_orphans` marks a known value as orphaned (without a live writer), because it also forwards the value.
+        // A known value becomes an orphan (no live writer) only in `review_orphans`, which also forwards the value.
         (entry.vouched, entry.orphan) = (vouched, orphan && (is_won || was_orphan));
         if entry.orphan != was_orphan || (is_won && orphan) {
             self.due.orphans = true;
@@ -185,8 +188,8 @@ impl Topics {
         self.inbox.queues.entry(listener).and_modify(|queue| queue.owed = owed);
     }
 
-    /// Queues the last values for subscription `id`. Unless [`Item::Synced`](crate::Item) must follow them, this is deferred
-    /// until the listener reads, so that a client cannot trigger more scans than it consumes.
+    /// Queues the last values for subscription `id`. If no [`Item::Synced`](crate::Item) must follow, the scan for the
+    /// values waits until the listener reads. So a client cannot trigger more scans than it consumes.
     pub(super) fn list_values(&mut self, id: u64) {
         let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
         if interest.asked.synced {
@@ -228,7 +231,8 @@ impl Topics {
         self.woken.insert(listener);
     }
 
-    /// Marks the values whose writers no longer serve them as orphans, and advertises all that is held for lost writers.
+    /// Marks the last values that their writers no longer serve as orphans.
+    /// Advertises the topics that this node serves for lost writers.
     pub(super) fn review_orphans(&mut self) {
         let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
         for entry in self.values.below("", None).filter(|entry| entry.message.id.writer != self.me.writer) {

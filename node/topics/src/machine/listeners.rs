@@ -55,7 +55,7 @@ pub(super) struct Interest {
     pub(super) since: Micros,
     pub(super) phase: Phase,
     pub(super) places: BTreeMap<Source, Place>,
-    /// Copies that other nodes offer, by holder.
+    /// Copies that other nodes offer, keyed by (writer and epoch, holder).
     pub(super) offers: BTreeMap<(Source, PeerId), Offer>,
     /// Writers that have been reported to the listener as refused.
     pub(super) refused: Vec<PeerId>,
@@ -226,7 +226,7 @@ impl Topics {
         }
     }
 
-    /// The next item of a listener. Its handle is woken when there may be more.
+    /// The next item for `listener`. The listener's handle is woken when there may be more items.
     pub fn poll_item(&mut self, now: Now, listener: Handle) -> Option<Item> {
         self.advance(now);
         let mut has_listed = false;

@@ -51,14 +51,15 @@ use crate::{
 
 /// Interval of the timer while work is pending.
 const TICK: Micros = 100 * MILLISECOND;
-/// Time for a newly advertised first level to reach the readers, and for them to subscribe. A leaving writer waits this long.
+/// Time for readers to see a new first topic level in this node's row and subscribe. A leaving writer waits this long.
 const ADVERT_PROPAGATION: Micros = SECOND;
 
 /// Topics and questions of one node.
 ///
-/// To drive it: call a method that takes `&mut self`, then take outputs from [`Topics::poll_output`] until there are none, and
-/// call [`Topics::handle_timeout`] at [`Topics::poll_timeout`]. Streams are pulled: after [`Output::Wake`] with a stream's handle,
-/// call [`Topics::poll_bytes`] whenever the stream has room, until it yields nothing. So a slow peer costs a cursor, not a queue.
+/// To drive it: call a method that takes `&mut self`, then take outputs from [`Topics::poll_output`] until there are
+/// none. Call [`Topics::handle_timeout`] at [`Topics::poll_timeout`]. The driver pulls the bytes of a stream: after
+/// [`Output::Wake`] with the stream's handle, call [`Topics::poll_bytes`] whenever the stream has room, until it yields
+/// nothing. So a slow peer needs only a cursor into the log, not a queue.
 #[derive(Debug)]
 pub struct Topics {
     config: Config,
@@ -76,7 +77,7 @@ pub struct Topics {
     log: Log,
     /// The number of the next message written on this node.
     head: u64,
-    /// By message number: the handle that waits for receipts, and the nodes that have acknowledged the message.
+    /// By message number: (the handle that waits for acknowledgements, the nodes that have acknowledged the message).
     receipts: BTreeMap<u64, (Handle, Vec<PeerId>)>,
     values: Values,
     copies: Copies,
@@ -85,7 +86,7 @@ pub struct Topics {
     advert_grew: Micros,
     leaving: bool,
 
-    /// Includes this node, as do `clients` and `served`.
+    /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
     clients: BTreeMap<PeerId, Client>,
     served: BTreeMap<PeerId, Served>,
@@ -93,10 +94,11 @@ pub struct Topics {
     inbox: Inbox,
     interests: BTreeMap<u64, Interest>,
     trie: Trie,
-    /// First levels that the listeners' filters may match, and the number of those filters.
+    /// The first topic levels that the listeners' filters may match. `filters` is the number of those filters.
     wanted: Levels,
     filters: usize,
-    /// Ended subscriptions, oldest first. Kept because they record which copies and values this node has.
+    /// Ended subscriptions as (end time, id), oldest first.
+    /// They are kept because they record which copies and values this node has.
     retired: VecDeque<(Micros, u64)>,
     retired_trie: Trie,
     retired_filters: usize,
@@ -107,7 +109,7 @@ pub struct Topics {
 /// Work that is pending.
 #[derive(Debug, Default)]
 struct Due {
-    /// Subscriptions to process now, and subscriptions to process at the next tick.
+    /// Subscriptions to process now. Those in `timed` are processed at the next tick.
     interests: BTreeSet<u64>,
     timed: BTreeSet<u64>,
     /// Listeners with pending last values.
@@ -134,7 +136,8 @@ impl Topics {
             started: now.at,
             now: 0,
             unix_us: now.unix_us,
-            // Seed from the epoch: programs hold question ids and may outlive the node. JSON numbers are exact up to 2^53.
+            // Start from the epoch, so that ids differ after a restart: programs may still hold old question ids.
+            // Stay below 2^53, up to which JSON numbers are exact.
             next_handle: epoch.wrapping_mul(1024) % (1 << 52),
             outputs: VecDeque::new(),
             woken: BTreeSet::new(),
@@ -172,7 +175,8 @@ impl Topics {
         self.rules = rules;
     }
 
-    /// Writes a message. It never waits for a reader. If the draft asks for receipts, [`Topics::receipts`] collects them.
+    /// Writes a message, without waiting for any reader.
+    /// If the draft asks for acknowledgements, [`Topics::receipts`] lists them.
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.
@@ -207,13 +211,14 @@ impl Topics {
         Ok(id)
     }
 
-    /// For this node's message `number`: the handle that receipts wake, and the other nodes that have acknowledged it.
+    /// For this node's message `number`: (the handle that each acknowledgement wakes, the other nodes that have
+    /// acknowledged).
     #[must_use]
     pub fn receipts(&self, number: u64) -> Option<(Handle, &[PeerId])> {
         self.receipts.get(&number).map(|(handle, nodes)| (*handle, &nodes[..]))
     }
 
-    /// Stops collecting the receipts of a message.
+    /// Stops collecting acknowledgements of this node's message `number`.
     pub fn forget_receipts(&mut self, number: u64) {
         self.receipts.remove(&number);
     }
@@ -390,7 +395,7 @@ impl Topics {
         self.due.interests.extend(self.interests.keys());
     }
 
-    /// Does the pending work and pumps the loopback stream, until no work is left.
+    /// Does the pending work and delivers the frames of the loopback stream, until no work is left.
     fn settle(&mut self) {
         let me = self.me.writer;
         loop {
@@ -404,7 +409,7 @@ impl Topics {
                 self.advance_subscription(id);
             }
             self.send_go();
-            // Neither side can break the protocol here.
+            // Both ends are this node, so there are no protocol errors to handle.
             while let Some(frame) = self.next_frame(me, false) {
                 let _ = self.on_request(me, frame);
             }

@@ -22,7 +22,7 @@ use crate::{
     wire::{Frame, Malformed, Start},
 };
 
-/// Per stream: the maximum number of remembered offers, and of queued recalls (requests for copies).
+/// Limit per stream on remembered offers of copies. The same limit applies to queued recalls (requests for copies).
 const RECALLS_MAX: usize = 65_536;
 /// Maximum number of (writer, epoch) pairs for which copies are kept.
 const SOURCES_MAX: usize = 4096;
@@ -97,7 +97,7 @@ impl Copies {
 pub(super) struct Lending {
     /// Subscriptions whose offers may be out of date.
     due: BTreeSet<u64>,
-    /// The end of the last offer to each subscription.
+    /// By (subscription id, writer and epoch): the message number at which the last offer ended.
     offered: BTreeMap<(u64, Source), u64>,
     recalls: VecDeque<Recall>,
 }
@@ -149,7 +149,7 @@ impl Topics {
         }
     }
 
-    /// The latest range in which this node has every message that the filters match.
+    /// The latest range of message numbers of `source` in which this node has every message that `filters` match.
     fn coverage(&self, source: Source, filters: &[Filter]) -> Option<Span> {
         let copied = self.copies.all.get(&source).filter(|copied| !copied.incomplete)?;
         let (start, since) = copied.log.horizon();

@@ -23,7 +23,7 @@ const RESPONSE_TIMEOUT: Micros = 3 * SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// `None`: the peer table has no row.
+    /// The peer's liveness; `None` if the peer table has no row for it.
     pub(super) presence: Option<Presence>,
     pub(super) tags: Tags,
     /// The peer's last advert; kept after its row is gone.
@@ -32,7 +32,7 @@ pub(super) struct Peer {
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
     pub(super) over: u64,
-    /// An epoch that has ended gracefully, and the number of its messages.
+    /// Set if an epoch of the peer has ended gracefully: (that epoch, the number of its messages).
     pub(super) end: Option<(u64, u64)>,
     /// Whether this node has chosen to read from the peer.
     pub(super) selected: bool,
@@ -40,7 +40,7 @@ pub(super) struct Peer {
     /// The number of consecutive streams that ended early.
     failures: u32,
     retry_at: Micros,
-    /// The latest acknowledgements as (epoch, message number). They are resent on a new stream.
+    /// This node's latest acknowledgements to the peer, as (epoch, message number). They are resent on a new stream.
     pub(super) acks: VecDeque<(u64, u64)>,
 }
 
@@ -56,13 +56,14 @@ pub(super) struct Client {
     pub(super) needed: Micros,
     /// The peer's epoch, once it has answered.
     pub(super) epoch: Option<u64>,
-    /// The peer's clock minus the local clock, and when that was measured. The offset is too small by the transit time, so a
-    /// subscription starts early rather than late.
+    /// `(offset, measured_at)`, where `offset` is the peer's clock minus the local clock.
+    /// The offset is too small by the transit time, so a subscription starts early rather than late.
     pub(super) offset: (Micros, Micros),
     pub(super) pinged: bool,
-    /// How far the peer's log has been read.
+    /// The number of the next message to read from the peer's log.
     pub(super) cursor: u64,
-    /// Subscriptions registered at the peer, each with its request time until all its last values have arrived.
+    /// The subscriptions registered at the peer.
+    /// The value is the request's time, or `None` once all last values have arrived.
     pub(super) wants: BTreeMap<u64, Option<Micros>>,
     keep: Levels,
     /// Whether a [`Frame::Follow`] waits for its [`Frame::Go`].
@@ -121,7 +122,8 @@ impl Topics {
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         for row in rows.filter(|row| row.peer != me) {
-            // A gone node has no advert, but the access rules need its tags to check its copied messages and last values.
+            // A dead or departed node has no advert.
+            // Keep it anyway: the access rules need its tags to check its messages and values.
             let matters = row.advert.is_some() || row.presence != Presence::Live && !row.tags.is_empty();
             if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
@@ -159,7 +161,8 @@ impl Topics {
         }
     }
 
-    /// The live peers that write or store topics under `levels`, or that store last values under the same levels as this node.
+    /// The live peers that write or store topics under `levels`.
+    /// Also includes peers that store last values under the same first levels as this node.
     pub(super) fn writers_of(&self, levels: Levels) -> impl Iterator<Item = PeerId> {
         let (me, keeps) = (self.me.writer, self.advert.keeps);
         let is_writer =
@@ -169,13 +172,14 @@ impl Topics {
         writers.map(|(id, _)| *id)
     }
 
-    /// Chooses the peers to read from: writers up to the limit, connected ones first, and some holders of lost writers' copies.
+    /// Chooses the peers to read from: writers up to the limit, preferring connected ones, plus some holders of lost
+    /// writers' copies.
     fn select(&self) -> BTreeSet<PeerId> {
         let me = self.me.writer;
         let mut writers: Vec<PeerId> = self.writers_of(self.wanted).collect();
         writers.sort_by_key(|id| (!self.peers[id].advert.writes.overlaps(self.wanted), !self.clients.contains_key(id)));
         let mut selected: BTreeSet<PeerId> = writers.into_iter().take(self.config.peers).chain([me]).collect();
-        // Each node begins after its own id, which spreads the readers over the holders.
+        // Each node searches the holders from its own id onwards, which spreads the readers over the holders.
         let ring = self.peers.range(me..).chain(self.peers.range(..me));
         let levels = self.wanted.with(self.advert.keeps);
         let holders =
@@ -260,7 +264,7 @@ impl Topics {
         }
     }
 
-    /// Sends `Go` on each stream with staged `Follow` requests, so that their subscriptions catch up in one pass.
+    /// Sends `Go` on each stream with pending `Follow` requests. Their subscriptions then catch up in one pass over the log.
     pub(super) fn send_go(&mut self) {
         for client in self.clients.values_mut().filter(|client| client.needs_go) {
             client.needs_go = false;

@@ -32,7 +32,7 @@ pub enum Outcome {
     Answered(Bytes),
     /// No program on the node answers questions of this name.
     NoResponder,
-    /// The responder failed or exited, or the node refused the question; holds the reason.
+    /// The responder failed or exited, or the node refused the question. The string gives the reason.
     Failed(String),
     /// The node is dead, or the connection to it failed. The question may have arrived all the same.
     Unreachable,
@@ -106,7 +106,8 @@ struct Ask {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Pending {
-    /// Waiting for a stream. Retried once, because one connection is closed when two nodes dial each other.
+    /// The question waits for a stream.
+    /// Opening is retried once, because one connection is closed when two nodes dial each other.
     Unsent {
         retried: bool,
     },
@@ -116,7 +117,7 @@ enum Pending {
 #[derive(Debug)]
 pub(super) struct Responder {
     name: Topic,
-    /// The questions that the responder has not polled yet, and the number of all its unanswered questions.
+    /// The questions that the responder has not polled yet. `load` counts all its unanswered questions.
     waiting: BTreeSet<Handle>,
     load: usize,
 }
@@ -309,7 +310,8 @@ impl Topics {
         self.questions.responders.values().any(|responder| responder.name == *name)
     }
 
-    /// Ends a responder; its open questions fail. The advert keeps its name, so that short-lived responders cause no gossip.
+    /// Ends a responder; its pending questions fail.
+    /// The advert keeps the name, so that short-lived responders cause no gossip.
     pub fn remove_responder(&mut self, now: Now, responder: Handle) {
         let open = self.questions.open.iter().filter(|(_, open)| open.responder == responder).map(|(id, _)| *id);
         for id in open.collect::<Vec<_>>() {
@@ -345,7 +347,7 @@ impl Topics {
         self.woken.insert(responder);
     }
 
-    /// The next question for a responder. Its handle is woken when there is one.
+    /// The next question for `responder`. The responder's handle is woken when a question arrives.
     pub fn poll_question(&mut self, now: Now, responder: Handle) -> Option<Question> {
         self.advance(now);
         let id = self.questions.responders.get_mut(&responder)?.waiting.pop_first()?;

@@ -172,14 +172,16 @@ impl Topics {
         }
     }
 
-    /// Saves the positions of attached subscriptions when the writer rewinds its cursor from `was` for a new subscription.
+    /// Saves the positions of the subscriptions that follow the log.
+    /// Called when the writer moves the stream's cursor back from `was`, for a new subscription.
     fn on_rewind(&mut self, source: Source, was: u64) {
         for place in self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source)) {
             place.span = place.span.zip(place.position(was)).map(|(span, next)| Span { next, ..span });
         }
     }
 
-    /// Handles a provider's notice that it starts sending at `from`. Ignored unless the position is in state `asked`.
+    /// Handles the notice that a writer or holder starts sending at message `from`.
+    /// Ignored unless the position is in state `asked`.
     fn on_started(&mut self, id: u64, source: Source, asked: State, from: u64, unsure: bool) {
         let now = self.now;
         let Some(interest) = self.interests.get_mut(&id) else { return };
@@ -318,7 +320,7 @@ impl Topics {
 struct Route {
     listener: Handle,
     count: u64,
-    /// Whether any of the listener's receiving subscriptions is reliable, and whether any wants last values.
+    /// Whether any of the listener's receiving subscriptions is reliable. `values` is whether any of them wants last values.
     reliable: bool,
     values: bool,
 }

@@ -1,7 +1,8 @@
 //! The serving side of streams that peers opened: their subscriptions, and the sending of the log and the last values.
 //!
-//! A stream has one cursor into the log, so a message is sent once however many subscriptions match it. A subscription that
-//! starts before the cursor rewinds it; the other subscriptions skip the messages that they already have.
+//! A stream has one cursor into the log, so a message is sent once however many subscriptions match it. If a subscription
+//! starts before the cursor, the cursor moves back. The other subscriptions then skip the messages that they already
+//! have.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,27 +36,28 @@ pub(super) struct Served {
     pub(super) wants: BTreeMap<u64, Want>,
     trie: Trie,
     filters: usize,
-    /// Positions that wait for [`Frame::Go`].
+    /// The start positions of `Follow` requests, by subscription id. They take effect at the next [`Frame::Go`].
     staged: BTreeMap<u64, Start>,
-    /// The number of the next log message to examine, and the cursor as last reported to the peer.
+    /// The number of the next log message to examine. `reported_cursor` is its value as last reported to the peer.
     cursor: u64,
     reported_cursor: u64,
     pub(super) progress_due: bool,
     /// Messages before this number may have been evicted before they were sent.
     lost_before: u64,
-    /// (message number, subscription id), ascending: the subscription has caught up when the cursor reaches the number.
+    /// (Message number, subscription id), ascending. A subscription has caught up when the cursor reaches its message number.
     catching_up: VecDeque<(u64, u64)>,
     keep: Levels,
     scans: VecDeque<Scan>,
     /// The number of values scanned so far for the next frame.
     scanned: usize,
-    /// The numbers of the last-value changes that are due to be sent.
+    /// The sequence numbers of the last-value changes that must still be sent.
     changes: std::ops::Range<u64>,
-    /// (change number, subscription id), ascending: its last values are complete once the scans and earlier changes are sent.
+    /// (Change number, subscription id), ascending.
+    /// A subscription has all its last values once the scans and all changes before its change number are sent.
     listing: VecDeque<(u64, u64)>,
     pub(super) lending: Lending,
     withheld: bool,
-    /// `Some(true)` once the peer has confirmed the end of the log.
+    /// `Some(false)` once the end of the log has been sent, and `Some(true)` once the peer has confirmed it.
     ended: Option<bool>,
 }
 
@@ -64,8 +66,8 @@ pub(super) struct Want {
     pub(super) filters: Vec<Filter>,
     /// Whether all matching last values have been sent, or are being sent.
     has_values: bool,
-    /// Set if the subscription follows the log: two message numbers. The first is where the subscription began. The second is
-    /// where it continues if the stream moves back for another subscription.
+    /// `Some((start, from))` if the subscription follows the log. It began at message `start`. If the stream's cursor
+    /// moves back for another subscription, this one needs only the messages from `from` on.
     follows: Option<(u64, u64)>,
 }
 
@@ -79,7 +81,7 @@ struct Scan {
 #[derive(Debug)]
 enum Scope {
     Filter(u64, Filter),
-    /// The first levels that are in the first set but not in the second.
+    /// `(new, old)`: the topics whose first level is in `new` but not in `old`.
     Levels(Levels, Levels),
 }
 
@@ -92,7 +94,8 @@ impl Served {
         self.refused || self.ended == Some(true)
     }
 
-    /// Whether a subscription that follows the log matches `topic`, and `predicate` accepts its `Want::follows` pair.
+    /// Whether some subscription follows the log, matches `topic` and satisfies `predicate(start, from)`; see
+    /// `Want::follows`.
     fn follows(&self, topic: &Topic, predicate: impl Fn(u64, u64) -> bool) -> bool {
         let mut wants = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.wants.get(&id));
         wants.any(|want| want.follows.is_some_and(|(start, from)| predicate(start, from)))
@@ -216,7 +219,7 @@ impl Topics {
             return Ok(());
         }
         for filter in &served.wants[&id].filters {
-            // Skip the scan if a covering subscription has already got these values, unless a scan is still running.
+            // Skip the scan if a subscription with a broader filter already has these values, and no scan is still running.
             let is_listed = |other: &u64| served.wants.get(other).is_some_and(|want| want.has_values);
             if !served.scans.is_empty() || !served.trie.covering(filter.as_str()).iter().any(is_listed) {
                 served.scans.push_back(Scan { of: Scope::Filter(id, filter.clone()), after: None });
@@ -248,7 +251,8 @@ impl Topics {
         }
     }
 
-    /// Wakes the caught-up streams that subscribe to a new `message`. Other caught-up streams skip it at once.
+    /// Wakes the caught-up streams that subscribe to the new `message`.
+    /// The other caught-up streams advance their cursors past it.
     pub(super) fn wake_readers(&mut self, message: &Message) {
         for served in self.served.values_mut().filter(|served| served.cursor == message.id.number) {
             if served.follows(message.topic(), |_, _| true) {
@@ -319,7 +323,8 @@ impl Topics {
             let (topic, id) = (entry.message.topic(), entry.message.id);
             let is_in_log = id.source() == self.me && served.follows(topic, |start, _| start <= id.number);
             if is_in_log && id.number >= served.cursor {
-                // The log will send this value unless it is evicted first, which is known once the cursor has passed it.
+                // The log will deliver this value unless the message is evicted first.
+                // Wait until the cursor has passed the message.
                 served.changes.start = entry.change;
                 break;
             }
@@ -366,7 +371,7 @@ impl Topics {
                 return Some(frame);
             }
         }
-        // Changed values may have waited for the cursor.
+        // The cursor has advanced, so changed values that waited for it may be due now.
         if let Some(frame) = (served.cursor > before).then(|| self.next_value(served)).flatten() {
             return Some(frame);
         }
