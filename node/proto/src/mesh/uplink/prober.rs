@@ -41,6 +41,8 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 pub(super) enum Purpose {
     /// Measures the uplink's capacity; holds the expected bytes a second.
     Capacity(u64),
+    /// As `Capacity`, for an estimate that exists. The tree works meanwhile, so the train is [gentle](Train::gentle).
+    Recheck(u64),
     /// Tests whether the uplink has spare bandwidth while these children lag.
     Headroom(Laggards),
 }
@@ -57,17 +59,20 @@ pub(super) enum Outcome {
 }
 
 impl Purpose {
-    fn expected(&self) -> u64 {
+    fn train(&self, now: Instant, to: PeerId, rng: &mut fastrand::Rng) -> Train {
         match self {
-            Self::Capacity(expected) => *expected,
-            Self::Headroom(laggards) => laggards.out,
+            Self::Capacity(expected) => Train::new(now, to, *expected, rng),
+            Self::Recheck(expected) => Train::new(now, to, *expected, rng).gentle(),
+            Self::Headroom(laggards) => Train::new(now, to, laggards.out, rng),
         }
     }
 
     /// Whether a train was so fast that no other peer need be tried.
     fn is_met_by(&self, train: &Train) -> bool {
         let laggards = match self {
-            Self::Capacity(expected) => return train.rate() as f64 >= GOOD_RATE_FRACTION * *expected as f64,
+            Self::Capacity(expected) | Self::Recheck(expected) => {
+                return train.rate() as f64 >= GOOD_RATE_FRACTION * *expected as f64;
+            }
             Self::Headroom(laggards) => laggards,
         };
         let room = laggards.out as f64 * ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
@@ -133,7 +138,7 @@ impl Prober {
         peers.reverse();
         match peers.pop() {
             Some(peer) => {
-                let train = Train::new(now, peer, purpose.expected(), rng);
+                let train = purpose.train(now, peer, rng);
                 self.probe = Some(Probe { purpose, train, untried: peers, best: 0 });
             }
             None if matches!(purpose, Purpose::Headroom(_)) => self.note(now, Outcome::Room),
@@ -166,12 +171,12 @@ impl Prober {
         probe.best = probe.best.max(probe.train.rate());
         let is_met = probe.purpose.is_met_by(&probe.train);
         if let Some(peer) = probe.untried.pop().filter(|_| !is_met) {
-            probe.train = Train::new(now, peer, probe.purpose.expected(), rng);
+            probe.train = probe.purpose.train(now, peer, rng);
             self.probe = Some(probe);
             return None;
         }
         let outcome = match probe.purpose {
-            Purpose::Capacity(_) => Outcome::Rate(probe.best),
+            Purpose::Capacity(_) | Purpose::Recheck(_) => Outcome::Rate(probe.best),
             Purpose::Headroom(_) if is_met => Outcome::Room,
             Purpose::Headroom(laggards) => Outcome::Full(laggards.out),
         };
