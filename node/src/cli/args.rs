@@ -12,7 +12,7 @@ use crate::{api::socket, platform::folders};
 
 /// Which node to talk to.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct At {
+pub(crate) struct NodeSelector {
     /// The node's unix socket [default: that of the mesh]
     #[arg(long, value_name = "PATH", env = "BANYAN_SOCKET", hide_env_values = true, value_parser = path())]
     pub(crate) socket: Option<PathBuf>,
@@ -21,7 +21,7 @@ pub(crate) struct At {
     pub(crate) mesh: MeshName,
 }
 
-impl At {
+impl NodeSelector {
     /// The socket path for a node that this user runs: `--socket`, or else the mesh's default path.
     pub(crate) fn own_path(&self) -> PathBuf {
         self.socket.clone().unwrap_or_else(|| socket::default_path(&self.mesh))
@@ -40,7 +40,7 @@ impl At {
 #[derive(Debug, Args)]
 pub(crate) struct Show {
     #[command(flatten)]
-    pub(crate) at: At,
+    pub(crate) at: NodeSelector,
     /// How to print
     #[arg(long, default_value = "table")]
     pub(crate) format: Format,

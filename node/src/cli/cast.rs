@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    args::At,
+    args::NodeSelector,
     client::{Client, Streamed},
     ending::{nothing_came, subscription_outcome},
     exit::{Exit, Failure, Outcome},
@@ -79,7 +79,7 @@ impl Target {
 }
 
 /// Sends `track` to `target` until the track ends. Fails if no data arrives for the duration `limit`.
-pub(super) async fn cast(at: &At, track: &TrackName, limit: Option<Duration>, target: &Target) -> Outcome {
+pub(super) async fn cast(at: &NodeSelector, track: &TrackName, limit: Option<Duration>, target: &Target) -> Outcome {
     let unsent = |error: io::Error| {
         let hint = "is there a way to it? for multicast: ip route add 239.0.0.0/8 dev eth0";
         Failure::new(Exit::Unreachable, format!("cannot send to {}: {error}", target.address), hint)

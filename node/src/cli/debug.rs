@@ -11,7 +11,7 @@ use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
 
 use super::{
-    args::{At, Format, Show},
+    args::{Format, NodeSelector, Show},
     client::Client,
     doctor,
     exit::{Failure, Outcome},
@@ -45,7 +45,7 @@ struct Bundle {
     /// Where to write it [default: banyan-debug-SECONDS.tar.gz here]
     file: Option<PathBuf>,
     #[command(flatten)]
-    at: At,
+    at: NodeSelector,
 }
 
 const EXAMPLES: &str = "EXAMPLES:
@@ -75,7 +75,7 @@ fn write_failed(file: &Path, error: &io::Error) -> Failure {
 }
 
 /// Collects the bundle's files as pairs of name and content. If a request fails, its file contains the error.
-async fn collect(at: &At) -> Outcome<Vec<(String, String)>> {
+async fn collect(at: &NodeSelector) -> Outcome<Vec<(String, String)>> {
     let client = Client::new(at.path())?;
     let show = Show { at: at.clone(), format: Format::Json };
     let mut parts = vec![

@@ -12,7 +12,7 @@ use hyper::Method;
 use tokio::{process::Command, time::timeout};
 
 use super::{
-    args::At,
+    args::NodeSelector,
     client::Client,
     exit::{Exit, Failure, Outcome},
     show::print,
@@ -29,7 +29,7 @@ const FAILS_WITHIN: Duration = Duration::from_secs(3);
 #[command(after_help = EXAMPLES)]
 pub(crate) struct OpenArgs {
     #[command(flatten)]
-    at: At,
+    at: NodeSelector,
     /// Print the address, and start no browser
     #[arg(long)]
     print: bool,

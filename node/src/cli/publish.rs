@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    args::At,
+    args::NodeSelector,
     client::Client,
     exit::{Exit, Failure, Outcome},
     play::Play,
@@ -44,7 +44,7 @@ pub(crate) struct Publish {
     #[arg(last = true, value_name = "PROGRAM")]
     pub(crate) program: Vec<OsString>,
     #[command(flatten)]
-    pub(crate) at: At,
+    pub(crate) at: NodeSelector,
     /// What is an object: what was read at once, a line, or what a 4-byte big-endian length says
     #[arg(long, value_name = "bytes|lines|length", default_value = "bytes")]
     pub(crate) framing: Framing,

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::{
-    args::{At, Format, Show},
+    args::{Format, NodeSelector, Show},
     client::Client,
     exit::{Exit, Failure, Outcome},
     render::{self, Labels, graph, style::Style},
@@ -30,7 +30,7 @@ pub(crate) struct Tree {
     #[arg(long)]
     pub(crate) offload: bool,
     #[command(flatten)]
-    pub(crate) at: At,
+    pub(crate) at: NodeSelector,
     /// How to print
     #[arg(long, default_value = "table")]
     pub(crate) format: TreeFormat,

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    args::At,
+    args::NodeSelector,
     client::Client,
     ending::{subscription_outcome, warn_of_late_start},
     exit::{Failure, Outcome},
@@ -32,7 +32,7 @@ pub(crate) struct Subscribe {
     #[arg(value_name = "TO", conflicts_with_all = ["from", "framing"], value_parser = super::cast::Target::new)]
     pub(crate) to: Option<super::cast::Target>,
     #[command(flatten)]
-    pub(crate) at: At,
+    pub(crate) at: NodeSelector,
     /// Where to start: the next object (for video, the newest key frame), the newest object at once, the oldest still
     /// held, or an object id
     #[arg(long, value_name = "latest|newest|oldest|ID", default_value = "latest", value_parser = query::parse_from)]

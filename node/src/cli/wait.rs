@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    args::At,
+    args::NodeSelector,
     client::Client,
     exit::{Exit, Failure, Outcome},
     library::percent_encode,
@@ -26,7 +26,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     timeout: Option<Duration>,
     #[command(flatten)]
-    at: At,
+    at: NodeSelector,
 }
 
 const EXAMPLES: &str = "EXAMPLES:

@@ -73,11 +73,11 @@ impl EventLog {
         let past = self.lock();
         let events = match since {
             Since::Now => VecDeque::new(),
-            Since::After(seq) if seq < past.next => past.from(|view| view.seq > seq, Some(seq + 1)),
-            Since::After(_) | Since::Oldest => past.from(|_| true, Some(0)),
+            Since::After(seq) if seq < past.next => past.matching(|view| view.seq > seq, Some(seq + 1)),
+            Since::After(_) | Since::Oldest => past.matching(|_| true, Some(0)),
             Since::Ago(ago) => {
                 let from = self.ms(now.checked_sub(ago).unwrap_or(self.started));
-                past.from(|view| view.at_ms >= from, past.last_evicted_ms.filter(|at| *at >= from).map(|_| 0))
+                past.matching(|view| view.at_ms >= from, past.last_evicted_ms.filter(|at| *at >= from).map(|_| 0))
             }
         };
         (events, self.live.subscribe())
@@ -121,7 +121,7 @@ impl Past {
     }
 
     /// The kept events that are `wanted`. Evicted events from number `expected_from` on are reported as missing.
-    fn from(&self, wanted: impl Fn(&EventView) -> bool, expected_from: Option<u64>) -> VecDeque<EventView> {
+    fn matching(&self, wanted: impl Fn(&EventView) -> bool, expected_from: Option<u64>) -> VecDeque<EventView> {
         let mut events: VecDeque<EventView> =
             self.events.iter().map(|(view, _)| view).filter(|view| wanted(view)).cloned().collect();
         if let Some(from) = expected_from.filter(|from| *from < self.first()) {

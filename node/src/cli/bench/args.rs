@@ -9,7 +9,7 @@ use super::feed::STAMP_BYTES;
 use crate::{
     api::query,
     cli::{
-        args::At,
+        args::NodeSelector,
         exit::{Failure, Outcome},
     },
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
@@ -79,7 +79,7 @@ pub(crate) struct Publish {
     /// The track, which nobody publishes yet
     pub(super) track: TrackName,
     #[command(flatten)]
-    pub(super) at: At,
+    pub(super) at: NodeSelector,
     #[command(flatten)]
     pub(super) load: Load,
     /// How to report
@@ -92,7 +92,7 @@ pub(crate) struct Subscribe {
     /// The track, which need not be published yet
     pub(super) track: TrackName,
     #[command(flatten)]
-    pub(super) at: At,
+    pub(super) at: NodeSelector,
     /// How long to receive, from the first object on
     #[arg(long, value_name = "S", default_value = "10", value_parser = parse_seconds)]
     pub(super) seconds: Duration,

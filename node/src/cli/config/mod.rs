@@ -12,7 +12,7 @@ use std::{
 use clap::{Args, Subcommand};
 
 use super::{
-    args::{At, Format},
+    args::{Format, NodeSelector},
     exit::{Exit, Failure, Outcome},
     render::{style::Style, table::table},
     run::settings::check as check_run,
@@ -63,7 +63,7 @@ pub(crate) struct Init {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    at: At,
+    at: NodeSelector,
 }
 
 pub(crate) async fn config(command: ConfigCommand) -> Outcome {

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use crate::{
     api::query,
     cli::{
-        args::{At, Secret, path, secret},
+        args::{NodeSelector, Secret, path, secret},
         control,
         log::{self, LogFormat},
     },
@@ -21,7 +21,7 @@ use crate::{
 #[command(after_help = RUN_EXAMPLES)]
 pub(crate) struct Run {
     #[command(flatten)]
-    pub(crate) at: At,
+    pub(crate) at: NodeSelector,
     #[arg(
         long, value_name = "FILE", value_parser = path(),
         help = format!("A file with settings [default: {}, if it is there]", folders::SETTINGS)

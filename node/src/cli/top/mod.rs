@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    args::At,
+    args::NodeSelector,
     client::Client,
     exit::{Exit, Failure, Outcome},
     render::style::Style,
@@ -53,7 +53,7 @@ KEYS:
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    at: At,
+    at: NodeSelector,
     /// The track whose tree is shown first [default: one that is live]
     #[arg(long, value_name = "TRACK")]
     track: Option<banyan_gossip::TrackName>,

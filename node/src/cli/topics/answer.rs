@@ -13,7 +13,7 @@ use tokio::{
 use super::{Lines, bytes_of, escaped, warn};
 use crate::{
     cli::{
-        args::At,
+        args::NodeSelector,
         client::Client,
         exit::{Exit, Failure, Outcome},
         library::percent_encode,
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
     #[command(flatten)]
-    at: At,
+    at: NodeSelector,
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     program: Vec<OsString>,
