@@ -28,9 +28,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
 /// After this time, gossip would have reported any other node that publishes the same track.
 const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
-/// Maximum duration of the check for other publishers of the track. If the mesh is at its limit of inquiries, it accepts
-/// a new one within 3 s.
-const RIVAL_CHECK_MAX: Duration = Duration::from_secs(5);
 
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
 /// [`Publisher::interrupt_on_drop`] or during a panic.
@@ -191,7 +188,7 @@ impl Publisher {
         if self.begun.elapsed() >= RIVAL_GOSSIP_TIME {
             return self.finish().await;
         }
-        let wait = Wait { goal: Goal::Begun, patience: RIVAL_PATIENCE, limit: RIVAL_CHECK_MAX };
+        let wait = Wait { goal: Goal::Begun, patience: RIVAL_PATIENCE, limit: RIVAL_PATIENCE };
         let watch = self.end_and_wait(Ending::Complete, wait).await?;
         let is_followed = watch.tally().is_followed();
         self.check_rivals(&watch, is_followed)

@@ -24,6 +24,8 @@ use crate::{
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum wait for receivers that follow another origin's publication of the same track.
 pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
+/// Extra wait while inquiries are refused. A node at its limit of inquiries has room again within 3 s.
+const REFUSED_PATIENCE: Duration = Duration::from_secs(4);
 /// While the origin waits for receivers, the first pause between inquiries is the longest pause divided by this number.
 const PAUSE_STEPS: u32 = 16;
 
@@ -97,8 +99,12 @@ impl Watch {
     fn is_over(&self, now: Instant, begun: Instant, wait: Wait) -> bool {
         let patience = if self.is_overtaken() { wait.patience.min(RIVAL_PATIENCE) } else { wait.patience };
         let tally = self.tally();
-        let is_stalled = !tally.is_refused() && now.saturating_duration_since(tally.moved().max(begun)) >= patience;
-        tally.is_settled(now, wait.goal) || is_stalled
+        let extra = if tally.is_refused() { REFUSED_PATIENCE } else { Duration::ZERO };
+        let has_passed =
+            |since: Instant, time: Duration| now.saturating_duration_since(since) >= time.saturating_add(extra);
+        tally.is_settled(now, wait.goal)
+            || has_passed(tally.moved().max(begun), patience)
+            || has_passed(begun, wait.limit)
     }
 }
 
@@ -128,7 +134,7 @@ impl Canvasser {
             let Some(longest) = try_join_all(rounds).await?.into_iter().max().flatten() else { return Ok(()) };
             let now = Instant::now();
             watches.retain(|watch| !watch.is_over(now, begun, wait));
-            if watches.is_empty() || now.saturating_duration_since(begun) >= wait.limit {
+            if watches.is_empty() {
                 return Ok(());
             }
             pause = (2 * pause).clamp(longest / PAUSE_STEPS, longest);
