@@ -103,7 +103,7 @@ pub(crate) struct LogArgs {
 
 #[derive(Debug, Subcommand)]
 enum LogAction {
-    /// Log by another filter until the node ends
+    /// Change the running node's log level or filter; the change is not saved
     #[command(after_help = LOG_EXAMPLES)]
     Level {
         /// error, warn, info, debug, trace, or target=level,…

@@ -118,7 +118,8 @@ struct Sending<S> {
     /// When the current backlog began. Every batch since then has reached the size limit.
     behind_since: Option<Instant>,
     sent: Arc<Sent>,
-    /// The rate limiters, which are told how long each batch takes to write. `None` unless the track is live.
+    /// The rate limiters of packages and reliable tracks. A live track reports its write delays to them, so that they
+    /// make room for it. `None` on a reliable track.
     pace: Option<SharedPace>,
 }
 

@@ -82,11 +82,7 @@ impl Tree {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);
                 return self.back_off(now, cx, reason);
             }
-            // Accept no gap if the move is optional, or if an orphan awaits its rescue. A shed node on a full-speed track
-            // accepts none either: a file with a gap is useless, and the node is still fed while it searches.
-            let takes_no_gap = only_better
-                || attempt.reason == MoveReason::Shed && self.load.takes_all()
-                || self.awaits_rescue(now, attempt);
+            let takes_no_gap = only_better || self.can_avoid_gap(now, attempt);
             let gives_in = attempt.behind >= BEHIND_MAX && !attempt.accepts_gap && !takes_no_gap;
             let restraint = self.restraint(now, cx);
             let confined = self.site_only_until(now, cx);

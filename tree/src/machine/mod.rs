@@ -85,6 +85,8 @@ pub struct Tree {
     /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
     reported_lost: Option<PeerId>,
     refused_orphans: RefusedOrphans,
+    /// See [`Tree::set_reliable`].
+    is_reliable: bool,
     fork: Fork,
     crowd: Crowd,
     sites: Sites,
@@ -158,6 +160,7 @@ impl Tree {
             regrouping: Regrouping::default(),
             reported_lost: None,
             refused_orphans: RefusedOrphans::default(),
+            is_reliable: false,
             fork: Fork::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),

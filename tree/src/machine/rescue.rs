@@ -13,7 +13,7 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{Tree, admission::Join, attempt::Attempt};
-use crate::Context;
+use crate::{Context, MoveReason};
 
 /// An orphan is accepted beyond the limit if it asks again this long after its first refusal.
 /// Until then it tries other peers.
@@ -30,7 +30,8 @@ pub(super) struct RefusedOrphans(BTreeMap<PeerId, Instant>);
 impl Tree {
     /// Called when `asker` is about to be refused for lack of room. Returns whether it becomes a surplus child instead.
     pub(super) fn rescues(&mut self, now: Instant, cx: &Context<'_>, asker: PeerId, join: &Join) -> bool {
-        let is_orphan = join.repair && (join.lost.is_some() || self.listed_parent(cx, &asker).is_none());
+        let entry = cx.peers.live(&asker).and_then(|row| row.tracks.get(&self.track));
+        let is_orphan = join.repair && (join.lost.is_some() || entry.is_some_and(|entry| entry.depth.is_none()));
         if !self.is_tight() || !is_orphan || join.need.is_none() {
             return false;
         }
@@ -45,9 +46,18 @@ impl Tree {
         has_waited && has_no_surplus && cx.slots.free().min(self.free_root_slots()) > 0
     }
 
-    /// Whether the search of an orphan must not accept a gap yet, because a full peer holds the needed object.
-    pub(super) fn awaits_rescue(&self, now: Instant, attempt: &Attempt) -> bool {
+    /// Sets whether the followed publication is reliable. Only then does a search wait for a place without a gap.
+    #[doc(hidden)]
+    pub const fn set_reliable(&mut self, is_reliable: bool) {
+        self.is_reliable = is_reliable;
+    }
+
+    /// Whether a search on a tight, reliable track must not accept a gap yet. A shed node is still fed by its parent. An
+    /// orphan can expect its rescue if a full peer holds the needed object.
+    pub(super) fn can_avoid_gap(&self, now: Instant, attempt: &Attempt) -> bool {
         let is_orphan = self.upstream.parent.is_none() && self.upstream.lost.is_some();
-        is_orphan && self.is_tight() && attempt.has_met_holder && now < attempt.started + RESCUE_WITHIN
+        let awaits_rescue = is_orphan && attempt.has_met_holder && now < attempt.started + RESCUE_WITHIN;
+        let is_reliable = self.is_reliable || self.load.takes_all();
+        is_reliable && self.is_tight() && (attempt.reason == MoveReason::Shed || awaits_rescue)
     }
 }

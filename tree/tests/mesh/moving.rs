@@ -236,7 +236,17 @@ fn an_orphan_of_a_chain_takes_no_gap_while_a_full_node_holds_its_next_object() {
     for seed in 0..20 {
         let mut world = star(seed, 6);
         world.never_starving.clear();
-        world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+        // The track is unpaced, or takes more than half of each uplink.
+        if seed % 2 == 0 {
+            world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+        } else {
+            world.input(0, Input::Load(Load { rate: 600_000, ..Load::default() }));
+            world.run(s(1));
+            (0..=6)
+                .rev()
+                .for_each(|number| world.input(number, Input::Fit { children_max: 1, uplink: Some(1_000_000) }));
+        }
+        world.nodes.values_mut().for_each(|node| node.tree.set_reliable(true));
         world.run(s(3));
         let at_depth = |depth| (1..=6).find(|number| world.depth(*number) == Some(depth)).expect("a chain");
         let [late, relay, orphan] = [3, 4, 5].map(at_depth);
@@ -244,10 +254,13 @@ fn an_orphan_of_a_chain_takes_no_gap_while_a_full_node_holds_its_next_object() {
         // The only free place will be below a node that has joined late.
         world.input(late, Input::Ring { oldest: 50, next: 100 });
         world.input(orphan, Input::Ring { oldest: 0, next: 20 });
+        let since = world.elapsed();
         world.kill(relay);
         world.run(ms(100));
         assert!(world.run_until(s(3), |world| world.depth(orphan).is_some()), "seed {seed}");
-        assert_ne!(world.parent(orphan), Some(late), "seed {seed}");
+        world.run(s(1));
+        let took_gap = |event: &&Event| matches!(event, Event::Attached { parent, .. } if *parent == peer(late));
+        assert!(!world.events_of(orphan, since).iter().any(took_gap), "seed {seed}");
 
         // Once the orphan has caught up, the tree is a chain again.
         world.input(orphan, Input::Ring { oldest: 0, next: 100 });

@@ -16,7 +16,7 @@ pub const PEERS_MAX: usize = 4096;
 /// about 300 MiB at worst, and usually a quarter of that.
 pub const MERGED_ENTRIES_MAX: usize = 500_000;
 
-/// The reason why a catalog was rejected. Nothing has changed.
+/// Why a peer's catalog was not stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
     /// No peer currently announces a catalog with this digest. The sender is at fault only if the catalog was requested

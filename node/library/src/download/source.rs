@@ -69,6 +69,7 @@ pub(super) struct Source {
     /// The number of consecutive stalls and busy responses.
     failures: u32,
     pub(super) record: Record,
+    /// Why the source is excluded for the rest of the download, if it is.
     pub(super) fault: Option<Fault>,
     /// The number of the piece that follows the last requested piece.
     pub(super) next: u32,

@@ -17,6 +17,7 @@ use super::{download::RequestId, manifest::Manifest, piece::Piece};
 
 /// The round-robin quantum and the maximum size of a block, in bytes.
 pub const BLOCK_BYTES: u32 = 128 * 1024;
+/// Each peer's round-robin weight, which allows [`BLOCK_BYTES`] per turn.
 const WEIGHT: u8 = (BLOCK_BYTES as usize / QUANTUM_BYTES) as u8;
 
 /// The limits of the request queues. They hold piece numbers, not data.

@@ -9,6 +9,7 @@ use banyan_gossip::{Offence, RowBody, TrackName};
 use banyan_tree::Source;
 
 use super::{ByeReason, Control, Event, Mesh, Output};
+use crate::relay::Mode;
 
 /// With more tracks than this, the row is rebuilt at most every [`ROW_PAUSE`]: hundreds may change at once.
 const FEW_TRACKS: usize = 16;
@@ -97,6 +98,7 @@ impl Mesh {
             Tree::Open { parent, ticket, epoch, origin, depth, .. } => {
                 let source = Source { epoch, origin };
                 let (terms, age) = (self.terms_of(&track, source), self.age_of(now, &track, source));
+                self.with_tree(&track, |tree, _| tree.set_reliable(terms.mode == Mode::Reliable));
                 self.outputs.push_back(Output::Open { track, parent, ticket, epoch, origin, terms, age, depth });
             }
             Tree::Close { parent, ticket, owed } => {

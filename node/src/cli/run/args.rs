@@ -125,7 +125,7 @@ pub(crate) struct Run {
     #[cfg(feature = "video")]
     #[arg(long, value_name = "SECRET", value_parser = secret)]
     pub(crate) rtmp_key: Option<Secret>,
-    /// A camera, or a device that sends MPEG-TS, that this node publishes by itself from its start on:
+    /// Publish a camera or an MPEG-TS sender for as long as this node runs:
     /// "cam/door = rtsp://USER:PASSWORD@HOST/PATH" or "cam/yard = udp://0.0.0.0:5000"; may be repeated
     #[cfg(feature = "video")]
     #[arg(long, value_name = "TRACK = URL", value_parser = secret)]

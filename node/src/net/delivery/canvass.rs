@@ -24,7 +24,7 @@ use crate::{
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum wait for receivers that follow another origin's publication of the same track.
 pub(crate) const RIVAL_PATIENCE: Duration = Duration::from_secs(1);
-/// Extra wait while inquiries are refused. A node at its limit of inquiries has room again within 3 s.
+/// Extra time for the check for rivals while inquiries are refused. A node at its limit of inquiries has room again within 3 s.
 const REFUSED_PATIENCE: Duration = Duration::from_secs(4);
 /// While the origin waits for receivers, the first pause between inquiries is the longest pause divided by this number.
 const PAUSE_STEPS: u32 = 16;
@@ -99,7 +99,7 @@ impl Watch {
     fn is_over(&self, now: Instant, begun: Instant, wait: Wait) -> bool {
         let patience = if self.is_overtaken() { wait.patience.min(RIVAL_PATIENCE) } else { wait.patience };
         let tally = self.tally();
-        let extra = if tally.is_refused() { REFUSED_PATIENCE } else { Duration::ZERO };
+        let extra = if tally.is_refused() && wait.goal == Goal::Begun { REFUSED_PATIENCE } else { Duration::ZERO };
         let has_passed =
             |since: Instant, time: Duration| now.saturating_duration_since(since) >= time.saturating_add(extra);
         tally.is_settled(now, wait.goal)
@@ -137,7 +137,9 @@ impl Canvasser {
             if watches.is_empty() {
                 return Ok(());
             }
-            pause = (2 * pause).clamp(longest / PAUSE_STEPS, longest);
+            // Quick retries would keep a busy mesh at its limit.
+            let is_refused = watches.iter().any(|watch| watch.tally().is_refused());
+            pause = if is_refused { longest } else { (2 * pause).clamp(longest / PAUSE_STEPS, longest) };
             sleep(pause).await;
         }
     }

@@ -194,8 +194,9 @@ fn block(frame: &[u8]) -> (Block, &[u8]) {
     (Block::decode(*fields), bytes)
 }
 
+/// Whether a block ends its piece. All other blocks have a multiple of 16 KiB.
 const fn is_last(block: Block, bytes: &[u8]) -> bool {
-    bytes.len() < BLOCK_BYTES as usize || block.offset + BLOCK_BYTES == PIECE_BYTES
+    !bytes.len().is_multiple_of(16 * 1024) || block.offset + bytes.len() as u32 == PIECE_BYTES
 }
 
 /// The frames in these bytes: how each begins, and all of it.

@@ -106,8 +106,8 @@ struct Ask {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Pending {
-    /// The question waits for a stream.
-    /// Opening is retried once, because one connection is closed when two nodes dial each other.
+    /// The question waits for a stream to the peer. A stream that fails is opened once more: when two nodes dial each
+    /// other at once, one of the two connections is closed.
     Unsent {
         retried: bool,
     },
@@ -310,8 +310,8 @@ impl Topics {
         self.questions.responders.values().any(|responder| responder.name == *name)
     }
 
-    /// Ends a responder; its pending questions fail.
-    /// The advert keeps the name, so that short-lived responders cause no gossip.
+    /// Removes a responder; its pending questions fail. This node's row still announces that it may answer such
+    /// questions, so that a responder that comes and goes causes no gossip.
     pub fn remove_responder(&mut self, now: Now, responder: Handle) {
         let open = self.questions.open.iter().filter(|(_, open)| open.responder == responder).map(|(id, _)| *id);
         for id in open.collect::<Vec<_>>() {

@@ -11,6 +11,7 @@ use super::{
     is_uplink_limited,
     prober::{Outcome, Purpose},
     shape,
+    train::GENTLE_QUEUE_MAX,
 };
 use crate::mesh::{Mesh, message::Probed};
 
@@ -39,13 +40,13 @@ impl Mesh {
         uplink.final_probe_at = (own.is_some() && !uplink.capacity.is_confirmed()).then_some(now + wait);
         if slots.capacity() > 0 && uplink.prober.may_measure(now) && uplink.capacity.is_due(now, inherited) {
             let expected = uplink.capacity.begin_probe(inherited).or(inherited);
-            self.probe_capacity(now, expected.unwrap_or(EXPECTED_CHILDREN.saturating_mul(rate)));
+            self.probe_capacity(now, expected.unwrap_or(EXPECTED_CHILDREN.saturating_mul(rate)), own.is_some());
         }
     }
 
     /// Probes peers outside this node's trees, whose links are idle. Each node begins with the peer after itself in the order of
-    /// ids, so that no peer gets many trains at once.
-    fn probe_capacity(&mut self, now: Instant, expected: u64) {
+    /// ids, so that no peer gets many trains at once. `is_recheck`: an estimate exists, and a heavy track is running.
+    fn probe_capacity(&mut self, now: Instant, expected: u64, is_recheck: bool) {
         let family: Vec<PeerId> = self.trees.values().flat_map(Tree::link_peers).collect();
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         // A train to a slow peer would measure that peer's link instead of this uplink, and would delay that peer's tracks.
@@ -56,8 +57,10 @@ impl Mesh {
         let is_slow =
             |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < slow_below);
         peers.sort_by_cached_key(|peer| (self.seems_far(peer), is_slow(peer), family.contains(peer), *peer < self.me));
-        let is_recheck = self.uplink().is_some() && received > 0;
-        let purpose = if is_recheck { Purpose::Recheck(expected) } else { Purpose::Capacity(expected) };
+        // On a long path, a gentle train would be limited by the round-trip time.
+        let rtt = peers.first().and_then(|peer| self.links.link(peer)?.least_rtt());
+        let is_gentle = is_recheck && rtt.is_some_and(|rtt| rtt < GENTLE_QUEUE_MAX / 2);
+        let purpose = if is_gentle { Purpose::Recheck(expected) } else { Purpose::Capacity(expected) };
         self.begin_probe(now, purpose, peers);
     }
 
@@ -91,7 +94,7 @@ impl Mesh {
             && self.uplink.prober.may_measure(now)
             && let Some(expected) = self.uplink.capacity.begin_probe(None)
         {
-            self.probe_capacity(now, expected);
+            self.probe_capacity(now, expected, false);
         }
     }
 

@@ -11,8 +11,10 @@ use crate::mesh::{
 
 /// Bytes of one probe.
 const PROBE_BYTES: u32 = 32 * 1024;
-/// Bytes of one probe of a [gentle](Train::gentle) train, and the longest queueing delay that such a train may build up.
-const GENTLE: (u32, Duration) = (8 * 1024, Duration::from_millis(10));
+/// Bytes of one probe of a [gentle](Train::gentle) train.
+const GENTLE_PROBE_BYTES: u32 = 8 * 1024;
+/// The longest queueing delay that a gentle train may build up.
+pub(super) const GENTLE_QUEUE_MAX: Duration = Duration::from_millis(10);
 /// Bytes at the start of a train that are not timed. They only fill the buffers.
 const UNTIMED_BYTES: u32 = 2 * PROBE_BYTES;
 /// Number of probes sent at the start. Beyond twice [`UNTIMED_BYTES`], only responses within [`GROWTH_TIME`] allow more probes,
@@ -88,7 +90,7 @@ impl Train {
     /// The same bytes in smaller probes, which keep the queue short. Tracks on the path are hardly delayed. Behind a queue of
     /// other traffic, such a train measures too little.
     pub(super) const fn gentle(self) -> Self {
-        let (probe_bytes, queue_max) = GENTLE;
+        let (probe_bytes, queue_max) = (GENTLE_PROBE_BYTES, GENTLE_QUEUE_MAX);
         Self { probe_bytes, queue_max, pieces: self.pieces * (PROBE_BYTES / probe_bytes), ..self }
     }
 
