@@ -32,7 +32,7 @@ impl Tree {
     pub(super) fn rescues(&mut self, now: Instant, cx: &Context<'_>, asker: PeerId, join: &Join) -> bool {
         let entry = cx.peers.live(&asker).and_then(|row| row.tracks.get(&self.track));
         let is_orphan = join.repair && (join.lost.is_some() || entry.is_some_and(|entry| entry.depth.is_none()));
-        if !self.is_tight() || !is_orphan || join.need.is_none() {
+        if !self.is_tight_and_reliable() || !is_orphan || join.need.is_none() {
             return false;
         }
         let refused = &mut self.refused_orphans.0;
@@ -52,12 +52,16 @@ impl Tree {
         self.is_reliable = is_reliable;
     }
 
+    /// On a live track a gap costs less than a surplus child, which would delay everybody below this node.
+    fn is_tight_and_reliable(&self) -> bool {
+        self.is_tight() && (self.is_reliable || self.load.takes_all())
+    }
+
     /// Whether a search on a tight, reliable track must not accept a gap yet. A shed node is still fed by its parent. An
     /// orphan can expect its rescue if a full peer holds the needed object.
     pub(super) fn can_avoid_gap(&self, now: Instant, attempt: &Attempt) -> bool {
         let is_orphan = self.upstream.parent.is_none() && self.upstream.lost.is_some();
         let awaits_rescue = is_orphan && attempt.has_met_holder && now < attempt.started + RESCUE_WITHIN;
-        let is_reliable = self.is_reliable || self.load.takes_all();
-        is_reliable && self.is_tight() && (attempt.reason == MoveReason::Shed || awaits_rescue)
+        self.is_tight_and_reliable() && (attempt.reason == MoveReason::Shed || awaits_rescue)
     }
 }

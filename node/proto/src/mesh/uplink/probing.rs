@@ -50,10 +50,11 @@ impl Mesh {
         let family: Vec<PeerId> = self.trees.values().flat_map(Tree::link_peers).collect();
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         // A train to a slow peer would measure that peer's link instead of this uplink, and would delay that peer's tracks.
-        // A peer is slow if it is clearly slower than this node, or if the tracks take a third of its link. With a finer
-        // ranking all nodes would send their trains to the fastest peer.
+        // A peer is slow if it is clearly slower than this node, or, in a recheck, if the tracks take a third of its link.
+        // With a finer ranking all nodes would send their trains to the fastest peer.
         let received: u64 = self.trees.values().map(|tree| tree.load().rate).fold(0, u64::saturating_add);
-        let slow_below = (self.uplink().unwrap_or(expected) / 2).max(received.saturating_mul(3));
+        let busy_below = if is_recheck { received.saturating_mul(3) } else { 0 };
+        let slow_below = (self.uplink().unwrap_or(expected) / 2).max(busy_below);
         let is_slow =
             |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < slow_below);
         peers.sort_by_cached_key(|peer| (self.seems_far(peer), is_slow(peer), family.contains(peer), *peer < self.me));
