@@ -84,7 +84,12 @@ impl Tree {
     /// no option either: the orphan's claim expires before the link to a dead host times out.
     fn silent_child(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
         let is_silent = |peer: &PeerId| cx.links.last_heard(peer).is_none_or(|at| now >= at + SILENT_AFTER);
-        join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && cx.slots.free().min(self.free_root_slots()) > 0)
+        join.lost.filter(|peer| self.stays(peer) && is_silent(peer) && self.has_spare_slot(cx))
+    }
+
+    /// Whether a slot is free for another child, whatever the uplink carries.
+    pub(super) fn has_spare_slot(&self, cx: &Context<'_>) -> bool {
+        cx.slots.free().min(self.free_root_slots()) > 0
     }
 
     /// The leaf that must give its slot to `newcomer`. Relays have priority over leaves that cannot relay; otherwise such
@@ -200,7 +205,7 @@ impl Tree {
     }
 
     /// Slots left under the origin's limit for children. Members have no such limit.
-    pub(super) fn free_root_slots(&self) -> u16 {
+    fn free_root_slots(&self) -> u16 {
         match self.part {
             Part::Idle => 0,
             Part::Member => u16::MAX,

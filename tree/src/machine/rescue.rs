@@ -3,7 +3,7 @@
 //! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
 //! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
 //! node takes a surplus child if that child is an orphan and asks a second time. The surplus is then shed as usual; a
-//! shed child is fed until it has a new place.
+//! shed child is still fed while it searches, for up to [`Config::shed_patience`](crate::Config::shed_patience).
 
 use std::{
     collections::BTreeMap,
@@ -43,10 +43,11 @@ impl Tree {
         let has_waited = refused.get(&asker).is_some_and(|since| now >= *since + RESCUE_AFTER);
         // One surplus child at a time.
         let has_no_surplus = self.children.len() <= usize::from(self.admitted_max()) && self.admitted_max() > 0;
-        has_waited && has_no_surplus && cx.slots.free().min(self.free_root_slots()) > 0
+        has_waited && has_no_surplus && self.has_spare_slot(cx)
     }
 
-    /// Sets whether the followed publication is reliable. Only then does a search wait for a place without a gap.
+    /// Sets whether the followed publication is reliable. Only then does this node rescue orphans, or wait for a place
+    /// without a gap.
     #[doc(hidden)]
     pub const fn set_reliable(&mut self, is_reliable: bool) {
         self.is_reliable = is_reliable;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_gossip::{PeerId, Presence};
 use banyan_tree::{
-    Config, DetachReason, Event, Input, LinkSettings, Message, MoveReason, Output, RefuseReason, Source, State,
+    Config, DetachReason, Event, Input, LinkSettings, Load, Message, MoveReason, Output, RefuseReason, Source, State,
     StuckReason,
 };
 
@@ -178,6 +178,24 @@ fn what_was_received_is_asked_for_and_a_gap_is_better_than_nothing() {
     // The origin has no free slot by its row; the two are asked again, for whatever they have.
     let asked = *solo.all_asked().last().expect("asked");
     assert_eq!((solo.all_asked().len(), solo.asked(asked).expect("asked").2), (3, None));
+}
+
+#[test]
+fn a_shed_node_of_a_heavy_track_takes_a_gap_only_if_the_track_is_live() {
+    for is_reliable in [true, false] {
+        let mut solo = Solo::member(2, 4, Config::default());
+        let parent = solo.tree.parent().expect("attached");
+        solo.tree.set_reliable(is_reliable);
+        let load = Some(Load { rate: 600_000, uplink: Some(1_000_000), ..Load::default() });
+        solo.message(parent, Message::Pulse { origin_age_ms: 0, load });
+        solo.input(Input::Ring { oldest: 3, next: 17 });
+        solo.row(peer(10), Some(1), Some(ORIGIN), 3);
+        solo.message(parent, Message::Shed { try_instead: vec![peer(10)] });
+        solo.refused_by(peer(10), RefuseReason::Behind, &[]);
+        let takes_gap =
+            |output: &Output| matches!(output, Output::Send { message: Message::Join { need: None, .. }, .. });
+        assert_eq!(solo.outputs.iter().any(takes_gap), !is_reliable);
+    }
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl fmt::Display for Listing {
     }
 }
 
-/// What happened to the files of a replaced folder. Paths are relative to the package's folder.
+/// The outcome for each file of a replaced folder. Paths are relative to the package's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// Users' files and folders that kept their paths.

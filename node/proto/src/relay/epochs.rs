@@ -18,6 +18,9 @@ const LINES_MAX: usize = 4;
 /// A publication younger than this is pulled from its beginning, and its objects are kept for members that are still
 /// joining. So a node that finds its parent late still gets the first object.
 pub const YOUNG: Duration = Duration::from_secs(5);
+/// Maximum time that the origin of a reliable track waits for a follower without a parent: an orphan, or a subscriber that
+/// has not joined yet.
+pub(crate) const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The shared state of one epoch of a track.
 pub trait Line: Clone {

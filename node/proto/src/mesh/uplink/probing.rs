@@ -52,8 +52,8 @@ impl Mesh {
         // A train to a slow peer would measure that peer's link instead of this uplink, and would delay that peer's tracks.
         // A peer is slow if it is clearly slower than this node, or, in a recheck, if the tracks take a third of its link.
         // With a finer ranking all nodes would send their trains to the fastest peer.
-        let received: u64 = self.trees.values().map(|tree| tree.load().rate).fold(0, u64::saturating_add);
-        let busy_below = if is_recheck { received.saturating_mul(3) } else { 0 };
+        let received = || self.trees.values().map(|tree| tree.load().rate).fold(0, u64::saturating_add);
+        let busy_below = if is_recheck { received().saturating_mul(3) } else { 0 };
         let slow_below = (self.uplink().unwrap_or(expected) / 2).max(busy_below);
         let is_slow =
             |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < slow_below);

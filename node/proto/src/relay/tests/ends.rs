@@ -99,6 +99,13 @@ fn the_first_object_is_there_until_nobody_is_awaited_any_more() {
 }
 
 #[test]
+fn only_the_origin_of_a_reliable_track_awaits_subscribers_for_ten_seconds() {
+    let origin = |mode| Track::new_origin(small_config(), mode);
+    let tracks = [origin(Mode::Reliable), origin(Mode::Live), Track::new(small_config(), Mode::Reliable, 0)];
+    assert_eq!(tracks.map(|track| track.await_max().as_secs()), [10, 5, 5]);
+}
+
+#[test]
 fn a_relay_that_joins_while_a_subscriber_is_awaited_gets_and_keeps_the_first_object() {
     let now = Instant::now();
     let mut origin = Track::new_origin(small_config(), Mode::Reliable);

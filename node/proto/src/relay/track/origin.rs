@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Mode, Track};
 use crate::relay::{
-    epochs::YOUNG,
+    epochs::{FOLLOWER_WAIT_MAX, YOUNG},
     marks::Mark,
     seal::{Group, TAIL_BYTES_MAX},
     window::FIRST_BYTES,
@@ -118,7 +118,7 @@ impl Track {
     #[doc(hidden)]
     #[must_use]
     pub fn await_max(&self) -> Duration {
-        if self.origin && self.mode == Mode::Reliable { 2 * YOUNG } else { YOUNG }
+        if self.origin && self.mode == Mode::Reliable { FOLLOWER_WAIT_MAX } else { YOUNG }
     }
 
     /// The stable mark for children: 0 while a subscriber is awaited. Any relay may become that subscriber's parent, so
