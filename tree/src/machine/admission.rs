@@ -171,7 +171,9 @@ impl Tree {
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
         // When a fork is lost, its parent accepts both of the fork's children, and sheds one of them later.
-        let stands_in = join.lost.is_some_and(|lost| !self.stays(&lost))
+        // Any other node would only be overbooked: the lost node has left no place there.
+        let was_child = |peer: &PeerId| self.children.contains_key(peer) || self.former_child == Some(*peer);
+        let stands_in = join.lost.is_some_and(|lost| was_child(&lost) && !self.stays(&lost))
             && self.is_narrow()
             && self.fitting > 0
             && self.staying() < 2;

@@ -84,6 +84,8 @@ pub struct Tree {
     regrouping: Regrouping,
     /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
     reported_lost: Option<PeerId>,
+    /// The child whose session ended last. Its orphans may stand in for it.
+    former_child: Option<PeerId>,
     refused_orphans: RefusedOrphans,
     /// See [`Tree::set_reliable`].
     is_reliable: bool,
@@ -159,6 +161,7 @@ impl Tree {
             calls: Calls::default(),
             regrouping: Regrouping::default(),
             reported_lost: None,
+            former_child: None,
             refused_orphans: RefusedOrphans::default(),
             is_reliable: false,
             fork: Fork::default(),
