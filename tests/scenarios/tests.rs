@@ -84,6 +84,8 @@ scenarios! {
     a_wrong_name_leaves_nobody_unfed: "wrong-name",
     an_entry_with_one_slot_suffices: "entry-one-slot",
     an_entry_without_a_slot_is_replaced: "entry-no-slot",
+    a_slow_entry_is_replaced: "entry-slow",
+    an_entry_that_is_too_slow_for_all_tracks_is_replaced: "entry-slow-for-three",
     a_site_without_slots_is_fed_from_outside: "site-no-slots",
     a_second_publication_fits_at_once: "second-publication",
     a_heavy_track_follows_a_light_one: "weather-calm",

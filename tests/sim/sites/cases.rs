@@ -96,6 +96,16 @@ pub const CASES: &[Case] = &[
         plan: || first_with_capacity(0),
     },
     Case {
+        name: "entry-slow",
+        claim: "a site gets a live track although the link of the first host there is too slow for it",
+        plan: || first_with_slow_link(vec![live(6.0)]),
+    },
+    Case {
+        name: "entry-slow-for-three",
+        claim: "the same if that link carries each of three tracks, but not all",
+        plan: || first_with_slow_link(vec![live(2.5); 3]),
+    },
+    Case {
         name: "site-no-slots",
         claim: "the hosts of a site in which nobody has a slot are all fed from outside",
         plan: || {
@@ -186,6 +196,14 @@ fn first_with_capacity(capacity: u16) -> Plan {
     let mut plan = Plan { must: Must { copies: ONE_COPY, ..Must::ALL }, ..two_sites().named() };
     plan.hosts[1].capacity = Some(capacity);
     plan.hosts.iter_mut().skip(2).filter(|host| host.site == 1).for_each(|host| host.late = Some(2.0));
+    plan
+}
+
+/// Host 1 has a link of 4 Mbit/s, and is alone in its site until the others come.
+fn first_with_slow_link(tracks: Vec<Track>) -> Plan {
+    let mut plan = Plan { tracks, must: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
+    plan.hosts[1].mbit = 4.0;
+    plan.hosts.iter_mut().skip(2).filter(|host| host.site == 1).for_each(|host| host.late = Some(0.5));
     plan
 }
 
