@@ -217,8 +217,8 @@ impl Tree {
     /// Called when the path to the far `child` is too slow for the track. Returns whether the child was shed.
     ///
     /// The bottleneck may be this site's own link, which all far children share. In that case another site should feed the
-    /// child. So the child is sent to the site whose name precedes that of its own site. The sites then form a chain, in which
-    /// each link carries one copy each way.
+    /// child. So the child is sent to the site that precedes its own, by their [publications] and then by their names. The sites
+    /// then form a chain, in which each link carries one copy each way.
     #[doc(hidden)]
     pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };
@@ -231,7 +231,9 @@ impl Tree {
             !is_above
                 && self.with_query(now, cx, constraints, |query| candidates::chain(query, *entry) != Chain::Doubtful)
         };
-        let before = peers.sites().take_while(|(other, _)| *other < site).filter_map(|(_, members)| members.first());
+        let mut sites: Vec<_> = peers.sites().collect();
+        sites.sort_by_cached_key(|(_, members)| publications(peers, *members));
+        let before = sites.iter().take_while(|(other, _)| *other != site).filter_map(|(_, members)| members.first());
         let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
         let Some(entry) = entries.filter(is_beside).last() else { return false };
         self.step_time = now;
@@ -239,6 +241,13 @@ impl Tree {
         self.settle(now, cx);
         true
     }
+}
+
+/// The number of tracks that `members` publish. Every site of a chain but the last forwards the track over its own link.
+/// Publications already load that link, so their sites come later.
+fn publications<'a>(table: &PeerTable, members: impl IntoIterator<Item = &'a PeerId>) -> usize {
+    let entries = members.into_iter().filter_map(|peer| table.live(peer)).flat_map(|row| row.tracks.values());
+    entries.filter(|entry| entry.role == Role::Origin).count()
 }
 
 /// Distributes `peers` among `places` branches. All peers of another site go into the same branch, after the peers of the
@@ -249,20 +258,17 @@ pub(super) fn split_into_branches(
     peers: Vec<PeerId>,
     places: usize,
 ) -> Vec<Vec<PeerId>> {
-    let (far, near): (Vec<_>, Vec<_>) =
+    let (far, mut near): (Vec<_>, Vec<_>) =
         peers.into_iter().partition(|peer| has_site(table, peer) && table.is_far(me, peer));
+    // A node that is alone in its site may go into any branch. Between two near peers it would take the track out of this
+    // site and back.
+    near.sort_by_key(|peer| table.is_far(me, peer));
     let mut sites: BTreeMap<Option<&str>, Vec<PeerId>> = BTreeMap::new();
     far.into_iter().for_each(|peer| sites.entry(table.site(&peer)).or_default().push(peer));
     let mut sites: Vec<Vec<PeerId>> = sites.into_values().collect();
     // A node without slots can only be the last of a chain, so its site comes last.
     let has_leaf = |site: &[PeerId]| site.iter().any(|peer| table.live(peer).is_some_and(|row| row.capacity == 0));
-    // Every site but the last forwards the track over its own link.
-    // Sites that publish tracks already load that link, so they come later.
-    let publications = |site: &[PeerId]| {
-        let entries = site.iter().filter_map(|peer| table.live(peer)).flat_map(|row| row.tracks.values());
-        entries.filter(|entry| entry.role == Role::Origin).count()
-    };
-    sites.sort_by_cached_key(|site| (has_leaf(site), publications(site), std::cmp::Reverse(site.len())));
+    sites.sort_by_cached_key(|site| (has_leaf(site), publications(table, site), std::cmp::Reverse(site.len())));
     let mut branches = vec![(Vec::new(), Vec::new()); places];
     let size = |(near, far): &&mut (Vec<PeerId>, Vec<PeerId>)| near.len() + far.len();
     for site in sites {

@@ -1,7 +1,7 @@
 //! Forks, lenders and calls of a striped track.
 
-use banyan_gossip::PeerId;
-use banyan_tree::{CALLED_MAX, Config, Load, Message, Output, RefuseReason, Stripes};
+use banyan_gossip::{PeerId, RelayPolicy};
+use banyan_tree::{CALLED_MAX, Config, Input, Load, Message, Output, RefuseReason, Stripes};
 
 use crate::kit::{SOURCE, Solo, join, ms, peer};
 
@@ -63,6 +63,20 @@ fn a_node_feeds_a_second_child_only_while_it_has_lenders() {
 }
 
 #[test]
+fn only_the_parent_of_a_lost_fork_takes_both_of_its_orphans() {
+    let orphan = |lost| {
+        let (source, lost) = (Some(SOURCE), Some(peer(lost)));
+        Message::Join { request: 1, source, height: 0, need: None, repair: true, lost }
+    };
+    let mut solo = Solo::member(5, 8, Config::default());
+    pulse(&mut solo, Some(STRIPES));
+    solo.take(peer(20));
+    assert_eq!(solo.ask(peer(21), orphan(40)), Err(RefuseReason::Full), "peer 40 was another node's child");
+    solo.input(Input::LinkDown { peer: peer(20) });
+    assert!(solo.ask(peer(22), orphan(20)).is_ok() && solo.ask(peer(23), orphan(20)).is_ok());
+}
+
+#[test]
 fn a_node_without_free_slots_does_not_lend() {
     let mut solo = Solo::member(5, 2, Config::default());
     solo.take(peer(20));
@@ -95,6 +109,27 @@ fn a_fork_calls_two_and_the_next_one_for_whoever_does_not_come() {
     solo.outputs.clear();
     solo.pass(ms(1_500));
     assert_eq!(calls(&solo), [(d, vec![b])]);
+}
+
+#[test]
+fn a_rebuilt_chain_visits_each_site_once_and_the_site_of_a_publisher_last() {
+    let mut solo = Solo::member(2, 8, Config::default());
+    let caller = peer(30);
+    solo.sites.insert(peer(50), "here");
+    solo.bystander(peer(50), 8, RelayPolicy::default());
+    // The site of the origin, peer 1, would be first by its name and its size.
+    solo.sites.insert(SOURCE.origin, "east");
+    solo.row(SOURCE.origin, Some(0), None, 0);
+    let sites = [(20, "east"), (21, "alone"), (22, "west"), (23, "here"), (24, "west"), (25, "here")];
+    for (number, site) in sites {
+        solo.sites.insert(peer(number), site);
+        solo.row(peer(number), Some(1), Some(SOURCE.origin), 0);
+    }
+    let below = sites.iter().map(|(number, _)| peer(*number)).chain([SOURCE.origin]).collect();
+    let load = load(Some(Stripes { calling: true, ..STRIPES }));
+    solo.message(caller, Message::Call { source: SOURCE, load, below });
+    solo.accepted_by(caller, &[SOURCE.origin, caller], 8);
+    assert_eq!(calls(&solo), [(peer(23), [25, 21, 22, 24, 20, 1].map(peer).to_vec())]);
 }
 
 #[test]
