@@ -13,7 +13,7 @@ use banyan_gossip::{
 use banyan_tree::{Right, Rules, Tree};
 
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, connector::Dial};
-use crate::relay::Terms;
+use crate::relay::{Mode, Terms};
 
 /// Maximum random step from the greatest known epoch to a new one.
 const EPOCH_STEP_MAX: u64 = 1 << 20;
@@ -52,6 +52,7 @@ impl Mesh {
         self.sign_deed(now, track, epoch, terms, Duration::ZERO);
         self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
+        self.with_tree(track, |tree, _| tree.set_reliable(terms.mode == Mode::Reliable));
         self.settle(now);
         Ok(epoch)
     }
