@@ -126,6 +126,14 @@ fn drawn_networks_get_most_of_the_best_possible() {
     assert!(tally.holds(), "{tally}");
 }
 
+/// In both networks, a host whose link carries any one track, but not all three, becomes the entry of its site.
+#[test]
+fn a_host_that_is_slow_on_one_track_relays_no_other() {
+    for seed in [1_642, 1_724] {
+        run("drawn", Params::new(0, seed));
+    }
+}
+
 /// Four kinds of lies.
 #[test]
 fn a_liar_keeps_nobody_from_the_stream() {

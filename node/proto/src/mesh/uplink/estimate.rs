@@ -12,11 +12,8 @@ use banyan_gossip::unstable::Backoff;
 /// the greater `PROBE_RAISE_FACTOR`.
 const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
 const PROBE_RAISE_FACTOR: f64 = 1.5;
-/// The estimate is probed again if this uplink's peak rate exceeds the estimate by this factor.
-const BELOW_PEAK: f64 = 1.5;
-/// The estimate is probed again if the estimate of upstream nodes exceeds it by this factor. The factor is greater than
-/// `BELOW_PEAK`, because rates differ more between hosts than over time on one host.
-const BELOW_INHERITED: u64 = 3;
+/// The estimate is doubtful if this uplink's peak rate, or the estimate of upstream nodes, exceeds it by this factor.
+const DOUBT_FACTOR: f64 = 1.5;
 /// Initial and maximum backoff before a doubtful estimate is probed again.
 const REPROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
 /// After this many probes have confirmed a lowered estimate, the earlier peak is forgotten.
@@ -118,8 +115,12 @@ impl Capacity {
         self.is_outdated = self.estimate.is_some();
     }
 
+    fn is_far_below(&self, other: u64) -> bool {
+        self.rate().is_some_and(|rate| other as f64 > DOUBT_FACTOR * rate as f64)
+    }
+
     fn is_below_peak(&self) -> bool {
-        self.rate().is_some_and(|rate| self.peak as f64 > BELOW_PEAK * rate as f64)
+        self.is_far_below(self.peak)
     }
 
     /// Whether a probe has agreed with the estimate, and the uplink has never carried much more.
@@ -130,8 +131,9 @@ impl Capacity {
     /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
     pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
         let Some(estimate) = self.estimate else { return true };
-        let is_below =
-            inherited.is_some_and(|above| above / BELOW_INHERITED > estimate.rate && above / 2 > self.inherited);
+        // Hosts differ, so one agreeing probe ends this doubt, until the upstream estimate doubles.
+        let is_open = |above: u64| self.agreeing_probes == 0 || above / 2 > self.inherited;
+        let is_below = inherited.is_some_and(|above| self.is_far_below(above) && is_open(above));
         let age = now.saturating_duration_since(estimate.at);
         self.is_outdated || is_below && age >= REPROBE_BACKOFF.0 || self.is_below_peak() && age >= self.retry.wait()
     }

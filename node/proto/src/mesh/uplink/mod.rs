@@ -207,8 +207,11 @@ impl Mesh {
         let load = |track: &TrackName| self.trees.get(track).map(Tree::load);
         let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
         self.uplink.gauge.note(now, traffic, need, |child| far.contains(child));
+        // The backlog of an unpaced track stands at the relay before its narrowest link, which may be far from the origin.
+        let is_backed_up =
+            |carried: &Carried| !carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE);
         let is_unpaced =
-            |carried: &Carried| !carried.held.is_zero() && load(&carried.track).is_some_and(|load| load.takes_all());
+            |carried: &Carried| is_backed_up(carried) && load(&carried.track).is_some_and(|load| load.takes_all());
         let is_heavy = |track: &TrackName| {
             let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
             load(track).is_some_and(|load| !load.is_light() || seen() >= LIGHT_BYTES_PER_S)

@@ -145,7 +145,9 @@ impl Shares {
             self.cut.filter(|(at, before)| now < *at + RATE_KNOWN_AFTER && rate / 51 > before / 50).map(|(at, _)| at);
         let cut_at = std::mem::take(&mut self.must_cut).then_some(now).or(repeated);
         self.cut = cut_at.map(|at| (at, rate)).or(self.cut);
-        (self.fitting(uses, estimate, cut_at.is_some()), cut_at.is_some())
+        // A risen rate may leave more children than fit. They can stay while all keep up, but have no room to catch up.
+        let lacks_headroom = lagged_at == now && estimate.is_some() && self.extra_children == 0;
+        (self.fitting(uses, estimate, cut_at.is_some() || lacks_headroom), cut_at.is_some())
     }
 
     /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if

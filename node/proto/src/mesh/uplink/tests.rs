@@ -205,6 +205,17 @@ fn a_slow_host_probes_once_for_each_rise_of_the_uplinks_above() {
 }
 
 #[test]
+fn a_first_probe_that_finds_much_less_than_the_uplinks_above_is_repeated_once() {
+    let now = Instant::now();
+    for (second_probe, estimate) in [(9, 9), (4, 4)] {
+        let mut capacity = Capacity::default();
+        assert_eq!(probes(&mut capacity, now, 1, Some(10), 4), [0]);
+        assert_eq!(probes(&mut capacity, now, 600, Some(10), second_probe), [4]);
+        assert_eq!(capacity.rate(), Some(estimate * MBIT));
+    }
+}
+
+#[test]
 fn only_a_full_uplink_lowers_the_estimate() {
     let now = Instant::now();
     let mut capacity = saturated(now, 0, 100);
@@ -272,6 +283,14 @@ fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failur
     assert_eq!([115, 125].map(|second| fit(&mut shares, second, true)), [3, 4]);
     // A bonus that has held ends the backoff.
     assert_eq!([145, 155].map(|second| fit(&mut shares, second, true)), [5, 6]);
+}
+
+#[test]
+fn children_that_no_longer_fit_stay_until_one_lags() {
+    let start = Instant::now();
+    let (mut shares, now) = (Shares::new(start), start + Duration::from_secs(60));
+    let mut fit = |lagged_at| shares.divide(now, &[uses(30, 3)], Some(100 * MBIT), lagged_at).0[0];
+    assert_eq!([fit(start), fit(now)], [3, 2]);
 }
 
 #[test]
