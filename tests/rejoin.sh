@@ -7,6 +7,7 @@
 # Exits 1 if it ever takes longer than 2 s. Needs curl and jq.
 set -euo pipefail
 
+command -v curl >/dev/null && command -v jq >/dev/null || { echo "needs curl and jq; skipped"; exit 77; }
 banyan=$(realpath "${1:-target/release/banyan}") times=${2:-20} limit_ms=2000
 work=$(mktemp -d)
 pids=()
@@ -22,7 +23,13 @@ start() {
     pids+=("$started")
 }
 # What a node says of its only peer, or of itself.
-until_true() { until "$@" 2>/dev/null; do sleep 0.01; done; }
+until_true() {
+    local deadline=$((SECONDS + 30))
+    until "$@" 2>/dev/null; do
+        ((SECONDS < deadline)) || { echo "still false after 30 s: $*" >&2; exit 1; }
+        sleep 0.01
+    done
+}
 peer_is() { [[ $(get a peers | jq -r '.data.peers[] | select(.state == "alive") | .peer_id') == "$1" ]]; }
 knows_peer() { [[ $(get b status | jq .data.peers) == 1 ]]; }
 life() { get b status | jq .data.incarnation; }
