@@ -29,7 +29,7 @@ struct Args {
     #[arg(long, value_parser = parse_seeds)]
     seeds: Option<RangeInclusive<u64>>,
     /// Share of the interior that is killed, in percent, where a scenario kills.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=100))]
     kill: u32,
     /// Rows that a table holds at most; the program's default if not given. With `cost-plot`: above 2,000 hosts.
     #[arg(long)]

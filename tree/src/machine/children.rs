@@ -101,7 +101,7 @@ impl Tree {
             return;
         };
         cx.slots.release(&peer);
-        self.former_child = Some(peer);
+        self.former_child = child.is_open().then_some(peer).or(self.former_child);
         // The leaf that this child was to replace may stay.
         if let Some(leaf) = child.instead_of.and_then(|leaf| self.children.get_mut(&leaf)) {
             leaf.shed = leaf.shed.filter(|shed| shed.why != ShedFor::Newcomer);

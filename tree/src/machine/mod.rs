@@ -84,7 +84,7 @@ pub struct Tree {
     regrouping: Regrouping,
     /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
     reported_lost: Option<PeerId>,
-    /// The child whose session ended last. Its orphans may stand in for it.
+    /// The child whose open session ended last. Its orphans may stand in for it.
     former_child: Option<PeerId>,
     refused_orphans: RefusedOrphans,
     /// See [`Tree::set_reliable`].

@@ -131,8 +131,9 @@ impl Capacity {
     /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
     pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
         let Some(estimate) = self.estimate else { return true };
-        // Hosts differ, so one agreeing probe ends this doubt, until the upstream estimate doubles.
-        let is_open = |above: u64| self.agreeing_probes == 0 || above / 2 > self.inherited;
+        // Hosts differ, so a second probe or a full uplink ends this doubt, until the upstream estimate doubles.
+        let is_lone_probe = estimate.source == Source::Probed && self.agreeing_probes == 0;
+        let is_open = |above: u64| is_lone_probe || above / 2 > self.inherited;
         let is_below = inherited.is_some_and(|above| self.is_far_below(above) && is_open(above));
         let age = now.saturating_duration_since(estimate.at);
         self.is_outdated || is_below && age >= REPROBE_BACKOFF.0 || self.is_below_peak() && age >= self.retry.wait()

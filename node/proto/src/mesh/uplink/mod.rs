@@ -301,12 +301,15 @@ impl Mesh {
         let (uses, uplink) = (self.uses(now, tracks), self.uplink());
         let (fitting, is_cut) = self.uplink.shares.divide(now, &uses, uplink, self.uplink.gauge.lagged_at);
         // A parent's verdict of a slow link concerns all paced tracks, since they arrive through that link too.
-        let is_slow = self.trees.of(tracks).any(|(_, tree)| tree.load().children_max == Some(0));
-        for (track, children_max) in tracks.iter().zip(fitting) {
-            let is_delayed = |tree: &Tree| {
+        let is_slow =
+            self.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().children_max == Some(0));
+        for ((track, of), children_max) in tracks.iter().zip(&uses).zip(fitting) {
+            let is_relayed_late = |tree: &Tree| {
                 is_slow && tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all()
             };
-            let children_max = if self.trees.get(track).is_some_and(is_delayed) { 0 } else { children_max };
+            // For a peer without a parent, a slow relay is better than none.
+            let is_barred = !of.wanted && self.trees.get(track).is_some_and(is_relayed_late);
+            let children_max = if is_barred { 0 } else { children_max };
             let fit = (children_max, uplink);
             if self.uplink.last_fits.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
                 self.tree_input(now, track, banyan_tree::Input::Fit { children_max, uplink });

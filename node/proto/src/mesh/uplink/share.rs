@@ -147,7 +147,8 @@ impl Shares {
         self.cut = cut_at.map(|at| (at, rate)).or(self.cut);
         // A risen rate may leave more children than fit. They can stay while all keep up, but have no room to catch up.
         let lacks_headroom = lagged_at == now && estimate.is_some() && self.extra_children == 0;
-        (self.fitting(uses, estimate, cut_at.is_some() || lacks_headroom), cut_at.is_some())
+        let is_cut = cut_at.is_some() || lacks_headroom;
+        (self.fitting(uses, estimate, is_cut), is_cut)
     }
 
     /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
