@@ -180,6 +180,10 @@ impl Tree {
     /// and only to a place within the limit. In a striped tree a node moves if it is a whole fork (with its lenders)
     /// deeper than necessary.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
+        // A link that is too slow for the track has no room for the second stream of a move.
+        if self.load.children_max == Some(0) {
+            return None;
+        }
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
         if let Some(Stripes { lenders, calling, .. }) = self.load.stripes {
             let lenders = lenders.min(LENDERS_MAX);
