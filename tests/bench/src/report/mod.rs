@@ -113,7 +113,7 @@ $bench case banyan sustained --receivers 16 --size 65536
 ";
 
 const LINKS: &str = "\
-The rate of a receiver is its payload until its last object came. Each node is a process. Banyan has no settings. Zenoh has larger queues and buffers than by default, as under [settings](#settings-and-versions). Objects
+The rate of a receiver is its payload until its last object came. Each node is a process. Banyan runs with its defaults. Zenoh has larger queues and buffers than by default, as under [settings](#settings-and-versions). Objects
 that iroh-gossip and gossipsub may have under way are limited beside the network, to what serves them best, since they do not hold back a
 publisher. Zenoh's routers are given their parents by hand, who must know the network and mend the chain or tree when one is gone.
 Here they are given in the order of the hosts, whatever their buildings. The loss of zenoh's chain on one switch is no steady rate: in each of four runs the

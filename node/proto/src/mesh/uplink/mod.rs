@@ -91,6 +91,11 @@ fn is_uplink_limited(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
 }
 
+/// Whether this node relays the track of `tree`, and that track is paced and not light.
+fn is_heavy_paced_relay(tree: &Tree) -> bool {
+    tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all()
+}
+
 /// The state of the bandwidth model.
 #[derive(Debug)]
 pub(super) struct Uplink {
@@ -208,15 +213,15 @@ impl Mesh {
         let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
         self.uplink.gauge.note(now, traffic, need, |child| far.contains(child));
         // The backlog of an unpaced track stands at the relay before its narrowest link, which may be far from the origin.
-        let is_backed_up =
-            |carried: &Carried| !carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE);
-        let is_unpaced =
-            |carried: &Carried| is_backed_up(carried) && load(&carried.track).is_some_and(|load| load.takes_all());
+        let has_unpaced_backlog = |carried: &Carried| {
+            load(&carried.track).is_some_and(|load| load.takes_all())
+                && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
+        };
         let is_heavy = |track: &TrackName| {
             let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
             load(track).is_some_and(|load| !load.is_light() || seen() >= LIGHT_BYTES_PER_S)
         };
-        if traffic.tracks.iter().any(is_unpaced) || self.uplink.gauge.is_any_child_behind(is_heavy) {
+        if traffic.tracks.iter().any(has_unpaced_backlog) || self.uplink.gauge.is_any_child_behind(is_heavy) {
             self.survey_sites(now);
         }
     }
@@ -304,11 +309,8 @@ impl Mesh {
         let is_slow =
             self.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().children_max == Some(0));
         for ((track, of), children_max) in tracks.iter().zip(&uses).zip(fitting) {
-            let is_relayed_late = |tree: &Tree| {
-                is_slow && tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all()
-            };
             // For a peer without a parent, a slow relay is better than none.
-            let is_barred = !of.wanted && self.trees.get(track).is_some_and(is_relayed_late);
+            let is_barred = is_slow && !of.wanted && self.trees.get(track).is_some_and(is_heavy_paced_relay);
             let children_max = if is_barred { 0 } else { children_max };
             let fit = (children_max, uplink);
             if self.uplink.last_fits.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
