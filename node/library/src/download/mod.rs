@@ -4,7 +4,7 @@
 //! quarter of a second at its measured rate. Each source has two spans outstanding, so a fast source never waits for a
 //! slow one. One window limits all bytes that are requested or waiting for the disk. The rarest pieces come first
 //! (Legout and others, "Rarest first and choke algorithms are enough", 2006). Equally rare pieces are requested in
-//! order, or at random while other nodes also fetch the package. Near the end, an idle source takes over pieces that
+//! order, or in an order of this node's own while other nodes may also fetch the package. Near the end, an idle source takes over pieces that
 //! other sources have not begun. After that, pieces that they have begun are requested a second time, within a budget
 //! of duplicate bytes.
 //!
@@ -14,6 +14,7 @@
 //! pieces of a stalled source are requested from other sources.
 //!
 //! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
+//! Until the sites can be known, a download asks few sources at once (`start.rs`).
 //!
 //! # Driving it
 //! After each call of [`handle_input`](Download::handle_input) and [`handle_timeout`](Download::handle_timeout)
@@ -29,6 +30,7 @@ mod plan;
 mod progress;
 mod site;
 mod source;
+mod start;
 pub(crate) mod surroundings;
 
 #[cfg(test)]
@@ -65,6 +67,10 @@ pub const CORRUPT_MAX: u32 = 2;
 pub struct Download {
     config: Config,
     rng: fastrand::Rng,
+    /// The key of this node's order of pieces: the node's id, or a random key.
+    me: PeerId,
+    /// The time of the first request.
+    started: Option<Instant>,
     pieces: Pieces,
     sources: BTreeMap<PeerId, Source>,
     /// Records of disconnected sources with corrupt or unverified pieces, which may still lead to quarantine.
@@ -96,13 +102,15 @@ impl Download {
         sizes: impl IntoIterator<Item = u32>,
         stored: PieceSet,
         config: Config,
-        rng: fastrand::Rng,
+        mut rng: fastrand::Rng,
         now: Instant,
     ) -> Self {
         let window_bytes = config.window_bytes.max(PIECE_BYTES.into());
         let mut download = Self {
             config: Config { window_bytes, pipeline: config.pipeline.max(2), ..config },
+            me: PeerId::from_key_bytes(std::array::from_fn(|_| rng.u8(..))),
             rng,
+            started: None,
             pieces: Pieces::new(sizes.into_iter().collect(), stored),
             sources: BTreeMap::new(),
             gone: BTreeMap::new(),
@@ -139,6 +147,11 @@ impl Download {
     #[must_use]
     pub const fn in_flight_bytes(&self) -> u64 {
         self.requested_bytes + self.pieces.arrived_bytes()
+    }
+
+    /// Whether a source is itself fetching the package.
+    fn others_fetch(&self) -> bool {
+        self.sources.values().any(|source| source.fault.is_none() && !source.have.is_full())
     }
 
     /// Handles an event. No data from a peer can make this fail: invalid input is ignored, or counts as the peer's fault.
@@ -178,7 +191,7 @@ impl Download {
         self.goodput.settle(now, true);
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         for peer in peers {
-            let outside = self.is_outside(&peer);
+            let outside = self.is_outside(&peer) || self.is_starting(now);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
             if late > self.config.tick {

@@ -2,7 +2,13 @@
 
 use std::ops::Range;
 
-use crate::{bitfield::PieceSet, piece::Piece};
+use banyan_gossip::PeerId;
+
+use super::site::score;
+use crate::{
+    bitfield::PieceSet,
+    piece::{PIECE_BYTES, Piece},
+};
 
 /// Maximum number of candidates examined to find the rarest piece. This covers a package of up to 4 GiB. In a larger
 /// package, the search starts at a random piece and sees only a sample.
@@ -13,15 +19,17 @@ const CANDIDATES_MAX: u32 = 4096;
 pub(super) enum Order {
     /// Prefer this piece if it is among the rarest, so that disks read and write sequentially.
     After(Piece),
-    /// Choose uniformly at random. Otherwise nodes that fetch a package together would all request the same next piece,
-    /// and the only source would send it to each of them.
-    Scattered,
+    /// Prefer the piece with this node's highest [`score`]. Otherwise nodes that fetch a package together would all request
+    /// the same next piece, and the only source would send it to each of them.
+    Scored(PeerId),
 }
 
 /// The state of each piece of a job. Takes about 12 bytes a piece.
 #[derive(Debug)]
 pub(super) struct Pieces {
     sizes: Box<[u32]>,
+    /// For each piece, its [`lot`](Self::lot).
+    lots: Box<[u32]>,
     /// For each piece, the number of sources that have it.
     holders: Box<[u16]>,
     /// For each piece, the number of pending requests.
@@ -47,7 +55,9 @@ impl Pieces {
         let sum =
             |pieces: &mut dyn Iterator<Item = Piece>| pieces.map(|piece| u64::from(sizes[piece.0 as usize])).sum();
         let (bytes, stored_bytes) = (sum(&mut (0..len).map(Piece)), sum(&mut stored.iter()));
+        let offsets = sizes.iter().scan(0, |offset, size| Some(std::mem::replace(offset, *offset + u64::from(*size))));
         Self {
+            lots: offsets.map(|offset| (offset / u64::from(PIECE_BYTES)) as u32).collect(),
             holders: vec![0; sizes.len()].into(),
             requests: vec![0; sizes.len()].into(),
             sizes,
@@ -62,6 +72,12 @@ impl Pieces {
 
     pub(super) fn size(&self, piece: u32) -> u32 {
         self.sizes[piece as usize]
+    }
+
+    /// The number of the piece's *lot*: adjacent pieces of about [`PIECE_BYTES`] together. Small pieces are divided among
+    /// nodes by lots, so that one request covers many of them.
+    pub(super) fn lot(&self, piece: u32) -> u64 {
+        self.lots[piece as usize].into()
     }
 
     pub(super) const fn stored(&self) -> &PieceSet {
@@ -169,7 +185,9 @@ impl Pieces {
             Order::After(next) => {
                 Some(next).filter(|next| self.pool.contains(*next) && have.contains(*next) && is_as_rare(next))
             }
-            Order::Scattered => candidates().filter(is_as_rare).min_by_key(|_| rng.u32(..)),
+            Order::Scored(me) => {
+                candidates().filter(is_as_rare).min_by_key(|piece| (!score(&me, self.lot(piece.0)), piece.0))
+            }
         };
         let first = first.unwrap_or(rarest);
         let mut room = bytes;

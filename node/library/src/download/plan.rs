@@ -44,6 +44,9 @@ impl Download {
         }
         self.review_site(now);
         for (peer, target) in self.room() {
+            if !self.start_allows(now, &peer) {
+                continue;
+            }
             // Requests go out a span at a time, not piece by piece.
             while self.sources[&peer].outstanding < target && self.sources[&peer].is_ready() {
                 let asked = self.request_span(now, peer, target) || self.take_over(now, peer);
@@ -76,8 +79,11 @@ impl Download {
         let source = &self.sources[&peer];
         let room = self.config.window_bytes - self.in_flight_bytes();
         let due = (target - source.outstanding).min(target.div_ceil(self.config.pipeline.into()));
-        let picked =
-            if self.is_outside(&peer) { self.pick_outside(now, peer, due, room) } else { self.pick(peer, due, room) };
+        let picked = if self.is_outside(&peer) {
+            self.pick_outside(now, peer, due, room)
+        } else {
+            self.pick(now, peer, due, room)
+        };
         let Some(pieces) = picked.filter(|pieces| self.is_worth_requesting(peer, pieces.start)) else {
             return false;
         };
@@ -87,10 +93,10 @@ impl Download {
     }
 
     /// Picks the rarest pieces of `peer`: a run of at most `due` bytes, or else a single piece of at most `room` bytes.
-    fn pick(&mut self, peer: PeerId, due: u64, room: u64) -> Option<std::ops::Range<u32>> {
+    fn pick(&mut self, now: Instant, peer: PeerId, due: u64, room: u64) -> Option<std::ops::Range<u32>> {
         let source = &self.sources[&peer];
-        let others_fetch = self.sources.values().any(|other| other.fault.is_none() && !other.have.is_full());
-        let order = if others_fetch { Order::Scattered } else { Order::After(Piece(source.next)) };
+        let is_shared = self.others_fetch() || self.is_starting(now);
+        let order = if is_shared { Order::Scored(self.me) } else { Order::After(Piece(source.next)) };
         let pick = |bytes, rng: &mut _| self.pieces.pick(&source.have, bytes, order, rng);
         let mut rng = self.rng.fork();
         pick(due.min(room), &mut rng).or_else(|| {
@@ -191,6 +197,7 @@ impl Download {
     fn request(&mut self, now: Instant, peer: PeerId, pieces: std::ops::Range<u32>) {
         let request = RequestId(self.next_request);
         self.next_request += 1;
+        self.started.get_or_insert(now);
         let source = self.sources.get_mut(&peer).expect("a source was chosen");
         for piece in pieces.clone() {
             let bytes = self.pieces.size(piece);

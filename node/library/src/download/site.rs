@@ -40,7 +40,8 @@ const NEAR_SLOW: Duration = Duration::from_secs(1);
 /// Total number of connections over which the site's owners fetch from outside; each owner gets at least one. More
 /// connections through one narrow link would only cause packet loss and delay every piece.
 const OUTSIDE_CONNECTIONS: usize = 6;
-/// The interval between trial requests to outside sources whose rate is unknown.
+/// The interval between trial requests to outside sources whose rate is unknown. A connection that needs longer than this for
+/// its pending pieces allows one connection more: the link may no longer be full, and the source be the slow part.
 const EXPLORE_EVERY: Duration = Duration::from_secs(4);
 /// Maximum number of near nodes that are presumed to start the same download.
 const PRESUMED_MAX: usize = 32;
@@ -70,6 +71,11 @@ pub(super) struct Site {
 }
 
 impl Site {
+    /// This node's part of the site's [`OUTSIDE_CONNECTIONS`].
+    fn connections_max(&self) -> usize {
+        (OUTSIDE_CONNECTIONS / self.owner_count).max(1)
+    }
+
     pub(super) fn on_received(&mut self, peer: &PeerId, bytes: u32) {
         if self.around.is_near(peer) { self.near_goodput.add(bytes) } else { self.own_pace.add(bytes) }
     }
@@ -220,11 +226,8 @@ impl Download {
             self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)).map(|(_, source)| source).collect();
         let offering = site.around.pusher.and_then(|peer| self.sources.get(&peer)).filter(|it| !it.have.is_full());
 
-        let (mut share, mut working, mut offset) = (Vec::new(), BTreeSet::new(), 0);
+        let (mut share, mut working) = (Vec::new(), BTreeSet::new());
         for piece in 0..self.pieces.stored().len() {
-            // Adjacent small pieces get the same owner, so that one request covers many of them.
-            let lot = offset / u64::from(PIECE_BYTES);
-            offset += u64::from(self.pieces.size(piece));
             let has_it = |source: &Source| source.have.contains(Piece(piece));
             if self.pieces.is_received(piece)
                 || self.covers(site, piece)
@@ -232,6 +235,7 @@ impl Download {
             {
                 continue;
             }
+            let lot = self.pieces.lot(piece);
             let ((top, owner), (_, heir)) = (winner(&owners, lot), winner(&heirs, lot));
             working.extend([owner, heir]);
             if offering.is_some_and(has_it) {
@@ -276,7 +280,7 @@ impl Download {
         bytes: u64,
         bytes_max: u64,
     ) -> Option<Range<u32>> {
-        let site = self.site.as_ref()?;
+        let site = self.site.as_ref().filter(|site| self.has_connection_for(site, &peer))?;
         let mut wanted = self.requestable_from(site, peer);
         let first = wanted.next().filter(|first| u64::from(self.pieces.size(*first)) <= bytes_max)?;
         let explores = self.sources[&peer].goodput.rate().is_none()
@@ -311,6 +315,16 @@ impl Download {
         })
     }
 
+    /// Whether a request to the outside source `peer` keeps this node within its number of connections through full links.
+    /// Slow connections count too: a full link starves some, and each replacement would add to the loss.
+    fn has_connection_for(&self, site: &Site, peer: &PeerId) -> bool {
+        let counts = |peer: &PeerId| !site.around.is_near(peer) && site.around.queues(peer) == Some(true);
+        let busy = || self.sources.iter().filter(|(other, source)| source.outstanding > 0 && counts(other));
+        let is_stuck = busy().any(|(_, source)| source.time(0).is_some_and(|time| time > EXPLORE_EVERY));
+        let adds_one = counts(peer) && self.sources[peer].outstanding == 0;
+        !adds_one || busy().count() < site.connections_max() + usize::from(is_stuck)
+    }
+
     /// Whether `peer` is one of the fastest sources outside that have something to send.
     fn is_among_fastest(&self, site: &Site, peer: PeerId) -> bool {
         let rank = |peer: &PeerId, source: &Source| {
@@ -322,16 +336,16 @@ impl Download {
                 || source.outstanding > 0 || (source.is_ready() && self.requestable_from(site, **other).any(|_| true));
             !site.around.is_near(other) && source.is_healthy() && rank(other, source) < own && is_useful()
         });
-        ahead.count() < (OUTSIDE_CONNECTIONS / site.owner_count).max(1)
+        ahead.count() < site.connections_max()
     }
 }
 
-/// The node with the highest score for a `lot` (a group of adjacent pieces), and that score.
+/// The node with the highest score for a `lot` of pieces, and that score.
 fn winner(nodes: &[PeerId], lot: u64) -> (u64, PeerId) {
     nodes.iter().map(|node| (score(node, lot), *node)).max().expect("the list has this node or others")
 }
 
 /// The rendezvous score of `node` for `lot`. All versions of Banyan must compute the same score.
-fn score(node: &PeerId, lot: u64) -> u64 {
+pub(super) fn score(node: &PeerId, lot: u64) -> u64 {
     mix_peer(lot, node)
 }

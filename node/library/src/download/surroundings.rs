@@ -49,7 +49,7 @@ impl Surroundings {
         self.peers.get(peer)?.site.as_deref()
     }
 
-    fn queues(&self, peer: &PeerId) -> Option<bool> {
+    pub(super) fn queues(&self, peer: &PeerId) -> Option<bool> {
         self.peers.get(peer)?.queues
     }
 

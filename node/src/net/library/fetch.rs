@@ -221,6 +221,7 @@ impl Shared {
         let manifest = Arc::clone(download.manifest());
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
+        planner.set_own_id(self.me);
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let (disk, mut written) = Disk::start(self, download, Arc::clone(partial));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);

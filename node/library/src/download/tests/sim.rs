@@ -227,7 +227,8 @@ impl Sim {
     /// A node begins to download what it does not have.
     pub(super) fn download(&mut self, node: usize, config: Config) {
         let have = self.nodes[node].have.clone();
-        let download = Download::new(self.manifest.piece_sizes(), have, config, self.rng.fork(), self.now);
+        let mut download = Download::new(self.manifest.piece_sizes(), have, config, self.rng.fork(), self.now);
+        download.set_own_id(peer(node));
         self.nodes[node].download = Some(download);
         self.nodes[node].heard = self.now;
     }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::sim::*;
 use crate::{
     download::{
-        Config,
+        Config, Download,
         surroundings::{OWNERS_MAX, Position, Surroundings},
     },
     push::{Offers, ahead_bytes},
@@ -16,14 +16,18 @@ use crate::{
 const MBIT: f64 = GBIT / 1000.0;
 /// The interval at which a node looks for sources and at its surroundings.
 const LOOK: Duration = Duration::from_millis(250);
-/// Nodes that fetch learn of each other after this many looks.
-const MEET: u32 = 3;
 
 /// Node 0 has the package, in site 0. All others fetch it.
 struct Campus {
     sim: Sim,
     /// The look at which the sites become known.
     known: u32,
+    /// The look at which the nodes of a `get` learn of each other.
+    meet: u32,
+    /// The most connections that a node has had busy with other sites, from 3 s after the sites became known.
+    connections_max: usize,
+    /// Whether every path to another site counts as full, as after an outdated survey.
+    always_queues: bool,
     /// Nodes that neither have a site nor know of any.
     old: Vec<usize>,
 }
@@ -44,7 +48,7 @@ impl Campus {
             sim.download(node, Config::default());
         }
         (1..sites.len()).for_each(|site| sim.add_trunk(site, trunk));
-        Self { sim, known: 0, old: Vec::new() }
+        Self { sim, known: 0, meet: 3, connections_max: 0, always_queues: false, old: Vec::new() }
     }
 
     fn pushed(mut self) -> Self {
@@ -65,7 +69,7 @@ impl Campus {
         let position = |other: usize| Position {
             site: Some(nodes[other].site.to_string()),
             is_near: nodes[other].site == nodes[node].site,
-            queues: Some(self.sim.queues(other, node)),
+            queues: Some(self.always_queues || self.sim.queues(other, node)),
         };
         let others = (0..nodes.len()).filter(|other| *other != node && !self.old.contains(other));
         let peers = others.map(|other| (peer(other), position(other))).collect();
@@ -87,12 +91,16 @@ impl Campus {
                 if look == 0 {
                     self.sim.connect(node, 0);
                 }
-                if look == if pushes { 1 } else { MEET } {
+                if look == if pushes { 1 } else { self.meet } {
                     (1..count).filter(|other| *other != node).for_each(|other| self.sim.connect(node, other));
                 }
             }
             self.sim.offer(0);
             self.sim.run_until(self.sim.now + LOOK);
+            if look >= self.known.saturating_add(12) {
+                let downloads = self.sim.nodes.iter().filter_map(|node| node.download.as_ref());
+                self.connections_max = downloads.map(busy_outside).fold(self.connections_max, usize::max);
+            }
             if !self.sim.downloading() {
                 break;
             }
@@ -113,6 +121,10 @@ impl Campus {
     }
 }
 
+fn busy_outside(download: &Download) -> usize {
+    download.sources.iter().filter(|(peer, source)| download.is_outside(peer) && source.outstanding > 0).count()
+}
+
 fn assert_about_once(mut campus: Campus, trunk: f64, what: &str) {
     let (seconds, copies) = campus.run();
     let times = seconds / campus.one_copy(trunk);
@@ -129,6 +141,32 @@ fn each_piece_enters_a_site_about_once() {
             assert_about_once(campus, 50.0 * MBIT, &format!("{sites:?}, known {known}, push {pushes}, seed {seed}"));
         }
     }
+}
+
+#[test]
+fn little_crosses_a_trunk_in_vain_before_the_sites_are_known() {
+    let copies = |seed| Campus { known: 6, meet: 1, ..Campus::new(&[6, 6], 50.0 * MBIT, 40, seed) }.run().1;
+    let mean = (0..4).map(copies).sum::<f64>() / 4.0;
+    assert!(mean <= 1.15, "{mean:.2} copies");
+}
+
+#[test]
+fn an_owner_keeps_to_its_number_of_connections() {
+    for seed in 0..2 {
+        let mut campus = Campus::new(&[6, 6], 50.0 * MBIT, 80, seed);
+        campus.run();
+        assert!((1..=2).contains(&campus.connections_max), "seed {seed}: {} connections", campus.connections_max);
+    }
+}
+
+#[test]
+fn a_fast_source_outside_is_found_although_the_trunk_seems_full() {
+    let mut campus = Campus { always_queues: true, ..Campus::new(&[2, 6], 50.0 * MBIT, 120, 1) };
+    let fast = campus.members(0)[0];
+    (campus.sim.nodes[fast].have, campus.sim.nodes[fast].download) = (campus.sim.nodes[0].have.clone(), None);
+    campus.sim.nodes[0].up = 6.0 * MBIT;
+    let times = campus.run().0 / campus.one_copy(50.0 * MBIT);
+    assert!(times <= 1.3, "{times:.2} × one copy");
 }
 
 #[test]

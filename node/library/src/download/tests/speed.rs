@@ -40,6 +40,14 @@ fn unequal_sources_add_up() {
 }
 
 #[test]
+fn many_slow_sources_add_up_after_the_start() {
+    let uplink = GBIT / 200.0;
+    let (mut sim, _) = world(200, &[uplink; 12], 1);
+    sim.finish(Duration::from_secs(60));
+    assert!(rate(&sim) >= 10.0 * uplink, "the rate of {:.1} sources", rate(&sim) / uplink);
+}
+
+#[test]
 fn one_source_is_never_left_waiting() {
     let (mut sim, _) = world(512, &[GBIT], 1);
     sim.finish(Duration::from_secs(60));

@@ -1,0 +1,46 @@
+//! The *start* of a download: its first seconds in a mesh without known sites.
+//!
+//! Many nodes may have begun to fetch through one narrow link, and they learn that only after about a second. If each node
+//! asked all of its sources, dozens of pieces would creep through the link at once, and most would be cancelled half done. The
+//! many connections would also cause packet loss, which hides the link from the survey. So during the start a download
+//!
+//! - asks only as many sources at once as its total rate keeps busy,
+//! - gives each source the stall timeout of a source in another site, and
+//! - begins with the pieces that this node is most likely to [own](super::site) later.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::Download;
+use crate::piece::PIECE_BYTES;
+
+/// The time from the first request in which nodes that began together learn of each other.
+const START_ALONE: Duration = Duration::from_millis(1500);
+/// The length of the start if other nodes fetch the package too. It leaves time for a second survey.
+const START_SHARED: Duration = Duration::from_secs(3);
+/// Number of sources that are asked at once at the lowest rate. With two, one slow source does not hold up the download.
+const SOURCES_MIN: usize = 2;
+
+impl Download {
+    /// Sets the id of this node, which decides the pieces that the download begins with.
+    #[doc(hidden)]
+    pub const fn set_own_id(&mut self, me: PeerId) {
+        self.me = me;
+    }
+
+    pub(super) fn is_starting(&self, now: Instant) -> bool {
+        let age = self.started.map_or(Duration::ZERO, |started| now.saturating_duration_since(started));
+        self.site.is_none() && (age < START_ALONE || age < START_SHARED && self.others_fetch())
+    }
+
+    /// Whether the start allows a request to `peer`. Each piece that arrives within a span allows one more source.
+    pub(super) fn start_allows(&self, now: Instant, peer: &PeerId) -> bool {
+        if !self.is_starting(now) || self.sources[peer].outstanding > 0 {
+            return true;
+        }
+        let span_bytes = self.goodput.rate().unwrap_or_default() * self.config.span.as_secs_f64();
+        let busy = self.sources.values().filter(|source| source.outstanding > 0).count();
+        busy < SOURCES_MIN.saturating_add((span_bytes / f64::from(PIECE_BYTES)) as usize)
+    }
+}
