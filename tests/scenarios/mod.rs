@@ -27,6 +27,7 @@ mod random;
 mod rolling_restart;
 mod setup;
 mod sharing;
+mod silent_receivers;
 mod sites;
 mod slow_relay;
 mod split;
@@ -100,6 +101,7 @@ const ONE_SITE: &[Scenario] = &[
     flapping_link::SCENARIO,
     liar::SCENARIO,
     frozen_parent::SCENARIO,
+    silent_receivers::SCENARIO,
     origin_restart::SCENARIO,
     capacity_zero::SCENARIO,
     capacity_changes::SCENARIO,

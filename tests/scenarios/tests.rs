@@ -43,6 +43,7 @@ scenarios! {
     halves_are_one_again_after_an_hour_apart: "split",
     a_flapping_link_makes_nobody_restless: "flapping-link",
     a_frozen_parent_is_replaced_and_not_buried: "frozen-parent",
+    a_reliable_track_waits_while_nobody_answers: "silent-receivers",
     a_new_epoch_is_followed_by_everyone: "origin-restart",
     nobody_is_fed_through_those_without_capacity: "capacity-zero",
     capacity_changes_shed_and_use_gently: "capacity-changes",

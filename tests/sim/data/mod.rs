@@ -133,9 +133,9 @@ impl World {
             self.queue.push(now + pause, Event::Arrive { host, life, arrival: Arrival::Tick });
         }
         for track in tracks {
-            self.lapse_claims(host, &track);
             self.tend_awaited(host, &track);
             self.tend(host, &track);
+            self.lapse_claims(host, &track);
             self.tend_loans(host, &track);
             self.poll_partings(host, &track);
             if costs {

@@ -4,6 +4,8 @@
 //! A parent keeps a lost child's *claim* (its unacknowledged objects) for a fixed time, since it cannot tell whether the child
 //! is still alive. But the row of a live child shows whether that child has a parent. If the child has no parent, the origin
 //! waits for it. If the child has found a new parent, its claim ends early.
+//!
+//! Claims end so that other readers can go on. While no reader of the origin answers, nobody would gain, and the origin waits too.
 
 use std::{
     collections::BTreeMap,
@@ -55,7 +57,10 @@ impl Whereabouts {
         let (age, mut news) = (mesh.age_of(now, name, source).unwrap_or(Duration::MAX), false);
         if tree.state() == State::Origin {
             self.read_table(now, mesh, name, epoch);
-            news |= track.set_orphans(self.should_wait(now));
+            let is_silent =
+                |peer: &PeerId| mesh.links().link(peer).is_none_or(|link| link.unanswered_for(now).is_some());
+            let is_deserted = track.has_only_absent_readers(is_silent);
+            news |= track.set_orphans(self.should_wait(now, is_deserted));
             let sends_on = tree.children().count() > usize::from(tree.staying());
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
@@ -83,7 +88,8 @@ impl Whereabouts {
         news
     }
 
-    fn should_wait(&mut self, now: Instant) -> bool {
+    /// Whether the origin holds the stable mark. `is_deserted`: whether none of the origin's readers answers.
+    fn should_wait(&mut self, now: Instant, is_deserted: bool) -> bool {
         if let Some((at, waited)) = self.last_decision {
             let passed = now.saturating_duration_since(at);
             self.budget_used = if waited {
@@ -95,7 +101,8 @@ impl Whereabouts {
         self.budget_used = self.budget_used.min(WAIT_BUDGET);
         self.is_exhausted =
             self.budget_used == WAIT_BUDGET || self.is_exhausted && self.budget_used + FOLLOWER_WAIT_MAX > WAIT_BUDGET;
-        let should_wait = !self.is_exhausted && self.wait_until.is_some_and(|wait_until| now < wait_until);
+        let should_wait =
+            !self.is_exhausted && (is_deserted || self.wait_until.is_some_and(|wait_until| now < wait_until));
         self.last_decision = Some((now, should_wait));
         should_wait
     }
@@ -136,7 +143,7 @@ mod tests {
         let should_wait = |tenth: &u64| {
             let now = start + Duration::from_millis(100 * tenth);
             whereabouts.wait_until = has_orphans(tenth / 10).then(|| now + FOLLOWER_WAIT_MAX);
-            whereabouts.should_wait(now)
+            whereabouts.should_wait(now, false)
         };
         (0..36_000).filter(should_wait).collect()
     }

@@ -308,6 +308,13 @@ impl Track {
         self.origin && !self.readers.values().any(|reader| reader.kind == ReaderKind::Child && reader.has_claim())
     }
 
+    /// Whether this node has readers or lost children, and every one of them is a peer for which `is_absent` is true.
+    pub(crate) fn has_only_absent_readers(&self, is_absent: impl Fn(&PeerId) -> bool) -> bool {
+        let readers = self.readers.values().filter(|reader| !reader.cut_off).map(|reader| reader.owner);
+        let mut owners = readers.chain(self.lost_claims.iter().map(|claim| claim.owner)).peekable();
+        owners.peek().is_some() && owners.all(|owner| owner.is_some_and(|(peer, _)| is_absent(&peer)))
+    }
+
     /// If the publisher is waiting, ends the claims of lost children that have a new parent. Returns whether any ended.
     pub fn release_claims(&mut self, now: Instant, is_placed: impl Fn(&PeerId) -> bool) -> bool {
         self.release_claims_if(|peer, since| now >= since + ROW_UPDATE_DELAY && is_placed(peer))
@@ -450,8 +457,12 @@ impl Track {
     /// Suspends or restores a child's claim. Suspend the claim once the child has been silent for
     /// [`TrackConfig::hold`](super::TrackConfig::hold). By then the child's subtree has had time to reattach, and the claim
     /// only blocks the other readers. If the child returns, it gets the objects still in the ring, and a gap for the rest.
+    ///
+    /// No claim is suspended while the origin [waits anyway](Track::set_orphans): a child that returns needs its claim until
+    /// it has attached again.
     pub fn set_lapsed(&mut self, name: ReaderId, lapsed: bool) {
         if let Some(reader) = self.readers.get_mut(&name)
+            && !(lapsed && self.orphans)
             && std::mem::replace(&mut reader.lapsed, lapsed) != lapsed
         {
             self.follow_acks();

@@ -128,10 +128,6 @@ impl Core {
         let Some(local) = self.tracks.get_mut(track) else {
             return Urgency::Quiet;
         };
-        for ((child, _), feeding) in &local.feeds {
-            let silence = self.mesh.links().link(child).and_then(|link| link.unanswered_for(now));
-            feeding.set_lapsed(silence.is_some_and(|silence| silence >= self.track_config.hold));
-        }
         let (mut finished, mut quiet, mut arrived) = (false, local.repair.is_none(), 0);
         let mut is_urgent = !quiet;
         let age = local.shared.lock().epochs.age(now);
@@ -177,6 +173,11 @@ impl Core {
                 let (_, oldest, next) = bounds;
                 self.mesh.handle_input(now, mesh::Input::Ring { track: track.clone(), oldest, next });
             }
+        }
+        // Claims lapse only now, because the origin may just have begun to wait for the silent children.
+        for ((child, _), feeding) in &local.feeds {
+            let silence = self.mesh.links().link(child).and_then(|link| link.unanswered_for(now));
+            feeding.set_lapsed(silence.is_some_and(|silence| silence >= self.track_config.hold));
         }
         if arrived >= BURST_BYTES || self.mesh.tree(track).is_some_and(|tree| !tree.load().is_light()) {
             self.move_pulls_off_links(track);
