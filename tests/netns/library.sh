@@ -319,9 +319,9 @@ run_live() {
     # Of the link a hundredth and a half.
     for kind in "small 200 1KiB" "large $((mbit * 4)) 16KiB"; do
         quiet=$(live_track "${kind%% *}-alone" ${kind#* } 6)
-        for host in 2 3 4; do get "$host"; done
+        # The downloads begin while the track flows. In the other order the figure is that of the subscriber's join.
         before=$(sent)
-        busy=$(live_track $kind 6)
+        busy=$(live_track $kind 6 & sleep 1 && for host in 2 3 4; do get "$host" >/dev/null; done; wait)
         bulk=$(awk "BEGIN { printf \"%.0f\", ($(sent) - $before) * 8 / 1e6 / 8 }")
         for host in 2 3 4; do
             [[ $(api "$host" /jobs | jq -r '.data.jobs[0].state') == running ]] || fail "a package was there before the track ended"
@@ -367,7 +367,7 @@ run_shapes() {
     printf 'name=sparse\nversion=1\n' >"$work/h2/sparse/version.ini"
     for host in 1 2; do start_node "$host"; done
     shape many "10,000 files of 16 KiB" 180 250
-    diff -r -x .banyan-package "$work/h1/many" "$work/h2/many" || fail "it is not what was sent"
+    diff -r -x '.banyan-*' "$work/h1/many" "$work/h2/many" || fail "it is not what was sent"
     shape sparse "20 GiB with 12 MiB of data" 40 20
     [[ $(cat "$work/h1/sparse/$long") == long && -e $work/h1/sparse/empty && ! -s $work/h1/sparse/empty ]] || fail "a file is missing"
     for at in 0 7 13 19; do
