@@ -344,6 +344,11 @@ shape() { # package what-it-is limit-on-what-was-sent-in-MiB limit-on-the-disk-i
     before=$(sent 2)
     get 1 "$1"
     wait_for 600 "$1 to be there" newest_over 1
+    # A package that is larger than the disk's free space has to be asked for twice.
+    if [[ $(newest 1 | jq -r .error.code) == disk_full ]]; then
+        get 1 "$1"
+        wait_for 600 "$1 to be there" newest_over 1
+    fi
     [[ $(newest 1 | jq -r .state) == done ]] || { newest 1 | jq . >&2; fail "$1 did not come"; }
     took=$(newest 1 | jq .took_s)
     mib=$(awk "BEGIN { printf \"%.0f\", ($(sent 2) - $before) / 1048576 }")

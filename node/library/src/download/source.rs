@@ -18,7 +18,7 @@ const STALL_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), 
 /// The stall timeout of a source that has sent nothing yet. It doubles with each consecutive stall, so that even a very
 /// slow source eventually delivers in time.
 const STALL_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
-/// Minimum stall timeout of a source outside the site.
+/// Minimum stall timeout of a source outside the site, and of every source during the [start](super::start).
 const STALL_TIMEOUT_OUTSIDE: Duration = Duration::from_secs(2);
 /// Initial and maximum backoff for a stalled or busy source. It doubles with each consecutive failure.
 pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
@@ -188,7 +188,7 @@ impl Source {
         self.failures
     }
 
-    /// Whether the source has outstanding bytes and its stall timeout has expired. A source `outside` the site gets
+    /// Whether the source has outstanding bytes and its stall timeout has expired. A source that may be `outside` the site gets
     /// more time: a full link loses packets, and a cancelled piece wastes that link's bandwidth.
     pub(super) fn is_stalled(&self, now: Instant, outside: bool) -> bool {
         let stall_timeout = if outside { self.stall_timeout.max(STALL_TIMEOUT_OUTSIDE) } else { self.stall_timeout };

@@ -37,6 +37,8 @@ pub struct Whereabouts {
     placed: BTreeMap<PeerId, Option<Instant>>,
     /// End of the last wait for an orphan.
     wait_until: Option<Instant>,
+    /// Whether the origin is [deserted](Self::note_desertion).
+    is_deserted: bool,
     /// The part of `WAIT_BUDGET` that waiting for orphans has used up.
     budget_used: Duration,
     /// Whether `WAIT_BUDGET` ran out. The origin then waits for no orphan until `FOLLOWER_WAIT_MAX` has been refilled.
@@ -57,10 +59,8 @@ impl Whereabouts {
         let (age, mut news) = (mesh.age_of(now, name, source).unwrap_or(Duration::MAX), false);
         if tree.state() == State::Origin {
             self.read_table(now, mesh, name, epoch);
-            let is_silent =
-                |peer: &PeerId| mesh.links().link(peer).is_none_or(|link| link.unanswered_for(now).is_some());
-            let is_deserted = track.has_only_absent_readers(is_silent);
-            news |= track.set_orphans(self.should_wait(now, is_deserted));
+            self.note_desertion(now, mesh, track);
+            news |= track.set_orphans(self.should_wait(now));
             let sends_on = tree.children().count() > usize::from(tree.staying());
             news |= track.set_forming(age < FORMING_MAX && (sends_on || mesh.is_awaited(name, epoch)));
         }
@@ -88,8 +88,16 @@ impl Whereabouts {
         news
     }
 
-    /// Whether the origin holds the stable mark. `is_deserted`: whether none of the origin's readers answers.
-    fn should_wait(&mut self, now: Instant, is_deserted: bool) -> bool {
+    /// Notes whether the origin is *deserted*: it has objects that are not stable, and none of its readers answers. That state
+    /// lasts until every reader is back or gone, because TCP connections resume one by one after an outage.
+    fn note_desertion(&mut self, now: Instant, mesh: &Mesh, track: &Track) {
+        let is_silent = |peer: &PeerId| mesh.links().link(peer).is_none_or(|link| link.unanswered_for(now).is_some());
+        let (absent, all) = track.count_absent(is_silent);
+        self.is_deserted = track.stable() < track.newest() && absent > 0 && (absent == all || self.is_deserted);
+    }
+
+    /// Whether the origin holds the stable mark: for an orphan, or because it is deserted.
+    fn should_wait(&mut self, now: Instant) -> bool {
         if let Some((at, waited)) = self.last_decision {
             let passed = now.saturating_duration_since(at);
             self.budget_used = if waited {
@@ -102,7 +110,7 @@ impl Whereabouts {
         self.is_exhausted =
             self.budget_used == WAIT_BUDGET || self.is_exhausted && self.budget_used + FOLLOWER_WAIT_MAX > WAIT_BUDGET;
         let should_wait =
-            !self.is_exhausted && (is_deserted || self.wait_until.is_some_and(|wait_until| now < wait_until));
+            !self.is_exhausted && (self.is_deserted || self.wait_until.is_some_and(|wait_until| now < wait_until));
         self.last_decision = Some((now, should_wait));
         should_wait
     }
@@ -143,7 +151,7 @@ mod tests {
         let should_wait = |tenth: &u64| {
             let now = start + Duration::from_millis(100 * tenth);
             whereabouts.wait_until = has_orphans(tenth / 10).then(|| now + FOLLOWER_WAIT_MAX);
-            whereabouts.should_wait(now, false)
+            whereabouts.should_wait(now)
         };
         (0..36_000).filter(should_wait).collect()
     }

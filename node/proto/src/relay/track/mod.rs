@@ -5,7 +5,7 @@
 //! ring keeps the objects that are not stable, and the origin publishes at most [`TrackConfig::window_bytes`] beyond the mark.
 //! So any parent that an orphan finds has the objects that it needs. A child that disconnects or falls silent keeps its claim
 //! for [`TrackConfig::hold`], so that it can reattach elsewhere. The origin waits longer for a child whose row says that it is
-//! still seeking a parent ([`Track::set_orphans`]).
+//! still seeking a parent, and while none of its readers answers ([`Track::set_orphans`]).
 //!
 //! A live track waits for no reader. Rings keep only recent objects, and a reader gets a gap for objects that were evicted.
 //! A child whose link is slower than the track also gets gaps.
@@ -100,7 +100,7 @@ pub struct Track {
     paused: bool,
     /// Whether a node that subscribed before the publication began has no parent yet.
     awaited: bool,
-    /// Whether some node has lost its parent and seeks another; the stable mark is then frozen.
+    /// Whether some node has lost its parent, or contact with it; the stable mark is then frozen.
     orphans: bool,
     /// Whether the tree is still being built.
     forming: bool,

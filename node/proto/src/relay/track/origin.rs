@@ -140,7 +140,7 @@ impl Track {
         std::mem::replace(&mut self.forming, forming) != forming
     }
 
-    /// Sets whether some node has lost its parent and seeks another; returns whether that changed. Meanwhile the stable mark is
+    /// Sets whether some node has lost its parent, or contact with it; returns whether that changed. Meanwhile the stable mark is
     /// frozen, so every ring keeps the objects that the orphan needs.
     pub fn set_orphans(&mut self, orphans: bool) -> bool {
         let is_news = std::mem::replace(&mut self.orphans, orphans) != orphans;

@@ -308,11 +308,11 @@ impl Track {
         self.origin && !self.readers.values().any(|reader| reader.kind == ReaderKind::Child && reader.has_claim())
     }
 
-    /// Whether this node has readers or lost children, and every one of them is a peer for which `is_absent` is true.
-    pub(crate) fn has_only_absent_readers(&self, is_absent: impl Fn(&PeerId) -> bool) -> bool {
+    /// Counts the readers and lost children: (those that are peers for which `is_absent` is true, all).
+    pub(crate) fn count_absent(&self, is_absent: impl Fn(&PeerId) -> bool) -> (usize, usize) {
         let readers = self.readers.values().filter(|reader| !reader.cut_off).map(|reader| reader.owner);
-        let mut owners = readers.chain(self.lost_claims.iter().map(|claim| claim.owner)).peekable();
-        owners.peek().is_some() && owners.all(|owner| owner.is_some_and(|(peer, _)| is_absent(&peer)))
+        let owners = readers.chain(self.lost_claims.iter().map(|claim| claim.owner));
+        (owners.clone().flatten().filter(|(peer, _)| is_absent(peer)).count(), owners.count())
     }
 
     /// If the publisher is waiting, ends the claims of lost children that have a new parent. Returns whether any ended.
