@@ -154,6 +154,11 @@ impl Suspicions {
         self.suspects.get(peer).map(|suspicion| &suspicion.accusation)
     }
 
+    /// The accusations against the peers with which this node itself has lost contact.
+    pub(crate) fn own_accusations(&self) -> impl Iterator<Item = &SignedOp> {
+        self.suspects.values().filter(|suspicion| suspicion.own).map(|suspicion| &suspicion.accusation)
+    }
+
     /// Clears the suspicion of `peer`, which has proved to be alive. Returns whether the peer was suspected.
     pub(crate) fn clear(&mut self, now: Instant, config: &SuspicionConfig, peer: &PeerId) -> bool {
         let Some(suspicion) = self.suspects.get_mut(peer).filter(|suspicion| !suspicion.cleared) else {

@@ -6,7 +6,7 @@ use super::Gossip;
 use crate::{
     PeerId, Presence, SuspicionConfig,
     io::{Applied, Event},
-    message::Message,
+    message::{Message, OPS_MAX},
     op::{Claim, Op, SignedOp},
     table::Status,
 };
@@ -91,6 +91,15 @@ impl Gossip {
         if let Some(signed) = self.suspicions.accusation(&peer) {
             let message = Message::Ops(vec![signed.clone()]);
             self.send(peer, message);
+        }
+    }
+
+    /// Sends `peer` the accusations of this node that are still open. Those that the node made without a link have reached
+    /// nobody, so their suspects would be declared dead without a chance to refute them.
+    pub(super) fn resend_own_accusations(&mut self, peer: PeerId) {
+        let accusations: Vec<SignedOp> = self.suspicions.own_accusations().take(OPS_MAX).cloned().collect();
+        if !accusations.is_empty() {
+            self.send(peer, Message::Ops(accusations));
         }
     }
 
