@@ -318,11 +318,10 @@ impl Mesh {
         let has_far = at(Distance::Far).next().is_some();
         // If all paths to this node's peers cross one saturated link, even the least round-trip time includes that
         // link's queue.
-        let lacks_near = if has_far {
-            at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN
-        } else {
-            survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual)) && self.slots.used() == 0
-        };
+        let is_cut_off =
+            survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual)) && self.slots.used() == 0;
+        let lacks_near =
+            is_cut_off || has_far && at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN;
         if has_far || sites.has_been_idle_for(now, 2 * BACKOFF_RESET_AFTER) {
             sites.join_pause.reset();
         }
@@ -345,6 +344,7 @@ impl Mesh {
         let ballot = |peer: &PeerId| Ballot {
             peer: *peer,
             site: table.site(peer),
+            site_size: table.site_members(peer).map_or(0, |members| members.len()),
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
         };
         let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();

@@ -57,6 +57,7 @@ impl Network {
             let ballot = |other: usize| Ballot {
                 peer: peer(other),
                 site: sites[other].as_deref(),
+                site_size: sites.iter().filter(|site| **site == sites[other]).count(),
                 distance: findings[&peer(other)].distance,
             };
             let chosen =
@@ -91,8 +92,10 @@ fn queues_at_the_own_links_of_hosts_make_no_site() {
 }
 
 fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
-    let all = groups.iter().flat_map(|(site, distance, count)| vec![(*site, *distance); *count]);
-    all.zip(1..).map(|((site, distance), host)| Ballot { peer: peer(host), site: Some(site), distance }).collect()
+    let all = groups.iter().flat_map(|(site, distance, count)| vec![(*site, *distance, *count); *count]);
+    all.zip(1..)
+        .map(|((site, distance, site_size), host)| Ballot { peer: peer(host), site: Some(site), site_size, distance })
+        .collect()
 }
 
 #[test]
@@ -101,6 +104,16 @@ fn a_name_is_kept_until_its_other_bearers_are_far() {
     assert_eq!(choose(peer(0), Some("north"), &wide, true), None);
     let wrong = ballots(&[("north", Distance::Far, 4), ("south", Distance::Near, 3)]);
     assert_eq!(choose(peer(0), Some("north"), &wrong, true).as_deref(), Some("south"));
+}
+
+#[test]
+fn the_smaller_part_of_a_split_site_joins_the_larger() {
+    for [small, large] in [["net~aaaaaa", "net~bbbbbb"], ["net~bbbbbb", "net~aaaaaa"]] {
+        // This node and its one near peer tie with the two that it has measured of the other three.
+        let mut seen = ballots(&[(small, Distance::Near, 1), (large, Distance::Near, 2), ("net", Distance::Far, 5)]);
+        seen.iter_mut().for_each(|ballot| ballot.site_size += 1);
+        assert_eq!(choose(peer(0), Some(small), &seen, true).as_deref(), Some(large));
+    }
 }
 
 #[test]

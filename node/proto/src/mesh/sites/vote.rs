@@ -4,7 +4,10 @@
 //! A node stays in its site unless a large part of that site is far. Then it joins the site of its near peers, or founds one.
 //! So the smaller side of a saturated link leaves, and a single wrong measurement changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use banyan_gossip::{PeerId, unstable::SITE_BYTES_MAX};
 
@@ -24,6 +27,8 @@ const TAG_BYTES: usize = 7;
 pub(super) struct Ballot<'a> {
     pub(super) peer: PeerId,
     pub(super) site: Option<&'a str>,
+    /// The number of nodes in the peer's site, by the table.
+    pub(super) site_size: usize,
     pub(super) distance: Distance,
 }
 
@@ -52,7 +57,9 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
         if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > WEIGHT_FOR }
     };
     let open = scores.iter().filter(|(site, score)| is_open(site, **score));
-    let chosen = match open.min_by_key(|(site, score)| (-**score, **site)) {
+    // Each node has measured only some peers, so the two parts of a split site may tie. The smaller part must then give way.
+    let size = |site: &str| ballots.iter().find(|ballot| ballot.site == Some(site)).map(|ballot| ballot.site_size);
+    let chosen = match open.min_by_key(|(site, score)| (Reverse((**score, size(site))), **site)) {
         Some((site, _)) => (*site).to_owned(),
         None if is_refuted && may_found => new_site_name(own.unwrap_or_default(), me.min(*near.first()?)),
         None => return None,
