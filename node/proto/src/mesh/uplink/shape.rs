@@ -32,6 +32,8 @@ pub(super) struct Followers {
     feeders: usize,
     /// The number of followers that cannot feed a child.
     leaves: usize,
+    /// Whether a follower has no parent.
+    has_unplaced: bool,
     /// Whether a follower runs version 0.1.0, which does not support stripes.
     has_legacy: bool,
     /// The number of followers that can feed a child, but have too few slots to lend stripes as well.
@@ -53,6 +55,7 @@ impl Followers {
             } else {
                 followers.leaves += 1;
             }
+            followers.has_unplaced |= row.tracks.get(track).is_some_and(|entry| entry.depth.is_none());
             followers.has_legacy |= row.more.is_none();
         }
         followers
@@ -70,12 +73,16 @@ impl Followers {
         !self.has_legacy && self.small_feeders <= self.feeders / 10
     }
 
-    /// The greatest number of lenders per fork with which all followers fit into the tree.
-    fn lenders_max(&self) -> Option<u8> {
+    /// The greatest number of lenders per fork with which all followers fit into the tree. `before` is the current number.
+    ///
+    /// Leaves need the ends of branches. But a tree that stands gets no more branches for them while everybody has a place:
+    /// most such leaves have only measured too little, and fewer lenders load every uplink more.
+    fn lenders_max(&self, before: Option<u8>) -> Option<u8> {
+        let has_enough_ends = before.is_some() && !self.has_unplaced;
         let fit = |lenders: &u8| {
             let ends = 1 + self.feeders / (2 * usize::from(lenders + 1));
             let depth = self.max_depth - self.max_depth / REPAIR_DEPTH_PART;
-            self.leaves <= ends && Stripes::depth(*lenders, self.all()) <= depth
+            (has_enough_ends || self.leaves <= ends) && Stripes::depth(*lenders, self.all()) <= depth
         };
         (1..=LENDERS_MAX).rev().find(fit)
     }
@@ -85,7 +92,7 @@ impl Followers {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);
         }
-        match self.lenders_max().filter(|_| self.can_stripe()) {
+        match self.lenders_max(before).filter(|_| self.can_stripe()) {
             Some(most) => (1, Some(before.unwrap_or(most).min(most))),
             None => (u16::try_from(self.all().div_ceil(self.feeders + 1)).unwrap_or(u16::MAX).max(2), None),
         }
@@ -101,7 +108,7 @@ impl Followers {
             return None;
         }
         let least = (1..=LENDERS_MAX).find(|lenders| takes(*lenders) <= SHARE_ALONE).or(before)?;
-        Some(before.unwrap_or(LENDERS_MAX).min(self.lenders_max().unwrap_or(least)).max(least))
+        Some(before.unwrap_or(LENDERS_MAX).min(self.lenders_max(before).unwrap_or(least)).max(least))
     }
 }
 
@@ -135,6 +142,12 @@ mod tests {
         let lenders = |rate| followers(200, 0).lenders(rate, 100, None);
         assert_eq!([30, 40, 75, 80].map(lenders), [None, Some(3), Some(3), None]);
         assert_eq!(followers(20, 0).lenders(60, 100, None), None);
+    }
+
+    #[test]
+    fn leaves_take_lenders_from_a_standing_tree_only_if_a_follower_has_no_place() {
+        let lenders = |has_unplaced| Followers { has_unplaced, ..followers(31, 8) }.lenders(60, 100, Some(3));
+        assert_eq!([false, true].map(lenders), [Some(3), Some(1)]);
     }
 
     #[test]
