@@ -79,7 +79,8 @@ pub(crate) const CONTENDERS: [Contender; 8] = [
     Contender::Nodes { name: "banyan", system: "banyan-program", arity: ARITY },
     Contender::Nodes { name: "zenoh peers", system: "zenoh-star-tls", arity: ARITY },
     Contender::Nodes { name: "zenoh tree", system: "zenoh-tls", arity: ARITY },
-    Contender::Nodes { name: "zenoh chain", system: "zenoh-tls", arity: 1 },
+    // Over TLS the routers of a chain close their connections now and then, and lose most objects.
+    Contender::Nodes { name: "zenoh chain", system: "zenoh-plain", arity: 1 },
     Contender::Nodes { name: "iroh-gossip", system: "iroh-gossip", arity: ARITY },
     Contender::Nodes { name: "gossipsub", system: "gossipsub", arity: ARITY },
     Contender::File(Tool::Uftp),

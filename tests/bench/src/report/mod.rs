@@ -116,8 +116,8 @@ const LINKS: &str = "\
 The rate of a receiver is its payload until its last object came. Each node is a process. Banyan runs with its defaults. Zenoh has larger queues and buffers than by default, as under [settings](#settings-and-versions). Objects
 that iroh-gossip and gossipsub may have under way are limited beside the network, to what serves them best, since they do not hold back a
 publisher. Zenoh's routers are given their parents by hand, who must know the network and mend the chain or tree when one is gone.
-Here they are given in the order of the hosts, whatever their buildings. The loss of zenoh's chain on one switch is no steady rate: in each of four runs the
-chain lost 20 to 99 %. In two of them the publisher went on, far faster than its link carries. The cause is unknown, and may lie in the benchmark's settings.
+Here they are given in the order of the hosts, whatever their buildings. Zenoh's chain is not encrypted: over TLS, on one switch, its routers
+close and reopen their connections while objects flow, and 20 to 99 % of the objects are lost.
 uftp and udpcast send a file of the same amount by multicast, at 96 % of the narrowest link: what a network can do at most, where it passes multicast,
 everybody is there from the beginning, and somebody has set the rate.
 ";
