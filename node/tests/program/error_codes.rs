@@ -155,8 +155,16 @@ async fn every_code_is_provoked_or_named() {
     served.node.set_rules(rules).await.expect("it runs");
     asking.fails("forbidden", "PUT /v1/tracks/closed/1/publish", "x").await;
     let event = r#"{"name":"a","payload":""}"#;
-    until("there are too many events", async || asking.ask("POST /v1/events", event).await.0 == "429").await;
-    asking.fails("too_many_events", "POST /v1/events", event).await;
+    // The limit refills with time, so the request after a refused one may pass.
+    until("there are too many events", async || {
+        let (status, json) = asking.ask("POST /v1/events", event).await;
+        let is_refused = status != "200";
+        if is_refused {
+            asking.note("too_many_events", &status, &json, "POST /v1/events");
+        }
+        is_refused
+    })
+    .await;
 
     let mut mine =
         served.node.publish("mine".parse().expect("valid"), PublishOptions::default()).await.expect("publishes");
