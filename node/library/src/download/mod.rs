@@ -190,8 +190,9 @@ impl Download {
         self.last_tick = now;
         self.goodput.settle(now, true);
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
+        let is_starting = self.is_starting(now);
         for peer in peers {
-            let outside = self.is_outside(&peer) || self.is_starting(now);
+            let outside = is_starting || self.is_outside(&peer);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
             if late > self.config.tick {

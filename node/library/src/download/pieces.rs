@@ -2,9 +2,8 @@
 
 use std::ops::Range;
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::mix_peer};
 
-use super::site::score;
 use crate::{
     bitfield::PieceSet,
     piece::{PIECE_BYTES, Piece},
@@ -22,6 +21,11 @@ pub(super) enum Order {
     /// Prefer the piece with this node's highest [`score`]. Otherwise nodes that fetch a package together would all request
     /// the same next piece, and the only source would send it to each of them.
     Scored(PeerId),
+}
+
+/// The rendezvous score of `node` for `lot`. All versions of Banyan must compute the same score.
+pub(super) fn score(node: &PeerId, lot: u64) -> u64 {
+    mix_peer(lot, node)
 }
 
 /// The state of each piece of a job. Takes about 12 bytes a piece.

@@ -16,12 +16,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::mix_peer};
+use banyan_gossip::PeerId;
 
 use super::{
     Download,
     goodput::Goodput,
     pace::Pace,
+    pieces::score,
     source::Source,
     surroundings::{OWNERS_MAX, Surroundings},
 };
@@ -41,7 +42,7 @@ const NEAR_SLOW: Duration = Duration::from_secs(1);
 /// connections through one narrow link would only cause packet loss and delay every piece.
 const OUTSIDE_CONNECTIONS: usize = 6;
 /// The interval between trial requests to outside sources whose rate is unknown. A connection that needs longer than this for
-/// its pending pieces allows one connection more: the link may no longer be full, and the source be the slow part.
+/// its pending pieces allows one connection more: the bottleneck may be that source rather than the link.
 const EXPLORE_EVERY: Duration = Duration::from_secs(4);
 /// Maximum number of near nodes that are presumed to start the same download.
 const PRESUMED_MAX: usize = 32;
@@ -343,9 +344,4 @@ impl Download {
 /// The node with the highest score for a `lot` of pieces, and that score.
 fn winner(nodes: &[PeerId], lot: u64) -> (u64, PeerId) {
     nodes.iter().map(|node| (score(node, lot), *node)).max().expect("the list has this node or others")
-}
-
-/// The rendezvous score of `node` for `lot`. All versions of Banyan must compute the same score.
-pub(super) fn score(node: &PeerId, lot: u64) -> u64 {
-    mix_peer(lot, node)
 }
