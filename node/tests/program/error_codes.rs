@@ -158,7 +158,7 @@ async fn every_code_is_provoked_or_named() {
     // The limit refills with time, so the request after a refused one may pass.
     until("there are too many events", async || {
         let (status, json) = asking.ask("POST /v1/events", event).await;
-        let is_refused = status != "200";
+        let is_refused = status == "429";
         if is_refused {
             asking.note("too_many_events", &status, &json, "POST /v1/events");
         }
