@@ -170,6 +170,14 @@ has_set() { [[ $(api 1 '' | jq '[.data.titles[] | select(.name == "set") | .vers
 push_over() { [[ $(job 1 | jq -r .state) != @(running|waiting) ]]; }
 newest() { api "$1" /jobs | jq -c '.data.jobs[0]'; }
 newest_over() { [[ $(newest "$1" | jq -r .state) != @(running|waiting) ]]; }
+# Gets a package and waits for the job's end. A package that is larger than the disk's free space has to be asked for twice.
+get_anyway() { # host package
+    for _ in 1 2; do
+        get "$1" "$2"
+        wait_for 600 "the job for $2 to end" newest_over "$1"
+        [[ $(newest "$1" | jq -r '"\(.error.code) \(.bytes)"') == "disk_full 0" ]] || return 0
+    done
+}
 sent() { inside "${1:-1}" cat /sys/class/net/eth0/statistics/tx_bytes; }
 
 # A node with an uplink that pushes, and so many that take it, each with a package of its own by which it is known.
@@ -285,18 +293,17 @@ run_full() {
     mount -t tmpfs -o size=96m none "$work/h1"
     for host in 1 2; do start_node "$host"; done
     wait_for 60 "the source to be known" sees 1 1
-    get 1
-    wait_for 60 "the job to end" push_over
-    before=$(job 1 | jq -r '"\(.state) \(.error.code)"')
-    verdict full "$(job 1 | jq -r '"\(.bytes / 1048576 | floor) MiB there: \(.error.message)"' | cut -c1-57)" "failed disk_full" \
+    get_anyway 1 set
+    before=$(newest 1 | jq -r '"\(.state) \(.error.code)"')
+    verdict full "$(newest 1 | jq -r '"\(.bytes / 1048576 | floor) MiB there: \(.error.message)"' | cut -c1-57)" "failed disk_full" \
         "$(awk "BEGIN { print \"$before\" == \"failed disk_full\" }")"
     mount -o remount,size=512m "$work/h1"
     get 1
-    done_again() { [[ $(api 1 /jobs/2 | jq -r .data.state) == done ]]; }
-    wait_for 60 "the second job to be done" done_again
+    done_again() { [[ $(newest 1 | jq -r .state) == done ]]; }
+    wait_for 60 "the next job to be done" done_again
     cmp "$work/h1/set/data.bin" "$work/set.192" || fail "it is not what was sent"
-    verdict full "$(api 1 /jobs/2 | jq -r '.data.sources | map(.bytes) | add / 1048576 | floor') MiB came after there was room" \
-        "less than 192 MiB" "$(is "$(api 1 /jobs/2 | jq '.data.sources | map(.bytes) | add / 1048576') < 190")"
+    verdict full "$(newest 1 | jq -r '.sources | map(.bytes) | add / 1048576 | floor') MiB came after there was room" \
+        "less than 192 MiB" "$(is "$(newest 1 | jq '.sources | map(.bytes) | add / 1048576') < 190")"
 }
 
 # Runs a live track from host 1 to host 2 for some seconds, and says how long its objects took, in milliseconds: the
@@ -342,13 +349,7 @@ shape() { # package what-it-is limit-on-what-was-sent-in-MiB limit-on-the-disk-i
     local before mib disk took
     wait_for 300 "$1 to be known" sees 1 1 "$1"
     before=$(sent 2)
-    get 1 "$1"
-    wait_for 600 "$1 to be there" newest_over 1
-    # A package that is larger than the disk's free space has to be asked for twice.
-    if [[ $(newest 1 | jq -r .error.code) == disk_full ]]; then
-        get 1 "$1"
-        wait_for 600 "$1 to be there" newest_over 1
-    fi
+    get_anyway 1 "$1"
     [[ $(newest 1 | jq -r .state) == done ]] || { newest 1 | jq . >&2; fail "$1 did not come"; }
     took=$(newest 1 | jq .took_s)
     mib=$(awk "BEGIN { printf \"%.0f\", ($(sent 2) - $before) / 1048576 }")
@@ -372,7 +373,7 @@ run_shapes() {
     printf 'name=sparse\nversion=1\n' >"$work/h2/sparse/version.ini"
     for host in 1 2; do start_node "$host"; done
     shape many "10,000 files of 16 KiB" 180 250
-    diff -r -x '.banyan-*' "$work/h1/many" "$work/h2/many" || fail "it is not what was sent"
+    diff -r -x .banyan-package -x .banyan-receipt -x .banyan-unpacked "$work/h1/many" "$work/h2/many" || fail "it is not what was sent"
     shape sparse "20 GiB with 12 MiB of data" 40 20
     [[ $(cat "$work/h1/sparse/$long") == long && -e $work/h1/sparse/empty && ! -s $work/h1/sparse/empty ]] || fail "a file is missing"
     for at in 0 7 13 19; do
