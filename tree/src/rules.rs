@@ -71,7 +71,20 @@ impl Rules {
             Right::Subscribe => rule.subscribe.includes(peer, tags),
         })
     }
+
+    /// Whether `proxy` may publish every name that begins with `prefix` and that `publisher` may publish. Each peer comes with its
+    /// tags. A rule counts even if an earlier rule hides it, so an error is always a refusal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allow_proxy(&self, prefix: &str, publisher: Tagged<'_>, proxy: Tagged<'_>) -> bool {
+        let may_publish = |rule: &Rule, (peer, tags): Tagged<'_>| rule.publish.includes(peer, tags);
+        let mut rules = self.0.iter().filter(|rule| rule.pattern.overlaps(prefix));
+        rules.all(|rule| may_publish(rule, proxy) || !may_publish(rule, publisher))
+    }
 }
+
+/// A peer, and its tags if they are known.
+type Tagged<'a> = (&'a PeerId, Option<&'a BTreeMap<String, String>>);
 
 /// One access rule: a pattern of track names, and the peers that may publish and subscribe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +105,14 @@ impl Pattern {
         match self {
             Self::Name(own) => own.as_str() == name,
             Self::Prefix(prefix) => name.starts_with(prefix),
+        }
+    }
+
+    /// Whether the pattern matches some name that begins with `prefix`.
+    fn overlaps(&self, prefix: &str) -> bool {
+        match self {
+            Self::Name(own) => own.as_str().starts_with(prefix),
+            Self::Prefix(own) => own.starts_with(prefix) || prefix.starts_with(own),
         }
     }
 }

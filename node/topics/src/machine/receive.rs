@@ -99,12 +99,13 @@ impl Topics {
                 let since = if start == 0 { Micros::MIN } else { since - offset };
                 let offer = Offer { start, end, since, newest: newest - offset, offset, received: self.now };
                 let is_known = self.peers.contains_key(&source.writer) || self.peers.len() < PEERS_MAX;
+                let is_credible = self.may_speak_for(&holder, &source.writer, id);
                 let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.phase != Phase::Retired)
                 else {
                     return;
                 };
                 let is_closed = interest.places.get(&source).is_some_and(|place| place.state == State::Closed);
-                if is_known && !is_closed && interest.offers.len() < OFFERS_MAX {
+                if is_known && is_credible && !is_closed && interest.offers.len() < OFFERS_MAX {
                     self.peers.entry(source.writer).or_default();
                     interest.offers.insert((source, holder), offer);
                     self.due.interests.insert(id);
@@ -157,6 +158,15 @@ impl Topics {
     /// Whether to accept copies of `topic` from `holder`. Copies are unsigned, so the holder needs the right to write the topic.
     fn trusts(&self, holder: &PeerId, topic: &Topic) -> bool {
         *holder == self.me.writer || self.allows(Right::Publish, topic, holder)
+    }
+
+    /// Whether `holder` may move the position of subscription `id` in the log of `writer`. A false position skips messages
+    /// without a gap, so the holder needs the writer's right to publish on all topics of the subscription.
+    fn may_speak_for(&self, holder: &PeerId, writer: &PeerId, id: u64) -> bool {
+        let tagged = |peer| (peer, self.peers.get(peer).map(|known| &known.tags));
+        let mut filters = self.interests.get(&id).into_iter().flat_map(|interest| &interest.asked.filters);
+        *holder == self.me.writer
+            || filters.all(|filter| self.rules.allow_proxy(filter.prefix(), tagged(writer), tagged(holder)))
     }
 
     fn place(&mut self, id: u64, source: Source) -> Option<&mut Place> {

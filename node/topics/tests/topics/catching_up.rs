@@ -1,8 +1,9 @@
 //! Absences, lost writers, history and receipts.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use banyan_topics::{Config, Draft, GapReason, Item, Subscription};
+use banyan_tree::Rules;
 
 use crate::world::{MS, S, World, draft, filters, peer};
 
@@ -59,6 +60,38 @@ fn a_node_that_returns_gets_everything_from_the_writer_or_from_another_reader() 
             world.listeners[away].gaps().len(),
             usize::from(fate >= 2),
             "only a crash leaves doubt; seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn a_holder_is_asked_only_if_it_may_write_what_the_writer_may_among_the_topics_of_the_subscription() {
+    let [writer, holder] = [0, 1].map(peer);
+    for (rule, is_asked) in [
+        (format!("a/valve: publish={writer}"), false),
+        (format!("a/valves/*: publish={writer}"), false),
+        (format!("a/valves/*: publish={writer},{holder}"), true),
+        (format!("a/valves/*: publish={}", peer(2)), true),
+        (format!("b/*: publish={writer}"), true),
+    ] {
+        let mut world = World::new(1, 3, Config::default());
+        let rules = Rules::new(vec![rule.parse().expect("a rule")]).expect("few");
+        world.with(2, |topics, _| topics.set_rules(Arc::new(rules)));
+        world.listen(1, filters(&["#"]));
+        let away = world.listen(2, filters(&["a/#"]));
+        write(&mut world, 10);
+        world.run(S);
+        world.isolate(2, 1);
+        write(&mut world, 10);
+        world.leave(0);
+        world.run(10 * S);
+        world.isolate(2, 0);
+        world.run(700 * S);
+        let listener = &world.listeners[away];
+        assert_eq!(
+            (listener.messages().len(), listener.gaps().len()),
+            if is_asked { (40, 0) } else { (20, 1) },
+            "{rule}"
         );
     }
 }
