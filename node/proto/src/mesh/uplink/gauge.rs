@@ -23,8 +23,6 @@ const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
 /// mesh, up to `GOSSIP_TIME_MAX`.
 const GOSSIP_TIME_PER_NODE: Duration = Duration::from_millis(15);
 const GOSSIP_TIME_MAX: Duration = Duration::from_secs(3);
-/// Averaging window for the traffic of an uplink that is not full.
-const AVERAGED_OVER: Duration = Duration::from_millis(500);
 /// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
 /// the current estimate is ignored.
 const SETTLING: Duration = Duration::from_secs(3);
@@ -228,9 +226,10 @@ impl Gauge {
         self.lags.iter().any(|((track, _), lag)| lag.behind() >= LATE / 2 && counts(track))
     }
 
-    /// A rate that the uplink has just carried. Halved while children lag, since growing buffers may have absorbed half.
+    /// A rate that the uplink has just carried. Empty buffers absorb a burst faster than any uplink, so all recent samples are
+    /// averaged. The rate is halved while children lag, since growing buffers may have absorbed half.
     pub(super) fn carried(&self, now: Instant) -> u64 {
-        self.rate_out(now, AVERAGED_OVER) / if self.lagged_at == now { 2 } else { 1 }
+        self.rate_out(now, SentBytes::SPAN) / if self.lagged_at == now { 2 } else { 1 }
     }
 
     /// Estimates the children's bytes a second during a probe that measured `rate`. A lagging near child counts as `rate`; any

@@ -61,6 +61,11 @@ impl Followers {
         followers
     }
 
+    /// Ignores followers without a parent while the tree `is_calling`: their places are still to come.
+    pub(super) const fn awaiting_calls(self, is_calling: bool) -> Self {
+        Self { has_unplaced: self.has_unplaced && !is_calling, ..self }
+    }
+
     const fn all(&self) -> usize {
         self.feeders + self.leaves
     }
@@ -148,6 +153,8 @@ mod tests {
     fn leaves_take_lenders_from_a_standing_tree_only_if_a_follower_has_no_place() {
         let lenders = |has_unplaced| Followers { has_unplaced, ..followers(31, 8) }.lenders(60, 100, Some(3));
         assert_eq!([false, true].map(lenders), [Some(3), Some(1)]);
+        let calling = Followers { has_unplaced: true, ..followers(31, 8) }.awaiting_calls(true);
+        assert_eq!(calling.lenders(60, 100, Some(3)), Some(3), "its call is still to come");
     }
 
     #[test]

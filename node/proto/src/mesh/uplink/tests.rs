@@ -110,6 +110,20 @@ fn a_light_track_to_the_same_children_does_not_hide_a_full_uplink() {
 }
 
 #[test]
+fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
+    let (mut star, uplink) = (Star::new(2), 8);
+    assert_eq!(star.run(2, uplink / 2, uplink, &[]), None);
+    // Each of the two connections takes 128 KiB on top of what the uplink sends.
+    star.now += SAMPLE_EVERY;
+    let bytes = uplink * MBIT / 20 + 128 * 1024;
+    let flows = (0..2).map(|child| Flow { child: peer(child), bytes, behind: Duration::ZERO, reach: None }).collect();
+    let carried = Carried { track: track("cam"), arrived: bytes, held: Duration::ZERO, flows, lent: 0 };
+    star.gauge.note(star.now, &Traffic { tracks: vec![carried], packages: 0 }, |_| Some(0), |_| false);
+    let mut capacity = saturated(star.now, uplink, uplink);
+    assert!(!capacity.update(star.now, star.gauge.carried(star.now), Source::Carried));
+}
+
+#[test]
 fn an_uplink_with_room_has_no_verdict_and_no_limit() {
     assert_eq!(Star::new(11).run(60, 8, 100, &[]), None);
     assert_eq!(fitting(&[uses(8, 11)], None, false), [u16::MAX]);
