@@ -31,6 +31,9 @@ pub(super) const MARGIN: Duration = Duration::from_millis(3);
 /// To count as far, a peer's delay must also exceed this many times the median of the peers' least round-trip times. A high
 /// median means busy processors or crowded Wi-Fi. 60 nodes on two saturated cores rarely exceed this factor.
 const NOISE_FACTOR: u32 = 6;
+/// Noise scatters the delays, whereas a queue lifts a group of peers together. So a group is also beyond the noise if a gap of
+/// this many times that median divides it from the quicker peers.
+const GAP_FACTOR: u32 = NOISE_FACTOR / 2;
 /// A peer is near if its delay is less than the median far peer's delay divided by this.
 const NEAR_FACTOR: u32 = 3;
 
@@ -149,11 +152,16 @@ impl Survey {
         let usual = self.median_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
             let (delay, floor) = quantile(self.delays(now, answers), 4).zip(answers.floor)?;
-            let is_far = delay > FAR_FACTOR * floor + own / 2 + MARGIN && delay > NOISE_FACTOR * usual;
-            Some(Finding { distance: if is_far { Distance::Far } else { Distance::Unclear }, delay, floor })
+            Some(Finding { distance: Distance::Unclear, delay, floor })
         };
         let mut findings: BTreeMap<PeerId, Finding> =
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();
+        let noise = noise_max(findings.values().map(|finding| finding.delay).collect(), usual);
+        for Finding { distance, delay, floor } in findings.values_mut() {
+            if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN) {
+                *distance = Distance::Far;
+            }
+        }
         let far = findings.values().filter(|finding| finding.distance == Distance::Far);
         let far = quantile(far.map(|finding| finding.delay).collect(), 2).unwrap_or_default();
         for finding in findings.values_mut().filter(|finding| finding.distance == Distance::Unclear) {
@@ -163,6 +171,13 @@ impl Survey {
         }
         findings
     }
+}
+
+/// The greatest of `delays` that noise may explain; `usual` is the median floor. A gap counts if two peers lie on each side.
+fn noise_max(mut delays: Vec<Duration>, usual: Duration) -> Duration {
+    delays.sort_unstable();
+    let below_gap = delays.windows(4).find(|four| four[2] - four[1] > GAP_FACTOR * usual).map(|four| four[1]);
+    below_gap.unwrap_or(Duration::MAX).min(NOISE_FACTOR * usual)
 }
 
 /// Whether `delay` exceeds `usual` by so much that it indicates a queue.

@@ -91,6 +91,25 @@ fn queues_at_the_own_links_of_hosts_make_no_site() {
     }
 }
 
+#[test]
+fn on_busy_processors_a_group_beyond_a_gap_is_far_and_scattered_delays_are_not() {
+    let count_far = |delays_ms: &[u64]| {
+        let (mut now, floor) = (Instant::now(), Duration::from_millis(7));
+        let mut survey = Survey::new(0, (0..delays_ms.len()).map(peer));
+        while let Some((round, _)) = survey.next_round(now) {
+            for (host, delay) in delays_ms.iter().enumerate() {
+                survey.on_answer(now + floor + Duration::from_millis(*delay), &peer(host), round, Some(floor));
+            }
+            now += Duration::from_millis(50);
+        }
+        survey.findings(now).values().filter(|finding| finding.distance == Distance::Far).count()
+    };
+    assert_eq!(count_far(&[0, 0, 0, 1, 2, 27, 27, 28, 29, 35]), 5);
+    assert_eq!(count_far(&[0, 0, 7, 11, 16, 18, 27, 29, 32, 35]), 0);
+    assert_eq!(count_far(&[0, 0, 0, 1, 2, 2, 3, 3, 4, 35]), 0, "one peer is no group");
+    assert_eq!(count_far(&[0, 27, 27, 28, 29, 35]), 0, "nor is one quick peer");
+}
+
 fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
     let all = groups.iter().flat_map(|(site, distance, count)| vec![(*site, *distance, *count); *count]);
     all.zip(1..)
