@@ -170,7 +170,7 @@ fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
         let (survey, now) = surveyed(6, Duration::from_millis(floor_ms), 4, Duration::from_millis(40));
         survey.findings(now).values().filter(|finding| finding.distance == Distance::Far).count()
     };
-    assert_eq!([1, 10].map(far), [4, 0]);
+    assert_eq!([1, 14].map(far), [4, 0]);
 }
 
 #[test]
