@@ -295,9 +295,7 @@ impl Mesh {
             (Reach::Joined(hops), Some(true)) => hops,
             _ => 0,
         };
-        let Some((round, mut peers)) = survey.next_round(now) else { return self.end_survey(now, &survey) };
-        // On a busy machine the peer that is asked last answers last.
-        self.rng.shuffle(&mut peers);
+        let Some((round, peers)) = survey.next_round(now, &mut self.rng) else { return self.end_survey(now, &survey) };
         peers.into_iter().for_each(|peer| self.send_extension(peer, Extension::Echo(round, hops)));
         self.sites.survey = Some((survey, reach));
     }

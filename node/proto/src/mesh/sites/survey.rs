@@ -13,9 +13,15 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-/// The number of rounds in a survey, and their interval. A survey lasts longer than the 200 ms for which BBR drains a queue.
+/// The number of rounds in a survey, and their least interval. A survey lasts longer than the 200 ms for which BBR drains a
+/// queue.
 const ROUNDS: usize = 6;
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Each round also waits for a random part of a *contention window*: this many times the peers' median floor, up to the
+/// maximum. Nodes join a survey together. If they share processors or a radio channel, their simultaneous rounds would raise
+/// the floors until these hide the queue that the survey looks for.
+const WINDOW_FACTOR: u32 = 40;
+const WINDOW_MAX: Duration = Duration::from_millis(300);
 /// A peer that answers late in each of this many rounds is a sign of a saturated link.
 const ROUNDS_FOR_SIGN: usize = 3;
 /// Timeout for the answers to the last round.
@@ -44,6 +50,8 @@ pub(super) struct Survey {
     first_round: u32,
     /// The time of each round so far.
     sent: Vec<Instant>,
+    /// The part of the contention window for which the next round waits, from 0 to 1.
+    window_part: f64,
     peers: BTreeMap<PeerId, Answers>,
 }
 
@@ -78,7 +86,7 @@ pub(super) struct Finding {
 impl Survey {
     pub(super) fn new(first_round: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
-        Self { first_round, sent: Vec::new(), peers }
+        Self { first_round, sent: Vec::new(), window_part: 0.0, peers }
     }
 
     /// The time of the next round, or of the end; `None` before the first round.
@@ -88,15 +96,23 @@ impl Survey {
         Some(match self.sent.len() {
             ROUNDS if is_answered => last,
             ROUNDS => last + LAST_ROUND_TIMEOUT,
-            _ => last + ROUND_INTERVAL,
+            _ => last + ROUND_INTERVAL + self.contention_window().mul_f64(self.window_part),
         })
     }
 
-    /// Begins the next round. Returns its number and its peers; `None` after the last round.
-    pub(super) fn next_round(&mut self, now: Instant) -> Option<(u32, Vec<PeerId>)> {
+    fn contention_window(&self) -> Duration {
+        self.median_floor().map_or(Duration::ZERO, |usual| (WINDOW_FACTOR * usual).min(WINDOW_MAX))
+    }
+
+    /// Begins the next round. Returns its number and its peers; `None` after the last round. The peers are in random order,
+    /// because a busy machine answers the last echo last.
+    pub(super) fn next_round(&mut self, now: Instant, rng: &mut fastrand::Rng) -> Option<(u32, Vec<PeerId>)> {
         let round = (self.sent.len() < ROUNDS).then(|| self.first_round.wrapping_add(self.sent.len() as u32))?;
         self.sent.push(now);
-        Some((round, self.peers.keys().copied().collect()))
+        self.window_part = rng.f64();
+        let mut peers: Vec<PeerId> = self.peers.keys().copied().collect();
+        rng.shuffle(&mut peers);
+        Some((round, peers))
     }
 
     pub(super) fn on_answer(&mut self, now: Instant, from: &PeerId, round: u32, floor: Option<Duration>) {

@@ -7,6 +7,8 @@ use super::{
 };
 
 const SUBNET: &str = "10.0.0.0/16";
+/// The floor of a host on an idle LAN.
+const QUIET: Duration = Duration::from_micros(100);
 
 /// Hosts in sites, with a queue at some trunks and at some of the hosts' own links.
 struct Network {
@@ -27,7 +29,7 @@ impl Network {
             (0..sites).map(|site| Duration::from_millis(if site == 0 { 0 } else { rng.u64(20..50) })).collect();
         let mut hosts: Vec<usize> = (0..sites).flat_map(|site| vec![site; rng.usize(3..=15 / sites)]).collect();
         rng.shuffle(&mut hosts);
-        let links = vec![Duration::from_micros(100); hosts.len()];
+        let links = vec![QUIET; hosts.len()];
         Self { sites: hosts, trunks, links, rng }
     }
 
@@ -44,7 +46,9 @@ impl Network {
         let (count, mut now) = (self.sites.len(), Instant::now());
         let others = |host: usize| (0..count).filter(move |other| *other != host);
         let mut surveys: Vec<Survey> = (0..count).map(|host| Survey::new(7, others(host).map(peer))).collect();
-        while let Some((round, _)) = surveys.iter_mut().map(|survey| survey.next_round(now)).last().flatten() {
+        while let Some((round, _)) =
+            surveys.iter_mut().map(|survey| survey.next_round(now, &mut self.rng)).last().flatten()
+        {
             for (host, other) in (0..count).flat_map(|host| others(host).map(move |other| (host, other))) {
                 let (rtt, floor) = (self.rtt(host, other), surveys[other].floor());
                 surveys[host].on_answer(now + rtt, &peer(other), round, floor);
@@ -91,23 +95,88 @@ fn queues_at_the_own_links_of_hosts_make_no_site() {
     }
 }
 
+/// The surveys of hosts that all begin at once, and share one processor on which an echo takes `cost`. A trunk with a `queue`
+/// lies between the even and the odd hosts. Returns each host's findings.
+fn survey_together(
+    hosts: usize,
+    cost: Duration,
+    queue: Duration,
+    rng: &mut fastrand::Rng,
+) -> Vec<BTreeMap<PeerId, Finding>> {
+    let start = Instant::now();
+    let others = |host: usize| (0..hosts).filter(move |other| *other != host).map(peer);
+    let mut surveys: Vec<Survey> = (0..hosts).map(|host| Survey::new(0, others(host))).collect();
+    let (mut now, mut busy_until, mut findings) = (start, start, BTreeMap::new());
+    // The answers on their way: (arrival, asker, answerer, round).
+    let mut answers: BTreeSet<(Instant, usize, usize, u32)> = BTreeSet::new();
+    loop {
+        let running = (0..hosts).filter(|host| !findings.contains_key(host));
+        let Some((due, host)) = running.map(|host| (surveys[host].deadline().unwrap_or(start), host)).min() else {
+            return findings.into_values().collect();
+        };
+        if let Some(answer @ (at, host, other, round)) = answers.first().copied().filter(|(at, ..)| *at <= due) {
+            answers.remove(&answer);
+            now = at;
+            let floor = surveys[other].floor();
+            surveys[host].on_answer(now, &peer(other), round, floor);
+            continue;
+        }
+        now = now.max(due);
+        let Some((round, peers)) = surveys[host].next_round(now, rng) else {
+            findings.insert(host, surveys[host].findings(now));
+            continue;
+        };
+        for other in peers.iter().map(|peer| usize::from(peer.key_bytes()[0])) {
+            busy_until = busy_until.max(now) + cost;
+            answers.insert((busy_until + queue * u32::from(host % 2 != other % 2), host, other, round));
+        }
+    }
+}
+
+#[test]
+fn surveys_that_would_saturate_a_shared_processor_spread_out_and_find_the_trunk() {
+    let (mut found, mut crossing) = (0, 0);
+    for seed in 0..100 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (hosts, queue) = (rng.usize(8..=16), Duration::from_millis(rng.u64(20..50)));
+        // One round of all hosts keeps the processor busy for longer than the least interval between rounds.
+        let cost = Duration::from_millis(rng.u64(55..80)) / (hosts * (hosts - 1)) as u32;
+        for (host, findings) in survey_together(hosts, cost, queue, &mut rng).iter().enumerate() {
+            for other in (0..hosts).filter(|other| other % 2 != host % 2) {
+                found += usize::from(findings[&peer(other)].distance == Distance::Far);
+                crossing += 1;
+            }
+        }
+    }
+    assert!(found * 10 > crossing * 8, "{found} of {crossing} paths through the trunk are found");
+}
+
+#[test]
+fn surveys_that_share_a_processor_find_no_trunk_where_there_is_none() {
+    for seed in 0..100 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (hosts, cost) = (rng.usize(8..=16), Duration::from_micros(rng.u64(10..500)));
+        let findings = survey_together(hosts, cost, Duration::ZERO, &mut rng);
+        let far = findings.iter().map(count_far).max().unwrap_or_default();
+        assert!(far * 5 < hosts * 2, "seed {seed}: {far} of {hosts} hosts seem far, enough to leave a site");
+    }
+}
+
+fn count_far(findings: &BTreeMap<PeerId, Finding>) -> usize {
+    findings.values().filter(|finding| finding.distance == Distance::Far).count()
+}
+
 #[test]
 fn on_busy_processors_a_group_beyond_a_gap_is_far_and_scattered_delays_are_not() {
-    let count_far = |delays_ms: &[u64]| {
-        let (mut now, floor) = (Instant::now(), Duration::from_millis(7));
-        let mut survey = Survey::new(0, (0..delays_ms.len()).map(peer));
-        while let Some((round, _)) = survey.next_round(now) {
-            for (host, delay) in delays_ms.iter().enumerate() {
-                survey.on_answer(now + floor + Duration::from_millis(*delay), &peer(host), round, Some(floor));
-            }
-            now += Duration::from_millis(50);
-        }
-        survey.findings(now).values().filter(|finding| finding.distance == Distance::Far).count()
+    let far = |delays_ms: &[u64]| {
+        let floor = Duration::from_millis(7);
+        let (survey, now) = surveyed(6, floor, floor, delays_ms);
+        count_far(&survey.findings(now))
     };
-    assert_eq!(count_far(&[0, 0, 0, 1, 2, 27, 27, 28, 29, 35]), 5);
-    assert_eq!(count_far(&[0, 0, 7, 11, 16, 18, 27, 29, 32, 35]), 0);
-    assert_eq!(count_far(&[0, 0, 0, 1, 2, 2, 3, 3, 4, 35]), 0, "one peer is no group");
-    assert_eq!(count_far(&[0, 27, 27, 28, 29, 35]), 0, "nor is one quick peer");
+    assert_eq!(far(&[0, 0, 0, 1, 2, 27, 27, 28, 29, 35]), 5);
+    assert_eq!(far(&[0, 0, 7, 11, 16, 18, 27, 29, 32, 35]), 0);
+    assert_eq!(far(&[0, 0, 0, 1, 2, 2, 3, 3, 4, 35]), 0, "one peer is no group");
+    assert_eq!(far(&[0, 27, 27, 28, 29, 35]), 0, "nor is one quick peer");
 }
 
 fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
@@ -144,20 +213,21 @@ fn a_newcomer_joins_the_learned_site_of_its_near_peers() {
 #[test]
 fn surveys_and_notices_are_bounded() {
     let mut survey = Survey::new(0, (0..100).map(peer));
-    assert_eq!(survey.next_round(Instant::now()).map(|(_, peers)| peers.len()), Some(super::survey::PEERS_MAX));
+    let round = survey.next_round(Instant::now(), &mut fastrand::Rng::with_seed(0));
+    assert_eq!(round.map(|(_, peers)| peers.len()), Some(super::survey::PEERS_MAX));
     let mut sites = super::Sites::default();
     (0..100).for_each(|number| sites.notify(super::Notice::SiteLearned(number.to_string())));
     assert_eq!(sites.notices.len(), super::NOTICES_MAX);
 }
 
-/// A survey of eight peers that all tell `floor`, of which the first `late` answer `delay` after the others.
-fn surveyed(rounds: usize, floor: Duration, late: usize, delay: Duration) -> (Survey, Instant) {
-    let (mut survey, mut now) = (Survey::new(0, (0..8).map(peer)), Instant::now());
+/// A survey by a node with the floor `own`, of peers that all report the floor `theirs` and answer `delays_ms` after `own`.
+fn surveyed(rounds: usize, own: Duration, theirs: Duration, delays_ms: &[u64]) -> (Survey, Instant) {
+    let (mut survey, mut now) = (Survey::new(0, (0..delays_ms.len()).map(peer)), Instant::now());
     for _ in 0..rounds {
-        let (round, _) = survey.next_round(now).expect("a survey has that many rounds");
-        for host in 0..8 {
-            let rtt = Duration::from_micros(100) + if host < late { delay } else { Duration::ZERO };
-            survey.on_answer(now + rtt, &peer(host), round, Some(floor));
+        let (round, _) =
+            survey.next_round(now, &mut fastrand::Rng::with_seed(0)).expect("a survey has that many rounds");
+        for (host, delay) in delays_ms.iter().enumerate() {
+            survey.on_answer(now + own + Duration::from_millis(*delay), &peer(host), round, Some(theirs));
         }
         now += Duration::from_millis(50);
     }
@@ -167,8 +237,8 @@ fn surveyed(rounds: usize, floor: Duration, late: usize, delay: Duration) -> (Su
 #[test]
 fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
     let far = |floor_ms| {
-        let (survey, now) = surveyed(6, Duration::from_millis(floor_ms), 4, Duration::from_millis(40));
-        survey.findings(now).values().filter(|finding| finding.distance == Distance::Far).count()
+        let (survey, now) = surveyed(6, QUIET, Duration::from_millis(floor_ms), &[40, 40, 40, 40, 0, 0, 0, 0]);
+        count_far(&survey.findings(now))
     };
     assert_eq!([1, 14].map(far), [4, 0]);
 }
@@ -176,7 +246,7 @@ fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
 #[test]
 fn a_screening_finds_signs_only_in_peers_that_are_late_round_after_round() {
     let late_peers = |rounds, delay_ms| {
-        let (survey, now) = surveyed(rounds, Duration::ZERO, 2, Duration::from_millis(delay_ms));
+        let (survey, now) = surveyed(rounds, QUIET, Duration::ZERO, &[delay_ms, delay_ms, 0, 0, 0, 0, 0, 0]);
         survey.late_peers(now).map(|late| late.len())
     };
     assert_eq!([late_peers(2, 20), late_peers(3, 20), late_peers(3, 2)], [None, Some(2), Some(0)]);
