@@ -73,7 +73,7 @@ impl Rules {
     }
 
     /// Whether `proxy` may publish every name that begins with `prefix` and that `publisher` may publish. Each peer comes with its
-    /// tags. A rule counts even if an earlier rule hides it, so the answer errs only towards `false`.
+    /// tags. A rule counts even if an earlier rule hides it, which errs towards `false`. A peer with unknown tags has no tags.
     #[doc(hidden)]
     #[must_use]
     pub fn allow_proxy(&self, prefix: &str, publisher: Tagged<'_>, proxy: Tagged<'_>) -> bool {

@@ -364,7 +364,11 @@ impl Topics {
     }
 
     fn allows(&self, right: Right, topic: &Topic, peer: &PeerId) -> bool {
-        self.rules.allow_name(right, topic.as_str(), peer, self.peers.get(peer).map(|peer| &peer.tags))
+        self.rules.allow_name(right, topic.as_str(), peer, self.tags_of(peer))
+    }
+
+    fn tags_of(&self, peer: &PeerId) -> Option<&Tags> {
+        self.peers.get(peer).map(|known| &known.tags)
     }
 
     /// Checks that this node is not leaving, and that the access rules give it `right` to `topic`.

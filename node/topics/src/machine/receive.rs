@@ -163,7 +163,7 @@ impl Topics {
     /// Whether `holder` may move the position of subscription `id` in the log of `writer`. A false position skips messages
     /// without a gap, so the holder needs the writer's right to publish on all topics of the subscription.
     fn may_speak_for(&self, holder: &PeerId, writer: &PeerId, id: u64) -> bool {
-        let tagged = |peer| (peer, self.peers.get(peer).map(|known| &known.tags));
+        let tagged = |peer| (peer, self.tags_of(peer));
         let mut filters = self.interests.get(&id).into_iter().flat_map(|interest| &interest.asked.filters);
         *holder == self.me.writer
             || filters.all(|filter| self.rules.allow_proxy(filter.prefix(), tagged(writer), tagged(holder)))

@@ -361,9 +361,7 @@ impl Mesh {
     fn load_of(&self, now: Instant, track: &TrackName) -> Option<Load> {
         let tree = self.trees.get(track).filter(|tree| tree.state() == State::Origin)?;
         let (pace, before) = (self.uplink.gauge.pace(track)?, tree.load());
-        let followers = |load: &Load| {
-            Followers::of(self.table(), track, load, self.config.tree.max_depth).awaiting_calls(tree.is_calling())
-        };
+        let followers = |load: &Load| Followers::of(self.table(), tree, load, self.config.tree.max_depth);
         let striped = |lenders| Stripes { lenders, live: self.is_live(track), ..Stripes::default() };
         let lenders = tree.lenders_of_forks();
         if pace.is_unpaced {

@@ -1,7 +1,7 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
 
-use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
-use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes};
+use banyan_gossip::{Role, Row, table::PeerTable};
+use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes, Tree};
 
 /// The fraction `1 / REPAIR_DEPTH_PART` of the tree's depth limit is reserved for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
@@ -32,7 +32,7 @@ pub(super) struct Followers {
     feeders: usize,
     /// The number of followers that cannot feed a child.
     leaves: usize,
-    /// Whether a follower has no parent.
+    /// Whether a follower has no parent. False while the tree calls its followers, because their places are still to come.
     has_unplaced: bool,
     /// Whether a follower runs version 0.1.0, which does not support stripes.
     has_legacy: bool,
@@ -44,7 +44,8 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    pub(super) fn of(table: &PeerTable, track: &TrackName, load: &Load, max_depth: u8) -> Self {
+    pub(super) fn of(table: &PeerTable, tree: &Tree, load: &Load, max_depth: u8) -> Self {
+        let track = tree.track();
         let follows = |row: &&Row| row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member);
         let uplink = usual_uplink(table.iter_live().filter(follows));
         let mut followers = Self { uplink, max_depth: max_depth.into(), ..Self::default() };
@@ -55,15 +56,11 @@ impl Followers {
             } else {
                 followers.leaves += 1;
             }
-            followers.has_unplaced |= row.tracks.get(track).is_some_and(|entry| entry.depth.is_none());
+            followers.has_unplaced |=
+                !tree.is_calling() && row.tracks.get(track).is_some_and(|entry| entry.depth.is_none());
             followers.has_legacy |= row.more.is_none();
         }
         followers
-    }
-
-    /// Ignores followers without a parent while the tree `is_calling`: their places are still to come.
-    pub(super) const fn awaiting_calls(self, is_calling: bool) -> Self {
-        Self { has_unplaced: self.has_unplaced && !is_calling, ..self }
     }
 
     const fn all(&self) -> usize {
@@ -119,7 +116,45 @@ impl Followers {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::time::Instant;
+
+    use banyan_gossip::{
+        Presence, RelayPolicy, TrackEntry, TrackName,
+        op::{Op, SignedOp},
+    };
+    use banyan_tree::{Config, Context, Input, SlotPool};
+
+    use super::{super::tests::peer, *};
+    use crate::mesh::links::{LinkConfig, Links};
+
+    fn row_without_parent(track: &TrackName) -> Row {
+        let entry = TrackEntry {
+            role: Role::Member,
+            origin: None,
+            epoch: 0,
+            depth: None,
+            parent: None,
+            children: 0,
+            free: 8,
+            volunteer: false,
+        };
+        Row {
+            peer: peer(1),
+            incarnation: 1,
+            version: 1,
+            presence: Presence::Alive,
+            label: None,
+            addresses: Vec::new(),
+            tags: [].into(),
+            capacity: 8,
+            free: 8,
+            relay: RelayPolicy::default(),
+            tracks: [(track.clone(), entry)].into(),
+            library: None,
+            uplink: None,
+            more: None,
+        }
+    }
 
     fn followers(feeders: usize, leaves: usize) -> Followers {
         Followers { feeders, leaves, max_depth: 32, ..Followers::default() }
@@ -153,8 +188,23 @@ mod tests {
     fn leaves_take_lenders_from_a_standing_tree_only_if_a_follower_has_no_place() {
         let lenders = |has_unplaced| Followers { has_unplaced, ..followers(31, 8) }.lenders(60, 100, Some(3));
         assert_eq!([false, true].map(lenders), [Some(3), Some(1)]);
-        let calling = Followers { has_unplaced: true, ..followers(31, 8) }.awaiting_calls(true);
-        assert_eq!(calling.lenders(60, 100, Some(3)), Some(3), "its call is still to come");
+    }
+
+    #[test]
+    fn a_follower_that_waits_for_its_call_is_not_unplaced() {
+        let (now, track) = (Instant::now(), TrackName::new("cam").expect("a valid name"));
+        let mut table = PeerTable::new(0);
+        table.merge_row(now, SignedOp::new(Op::Row(row_without_parent(&track)), [0; 64]));
+        let mut tree = Tree::new(peer(0), track, Config::default(), fastrand::Rng::with_seed(0), now);
+        let mut cx = Context { peers: &table, slots: &mut SlotPool::new(8), links: &Links::new(LinkConfig::default()) };
+        tree.handle_input(now, &mut cx, Input::Publish { epoch: 1 });
+        // A rise in the number of lenders makes the origin call all followers.
+        let states = [1, 3].map(|lenders| {
+            let load = Load { stripes: Some(Stripes { lenders, ..Stripes::default() }), ..Load::default() };
+            tree.handle_input(now, &mut cx, Input::Load(load));
+            (tree.is_calling(), Followers::of(&table, &tree, &load, 32).has_unplaced)
+        });
+        assert_eq!(states, [(false, true), (true, false)]);
     }
 
     #[test]
