@@ -20,6 +20,8 @@ pub struct RowExtension {
     roll_call: Vec<u64>,
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
+    #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
+    egress: Option<u64>,
     #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     topics: Vec<u8>,
 }
@@ -40,6 +42,18 @@ impl RowExtension {
     #[must_use]
     pub fn site(&self) -> Option<&str> {
         self.site.as_deref()
+    }
+
+    /// The same extension with another [egress limit](Self::egress).
+    #[must_use]
+    pub fn with_egress(self, egress: Option<u64>) -> Self {
+        Self { egress, ..self }
+    }
+
+    /// Bytes a second to which the outgoing link of the owner's site has held a track; `None` if that link was no bottleneck.
+    #[must_use]
+    pub const fn egress(&self) -> Option<u64> {
+        self.egress
     }
 
     /// The same extension with the topic advertisement `advert`, truncated to [`TOPICS_BYTES_MAX`] bytes.
@@ -116,6 +130,7 @@ mod tests {
         let site = "s".repeat(SITE_BYTES_MAX);
         let bytes = RowExtension::new(true, keys.iter().copied())
             .with_site(Some(&site))
+            .with_egress(Some(u64::MAX))
             .with_topics(&[7; 200])
             .encode_with(&row);
         let plain = Op::Row(row);
@@ -123,7 +138,7 @@ mod tests {
         assert!(bytes.len() <= encode(&plain).len() + crate::own_row::EXTENSION_BYTES_MAX);
         let read = RowExtension::decode_from(&bytes).expect("it has one");
         assert!(read.is_sparse() && read.calls_roll(keys[ROLL_CALL_MAX - 1]) && !read.calls_roll(keys[ROLL_CALL_MAX]));
-        assert_eq!(read.site(), Some(&*site));
+        assert_eq!((read.site(), read.egress()), (Some(&*site), Some(u64::MAX)));
         assert_eq!(read.topics(), Some(&[7; TOPICS_BYTES_MAX][..]));
         assert_eq!(RowExtension::decode_from(&encode(&plain)), None);
     }

@@ -24,7 +24,7 @@ const LOST_PLACE_DELAY: Duration = Duration::from_millis(50);
 const SPARSE_DELAY: Duration = Duration::from_secs(5);
 
 /// Bytes that each row leaves free for its extension.
-pub(crate) const EXTENSION_BYTES_MAX: usize = 232 + 4 + crate::extension::TOPICS_BYTES_MAX;
+pub(crate) const EXTENSION_BYTES_MAX: usize = 243 + 4 + crate::extension::TOPICS_BYTES_MAX;
 
 /// The part of the own row that the node sets; gossip adds id, version and presence.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -76,6 +76,7 @@ scenarios! {
     a_light_track_reaches_four_sites: "four-sites-6",
     a_heavy_track_reaches_four_sites: "four-sites-14",
     a_track_from_a_leaf_site_reaches_all_sites: "leaf-publisher",
+    a_site_that_is_narrow_outwards_comes_last: "narrow-outwards",
     a_named_site_is_entered_once: "named-sites",
     a_subnet_is_entered_once: "subnets",
     a_distant_subnet_is_entered_once: "distant-subnets",

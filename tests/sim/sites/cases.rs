@@ -47,6 +47,11 @@ pub const CASES: &[Case] = &[
         plan: || Plan { tracks: vec![Track { origin: 1, ..live(14.0) }], ..four_sites(14.0) },
     },
     Case {
+        name: "narrow-outwards",
+        claim: "a reliable track does not pass through a site whose trunk is narrower outwards than inwards",
+        plan: narrow_outwards,
+    },
+    Case {
         name: "named-sites",
         claim: "a track enters a site that has a name once, from the first second",
         plan: || wide_trunks().named(),
@@ -168,6 +173,17 @@ fn two_sites() -> Plan {
 
 fn four_sites(mbit: f64) -> Plan {
     Plan { tracks: vec![live(mbit)], must: Must::ALL, ..Plan::new(&[4, 5, 5, 5], 100.0, 20.0) }
+}
+
+/// The largest site would be the first of the chain, but it sends a third of what it receives.
+fn narrow_outwards() -> Plan {
+    let mut plan = Plan {
+        tracks: vec![Track { mode: Mode::Reliable, mbit: None, origin: 1, ..live(0.0) }],
+        must: Must { share: 0.8, ..Must::default() },
+        ..Plan::new(&[2, 3, 5, 3], 100.0, 18.0).named()
+    };
+    plan.trunks[1].mbit[1] = 6.0;
+    plan
 }
 
 /// Trunks that would carry a copy for every host.

@@ -108,7 +108,7 @@ impl Tree {
         let Some(stripes) = &mut load.stripes else {
             // The rows show when a chain is complete.
             let is_busy = |row: &Row| row.tracks.get(&self.track).is_some_and(|entry| entry.children > 1);
-            let is_done = || !self.has_surplus_entries(cx.peers) && !cx.peers.iter_live().any(is_busy);
+            let is_done = || !self.is_misordered(cx) && !cx.peers.iter_live().any(is_busy);
             let goes_on =
                 self.regrouping.chain.is_some() && self.calls.until.is_some_and(|until| now < until) && !is_done();
             self.regrouping.chain = self.regrouping.chain.filter(|_| goes_on);
@@ -142,7 +142,7 @@ impl Tree {
         if !self.is_origin() || !self.is_chain() || self.is_calling() {
             return;
         }
-        if !self.has_surplus_entries(cx.peers) {
+        if !self.is_misordered(cx) {
             self.regrouping = Regrouping::default();
             return;
         }
@@ -160,6 +160,11 @@ impl Tree {
         self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
         self.call_all(now, cx, stripes.lenders);
         self.settle(now, cx);
+    }
+
+    /// Whether the rows show a site with several entries, or a chain that passes through a site which should be its last.
+    fn is_misordered(&self, cx: &Context<'_>) -> bool {
+        self.has_surplus_entries(cx.peers) || self.lenders_of_forks().is_none() && self.passes_narrow_site(cx.peers)
     }
 
     fn call_all(&mut self, now: Instant, cx: &Context<'_>, lenders: u8) {

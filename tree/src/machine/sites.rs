@@ -11,7 +11,8 @@
 //! None of this applies in a mesh of one site, or to a node that is alone in its site.
 
 use std::{
-    collections::BTreeMap,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -217,8 +218,9 @@ impl Tree {
     /// Called when the path to the far `child` is too slow for the track. Returns whether the child was shed.
     ///
     /// The bottleneck may be this site's own link, which all far children share. In that case another site should feed the
-    /// child. So the child is sent to the site that precedes its own, by their [publications] and then by their names. The sites
-    /// then form a chain, in which each link carries one copy each way.
+    /// child. So the child is sent to the site that precedes its own, by their `Rank` and then by their names. The sites
+    /// then form a chain, in which each link carries one copy each way. If this site belongs after the child's, the child is sent
+    /// to the node that feeds this site.
     #[doc(hidden)]
     pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };
@@ -232,22 +234,68 @@ impl Tree {
                 && self.with_query(now, cx, constraints, |query| candidates::chain(query, *entry) != Chain::Doubtful)
         };
         let mut sites: Vec<_> = peers.sites().collect();
-        sites.sort_by_cached_key(|(_, members)| publications(peers, *members));
+        sites.sort_by_cached_key(|(_, members)| Rank::of(peers, *members));
         let before = sites.iter().take_while(|(other, _)| *other != site).filter_map(|(_, members)| members.first());
         let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
-        let Some(entry) = entries.filter(is_beside).last() else { return false };
+        let Some(entry) = entries.filter(is_beside).last().or_else(|| self.bypass(peers, &child)) else { return false };
         self.step_time = now;
         self.shed_child(now, cx, child, vec![entry], ShedFor::Link);
         self.settle(now, cx);
         true
     }
+
+    /// The ancestor that feeds this node's site, if the site of the far `child` belongs before this site.
+    fn bypass(&self, peers: &PeerTable, child: &PeerId) -> Option<PeerId> {
+        let feeder = self.root_path().iter().rev().find(|above| peers.is_far(&self.me, above))?;
+        Rank::near(peers, child).is_well_before(&Rank::near(peers, &self.me)).then_some(*feeder)
+    }
+
+    /// Whether the table shows that the track leaves a site with a narrow outgoing link for a site with a wider one.
+    pub(super) fn passes_narrow_site(&self, peers: &PeerTable) -> bool {
+        let edges = peers.iter_live().filter_map(|row| Some((row.tracks.get(&self.track)?.parent?, row.peer)));
+        edges.filter(|(from, to)| peers.is_far(from, to) && peers.is_far(&self.me, from)).any(|(from, to)| {
+            let (from, to) = (Rank::near(peers, &from), Rank::near(peers, &to));
+            is_narrower(from.egress.0, to.egress.0) && !to.has_leaf
+        })
+    }
 }
 
-/// The number of tracks that `members` publish. Every site of a chain but the last forwards the track over its own link.
-/// Publications already load that link, so their sites come later.
-fn publications<'a>(table: &PeerTable, members: impl IntoIterator<Item = &'a PeerId>) -> usize {
-    let entries = members.into_iter().filter_map(|peer| table.live(peer)).flat_map(|row| row.tracks.values());
-    entries.filter(|entry| entry.role == Role::Origin).count()
+/// Whether the egress limit `rate` is clearly below `other`. Equal links must not swap places again and again.
+const fn is_narrower(rate: u64, other: u64) -> bool {
+    rate < other - other / 5
+}
+
+/// The place of a site in a chain of sites. Every site but the last forwards the track over its own link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Whether a member has no slots. Such a node can only be the last of a chain.
+    has_leaf: bool,
+    /// The greatest egress limit in the members' rows; `u64::MAX` without one. The narrowest link comes last.
+    egress: Reverse<u64>,
+    /// The number of tracks that the members publish. Publications already load the link.
+    publications: usize,
+}
+
+impl Rank {
+    fn of<'a>(table: &PeerTable, members: impl IntoIterator<Item = &'a PeerId> + Copy) -> Self {
+        let rows = || members.into_iter().filter_map(|peer| table.live(peer));
+        let limits = members.into_iter().filter_map(|peer| table.extension(peer)?.egress());
+        Self {
+            has_leaf: rows().any(|row| row.capacity == 0),
+            egress: Reverse(limits.max().unwrap_or(u64::MAX)),
+            publications: rows().flat_map(|row| row.tracks.values()).filter(|entry| entry.role == Role::Origin).count(),
+        }
+    }
+
+    /// The rank of the site of `peer`.
+    fn near(table: &PeerTable, peer: &PeerId) -> Self {
+        Self::of(table, table.site_members(peer).unwrap_or(&BTreeSet::new()))
+    }
+
+    /// Whether the difference to `other` is worth a move.
+    fn is_well_before(&self, other: &Self) -> bool {
+        self < other && (self.egress == other.egress || is_narrower(other.egress.0, self.egress.0))
+    }
 }
 
 /// Distributes `peers` among `places` branches. All peers of another site go into the same branch, after the peers of the
@@ -258,17 +306,16 @@ pub(super) fn split_into_branches(
     peers: Vec<PeerId>,
     places: usize,
 ) -> Vec<Vec<PeerId>> {
+    let is_ranked = |peer: &PeerId| has_site(table, peer) || Rank::near(table, peer).egress.0 < u64::MAX;
     let (far, mut near): (Vec<_>, Vec<_>) =
-        peers.into_iter().partition(|peer| has_site(table, peer) && table.is_far(me, peer));
+        peers.into_iter().partition(|peer| table.is_far(me, peer) && is_ranked(peer));
     // A node that is alone in its site may go into any branch. Between two near peers it would take the track out of this
     // site and back.
     near.sort_by_key(|peer| table.is_far(me, peer));
     let mut sites: BTreeMap<Option<&str>, Vec<PeerId>> = BTreeMap::new();
     far.into_iter().for_each(|peer| sites.entry(table.site(&peer)).or_default().push(peer));
     let mut sites: Vec<Vec<PeerId>> = sites.into_values().collect();
-    // A node without slots can only be the last of a chain, so its site comes last.
-    let has_leaf = |site: &[PeerId]| site.iter().any(|peer| table.live(peer).is_some_and(|row| row.capacity == 0));
-    sites.sort_by_cached_key(|site| (has_leaf(site), publications(table, site), std::cmp::Reverse(site.len())));
+    sites.sort_by_cached_key(|site| (Rank::of(table, site), Reverse(site.len())));
     let mut branches = vec![(Vec::new(), Vec::new()); places];
     let size = |(near, far): &&mut (Vec<PeerId>, Vec<PeerId>)| near.len() + far.len();
     for site in sites {

@@ -12,6 +12,7 @@
 //! that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
 //! `docs/decisions/0013-trees-fit-uplinks.md`.
 
+mod egress;
 mod estimate;
 mod gauge;
 mod lag;
@@ -33,6 +34,7 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
+use egress::Egress;
 use estimate::{Capacity, Source};
 use gauge::{Gauge, Prior, SlowPath, Verdict};
 use prober::Prober;
@@ -104,6 +106,7 @@ pub(super) struct Uplink {
     prober: Prober,
     shares: Shares,
     warnings: Warnings,
+    egress: Egress,
     /// When to run the final probe, which follows the end of the last heavy track.
     final_probe_at: Option<Instant>,
     /// This node's random delay from the end of the last heavy track to the final probe.
@@ -117,7 +120,7 @@ pub(super) struct Uplink {
 
 impl Uplink {
     pub(super) fn new(now: Instant) -> Self {
-        let (capacity, prober, warnings, last_fits) = Default::default();
+        let (capacity, prober, warnings, egress, last_fits) = Default::default();
         let (gauge, shares) = (Gauge::new(now), Shares::new(now));
         Self {
             gauge,
@@ -125,6 +128,7 @@ impl Uplink {
             prober,
             shares,
             warnings,
+            egress,
             final_probe_at: None,
             final_probe_delay: None,
             chaining_backoff: Backoff::new(CHAINING_PAUSE),
@@ -138,8 +142,16 @@ impl Uplink {
     }
 
     /// Marks the estimate as outdated: it may have measured a newly found narrow link instead of the uplink.
-    pub(super) const fn on_site_learned(&mut self) {
+    /// A running probe ends for the same reason, and the egress limit belonged to the former site.
+    pub(super) fn on_site_learned(&mut self) {
         self.capacity.mark_outdated();
+        self.egress = Egress::default();
+        self.prober = Prober::default();
+    }
+
+    /// The rate to which this site's outgoing link has held an unpaced track.
+    pub(super) fn egress(&self) -> Option<u64> {
+        self.egress.limit()
     }
 }
 
@@ -173,6 +185,7 @@ impl Mesh {
         let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
         let prior = self.prior(now, &tracks);
         self.note_sample(now, traffic);
+        self.watch_egress(now, traffic);
         self.update_estimate(now, self.uplink.gauge.carried(now), Source::Carried);
         match self.uplink.gauge.judge(now, &prior, self.uplink.prober.room(now)) {
             Verdict::Clear => self.uplink.prober.on_no_lag(now),
@@ -277,8 +290,8 @@ impl Mesh {
                 continue;
             };
             let far: Vec<PeerId> = tree.children().map(|(child, _)| child).filter(|child| self.is_far(child)).collect();
-            for child in far.iter().filter(|_| far.len() > 1) {
-                self.with_tree(track, |tree, cx| is_moved |= tree.relieve_narrow_link(now, cx, *child));
+            for child in far {
+                self.with_tree(track, |tree, cx| is_moved |= tree.relieve_narrow_link(now, cx, child));
             }
         }
         if is_moved {

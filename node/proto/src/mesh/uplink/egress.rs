@@ -1,0 +1,105 @@
+//! Detects that the outgoing link of this node's site is the bottleneck of an *unpaced* (full-speed) track.
+//!
+//! Many links are narrower outwards than inwards. A chain that passes through such a site runs at the outward rate. So the relay
+//! at the site's exit names that rate in its row, as the *egress limit*, and trees put the site last.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Tree;
+
+use super::{Carried, Flow, Traffic, lag::LATE};
+use crate::mesh::Mesh;
+
+/// A backlog must stand for this long. A shorter one may be a burst, or a child that catches up after a move.
+const BACKLOG_FOR: Duration = Duration::from_secs(1);
+/// Lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again.
+const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
+
+/// The egress limit that this node has found, and the backlog that may lead to one.
+#[derive(Debug, Default)]
+pub(super) struct Egress {
+    /// The start of the present backlog, and the bytes that were sent since.
+    backlog: Option<(Instant, u64)>,
+    /// Bytes a second, and the time of the measurement.
+    limit: Option<(u64, Instant)>,
+}
+
+impl Egress {
+    pub(super) fn limit(&self) -> Option<u64> {
+        self.limit.map(|(rate, _)| rate)
+    }
+
+    /// Records a sample. `sent` is the bytes for a far child with a backlog; `None` if there is no such child.
+    /// Returns the rate to that child each time the backlog has stood for [`BACKLOG_FOR`].
+    fn measure(&mut self, now: Instant, sent: Option<u64>) -> Option<u64> {
+        self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);
+        self.backlog = sent.map(|sent| self.backlog.map_or((now, 0), |(since, before)| (since, before + sent)));
+        let (since, bytes) = self.backlog.filter(|(since, _)| now >= *since + BACKLOG_FOR)?;
+        self.backlog = Some((now, 0));
+        Some((bytes as f64 / now.duration_since(since).as_secs_f64()) as u64)
+    }
+
+    /// Sets or renews the limit. Competing traffic only lowers a measurement, so only a clearly higher rate replaces the limit.
+    fn confirm(&mut self, now: Instant, rate: u64) {
+        let kept = self.limit().filter(|known| rate <= known.saturating_add(known / 4));
+        self.limit = Some((kept.unwrap_or(rate), now));
+    }
+}
+
+impl Mesh {
+    /// Updates the egress limit from a traffic sample.
+    pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
+        // While a chain is being rebuilt, children are expected to lag.
+        let is_settled_and_unpaced = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
+        let counts = |carried: &&Carried| self.trees.get(&carried.track).is_some_and(is_settled_and_unpaced);
+        let is_held_up = |flow: &&Flow| flow.behind >= LATE / 2 && self.table().is_far(&self.me, &flow.child);
+        let flows = traffic.tracks.iter().filter(counts).flat_map(|carried| &carried.flows);
+        let exit = flows.filter(is_held_up).max_by_key(|flow| flow.bytes);
+
+        let before = self.uplink.egress.limit();
+        let rate = self.uplink.egress.measure(now, exit.map(|flow| flow.bytes));
+        if let Some(rate) = rate.filter(|_| exit.is_some_and(|flow| self.queues_to_third_sites(&flow.child))) {
+            self.uplink.egress.confirm(now, rate);
+        }
+        self.row_changed |= self.uplink.egress.limit() != before;
+    }
+
+    /// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
+    /// the queue is not in the link of the child's site. A survey cannot see the link of a node that is alone in its site.
+    fn queues_to_third_sites(&self, child: &PeerId) -> bool {
+        let table = self.table();
+        let linked = self.links.iter().map(|(peer, _)| peer);
+        let third: Vec<&PeerId> =
+            linked.filter(|peer| table.is_far(&self.me, peer) && table.is_far(child, peer)).collect();
+        let is_alone = table.site_members(&self.me).is_some_and(|members| members.len() == 1);
+        let found: Vec<bool> = third.iter().filter_map(|peer| self.path_queues(peer)).collect();
+        !third.is_empty() && (is_alone || 4 * found.iter().filter(|queues| **queues).count() > 3 * found.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::SAMPLE_EVERY, *};
+
+    #[test]
+    fn only_an_unbroken_backlog_is_measured() {
+        let (mut egress, start) = (Egress::default(), Instant::now());
+        let at = |sample: u32| start + SAMPLE_EVERY * sample;
+        let broken = (0..90).filter_map(|sample| egress.measure(at(sample), (sample % 9 != 8).then_some(1_000)));
+        assert_eq!(broken.count(), 0);
+        let rates: Vec<u64> = (90..=110).filter_map(|sample| egress.measure(at(sample), Some(1_000))).collect();
+        assert_eq!(rates, [10_000; 2]);
+    }
+
+    #[test]
+    fn a_limit_rises_but_does_not_fall_until_it_expires() {
+        let (mut egress, now) = (Egress::default(), Instant::now());
+        for (rate, limit) in [(1_000, 1_000), (400, 1_000), (1_100, 1_000), (2_000, 2_000)] {
+            egress.confirm(now, rate);
+            assert_eq!(egress.limit(), Some(limit));
+        }
+        egress.measure(now + LIMIT_LIFETIME, None);
+        assert_eq!(egress.limit(), None);
+    }
+}
