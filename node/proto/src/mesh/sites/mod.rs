@@ -221,6 +221,11 @@ impl Mesh {
         self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && is_found_far()
     }
 
+    /// Whether the mesh has several sites, and this node is the only live member of its own.
+    pub(super) fn is_alone_in_site(&self) -> bool {
+        self.table().site_members(&self.me).is_some_and(|members| members.len() == 1)
+    }
+
     /// Whether `peer` is far, or the survey in progress suggests that the path to it has a queue.
     pub(super) fn seems_far(&self, peer: &PeerId) -> bool {
         self.is_far(peer) || self.sites.survey.as_ref().is_some_and(|(survey, _)| survey.is_late(peer))
@@ -346,8 +351,7 @@ impl Mesh {
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
         };
         let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
-        let is_alone =
-            sites.learned.is_some() && table.site_members(&self.me).is_some_and(|members| members.len() == 1);
+        let is_alone = sites.learned.is_some() && self.is_alone_in_site();
         let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
         let chosen = chosen.or_else(|| vote::choose(self.me, sites.own(), &ballots, !is_late));
         if let Some(site) = chosen.filter(|site| sites.own() != Some(site)) {

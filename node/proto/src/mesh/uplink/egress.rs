@@ -72,9 +72,9 @@ impl Mesh {
         let linked = self.links.iter().map(|(peer, _)| peer);
         let third: Vec<&PeerId> =
             linked.filter(|peer| table.is_far(&self.me, peer) && table.is_far(child, peer)).collect();
-        let is_alone = table.site_members(&self.me).is_some_and(|members| members.len() == 1);
         let found: Vec<bool> = third.iter().filter_map(|peer| self.path_queues(peer)).collect();
-        !third.is_empty() && (is_alone || 4 * found.iter().filter(|queues| **queues).count() > 3 * found.len())
+        let most_queue = 4 * found.iter().filter(|queues| **queues).count() > 3 * found.len();
+        !third.is_empty() && (most_queue || self.is_alone_in_site())
     }
 }
 

@@ -142,7 +142,7 @@ impl Uplink {
     }
 
     /// Marks the estimate as outdated: it may have measured a newly found narrow link instead of the uplink.
-    /// A running probe ends for the same reason, and the egress limit belonged to the former site.
+    /// The prober starts afresh for the same reason, without its pauses. The egress limit belonged to the former site.
     pub(super) fn on_site_learned(&mut self) {
         self.capacity.mark_outdated();
         self.egress = Egress::default();
