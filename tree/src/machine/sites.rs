@@ -8,7 +8,9 @@
 //! - A full parent without a child in its own site replaces a far child with a near seeker. Otherwise far children could
 //!   take every slot.
 //!
-//! None of this applies in a mesh of one site, or to a node that is alone in its site.
+//! None of these rules applies in a mesh of one site, or to a node that is alone in its site.
+//!
+//! Where sites form a chain, their `Rank` gives the order. A node that is alone in its site is ranked if it has an egress limit.
 
 use std::{
     cmp::Reverse,

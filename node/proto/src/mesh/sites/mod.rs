@@ -82,6 +82,23 @@ struct SurveyResult {
     findings: BTreeMap<PeerId, Finding>,
 }
 
+impl SurveyResult {
+    /// Whether the delay to `peer` exceeds that of the idle path. `is_beside` selects the other members of the peer's site.
+    fn has_queue(
+        &self,
+        peer: &PeerId,
+        is_beside: impl Fn(&PeerId) -> bool,
+        least_rtt: impl Fn(&PeerId) -> Option<Duration>,
+    ) -> Option<bool> {
+        let beside = || self.findings.iter().filter(|(other, _)| is_beside(other));
+        let (peer, finding) = self.findings.get_key_value(peer).or_else(|| beside().next())?;
+        // A link that was opened while the queue stood has never seen the idle path. Other links to the same site may have.
+        let same_path = beside().filter(|(_, of)| of.distance == Distance::Far).map(|(other, _)| other);
+        let idle = same_path.chain([peer]).filter_map(least_rtt).min()?;
+        Some(finding.distance == Distance::Far && finding.delay > idle + MARGIN)
+    }
+}
+
 /// This node's site, and the measurements from which the site is learned.
 #[derive(Debug)]
 pub(super) struct Sites {
@@ -162,6 +179,7 @@ impl Mesh {
     pub fn set_site(&mut self, now: Instant, site: Option<String>) {
         if self.sites.declared != site {
             self.sites = Sites { declared: site, ..Sites::default() };
+            self.uplink.on_site_changed();
             self.row_changed = true;
             self.settle(now);
         }
@@ -195,10 +213,9 @@ impl Mesh {
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
         let last = self.sites.last.as_ref()?;
-        let beside = || last.findings.iter().find(|(other, _)| self.table().is_near(peer, other));
-        let (peer, finding) = last.findings.get_key_value(peer).or_else(beside)?;
-        let (least, is_gone) = (self.links.link(peer)?.least_rtt()?, self.sites.screened_at > Some(last.ended));
-        Some(!is_gone && finding.distance == Distance::Far && finding.delay > least + MARGIN)
+        let least_rtt = |other: &PeerId| self.links.link(other)?.least_rtt();
+        let has_queue = last.has_queue(peer, |other| self.table().is_near(peer, other), least_rtt)?;
+        Some(has_queue && self.sites.screened_at <= Some(last.ended))
     }
 
     /// The next notice. Poll it along with [`Mesh::poll_output`].
@@ -357,7 +374,7 @@ impl Mesh {
         if let Some(site) = chosen.filter(|site| sites.own() != Some(site)) {
             self.sites.notify(Notice::SiteLearned(site.clone()));
             (self.sites.learned, self.row_changed) = (Some(site), true);
-            self.uplink.on_site_learned();
+            self.uplink.on_site_changed();
         }
     }
 

@@ -235,6 +235,23 @@ fn surveyed(rounds: usize, own: Duration, theirs: Duration, delays_ms: &[u64]) -
 }
 
 #[test]
+fn a_queue_is_told_from_distance_by_the_least_round_trip_time_to_the_whole_site() {
+    // Hosts 0 and 1 are near. All far hosts answer after 20 ms.
+    let (survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 20, 20]);
+    let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
+    let has_queue = |host: usize, site: &[usize], least_ms: [u64; 5]| {
+        let number = |peer: &PeerId| usize::from(peer.key_bytes()[0]);
+        let least_rtt = |peer: &PeerId| Some(Duration::from_millis(least_ms[number(peer)]));
+        result.has_queue(&peer(host), |other| site.contains(&number(other)), least_rtt)
+    };
+    assert_eq!(has_queue(2, &[3], [0, 0, 19, 1, 19]), Some(true), "the link to host 2 was opened under load");
+    assert_eq!(has_queue(2, &[3], [0, 0, 19, 19, 1]), Some(false), "the site is distant");
+    assert_eq!(has_queue(2, &[1, 3], [0, 0, 19, 19, 1]), Some(false), "a near host has that site's name");
+    assert_eq!(has_queue(9, &[4], [0, 0, 19, 19, 1]), Some(true), "host 4 stands for its site");
+    assert_eq!(has_queue(9, &[], [0; 5]), None);
+}
+
+#[test]
 fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
     let far = |floor_ms| {
         let (survey, now) = surveyed(6, QUIET, Duration::from_millis(floor_ms), &[40, 40, 40, 40, 0, 0, 0, 0]);

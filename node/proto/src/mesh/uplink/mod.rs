@@ -141,9 +141,9 @@ impl Uplink {
         self.prober.deadline().into_iter().chain(self.final_probe_at).min()
     }
 
-    /// Marks the estimate as outdated: it may have measured a newly found narrow link instead of the uplink.
+    /// Marks the estimate as outdated: it may have measured a link between sites, or the uplink at another place.
     /// The prober starts afresh for the same reason, without its pauses. The egress limit belonged to the former site.
-    pub(super) fn on_site_learned(&mut self) {
+    pub(super) fn on_site_changed(&mut self) {
         self.capacity.mark_outdated();
         self.egress = Egress::default();
         self.prober = Prober::default();
