@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, Row, TrackEntry};
 
 use super::{
     Part, Tree,
@@ -70,7 +70,17 @@ impl Tree {
     /// Whether `peer` can relay this track; `None` if it has no row. The peer must offer slots, and its link must not be
     /// known to be slow. If its uplink is measured, that uplink must carry one child.
     pub(super) fn may_feed(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> Option<bool> {
-        cx.peers.live(peer).map(|row| row.capacity > 0 && self.uplink_carries_child(now, cx, peer))
+        cx.peers
+            .live(peer)
+            .map(|row| row.capacity > 0 && self.uplink_carries_child(now, cx, peer) && !self.is_spent(row))
+    }
+
+    /// Whether a row shows a leaf that has slots, but whose uplink is spent on other tracks. Chains and striped trees
+    /// reserve places for calls, so their rows do not show this.
+    fn is_spent(&self, row: &Row) -> bool {
+        let is_full_leaf = |entry: &TrackEntry| entry.depth.is_some() && entry.free == 0 && entry.children == 0;
+        let is_plain = !self.load.takes_all() && self.load.stripes.is_none();
+        is_plain && row.free > 0 && row.uplink.is_some() && row.tracks.get(&self.track).is_some_and(is_full_leaf)
     }
 
     /// Whether the uplink of `peer` can carry one child of this track, as far as is known.

@@ -77,7 +77,7 @@ impl Tree {
         if expected == Expected::Not || self.parent() == Some(opening.peer) {
             return self.decline(cx, &opening, DetachReason::Cancelled);
         }
-        let fits = opening.path.len() + usize::from(self.height()) <= usize::from(self.config.max_depth);
+        let fits = opening.path.len() + usize::from(self.height_after_move()) <= usize::from(self.config.max_depth);
         let refused = match self.source {
             _ if opening.path.contains(&self.me) => Some(DetachReason::Loop),
             _ if !fits => Some(DetachReason::TooDeep),
@@ -149,6 +149,7 @@ impl Tree {
 
     /// Makes the candidate whose stream is open the parent, and closes the session with the former parent.
     pub(super) fn adopt_parent(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let height = self.height_after_move();
         let Some(attempt) = self.upstream.attempt.take() else {
             return;
         };
@@ -157,7 +158,7 @@ impl Tree {
             return;
         };
         let peer = opening.peer;
-        let fits = opening.path.len() + usize::from(self.height()) <= usize::from(self.config.max_depth);
+        let fits = opening.path.len() + usize::from(height) <= usize::from(self.config.max_depth);
         if !fits {
             self.upstream.attempt = Some(Attempt { phase: Phase::Opening(opening), ..attempt });
             return self.fail_candidate(now, cx);

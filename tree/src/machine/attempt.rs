@@ -98,9 +98,9 @@ pub(super) const HINTS_MAX: usize = 16;
 const TIMED_OUT_MAX: usize = 4;
 /// Timeout for a link during a repair, or while a crowd may be dialling the same peer.
 const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Join timeout of a shed node in a chain. It is longer than in a repair: a node that times out asks another peer, and
+/// Join timeout of a shed node on a heavy track. It is longer than in a repair: a node that times out asks another peer, and
 /// takes the place that was planned for a different node.
-const CHAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
+const SHED_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The round-trip time assumed for a link without a measurement.
 const RTT_ASSUMED: Duration = Duration::from_millis(100);
 
@@ -162,7 +162,7 @@ impl Tree {
                 deepest,
                 behind: 0,
                 has_met_holder: false,
-                accepts_gap: false,
+                accepts_gap: reason == MoveReason::MovedUp && self.must_merge(),
                 last_failure: None,
                 reported_height: 0,
                 dials_from: None,
@@ -250,7 +250,7 @@ impl Tree {
 
     /// Sends a join request to `peer`, and starts its timeout.
     pub(super) fn ask(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
-        let height = self.height();
+        let height = self.height_after_move();
         let need = self.ring.map(|(_, next)| next).filter(|next| *next > 0);
         let (source, request) = (self.source, self.rng.u64(1..));
         let Some(reason) = self.upstream.attempt.as_ref().map(|attempt| attempt.reason) else {
@@ -259,7 +259,7 @@ impl Tree {
         let repair = self.is_repair(reason);
         let rtt = cx.links.rtt(&peer).unwrap_or(RTT_ASSUMED);
         let patience = match reason {
-            MoveReason::Shed if self.load.takes_all() => CHAIN_ANSWER_TIMEOUT + rtt,
+            MoveReason::Shed if !self.load.is_light() => SHED_ANSWER_TIMEOUT + rtt,
             _ if repair => self.config.repair_timeout + rtt,
             _ => self.config.join_timeout,
         };

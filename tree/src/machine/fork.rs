@@ -43,7 +43,7 @@ impl Tree {
     /// track count threefold, because its links are busy only while data is queued at forks and lenders.
     #[must_use]
     pub fn delay_levels(&self) -> u8 {
-        self.height().saturating_mul(if self.load.stripes.is_some() { 3 } else { 1 })
+        self.height().saturating_mul(if self.lenders_of_forks().is_some() { 3 } else { 1 })
     }
 
     /// The number of children that the uplink carries without lenders.

@@ -38,6 +38,8 @@ const REFERRAL_LIFETIME: Duration = Duration::from_secs(10);
 const REFERRALS_MAX: usize = 256;
 /// Backoff of a *surplus entry* (its site has a better entry) between tries to move below a near peer: (first, longest).
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
+/// Tries of a surplus entry to move without a gap. A new entry holds the needed objects by then, unless this node lags.
+const GAPLESS_MERGES: u32 = 2;
 /// How long a surplus entry in a chain waits for the origin to reorder the chain. That saves each entry its own move.
 const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(4);
 
@@ -172,11 +174,19 @@ impl Tree {
         self.sites.merge.is_some()
     }
 
+    /// Whether this surplus entry of a live track gives up its backlog to move. Behind a full link it may lag by more than any
+    /// ring holds, and its own copy keeps that link full.
+    pub(super) fn must_merge(&self) -> bool {
+        !self.is_reliable && self.sites.merge.is_some_and(|(_, tries)| tries > GAPLESS_MERGES)
+    }
+
     /// The site that the new parent of an optional move must be in, if any.
     /// Such a move never adds a hop between sites, and never shifts such a hop to another link.
     pub(super) fn site_of_moves<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
         let beside = self.parent().filter(|_| !self.is_merging()).unwrap_or(self.me);
-        cx.peers.site(&beside).filter(|_| self.has_site(cx))
+        // A node that is alone in its site would otherwise move back onto the link of the origin's site.
+        let applies = self.has_site(cx) || self.source.is_some_and(|source| has_site(cx.peers, &source.origin));
+        cx.peers.site(&beside).filter(|_| applies)
     }
 
     // --- The parent --------------------------------------------------------------------------
@@ -237,7 +247,11 @@ impl Tree {
         };
         let mut sites: Vec<_> = peers.sites().collect();
         sites.sort_by_cached_key(|(_, members)| Rank::of(peers, *members));
-        let before = sites.iter().take_while(|(other, _)| *other != site).filter_map(|(_, members)| members.first());
+        // A child that cannot relay belongs at the end of the chain, whatever its site.
+        let is_relay = self.is_relay(now, cx, &child);
+        let before =
+            sites.iter().take_while(|(other, _)| *other != site || !is_relay).filter(|(other, _)| *other != site);
+        let before = before.filter_map(|(_, members)| members.first());
         let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
         let Some(entry) = entries.filter(is_beside).last().or_else(|| self.bypass(peers, &child)) else { return false };
         self.step_time = now;

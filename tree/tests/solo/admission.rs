@@ -358,3 +358,19 @@ fn a_limit_on_children_ends_when_the_parent_tells_of_none() {
         assert_eq!(solo.tree.children_max(), most);
     }
 }
+
+#[test]
+fn a_leaf_whose_uplink_is_spent_on_other_tracks_yields_its_place() {
+    for (free, yields) in [(0, true), (1, false)] {
+        let mut solo = Solo::origin(8, Config::default());
+        solo.input(Input::Fit { children_max: 1, uplink: None });
+        solo.take(peer(10));
+        solo.uplinks.insert(peer(10), 1_000_000);
+        let own = solo.tree.entry().expect("the origin has a place");
+        let entry =
+            banyan_gossip::TrackEntry { role: banyan_gossip::Role::Member, depth: Some(1), children: 0, free, ..own };
+        solo.any_row(peer(10), banyan_gossip::Presence::Alive, 3, Some(entry));
+        solo.row(peer(11), None, None, 5);
+        assert_eq!(solo.ask(peer(11), join(1)).is_ok(), yields);
+    }
+}

@@ -82,3 +82,27 @@ fn a_follower_leaves_a_site_that_has_no_place_for_it() {
     }
     assert!(solo.asked(SOURCE.origin).is_some(), "asked: {:?}", solo.all_asked());
 }
+
+#[test]
+fn a_surplus_entry_that_lags_beyond_the_rings_gives_up_its_backlog_only_on_a_live_track() {
+    for is_reliable in [false, true] {
+        let mut solo = Solo::member(1, 5, Config::default());
+        solo.tree.set_reliable(is_reliable);
+        solo.input(Input::Ring { oldest: 0, next: 7 });
+        settle(&mut solo, "north", &[1]);
+        settle(&mut solo, "south", &[10, 50]);
+        solo.row(SOURCE.origin, Some(0), None, 5);
+        solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
+        solo.input(Input::TableChanged);
+        let mut needs = Vec::new();
+        for _ in 0..200 {
+            if let Some((_, _, need, _)) = solo.asked(peer(10)) {
+                needs.push(need);
+                solo.refused_by(peer(10), RefuseReason::Behind, &[]);
+            }
+            solo.outputs.clear();
+            solo.pass_attached(ms(100));
+        }
+        assert_eq!((needs[0], needs.contains(&None)), (Some(7), !is_reliable), "{needs:?}");
+    }
+}

@@ -145,3 +145,15 @@ fn a_node_follows_one_call_of_bounded_length_and_stays_if_it_is_refused() {
     solo.message(peer(33), call(Vec::new()));
     assert!(solo.sent(peer(33), Message::NotComing));
 }
+
+#[test]
+fn a_called_node_does_not_count_former_descendants_that_are_now_above_it() {
+    let mut solo = Solo::member(2, 8, Config::default());
+    solo.take(peer(20));
+    solo.message(peer(20), Message::Height { height: 20, last: None });
+    let path: Vec<PeerId> = [1].into_iter().chain(200..220).map(peer).collect();
+    solo.message(peer(219), call(vec![peer(21), peer(22)]));
+    assert_eq!(solo.asked(peer(219)).map(|(_, height, ..)| height), Some(2));
+    solo.accepted_by(peer(219), &path, 8);
+    assert_eq!(solo.tree.parent(), Some(peer(219)));
+}
