@@ -68,6 +68,10 @@ const PACE_MAX: Duration = Duration::from_millis(625);
 const PING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a parent's ping timeout stays raised after a false alarm (a response that was only late).
 const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(30);
+/// A parent may be silent for this many times as long as its slowest recent answer took.
+const SLOW_ANSWER_FACTOR: u32 = 4;
+/// How long a slow answer to a ping delays giving up a parent.
+const SLOW_ANSWER_MEMORY: Duration = Duration::from_secs(3);
 
 /// Maximum number of pings on idle links per [`LinkConfig::ping`]. With more links the interval grows, at most by the factor
 /// [`STRETCH_MAX`]. A peer with many links is monitored by many nodes, so its death is still detected quickly.
@@ -97,6 +101,8 @@ pub struct Link {
     data_at: Option<Instant>,
     /// The time of the last false alarm (a response that was only late), and the raised ping timeout.
     false_alarm: Option<(Instant, Duration)>,
+    /// The time of the slowest recent answer to a ping, and how long that answer took.
+    slow_answer: Option<(Instant, Duration)>,
     /// Time of the last ping.
     pinged: Option<Instant>,
     /// Send time of the first ping since the peer was last heard.
@@ -148,7 +154,10 @@ impl Link {
     }
 
     fn hear(&mut self, config: &LinkConfig, now: Instant) {
-        if self.unanswered_since.take().is_some() {
+        self.slow_answer.take_if(|(at, _)| now > *at + SLOW_ANSWER_MEMORY);
+        if let Some(asked) = self.unanswered_since.take() {
+            let took = now.saturating_duration_since(asked);
+            self.slow_answer = self.slow_answer.filter(|(_, slowest)| *slowest > took).or(Some((now, took)));
             self.set_pace(config, self.pace * 2);
         }
         self.heard = self.heard.max(now);
@@ -215,8 +224,13 @@ impl Link {
         self.false_alarm = Some((self.heard, answer.min(3 * config.parent_answer)));
     }
 
+    /// The time at which a silent parent is dropped. A parent that has just answered slowly is behind a full link, and gets more
+    /// time: its orphans would only add to the load.
     fn give_up_deadline(&self, config: &LinkConfig) -> Instant {
-        self.heard + config.parent_lost + self.slack
+        let queueing = self
+            .slow_answer
+            .map_or(Duration::ZERO, |(_, took)| (SLOW_ANSWER_FACTOR * took).min(config.parent_lost * 5 / 2));
+        self.heard + (config.parent_lost + self.slack).max(queueing)
     }
 
     fn deadline(&self, config: &LinkConfig, parent: bool) -> Instant {
@@ -310,6 +324,7 @@ impl Links {
             slack: Duration::ZERO,
             idle_ping: self.config.ping,
             false_alarm: None,
+            slow_answer: None,
             pinged: None,
             unanswered_since: None,
             pending_ping: None,
@@ -561,6 +576,23 @@ mod tests {
         links.heard(at, &PARENT);
         links.heard_heartbeat(&PARENT);
         assert_eq!(next(&mut links, Duration::ZERO).0 - at, ms(110), "the pulses of a heavy track come in time");
+    }
+
+    #[test]
+    fn a_parent_that_has_just_answered_slowly_is_given_up_later() {
+        for (answer, objects_since, given_up) in [(20, 20, 300), (150, 20, 600), (290, 20, 750), (290, 1_000, 300)] {
+            let start = Instant::now();
+            let mut links = linked(start);
+            stream(&mut links, start, ms(5), 20);
+            let answered = next(&mut links, Duration::ZERO).0 + ms(answer);
+            links.heard(answered, &PARENT);
+            let last = stream(&mut links, answered, ms(5), objects_since);
+            let mut events = std::iter::repeat_with(|| next(&mut links, Duration::ZERO));
+            assert_eq!(
+                events.find(|(_, event)| *event == WatchEvent::GivenUp(PARENT)).map(|(at, _)| at - last),
+                Some(ms(given_up))
+            );
+        }
     }
 
     #[test]
