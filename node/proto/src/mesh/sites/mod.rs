@@ -151,12 +151,6 @@ impl Sites {
         self.last.as_ref()?.findings.get(peer).copied()
     }
 
-    /// Whether the last survey has found a queue at a peer's own link, and none at this node's.
-    pub(super) fn is_congested(&self, peer: &PeerId) -> bool {
-        let floors = self.last.as_ref().map(|last| last.floor).zip(self.finding(peer));
-        floors.is_some_and(|(own, finding)| indicates_queue(finding.floor, own))
-    }
-
     fn has_been_idle_for(&self, now: Instant, pause: Duration) -> bool {
         self.survey.is_none() && self.last.as_ref().is_none_or(|last| now >= last.ended + pause)
     }
@@ -213,7 +207,7 @@ impl Mesh {
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
         let last = self.sites.last.as_ref()?;
-        let least_rtt = |other: &PeerId| self.links.link(other)?.least_rtt();
+        let least_rtt = |other: &PeerId| self.least_rtt(other);
         let has_queue = last.has_queue(peer, |other| self.table().is_near(peer, other), least_rtt)?;
         Some(has_queue && self.sites.screened_at <= Some(last.ended))
     }
@@ -238,9 +232,22 @@ impl Mesh {
         self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && is_found_far()
     }
 
-    /// Whether the mesh has several sites, and this node is the only live member of its own.
-    pub(super) fn is_alone_in_site(&self) -> bool {
-        self.table().site_members(&self.me).is_some_and(|members| members.len() == 1)
+    /// Whether the last survey has found a queue at a peer's own link, and none at this node's. The floor of a peer that is alone
+    /// in its site also holds the distance to the next site, which is at most the distance to this node.
+    pub(super) fn is_congested(&self, peer: &PeerId) -> bool {
+        let distance = self.least_rtt(peer).filter(|_| self.is_alone_in_site(peer)).unwrap_or_default();
+        let floors = self.sites.last.as_ref().map(|last| last.floor).zip(self.sites.finding(peer));
+        floors.is_some_and(|(own, finding)| indicates_queue(finding.floor.saturating_sub(distance), own))
+    }
+
+    /// The round-trip time of the idle path to a linked peer.
+    pub(super) fn least_rtt(&self, peer: &PeerId) -> Option<Duration> {
+        self.links.link(peer)?.least_rtt()
+    }
+
+    /// Whether the mesh has several sites, and `peer` is the only live member of its own.
+    pub(super) fn is_alone_in_site(&self, peer: &PeerId) -> bool {
+        self.table().site_members(peer).is_some_and(|members| members.len() == 1)
     }
 
     /// Whether `peer` is far, or the survey in progress suggests that the path to it has a queue.
@@ -368,7 +375,7 @@ impl Mesh {
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
         };
         let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
-        let is_alone = sites.learned.is_some() && self.is_alone_in_site();
+        let is_alone = sites.learned.is_some() && self.is_alone_in_site(&self.me);
         let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
         let chosen = chosen.or_else(|| vote::choose(self.me, sites.own(), &ballots, !is_late));
         if let Some(site) = chosen.filter(|site| sites.own() != Some(site)) {

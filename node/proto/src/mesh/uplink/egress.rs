@@ -74,7 +74,7 @@ impl Mesh {
             linked.filter(|peer| table.is_far(&self.me, peer) && table.is_far(child, peer)).collect();
         let found: Vec<bool> = third.iter().filter_map(|peer| self.path_queues(peer)).collect();
         let most_queue = 4 * found.iter().filter(|queues| **queues).count() > 3 * found.len();
-        !third.is_empty() && (most_queue || self.is_alone_in_site())
+        !third.is_empty() && (most_queue || self.is_alone_in_site(&self.me))
     }
 }
 

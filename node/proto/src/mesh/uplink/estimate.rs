@@ -11,7 +11,7 @@ use banyan_gossip::unstable::Backoff;
 /// Observed traffic raises the estimate only if it exceeds the estimate by this factor. Probes are less precise, so they need
 /// the greater `PROBE_RAISE_FACTOR`.
 const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
-const PROBE_RAISE_FACTOR: f64 = 1.5;
+pub(super) const PROBE_RAISE_FACTOR: f64 = 1.5;
 /// The estimate is doubtful if this uplink's peak rate, or the estimate of upstream nodes, exceeds it by this factor.
 const DOUBT_FACTOR: f64 = 1.5;
 /// Initial and maximum backoff before a doubtful estimate is probed again.

@@ -232,11 +232,10 @@ impl Gauge {
         self.rate_out(now, SentBytes::SPAN) / if self.lagged_at == now { 2 } else { 1 }
     }
 
-    /// Estimates the children's bytes a second during a probe that measured `rate`. A lagging near child counts as `rate`; any
-    /// other child counts with its own rate, capped at `rate`.
+    /// Estimates the children's bytes a second during a probe that measured `rate`. No child gets more than before the probe,
+    /// nor more than the probe.
     pub(super) fn traffic_during_probe(&self, rate: u64) -> u64 {
-        let takes = |lag: &Lag| if lag.since.is_some() && !lag.is_far { rate } else { rate.min(lag.rate()) };
-        self.lags.values().map(takes).sum::<u64>() + rate.min(self.unpaced.sum())
+        self.lags.values().map(|lag| rate.min(lag.rate())).sum::<u64>() + rate.min(self.unpaced.sum())
     }
 
     /// The total outgoing rate if any of it belongs to an unpaced track; otherwise 0.

@@ -188,6 +188,8 @@ impl Mesh {
         self.watch_egress(now, traffic);
         self.update_estimate(now, self.uplink.gauge.carried(now), Source::Carried);
         match self.uplink.gauge.judge(now, &prior, self.uplink.prober.room(now)) {
+            // A headroom probe makes more children lag on a full uplink. The probe must outlast that.
+            Verdict::Clear if self.uplink.gauge.lagged_at == now => {}
             Verdict::Clear => self.uplink.prober.on_no_lag(now),
             Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
             Verdict::Overbooked => {
@@ -249,6 +251,7 @@ impl Mesh {
         if source == Source::Saturated {
             self.uplink.gauge.on_cut(now, true);
             self.uplink.shares.on_full();
+            self.uplink.prober.on_full();
         } else if before.is_none() {
             self.uplink.shares.request_cut();
         } else {
@@ -260,7 +263,7 @@ impl Mesh {
         let SlowPath { track, child, .. } = &path;
         // While a striped tree is being laid out, children are expected to lag.
         let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling()) else { return };
-        if path.is_far && !self.sites.is_congested(child) {
+        if path.is_far && !self.is_congested(child) {
             let mut is_relieved = false;
             self.with_tree(track, |tree, cx| is_relieved = tree.relieve_narrow_link(now, cx, *child));
             if !is_relieved {

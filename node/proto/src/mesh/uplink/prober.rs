@@ -6,9 +6,13 @@
 //! *Headroom.* Some children lag. The cause may be their own links or a link between sites. But TCP also lets a few connections
 //! starve on an uplink that is barely full. A train to another peer tells these causes apart.
 //!
-//! The probed peer may itself have a slow link, so after a poor result a second peer is probed.
+//! A probed peer may itself be slow, busy, or behind a narrow link. So a capacity probe goes to several peers at once. A headroom
+//! probe must not displace the children, and tries a second peer after a poor result.
 
-use std::time::{Duration, Instant};
+use std::{
+    mem::take,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{PeerId, unstable::Backoff};
 
@@ -18,10 +22,10 @@ use super::{
 };
 use crate::mesh::{Control, message::Probed};
 
-/// Maximum number of peers that one probe tries.
-pub(super) const PEERS_MAX: usize = 2;
-/// A capacity probe ends at the first peer that gets this share of the expected rate.
-const GOOD_RATE_FRACTION: f64 = 0.8;
+/// Maximum number of peers that a headroom probe tries, one after the other.
+const TRIES_MAX: usize = 2;
+/// Maximum number of peers that share the train of a capacity probe.
+const LANES_MAX: usize = 4;
 /// The uplink has spare bandwidth if a packet train's rate exceeds this fraction of the uplink's traffic. Exceeding the traffic
 /// of `ROOM_CHILDREN` children is also enough, because a child's link may be far slower than the uplink. Both values come from
 /// the case `class` of `e2e links`.
@@ -41,6 +45,8 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 pub(super) enum Purpose {
     /// Measures the uplink's capacity; holds the expected bytes a second.
     Capacity(u64),
+    /// As `Capacity`, if even the nearest peer is this round-trip time away.
+    Distant(u64, Duration),
     /// As `Capacity`, for an estimate that exists. The tree works meanwhile, so the train is [gentle](Train::gentle).
     Recheck(u64),
     /// Tests whether the uplink has spare bandwidth while these children lag.
@@ -50,7 +56,7 @@ pub(super) enum Purpose {
 /// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The best peer got this many bytes a second.
+    /// The peers together got this many bytes a second.
     Rate(u64),
     /// The uplink has room.
     Room,
@@ -59,22 +65,19 @@ pub(super) enum Outcome {
 }
 
 impl Purpose {
-    fn train(&self, now: Instant, to: PeerId, rng: &mut fastrand::Rng) -> Train {
+    /// The next train, whose peers are taken from `untried`.
+    fn train(&self, now: Instant, untried: &mut Vec<PeerId>, rng: &mut fastrand::Rng) -> Train {
         match self {
-            Self::Capacity(expected) => Train::new(now, to, *expected, rng),
-            Self::Recheck(expected) => Train::new(now, to, *expected, rng).gentle(),
-            Self::Headroom(laggards) => Train::new(now, to, laggards.out, rng),
+            Self::Capacity(expected) => Train::spread(now, &take(untried), *expected, rng),
+            Self::Distant(expected, rtt) => Train::spread(now, &take(untried), *expected, rng).across(*rtt),
+            Self::Recheck(expected) => Train::gentle(now, &take(untried), *expected, rng),
+            Self::Headroom(laggards) => Train::new(now, untried.remove(0), laggards.out, rng),
         }
     }
 
-    /// Whether a train was so fast that no other peer need be tried.
+    /// Whether a train has answered the question, so that no other peer need be tried.
     fn is_met_by(&self, train: &Train) -> bool {
-        let laggards = match self {
-            Self::Capacity(expected) | Self::Recheck(expected) => {
-                return train.rate() as f64 >= GOOD_RATE_FRACTION * *expected as f64;
-            }
-            Self::Headroom(laggards) => laggards,
-        };
+        let Self::Headroom(laggards) = self else { return true };
         let room = laggards.out as f64 * ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
         let is_crowded = laggards.late.len() > 1 && train.queued() >= CROWDED_QUEUE_DELAY;
         let room = room as u64 * if is_crowded { CROWDED_FACTOR } else { 1 };
@@ -88,8 +91,6 @@ struct Probe {
     purpose: Purpose,
     train: Train,
     untried: Vec<PeerId>,
-    /// The best rate of the trains so far.
-    best: u64,
 }
 
 /// The probe in progress, and the pause before the next.
@@ -134,16 +135,13 @@ impl Prober {
 
     /// Begins a probe that tries `peers` in their order. If `peers` is empty, a headroom probe assumes spare bandwidth.
     pub(super) fn begin(&mut self, now: Instant, purpose: Purpose, mut peers: Vec<PeerId>, rng: &mut fastrand::Rng) {
-        peers.truncate(PEERS_MAX);
-        peers.reverse();
-        match peers.pop() {
-            Some(peer) => {
-                let train = purpose.train(now, peer, rng);
-                self.probe = Some(Probe { purpose, train, untried: peers, best: 0 });
-            }
-            None if matches!(purpose, Purpose::Headroom(_)) => self.note(now, Outcome::Room),
-            None => self.note(now, Outcome::Rate(0)),
+        let is_headroom = matches!(purpose, Purpose::Headroom(_));
+        if peers.is_empty() {
+            return self.note(now, if is_headroom { Outcome::Room } else { Outcome::Rate(0) });
         }
+        peers.truncate(if is_headroom { TRIES_MAX } else { LANES_MAX });
+        let train = purpose.train(now, &mut peers, rng);
+        self.probe = Some(Probe { purpose, train, untried: peers });
     }
 
     /// The messages to send.
@@ -159,6 +157,11 @@ impl Prober {
         }
     }
 
+    /// Cancels a running probe, because the traffic of a full uplink has answered its question.
+    pub(super) fn on_full(&mut self) {
+        self.probe = None;
+    }
+
     pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
         if let Some(probe) = &mut self.probe {
             probe.train.on_answer(now, from, answer);
@@ -168,15 +171,14 @@ impl Prober {
     /// Once the current train is over, tries the next peer or ends the probe. Returns the outcome if it has ended.
     pub(super) fn step(&mut self, now: Instant, rng: &mut fastrand::Rng) -> Option<Outcome> {
         let mut probe = self.probe.take_if(|probe| probe.train.is_over(now))?;
-        probe.best = probe.best.max(probe.train.rate());
         let is_met = probe.purpose.is_met_by(&probe.train);
-        if let Some(peer) = probe.untried.pop().filter(|_| !is_met) {
-            probe.train = probe.purpose.train(now, peer, rng);
+        if !is_met && !probe.untried.is_empty() {
+            probe.train = probe.purpose.train(now, &mut probe.untried, rng);
             self.probe = Some(probe);
             return None;
         }
         let outcome = match probe.purpose {
-            Purpose::Capacity(_) | Purpose::Recheck(_) => Outcome::Rate(probe.best),
+            Purpose::Capacity(_) | Purpose::Distant(..) | Purpose::Recheck(_) => Outcome::Rate(probe.train.rate()),
             Purpose::Headroom(_) if is_met => Outcome::Room,
             Purpose::Headroom(laggards) => Outcome::Full(laggards.out),
         };

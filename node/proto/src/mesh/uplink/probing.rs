@@ -38,7 +38,9 @@ impl Mesh {
         let Self { uplink, rng, slots, .. } = self;
         let wait = *uplink.final_probe_delay.get_or_insert_with(|| FINAL_PROBE_DELAY.mul_f64(1.0 + rng.f64()));
         uplink.final_probe_at = (own.is_some() && !uplink.capacity.is_confirmed()).then_some(now + wait);
-        if slots.capacity() > 0 && uplink.prober.may_measure(now) && uplink.capacity.is_due(now, inherited) {
+        // Lagging children are about to measure the uplink. A probe would take a part of it, and lower their result.
+        let may_probe = slots.capacity() > 0 && uplink.prober.may_measure(now) && !uplink.gauge.has_many_lagging();
+        if may_probe && uplink.capacity.is_due(now, inherited) {
             let expected = uplink.capacity.begin_probe(inherited).or(inherited);
             self.probe_capacity(now, expected.unwrap_or(EXPECTED_CHILDREN.saturating_mul(rate)), own.is_some());
         }
@@ -57,11 +59,18 @@ impl Mesh {
         let slow_below = (self.uplink().unwrap_or(expected) / 2).max(busy_below);
         let is_slow =
             |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < slow_below);
-        peers.sort_by_cached_key(|peer| (self.seems_far(peer), is_slow(peer), family.contains(peer), *peer < self.me));
-        // On a long path, a gentle train would be limited by the round-trip time.
-        let rtt = peers.first().and_then(|peer| self.links.link(peer)?.least_rtt());
-        let is_gentle = is_recheck && rtt.is_some_and(|rtt| rtt < GENTLE_QUEUE_MAX / 2);
-        let purpose = if is_gentle { Purpose::Recheck(expected) } else { Purpose::Capacity(expected) };
+        let is_distant = |peer: &PeerId| self.least_rtt(peer).is_some_and(|rtt| rtt > GENTLE_QUEUE_MAX);
+        peers.sort_by_cached_key(|peer| {
+            (self.seems_far(peer), is_slow(peer), is_distant(peer), family.contains(peer), *peer < self.me)
+        });
+        let rtt = peers.iter().filter_map(|peer| self.least_rtt(peer)).min().unwrap_or_default();
+        let purpose = if rtt > GENTLE_QUEUE_MAX {
+            Purpose::Distant(expected, rtt)
+        } else if is_recheck && rtt < GENTLE_QUEUE_MAX / 2 {
+            Purpose::Recheck(expected)
+        } else {
+            Purpose::Capacity(expected)
+        };
         self.begin_probe(now, purpose, peers);
     }
 

@@ -3,6 +3,9 @@
 //! A track may use the bandwidth that the others leave, and always at least an equal share. Live tracks divide the uplink as if
 //! there were no reliable ones. If the sum exceeds the uplink, the track that is over its share sheds children.
 //!
+//! The *first child* of each track comes before the further children of any other. A tree has a place for everybody only if its
+//! leaves can pass on what they receive.
+//!
 //! An *unpaced* track is published as fast as the busiest uplink on its path allows. *Paced* tracks have a rate of their own.
 //! They leave bandwidth for an unpaced track by having fewer children per node.
 
@@ -10,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
 use banyan_tree::{Load, SHARE, SHARE_ALONE};
+
+use super::estimate::PROBE_RAISE_FACTOR;
 
 /// How long a peer that was refused for lack of room counts as unmet demand.
 pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
@@ -52,6 +57,15 @@ impl Use {
     pub(super) fn takes(&self) -> u64 {
         self.rate.saturating_mul(self.staying.into())
     }
+
+    /// Bytes a second for the first child, if there is one.
+    fn first(&self) -> u64 {
+        self.takes().min(self.rate)
+    }
+
+    fn is_heavy(&self, carries: f64) -> bool {
+        self.rate as f64 >= HEAVY_FRACTION * carries
+    }
 }
 
 /// Whether paced tracks use enough bandwidth to slow an unpaced track. The first child of each paced track is not counted.
@@ -66,12 +80,15 @@ pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
 struct Demand {
     total_rate: f64,
     heavy: usize,
+    /// Bytes a second for the first child of each track.
+    firsts: f64,
 }
 
 impl Demand {
     fn of<'a>(uses: impl Iterator<Item = &'a Use> + Clone, carries: f64) -> Self {
-        let heavy = uses.clone().filter(|of| of.rate as f64 >= HEAVY_FRACTION * carries).count();
-        Self { total_rate: uses.map(|of| of.takes() as f64).sum(), heavy }
+        let heavy = uses.clone().filter(|of| of.is_heavy(carries)).count();
+        let firsts = uses.clone().map(|of| of.first() as f64).sum();
+        Self { total_rate: uses.map(|of| of.takes() as f64).sum(), heavy, firsts }
     }
 }
 
@@ -80,6 +97,8 @@ impl Demand {
 pub(super) struct Shares {
     /// Whether the next division sheds the children that do not fit.
     must_cut: bool,
+    /// Whether the estimate is the traffic of a full uplink. Any other estimate is only a lower bound.
+    is_exact: bool,
     /// The time of the last cut (shedding of children), and the sum of the tracks' rates at that time.
     cut: Option<(Instant, u64)>,
     /// Number of children allowed beyond the estimate, as an experiment after peers were refused.
@@ -93,6 +112,7 @@ impl Shares {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             must_cut: false,
+            is_exact: false,
             cut: None,
             extra_children: 0,
             extra_child_at: now,
@@ -109,12 +129,12 @@ impl Shares {
         if std::mem::replace(&mut self.extra_children, 0) > 0 {
             self.extra_child_backoff.fail();
         }
-        self.must_cut = true;
+        (self.must_cut, self.is_exact) = (true, true);
     }
 
     /// Handles a raised estimate, which now covers the extra children. Resets their number and the backoff.
     pub(super) const fn on_raised(&mut self) {
-        self.extra_children = 0;
+        (self.extra_children, self.is_exact) = (0, false);
         self.extra_child_backoff.reset();
     }
 
@@ -160,43 +180,50 @@ impl Shares {
         };
         let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
         let room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
+        // Probes beside several tracks measure too little. Until the uplink has been full, that error must not end a branch.
+        let each_fits = uses.iter().all(|of| of.rate as f64 <= SHARE_ALONE * carries);
+        let room_of_firsts = SHARE_ALONE * carries * if !self.is_exact && each_fits { PROBE_RAISE_FACTOR } else { 1.0 };
         let mut uses = uses.to_vec();
         let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
         let is_overbooked = (fed.heavy > 1 || unpaced > 0.0) && fed.total_rate > room * SHARE_ALONE / SHARE;
         if is_cut || is_overbooked && estimate.is_some() && self.extra_children == 0 {
-            cut(&mut uses, carries, room);
+            cut(&mut uses, carries, room, room_of_firsts);
         }
         let all = Demand::of(uses.iter(), carries);
         let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
         let fit = |of: &Use| {
             let rivals = if of.reliable { all } else { live };
             let others = rivals.total_rate - of.takes() as f64;
-            let part = match (of.rate as f64 >= HEAVY_FRACTION * carries, of.reliable) {
+            let part = match (of.is_heavy(carries), of.reliable) {
                 (false, _) => LIGHT_TRACK_FRACTION * carries,
                 (true, false) => room / live.heavy as f64,
                 (true, true) => (room - live.total_rate) / (all.heavy - live.heavy) as f64,
             };
-            let fitting = Load::fitting(of.rate, part.max(room - others), SHARE_ALONE * carries - others);
+            // A first child may displace the further children of other tracks, but no child displaces a first one.
+            let left = room_of_firsts - (rivals.firsts - of.first() as f64);
+            let most = if of.is_heavy(carries) { left } else { f64::MAX };
+            let fitting = Load::fitting(of.rate, part.max(room - others).min(most), left);
             fitting.saturating_add(self.extra_children).max(of.staying).max(of.least)
         };
         uses.iter().map(fit).collect()
     }
 }
 
-/// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones, and the heaviest track first.
-fn cut(uses: &mut [Use], carries: f64, room: f64) {
+/// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones. Further children go before first
+/// ones, and those of the heaviest track first.
+fn cut(uses: &mut [Use], carries: f64, room: f64, room_of_firsts: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > LIGHT_TRACK_FRACTION * carries);
-        let room = if has_several { room } else { SHARE_ALONE * carries };
+        let room = if has_several { room } else { room_of_firsts };
         if Demand::of(uses.iter(), carries).total_rate <= room {
             return;
         }
         // Shed a track's last child only if the uplink cannot carry it.
         let is_over = Demand::of(uses.iter(), carries).total_rate > SHARE * carries;
         let may_lose = uses.iter_mut().filter(|of| of.rate > 0 && of.staying > of.least.max((!is_over).into()));
-        let Some(of) =
-            may_lose.max_by_key(|of| (of.takes() as f64 > LIGHT_TRACK_FRACTION * carries, of.reliable, of.takes()))
-        else {
+        let Some(of) = may_lose.max_by_key(|of| {
+            (of.takes() as f64 > LIGHT_TRACK_FRACTION * carries, of.reliable, of.staying > 1, of.takes())
+        }) else {
             return;
         };
         of.staying -= 1;

@@ -124,6 +124,13 @@ fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
 }
 
 #[test]
+fn lagging_children_add_no_more_to_a_probe_than_the_uplink_has_carried() {
+    let mut star = Star::new(12);
+    star.run(5, 30, 100, &[]);
+    assert!(star.gauge.traffic_during_probe(25 * MBIT) < 115 * MBIT);
+}
+
+#[test]
 fn an_uplink_with_room_has_no_verdict_and_no_limit() {
     assert_eq!(Star::new(11).run(60, 8, 100, &[]), None);
     assert_eq!(fitting(&[uses(8, 11)], None, false), [u16::MAX]);
@@ -282,6 +289,26 @@ fn a_track_that_comes_second_gets_its_part() {
         [1, 20],
         "a light track passes beside a heavy one"
     );
+}
+
+#[test]
+fn the_first_child_of_a_track_comes_before_further_children_of_others() {
+    let mut shares = Shares::new(Instant::now());
+    shares.on_full();
+    let fit = |uses: &[Use], is_cut| shares.fitting(uses, Some(100 * MBIT), is_cut);
+    assert_eq!(fit(&[uses(10, 7), uses(50, 0)], false), [7, 1]);
+    assert_eq!(fit(&[uses(15, 3), uses(50, 1)], true)[1], 1, "the heaviest track keeps its only child");
+    assert_eq!(fit(&[uses(80, 1), uses(20, 0)], false), [1, 0], "an equal share displaces no first child");
+}
+
+#[test]
+fn only_a_full_uplink_denies_first_children_that_nearly_fit() {
+    let mut shares = Shares::new(Instant::now());
+    let third =
+        |shares: &Shares, mbit| shares.fitting(&[uses(40, 1), uses(40, 1), uses(mbit, 0)], Some(100 * MBIT), true)[2];
+    assert_eq!([40, 70].map(|mbit| third(&shares, mbit)), [1, 0]);
+    shares.on_full();
+    assert_eq!(third(&shares, 40), 0);
 }
 
 #[test]
