@@ -19,6 +19,13 @@ pub(super) const DRAWN: Scenario = Scenario {
     run: |world, params, report| run(world, params, report, &sites::draw(params.seed)),
 };
 
+pub(super) const DRAWN_PUBLISHERS: Scenario = Scenario {
+    name: "drawn-publishers",
+    claim: "the same for up to five live tracks on one switch",
+    nodes: 0,
+    run: |world, params, report| run(world, params, report, &sites::draw_publishers(params.seed)),
+};
+
 /// The scenario of one of the [`CASES`].
 pub(super) const fn case(index: usize) -> Scenario {
     Scenario {

@@ -27,7 +27,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random", "drawn", "sixty-slow-hosts"];
+            let tested = [$($name,)* "liar", "random", "drawn", "drawn-publishers", "sixty-slow-hosts"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -77,6 +77,7 @@ scenarios! {
     a_heavy_track_reaches_four_sites: "four-sites-14",
     a_track_from_a_leaf_site_reaches_all_sites: "leaf-publisher",
     a_site_that_is_narrow_outwards_comes_last: "narrow-outwards",
+    hosts_that_are_alone_in_their_sites_relay: "lone-hosts",
     a_named_site_is_entered_once: "named-sites",
     a_subnet_is_entered_once: "subnets",
     a_distant_subnet_is_entered_once: "distant-subnets",
@@ -119,13 +120,22 @@ fn sixty_slow_hosts_get_the_whole_rate_and_catch_up() {
     assert!(report.get("p99_ms").is_some_and(|ms| ms < 2_000.0), "{report:?}");
 }
 
-#[test]
-fn drawn_networks_get_most_of_the_best_possible() {
+fn run_drawn(name: &str) {
     let mut tally = Tally::default();
     for seed in 1..=30 {
-        tally.add(run("drawn", Params::new(0, seed)).get("slowest_share").expect("it is measured"));
+        tally.add(run(name, Params::new(0, seed)).get("slowest_share").expect("it is measured"));
     }
     assert!(tally.holds(), "{tally}");
+}
+
+#[test]
+fn drawn_networks_get_most_of_the_best_possible() {
+    run_drawn("drawn");
+}
+
+#[test]
+fn several_publishers_on_one_switch_starve_nobody() {
+    run_drawn("drawn-publishers");
 }
 
 /// In both networks, a host whose link carries any one track, but not all three, becomes the entry of its site.

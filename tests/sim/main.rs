@@ -8,7 +8,7 @@ use banyan_sim::{
     measure::Report,
     parse_seeds,
     scenarios::{self, Params, Scenario},
-    sites::Tally,
+    sites::{DRAWS, Tally},
     sweep,
 };
 use clap::{Parser, ValueEnum};
@@ -122,7 +122,8 @@ const fn use_huge_pages() {}
 
 fn run(scenario: &Scenario, args: &Args) -> ExitCode {
     let (mut done, mut failed) = (0_u64, 0_u64);
-    let mut tally = (scenario.name == "drawn" && args.seeds.is_some()).then(Tally::default);
+    let is_drawn = DRAWS.iter().any(|(name, _)| *name == scenario.name);
+    let mut tally = (is_drawn && args.seeds.is_some()).then(Tally::default);
     let began = Instant::now();
     for seed in args.seeds.clone().unwrap_or(args.seed..=args.seed) {
         let params = Params {

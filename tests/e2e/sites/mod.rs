@@ -13,7 +13,7 @@ use std::{
 
 use banyan_sim::{
     parse_seeds,
-    sites::{CASES, Figures, Must, Plan, Tally, draw},
+    sites::{CASES, DRAWS, Figures, Must, Plan, Tally},
 };
 
 use self::campus::Campus;
@@ -23,9 +23,9 @@ use crate::network::Done;
 #[derive(Debug, clap::Args)]
 #[command(after_help = help())]
 pub(crate) struct Args {
-    /// Cases by name; all but `drawn` if there are none
+    /// Cases by name; all but the drawn ones if there are none
     cases: Vec<String>,
-    /// The networks of `drawn`, both ends included
+    /// The seeds of the drawn networks, both ends included
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "1..30")]
     seeds: RangeInclusive<u64>,
     /// Multiply all rates by this, for a debug build or a small machine; below 1, times are not judged
@@ -42,8 +42,6 @@ pub(crate) struct Args {
     keep: Option<PathBuf>,
 }
 
-const DRAWN: &str = "drawn";
-
 const HEAD: &str = "\
 | case | network, in Mbit/s | slowest: Mbit/s, of the best | lost | p99 ms | pause ms | copies in each trunk | fullest trunk | lowest estimate | cpu: machine, nodes | |
 |---|---|---|---|---|---|---|---|---|---|---|";
@@ -51,7 +49,8 @@ const HEAD: &str = "\
 fn help() -> String {
     let tracks = CASES.iter().map(|case| (case.name, case.claim));
     let packages = packages::CASES.iter().map(|case| (case.name, case.claim));
-    let cases = tracks.chain(packages).chain([(DRAWN, "the networks that --seeds draw, as in the simulator")]);
+    let drawn = DRAWS.map(|(name, _)| (name, "the networks that --seeds draw, as in the simulator"));
+    let cases = tracks.chain(packages).chain(drawn);
     let lines: Vec<String> = cases.map(|(name, claim)| format!("  {name:19} {claim}")).collect();
     format!(
         "CASES:\n{}\n\nEXAMPLES:\n  e2e sites two-sites get-two-sites --timeline\n  e2e sites drawn --seeds 7..7 --keep /tmp/seven\n\n\
@@ -131,8 +130,8 @@ fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
     };
     let mut jobs = if args.cases.is_empty() { all().collect() } else { Vec::new() };
     for name in &args.cases {
-        if name == DRAWN {
-            jobs.extend(args.seeds.clone().map(|seed| (format!("{DRAWN}-{seed}"), Job::Drawn(draw(seed)))));
+        if let Some((_, draw)) = DRAWS.iter().find(|(known, _)| known == name) {
+            jobs.extend(args.seeds.clone().map(|seed| (format!("{name}-{seed}"), Job::Drawn(draw(seed)))));
         } else {
             jobs.push(all().find(|(known, _)| known == name).ok_or_else(|| format!("there is no case {name}"))?);
         }

@@ -52,6 +52,14 @@ pub const CASES: &[Case] = &[
         plan: narrow_outwards,
     },
     Case {
+        name: "lone-hosts",
+        claim: "a live track that fits each trunk once reaches four distant sites, two of which have a single host",
+        plan: || {
+            let tracks = vec![Track { origin: 1, ..live(7.0) }];
+            distant(Plan { tracks, must: Must::ALL, ..Plan::new(&[1, 3, 4, 1], 100.0, 11.0).named() })
+        },
+    },
+    Case {
         name: "named-sites",
         claim: "a track enters a site that has a name once, from the first second",
         plan: || wide_trunks().named(),

@@ -14,13 +14,36 @@ const SHARE_USUAL: f64 = 0.7;
 /// The typical rate of the narrowest link, times the number of hosts, is at most this.
 const TOTAL_MBIT: f64 = 120.0;
 
-/// The network of a seed.
+/// Makes the network of a seed.
+pub type Draw = fn(u64) -> Plan;
+
+/// The kinds of drawn networks, by their names on the command line.
+pub const DRAWS: [(&str, Draw); 2] = [("drawn", draw), ("drawn-publishers", draw_publishers)];
+
+/// A network of up to four sites, with up to three tracks.
 #[must_use]
 pub fn draw(seed: u64) -> Plan {
     // The first numbers of neighbouring seeds are alike.
     let rng = &mut Rng::with_seed(seed).fork();
     let mut plan = network(rng);
     add_tracks(rng, &mut plan);
+    add_comings_and_goings(rng, &mut plan);
+    plan
+}
+
+/// A network of one switch in which several hosts publish live tracks. Together the tracks take up to 80 % of a link.
+#[must_use]
+pub fn draw_publishers(seed: u64) -> Plan {
+    let rng = &mut Rng::with_seed(seed).fork();
+    let hosts = rng.usize(3..=14);
+    let mut plan = Plan::new(&[hosts], between(rng, 1.0, 2.0) * TOTAL_MBIT / hosts.max(6) as f64, 0.0);
+    plan.object_bytes = 4096 << rng.u8(..3);
+    plan.must = Must { share: SHARE_MIN, ..Must::default() };
+    for _ in 0..rng.usize(2..=5) {
+        let weight = Some(between(rng, 0.3, 1.0));
+        plan.tracks.push(Track { origin: rng.usize(..hosts), mode: Mode::Live, mbit: weight, start: 0.0, end: None });
+    }
+    scale_tracks(&mut plan, between(rng, 0.3, 0.8));
     add_comings_and_goings(rng, &mut plan);
     plan
 }
@@ -68,10 +91,7 @@ fn add_tracks(rng: &mut Rng, plan: &mut Plan) {
         let weight = (!takes_rest).then(|| between(rng, 0.3, 1.0));
         plan.tracks.push(Track { origin: rng.usize(..plan.hosts.len()), mode, mbit: weight, start: 0.0, end: None });
     }
-    let everybody: Vec<usize> = (0..plan.hosts.len()).collect();
-    let rates = |unit: f64| plan.tracks.iter().map(|track| unit * track.mbit.unwrap_or(0.0)).collect();
-    let unit = plan.highest(&everybody, rates) * between(rng, 0.2, if is_flat_out { 0.5 } else { 0.8 });
-    plan.tracks.iter_mut().filter_map(|track| track.mbit.as_mut()).for_each(|weight| *weight *= unit);
+    scale_tracks(plan, between(rng, 0.2, if is_flat_out { 0.5 } else { 0.8 }));
 
     // A host that cannot keep up with live tracks must not slow down the others.
     let laggard = rng.usize(..plan.hosts.len());
@@ -80,6 +100,14 @@ fn add_tracks(rng: &mut Rng, plan: &mut Plan) {
         let link = &mut plan.hosts[laggard].mbit;
         *link = link.min(all * between(rng, 0.5, 0.9));
     }
+}
+
+/// Scales the rates of the tracks, so that they take `part` of what the network carries.
+fn scale_tracks(plan: &mut Plan, part: f64) {
+    let everybody: Vec<usize> = (0..plan.hosts.len()).collect();
+    let rates = |unit: f64| plan.tracks.iter().map(|track| unit * track.mbit.unwrap_or(0.0)).collect();
+    let unit = plan.highest(&everybody, rates) * part;
+    plan.tracks.iter_mut().filter_map(|track| track.mbit.as_mut()).for_each(|weight| *weight *= unit);
 }
 
 fn add_comings_and_goings(rng: &mut Rng, plan: &mut Plan) {
@@ -135,7 +163,7 @@ mod tests {
 
     #[test]
     fn every_drawn_network_carries_its_tracks() {
-        for seed in 0..2_000 {
+        for (seed, draw) in (0..2_000).flat_map(|seed| DRAWS.map(|(_, draw)| (seed, draw))) {
             let plan = draw(seed);
             assert_eq!(plan, draw(seed));
             let hosts: Vec<usize> = (0..plan.hosts.len()).filter(|host| !plan.is_too_slow(*host)).collect();
