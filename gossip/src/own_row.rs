@@ -23,6 +23,9 @@ const LOST_PLACE_DELAY: Duration = Duration::from_millis(50);
 /// Delay before changed depths and counts are published in a sparse row. An outdated value only causes one refused join.
 const SPARSE_DELAY: Duration = Duration::from_secs(5);
 
+/// Up to this many nodes, changed depths and counts are published after the configured interval.
+const PROMPT_MESH_SIZE: f64 = 24.0;
+
 /// Bytes that each row leaves free for its extension.
 pub(crate) const EXTENSION_BYTES_MAX: usize = 243 + 4 + crate::extension::TOPICS_BYTES_MAX;
 
@@ -145,6 +148,8 @@ pub(crate) struct OwnRow {
     pub(crate) extension: Option<RowExtension>,
     /// Whether changes of placement wait for [`SPARSE_DELAY`].
     pub(crate) relaxed: bool,
+    /// The number of live nodes, each of which must verify and forward every publication.
+    pub(crate) mesh_size: usize,
     published: Option<(RowBody, Option<RowExtension>, Instant)>,
     /// Time of the first change that is not published yet.
     changed: Option<Instant>,
@@ -159,6 +164,7 @@ impl OwnRow {
             body: RowBody::default(),
             extension: None,
             relaxed: false,
+            mesh_size: 0,
             published: None,
             changed: None,
             due: None,
@@ -184,10 +190,19 @@ impl OwnRow {
             Change::Urgent => now,
             Change::LostPlace => changed + LOST_PLACE_DELAY,
             Change::Placement if self.relaxed => changed + SPARSE_DELAY,
-            Change::Placement => changed + interval,
+            // Trees are laid out by the estimates, and these change seldom.
+            Change::Placement if self.body.uplink != published.uplink => changed + interval,
+            Change::Placement => changed + self.placement_delay(interval),
             Change::Other => *published_at + interval,
         };
         self.due = Some(at.max(ready_at));
+    }
+
+    /// The delay before changed depths and counts are published. While a tree is rebuilt, every row changes and reaches every
+    /// node. The delay grows with the square of the mesh's size, so the total traffic of these rows stays the same.
+    fn placement_delay(&self, interval: Duration) -> Duration {
+        let scale = (self.mesh_size as f64 / PROMPT_MESH_SIZE).powi(2);
+        interval.min(SPARSE_DELAY).mul_f64(scale).min(SPARSE_DELAY).max(interval)
     }
 
     /// The time of the next publication, if one is pending.
@@ -281,5 +296,18 @@ mod tests {
         own.publish(changed);
         own.update(changed + LOST_PLACE_DELAY, RowBody { capacity: 6, ..at(Some(2), 8) }, INTERVAL);
         assert_eq!(own.due(), Some(changed + INTERVAL));
+    }
+
+    #[test]
+    fn changed_counts_wait_longer_in_a_larger_mesh() {
+        for (mesh_size, delay) in [(3, INTERVAL), (24, INTERVAL), (48, 4 * INTERVAL), (4_000, SPARSE_DELAY)] {
+            let (mut own, now) = (OwnRow { mesh_size, ..OwnRow::new() }, Instant::now());
+            own.update(now, RowBody { free: 3, ..RowBody::default() }, INTERVAL);
+            own.publish(now);
+            own.update(now, RowBody { free: 2, ..RowBody::default() }, INTERVAL);
+            assert_eq!(own.due(), Some(now + delay), "{mesh_size} nodes");
+            own.update(now, RowBody { free: 2, uplink: Some(1), ..RowBody::default() }, INTERVAL);
+            assert_eq!(own.due(), Some(now + INTERVAL), "an estimate does not wait longer");
+        }
     }
 }

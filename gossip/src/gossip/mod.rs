@@ -169,6 +169,7 @@ impl Gossip {
             }
             Input::Message { from, message } => self.on_message(now, from, message),
             Input::Update(body) => {
+                self.own.mesh_size = self.table.live_len();
                 self.own.update(now, body, self.config.row_interval);
                 self.update_want_timer(now);
             }
