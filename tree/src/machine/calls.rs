@@ -293,13 +293,13 @@ impl Tree {
         }
     }
 
-    /// The height of the subtree that this node brings to a new parent. A called node keeps only the peers that its call lists.
-    /// The others have moved above it, although their former sessions last until all objects are acknowledged.
+    /// The height of the subtree that this node brings to a new parent. In a chain, a called node keeps only the peers that its
+    /// call lists. The others have moved above it, although their former sessions last until all objects are acknowledged.
     pub(super) fn height_after_move(&self) -> u8 {
         let is_called = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Called);
-        let listed =
-            self.calls.received.as_ref().filter(|_| is_called).and_then(|(.., below)| u8::try_from(below.len()).ok());
-        self.height().min(listed.unwrap_or(u8::MAX))
+        let is_chain = |load: &Load| load.stripes.is_some_and(|stripes| stripes.lenders == NO_FORKS);
+        let call = self.calls.received.as_ref().filter(|(_, load, _)| is_called && is_chain(load));
+        self.height().min(call.and_then(|(.., below)| u8::try_from(below.len()).ok()).unwrap_or(u8::MAX))
     }
 
     /// Runs the search of a called node, which asks only the caller.

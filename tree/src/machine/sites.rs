@@ -177,7 +177,7 @@ impl Tree {
     /// Whether this surplus entry of a live track gives up its backlog to move. Behind a full link it may lag by more than any
     /// ring holds, and its own copy keeps that link full.
     pub(super) fn must_merge(&self) -> bool {
-        !self.is_reliable && self.sites.merge.is_some_and(|(_, tries)| tries > GAPLESS_MERGES)
+        !self.is_reliable && !self.load.takes_all() && self.sites.merge.is_some_and(|(_, tries)| tries > GAPLESS_MERGES)
     }
 
     /// The site that the new parent of an optional move must be in, if any.

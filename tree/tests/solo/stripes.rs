@@ -152,7 +152,8 @@ fn a_called_node_does_not_count_former_descendants_that_are_now_above_it() {
     solo.take(peer(20));
     solo.message(peer(20), Message::Height { height: 20, last: None });
     let path: Vec<PeerId> = [1].into_iter().chain(200..220).map(peer).collect();
-    solo.message(peer(219), call(vec![peer(21), peer(22)]));
+    let chain = load(Some(Stripes { lenders: u8::MAX, calling: true, ..STRIPES }));
+    solo.message(peer(219), Message::Call { source: SOURCE, load: chain, below: vec![peer(21), peer(22)] });
     assert_eq!(solo.asked(peer(219)).map(|(_, height, ..)| height), Some(2));
     solo.accepted_by(peer(219), &path, 8);
     assert_eq!(solo.tree.parent(), Some(peer(219)));

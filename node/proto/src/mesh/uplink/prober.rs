@@ -46,7 +46,7 @@ pub(super) enum Purpose {
     /// Measures the uplink's capacity; holds the expected bytes a second.
     Capacity(u64),
     /// As `Capacity`, if even the nearest peer is this round-trip time away.
-    Distant(u64, Duration),
+    Distant(Duration),
     /// As `Capacity`, for an estimate that exists. The tree works meanwhile, so the train is [gentle](Train::gentle).
     Recheck(u64),
     /// Tests whether the uplink has spare bandwidth while these children lag.
@@ -69,7 +69,7 @@ impl Purpose {
     fn train(&self, now: Instant, untried: &mut Vec<PeerId>, rng: &mut fastrand::Rng) -> Train {
         match self {
             Self::Capacity(expected) => Train::spread(now, &take(untried), *expected, rng),
-            Self::Distant(expected, rtt) => Train::spread(now, &take(untried), *expected, rng).across(*rtt),
+            Self::Distant(rtt) => Train::distant(now, &take(untried), *rtt, rng),
             Self::Recheck(expected) => Train::gentle(now, &take(untried), *expected, rng),
             Self::Headroom(laggards) => Train::new(now, untried.remove(0), laggards.out, rng),
         }
@@ -178,7 +178,7 @@ impl Prober {
             return None;
         }
         let outcome = match probe.purpose {
-            Purpose::Capacity(_) | Purpose::Distant(..) | Purpose::Recheck(_) => Outcome::Rate(probe.train.rate()),
+            Purpose::Capacity(_) | Purpose::Distant(_) | Purpose::Recheck(_) => Outcome::Rate(probe.train.rate()),
             Purpose::Headroom(_) if is_met => Outcome::Room,
             Purpose::Headroom(laggards) => Outcome::Full(laggards.out),
         };

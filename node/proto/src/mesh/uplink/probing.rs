@@ -65,7 +65,9 @@ impl Mesh {
         });
         let rtt = peers.iter().filter_map(|peer| self.least_rtt(peer)).min().unwrap_or_default();
         let purpose = if rtt > GENTLE_QUEUE_MAX {
-            Purpose::Distant(expected, rtt)
+            // Lanes of different lengths would stretch the time of the answers.
+            peers.retain(|peer| self.least_rtt(peer).is_some_and(|own| own < rtt + GENTLE_QUEUE_MAX));
+            Purpose::Distant(rtt)
         } else if is_recheck && rtt < GENTLE_QUEUE_MAX / 2 {
             Purpose::Recheck(expected)
         } else {

@@ -22,7 +22,7 @@ const SPREAD_PROBES: u32 = 32;
 pub(super) const GENTLE_QUEUE_MAX: Duration = Duration::from_millis(10);
 /// Bytes at the start of a train that are not timed. They only fill the buffers.
 const UNTIMED_BYTES: u32 = 2 * PROBE_BYTES;
-/// Number of probes sent at the start; a spread train sends twice as many. Beyond twice [`UNTIMED_BYTES`], only responses within [`GROWTH_TIME`] allow more probes,
+/// Least number of probes sent at the start. Beyond twice [`UNTIMED_BYTES`], only responses within [`GROWTH_TIME`] allow more probes,
 /// so a slow path gets a short train.
 const INITIAL_PROBES: u32 = 4;
 const GROWTH_TIME: Duration = Duration::from_millis(125);
@@ -78,7 +78,8 @@ impl Train {
 
     /// The same bytes, spread over `peers`. Each answer releases probes to its sender, so a slow peer gets few.
     pub(super) fn spread(now: Instant, peers: &[PeerId], expected: u64, rng: &mut fastrand::Rng) -> Self {
-        Self::of(now, peers, expected, (2 * INITIAL_PROBES, train_bytes(expected) / SPREAD_PROBES), rng)
+        let probe_bytes = train_bytes(expected) / SPREAD_PROBES;
+        Self::of(now, peers, expected, (INITIAL_PROBES.max(UNTIMED_BYTES / probe_bytes), probe_bytes), rng)
     }
 
     /// A spread train of small probes, which keep the queue short. Tracks on the path are hardly delayed. Behind a queue of
@@ -90,11 +91,11 @@ impl Train {
         }
     }
 
-    /// Adapts the train to a long path. All probes leave at once, or the rate would be one window for each round trip.
-    pub(super) fn across(mut self, rtt: Duration) -> Self {
-        let each = self.pieces / self.lanes.len().max(1) as u32;
-        self.lanes.iter_mut().for_each(|lane| lane.allowed = each);
-        Self { sent: self.sent + rtt, pieces: self.allowed(), ..self }
+    /// A spread train to peers that are `rtt` away. All probes leave at once, or the rate would be one window for each round
+    /// trip. No answer can shorten such a train, so it has the length for a slow path.
+    pub(super) fn distant(now: Instant, peers: &[PeerId], rtt: Duration, rng: &mut fastrand::Rng) -> Self {
+        let pieces = 2 * UNTIMED_BYTES / GENTLE_PROBE_BYTES;
+        Self { pieces, ..Self::of(now + rtt, peers, 0, (pieces, GENTLE_PROBE_BYTES), rng) }
     }
 
     fn of(
@@ -306,9 +307,10 @@ mod tests {
     fn a_long_path_does_not_limit_the_rate() {
         let (start, mut rng) = begin();
         for rtt in [20, 80, 200].map(Duration::from_millis) {
-            let train = Train::spread(start, &[0, 1].map(peer), 0, &mut rng).across(rtt);
+            let train = Train::distant(start, &[0, 1].map(peer), rtt, &mut rng);
             let found = run(start, train, 50.0, &[50.0; 2], |came| came + rtt);
             assert!((45.0..55.0).contains(&found.mbit), "{rtt:?}: {}", found.mbit);
+            assert_eq!(found.sent, [64, 64]);
         }
     }
 
