@@ -21,7 +21,7 @@ pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
     let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
     let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
     let is_rough =
-        |usual: u64| (usual / 3..usual.saturating_mul(2)).contains(&probed) && usual.abs_diff(probed) > usual / 5;
+        |usual: u64| (usual / 3..usual.saturating_mul(2)).contains(&probed) && usual.abs_diff(probed) > usual / 10;
     usual.filter(|usual| matters(*usual) && is_rough(*usual)).unwrap_or(probed)
 }
 
@@ -211,6 +211,7 @@ mod tests {
     fn only_for_a_heavy_track_a_rough_measure_gives_way_to_the_usual_one() {
         assert_eq!([20, 50, 95, 150, 900].map(|probed| corrected(probed, Some(100), 45)), [20, 100, 95, 100, 900]);
         assert_eq!(corrected(50, Some(100), 20), 50);
+        assert_eq!(corrected(74, Some(90), 60), 90, "the difference decides whether the node can lend stripes");
     }
 
     #[test]
