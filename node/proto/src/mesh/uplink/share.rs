@@ -199,10 +199,13 @@ impl Shares {
                 (true, false) => room / live.heavy as f64,
                 (true, true) => (room - live.total_rate) / (all.heavy - live.heavy) as f64,
             };
-            // A first child may displace the further children of other tracks, but no child displaces a first one.
-            let left = room_of_firsts - (rivals.firsts - of.first() as f64);
-            let most = if of.is_heavy(carries) { left } else { f64::MAX };
-            let fitting = Load::fitting(of.rate, part.max(room - others).min(most), left);
+            // A first child may displace the further children of other tracks, unless those are live and this track is not.
+            let kept = rivals.firsts + if of.reliable { live.total_rate - live.firsts } else { 0.0 };
+            let left = room_of_firsts - (kept - of.first() as f64);
+            // The equal parts of all tracks must fit beside the first children.
+            let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
+            let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
+            let fitting = Load::fitting(of.rate, part.max(room - others), left);
             fitting.saturating_add(self.extra_children).max(of.staying).max(of.least)
         };
         uses.iter().map(fit).collect()

@@ -299,6 +299,9 @@ fn the_first_child_of_a_track_comes_before_further_children_of_others() {
     assert_eq!(fit(&[uses(10, 7), uses(50, 0)], false), [7, 1]);
     assert_eq!(fit(&[uses(15, 3), uses(50, 1)], true)[1], 1, "the heaviest track keeps its only child");
     assert_eq!(fit(&[uses(80, 1), uses(20, 0)], false), [1, 0], "an equal share displaces no first child");
+    assert_eq!(fit(&[uses(10, 7), Use { reliable: true, ..uses(40, 1) }], true), [7, 0], "live children stay");
+    let beside_many = fit(&[uses(60, 1), uses(2, 9), uses(2, 9), uses(2, 9), uses(2, 9)], true);
+    assert!(beside_many[0] == 1 && 60 + 2 * beside_many[1..].iter().sum::<u16>() <= 95, "{beside_many:?}");
 }
 
 #[test]
