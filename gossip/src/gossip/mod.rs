@@ -169,7 +169,6 @@ impl Gossip {
             }
             Input::Message { from, message } => self.on_message(now, from, message),
             Input::Update(body) => {
-                self.own.mesh_size = self.table.live_len();
                 self.own.update(now, body, self.config.row_interval);
                 self.update_want_timer(now);
             }
@@ -189,10 +188,11 @@ impl Gossip {
     }
 
     /// Like [`Input::Update`], but also sets the row's extension.
-    /// With `relaxed`, changed depths and counts are published some seconds late.
+    /// Changed depths and counts are published later in a larger mesh, and with `relaxed` some seconds late.
     #[doc(hidden)]
     pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
         (self.own.extension, self.own.relaxed) = (Some(extension), relaxed);
+        self.own.mesh_size = self.table.live_len();
         self.handle_input(now, Input::Update(body));
     }
 
