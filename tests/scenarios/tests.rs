@@ -112,7 +112,7 @@ fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
     assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
 }
 
-/// Only about half of the seeds meet the scenario's bound on the delay (`docs/benchmarks/sites.md`).
+/// The delay lies close to the scenario's bound, which the long gate checks (`docs/benchmarks/sites.md`).
 #[test]
 fn sixty_slow_hosts_get_the_whole_rate_and_catch_up() {
     let report = run("sixty-slow-hosts", Params { bounds: false, ..Params::new(0, 1) });

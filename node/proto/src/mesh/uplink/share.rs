@@ -1,7 +1,8 @@
 //! How many children of each track share an uplink.
 //!
-//! A track may use the bandwidth that the others leave, and always at least an equal share. Live tracks divide the uplink as if
-//! there were no reliable ones. If the sum exceeds the uplink, the track that is over its share sheds children.
+//! A track may use the bandwidth that the others leave, or an equal share as far as that fits beside their first children. Live
+//! tracks divide the uplink as if there were no reliable ones. If the sum exceeds the uplink, the track that is over its share
+//! sheds children.
 //!
 //! The *first child* of each track comes before the further children of any other. A tree has a place for everybody only if its
 //! leaves can pass on what they receive.
