@@ -68,16 +68,18 @@ type Detection = Option<bool>;
 type Detector = fn(&[u8]) -> Detection;
 
 /// Detects the container from the first bytes of a stream.
+///
+/// Signatures overlap: the length of an MP4 box can look like a start code of H.264. The earlier detector wins, also
+/// while it needs more bytes, so the result does not depend on where a read ends.
 pub(super) fn guess(bytes: &[u8]) -> Guess {
-    let mut guess = Guess::Unknown;
     for (container, detect) in DETECTORS {
         match detect(bytes) {
             Some(true) => return Guess::Known(container),
             Some(false) => {}
-            None => guess = Guess::More,
+            None => return Guess::More,
         }
     }
-    guess
+    Guess::Unknown
 }
 
 /// Whether `bytes` begins with `magic`. `None` if more bytes are needed.

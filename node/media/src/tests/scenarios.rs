@@ -171,3 +171,14 @@ fn block_without_reference_is_a_key_frame() {
     let stream = [&webm[header.clone()], &key, &other, &key].concat();
     assert_eq!(find(&stream).starts, [header.end, header.end + key.len() + other.len()]);
 }
+
+#[test]
+fn mp4_is_detected_with_any_length_of_its_first_box_and_any_first_read() {
+    // The lengths from 256 to 511 begin like a start code.
+    for length in 16..1024_u32 {
+        let stream = [&length.to_be_bytes()[..], b"ftypisom"].concat();
+        for read in 1..stream.len() {
+            assert_eq!(cut(&stream, &[read]).1, Some(Container::Mp4), "a box of {length} bytes, a read of {read}");
+        }
+    }
+}
