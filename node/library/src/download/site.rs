@@ -41,8 +41,8 @@ const NEAR_SLOW: Duration = Duration::from_secs(1);
 /// Total number of connections over which the site's owners fetch from outside; each owner gets at least one. More
 /// connections through one narrow link would only cause packet loss and delay every piece.
 const OUTSIDE_CONNECTIONS: usize = 6;
-/// The interval between trial requests to outside sources whose rate is unknown. A connection that needs longer than this for
-/// its pending pieces allows one connection more: the bottleneck may be that source rather than the link.
+/// The interval between trial requests to outside sources whose rate is unknown. A node that needs longer than this for
+/// a piece may use one connection more: the bottleneck may be its source rather than the link.
 const EXPLORE_EVERY: Duration = Duration::from_secs(4);
 /// Maximum number of near nodes that are presumed to start the same download.
 const PRESUMED_MAX: usize = 32;
@@ -250,7 +250,9 @@ impl Download {
         }
         share.sort_unstable();
         site.share = share.into_iter().map(|(_, _, piece)| piece).collect();
-        site.owner_count = heirs.len();
+        // Shares are uneven. The last owners take over the connections of those that are done, and so keep the link busy.
+        let counts = |heir: &&PeerId| working.contains(heir) || self.may_lack_fetchers(now);
+        site.owner_count = heirs.iter().filter(counts).count().max(1);
         working
     }
 
@@ -264,7 +266,10 @@ impl Download {
         for (peer, source) in self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)) {
             for (request, piece, got) in source.pending_pieces() {
                 let share: &BTreeSet<u32> = share.get_or_insert_with(|| site.share.iter().copied().collect());
-                let is_foreign = have_changed && got < self.pieces.size(piece) / 2 && !share.contains(&piece);
+                // The pushing peer has offered each target another first piece.
+                let is_offer = site.around.pusher == Some(*peer) && source.record.stored_bytes == 0 && got > 0;
+                let is_foreign =
+                    have_changed && !is_offer && got < self.pieces.size(piece) / 2 && !share.contains(&piece);
                 if is_foreign || self.covers(site, piece) {
                     misplaced.push((*peer, request, piece));
                 }
@@ -319,9 +324,18 @@ impl Download {
     /// Whether a request to the outside source `peer` keeps this node within its number of connections through full links.
     /// Slow connections count too: a full link starves some, and each replacement would add to the loss.
     fn has_connection_for(&self, site: &Site, peer: &PeerId) -> bool {
-        let counts = |peer: &PeerId| !site.around.is_near(peer) && site.around.queues(peer) == Some(true);
+        // A survey that shows no queue at all may be outdated. Then every source counts that is not known to be fast.
+        let has_queues = self.sources.keys().any(|peer| site.around.queues(peer) == Some(true));
+        let is_fast =
+            |peer: &PeerId| self.sources[peer].goodput.time(PIECE_BYTES.into()).is_some_and(|time| time <= NEAR_SLOW);
+        let counts = |peer: &PeerId| {
+            !site.around.is_near(peer)
+                && site.around.queues(peer).filter(|_| has_queues).unwrap_or_else(|| !is_fast(peer))
+        };
         let busy = || self.sources.iter().filter(|(other, source)| source.outstanding > 0 && counts(other));
-        let is_stuck = busy().any(|(_, source)| source.time(0).is_some_and(|time| time > EXPLORE_EVERY));
+        // The rate of one connection through a full link fluctuates, so this node's long-term rate decides.
+        let is_slow = site.own_pace.rate().is_none_or(|rate| rate * EXPLORE_EVERY.as_secs_f64() < PIECE_BYTES.into());
+        let is_stuck = is_slow && site.own_pace.worked() >= LAG_GRACE_PERIOD;
         let adds_one = counts(peer) && self.sources[peer].outstanding == 0;
         !adds_one || busy().count() < site.connections_max() + usize::from(is_stuck)
     }

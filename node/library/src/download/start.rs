@@ -1,4 +1,4 @@
-//! The *start* of a download: its first seconds in a mesh without known sites.
+//! The *start* of a download: its first seconds, while the sites of the mesh may be unknown or only partly known.
 //!
 //! Many nodes may have begun to fetch through one narrow link, and they learn that only after about a second. If each node
 //! asked all of its sources, dozens of pieces would creep through the link at once, and most would be cancelled half done. The
@@ -19,8 +19,6 @@ use crate::piece::PIECE_BYTES;
 const START_ALONE: Duration = Duration::from_millis(1500);
 /// The length of the start if other nodes fetch the package too. It leaves time for a second survey.
 const START_SHARED: Duration = Duration::from_secs(3);
-/// Number of sources that are asked at once at the lowest rate. With two, one slow source does not hold up the download.
-const SOURCES_MIN: usize = 2;
 
 impl Download {
     /// Sets the id of this node, which decides the pieces that the download begins with.
@@ -30,17 +28,29 @@ impl Download {
     }
 
     pub(super) fn is_starting(&self, now: Instant) -> bool {
-        let age = self.started.map_or(Duration::ZERO, |started| now.saturating_duration_since(started));
-        self.site.is_none() && (age < START_ALONE || age < START_SHARED && self.others_fetch())
+        self.age(now) < START_ALONE || self.site.is_none() && self.may_lack_fetchers(now) && self.others_fetch()
     }
 
-    /// Whether the start allows a request to `peer`. Each piece that arrives within a span allows one more source.
+    /// Whether nodes that began together with this one may still be unknown, or in the wrong site.
+    pub(super) fn may_lack_fetchers(&self, now: Instant) -> bool {
+        self.age(now) < START_SHARED
+    }
+
+    fn age(&self, now: Instant) -> Duration {
+        self.started.map_or(Duration::ZERO, |started| now.saturating_duration_since(started))
+    }
+
+    /// Whether the start allows a request to `peer`. Each piece that the total rate keeps in the pipeline allows one more source.
     pub(super) fn start_allows(&self, now: Instant, peer: &PeerId) -> bool {
         if !self.is_starting(now) || self.sources[peer].outstanding > 0 {
             return true;
         }
-        let span_bytes = self.goodput.rate().unwrap_or_default() * self.config.span.as_secs_f64();
+        let pipelined =
+            self.goodput.rate().unwrap_or_default() * (self.config.span * self.config.pipeline).as_secs_f64();
         let busy = self.sources.values().filter(|source| source.outstanding > 0).count();
-        busy < SOURCES_MIN.saturating_add((span_bytes / f64::from(PIECE_BYTES)) as usize)
+        // With two sources, a slow one does not hold up the download. But the first pieces of other fetchers are few, and
+        // everybody would ask for those.
+        let least: usize = if self.others_fetch() && self.age(now) < START_ALONE { 1 } else { 2 };
+        busy < least.saturating_add((pipelined / f64::from(PIECE_BYTES)) as usize)
     }
 }

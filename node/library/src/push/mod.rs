@@ -222,7 +222,8 @@ impl Offers {
         let fresh = self.copies.iter().position(|copies| *copies == 0);
         let (id, first, most) = match fresh {
             Some(first) => {
-                let open = self.offered().filter(|(_, peer)| peer.open_bytes < self.ahead_bytes);
+                let ahead_bytes = if self.is_scarce() { 1 } else { self.ahead_bytes };
+                let open = self.offered().filter(|(_, peer)| peer.open_bytes < ahead_bytes);
                 let (id, _) = open.min_by_key(|(_, peer)| peer.open_bytes)?;
                 // Offer half of `ahead_bytes`, so that the next offer arrives before the peer has fetched this one.
                 (*id, first as u32, self.ahead_bytes.div_ceil(2))
@@ -244,6 +245,13 @@ impl Offers {
             end += 1;
         }
         Some((id, first..end))
+    }
+
+    /// Whether the pieces that were never offered are needed as first offers for the targets that are still to come. Only idle
+    /// peers get them then. Targets without an offer would all fetch the same piece from the first peer that has one.
+    fn is_scarce(&self) -> bool {
+        let awaited = self.meant.len().saturating_sub(self.peers.len());
+        self.copies.iter().filter(|copies| **copies == 0).nth(awaited).is_none()
     }
 
     /// A peer and an overdue piece for a second offer.

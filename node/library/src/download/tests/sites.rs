@@ -24,7 +24,7 @@ struct Campus {
     known: u32,
     /// The look at which the nodes of a `get` learn of each other.
     meet: u32,
-    /// The most connections that a node has had busy with other sites, from 3 s after the sites became known.
+    /// The most connections that the nodes of site 1 together have had busy with other sites, from 3 s after the sites became known.
     connections_max: usize,
     /// Whether every path to another site counts as full, as after an outdated survey.
     always_queues: bool,
@@ -98,8 +98,8 @@ impl Campus {
             self.sim.offer(0);
             self.sim.run_until(self.sim.now + LOOK);
             if look >= self.known.saturating_add(12) {
-                let downloads = self.sim.nodes.iter().filter_map(|node| node.download.as_ref());
-                self.connections_max = downloads.map(busy_outside).fold(self.connections_max, usize::max);
+                let downloads = self.members(1).into_iter().filter_map(|node| self.sim.nodes[node].download.as_ref());
+                self.connections_max = self.connections_max.max(downloads.map(busy_outside).sum());
             }
             if !self.sim.downloading() {
                 break;
@@ -151,11 +151,11 @@ fn little_crosses_a_trunk_in_vain_before_the_sites_are_known() {
 }
 
 #[test]
-fn an_owner_keeps_to_its_number_of_connections() {
+fn a_site_keeps_to_its_number_of_connections() {
     for seed in 0..2 {
         let mut campus = Campus::new(&[6, 6], 50.0 * MBIT, 80, seed);
         campus.run();
-        assert!((1..=2).contains(&campus.connections_max), "seed {seed}: {} connections", campus.connections_max);
+        assert!((4..=8).contains(&campus.connections_max), "seed {seed}: {} connections", campus.connections_max);
     }
 }
 
