@@ -7,6 +7,7 @@
 
 pub(crate) mod allowance;
 mod assembler;
+mod delays;
 pub mod epochs;
 pub mod feed;
 pub mod frame;

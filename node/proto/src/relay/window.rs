@@ -1,7 +1,7 @@
 //! The window of a reliable track: enough bytes in flight to keep its links busy, without a standing queue.
 //!
 //! The window is delay-based, as in TCP Vegas. The delay is the time from publishing an object until it is stable. It is
-//! measured once per *round*, the time to deliver one window. The window grows while the delay stays near its recent
+//! averaged over each *round*, the time to deliver one window. The window grows while the delay stays near its recent
 //! minimum, and shrinks when the delay is longer. Periodically the window is reduced to measure that minimum again, as in
 //! BBR's ProbeRTT.
 //!
@@ -9,6 +9,8 @@
 //! that the publisher keeps its pace and the other readers are not affected.
 
 use std::time::{Duration, Instant};
+
+use super::delays::Delays;
 
 /// The initial window. It is small because all children get this data before the tree has adapted to the uplinks, and the
 /// data delays control messages.
@@ -21,9 +23,9 @@ const DELAY_FACTOR: f64 = 2.0;
 const DELAY_MARGIN: Duration = Duration::from_millis(20);
 /// Extra delay allowed per tree level. On busy links, objects and acknowledgements queue briefly at each level.
 const DELAY_PER_LEVEL: Duration = Duration::from_millis(6);
-/// The minimum delay is measured again only if the number of tree levels changes by more than `1 / LEVELS_DIVISOR` of itself.
-/// On a long chain of relays, that measurement takes seconds.
-const LEVELS_DIVISOR: u8 = 4;
+/// The minimum delay is measured again only if the number of tree levels changes by this factor. On a long chain, that
+/// measurement takes seconds. And while a chain is rebuilt, its height counts the moving nodes twice.
+const LEVELS_FACTOR: u8 = 2;
 /// In the steady phase, each round multiplies the window either by at least `GROWTH` or by at most `DECREASE`.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
@@ -46,7 +48,7 @@ const LARGEST_OBJECT_PERIOD: Duration = Duration::from_secs(10);
 /// The phase of the window's control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The delay was never too long on this path: the window doubles each round.
+    /// The delay was never too long on this path: the window grows as far as the delay allows, and at most doubles each round.
     SlowStart,
     /// The window follows the delay.
     Steady,
@@ -70,6 +72,7 @@ pub struct Window {
     measured_levels: u8,
     /// The first object id and the start time of the current round.
     round: Option<(u64, Instant)>,
+    delays: Delays,
     /// When the stable mark last advanced, or when an object was last published with nothing else in flight.
     progress_at: Option<Instant>,
     /// The id below which all readers have consumed everything.
@@ -102,6 +105,7 @@ impl Window {
             levels: 0,
             measured_levels: 0,
             round: None,
+            delays: Delays::default(),
             progress_at: None,
             stable: 0,
             limited: false,
@@ -138,9 +142,14 @@ impl Window {
     /// Sets whether the track crosses links between machines, and its levels of relays. A large change of levels resets the
     /// minimum delay.
     pub fn set_way(&mut self, links: bool, levels: u8) {
+        if links && !self.links {
+            // Without links no publisher waits, so the rounds so far show nothing about its pace.
+            (self.has_pace, self.round) = (false, None);
+        }
         self.links = links;
         self.levels = levels;
-        if levels.abs_diff(self.measured_levels) > self.measured_levels / LEVELS_DIVISOR {
+        let (fewer, more) = (levels.min(self.measured_levels), levels.max(self.measured_levels));
+        if fewer < more && fewer <= more / LEVELS_FACTOR {
             self.measured_levels = levels;
             (self.min_delays, self.period_start) = ((Duration::MAX, Duration::MAX), None);
             // A standing queue would be mistaken for the new path's minimum delay, and the window would grow on top of it.
@@ -160,6 +169,7 @@ impl Window {
         }
         self.largest.0 = self.largest.0.max(length);
         self.round.get_or_insert((id, now));
+        self.delays.on_published(now, id, length, self.bytes());
         if under_way <= length || self.progress_at.is_none() {
             self.progress_at = Some(now);
         }
@@ -171,11 +181,15 @@ impl Window {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.progress_at = Some(now);
         }
+        self.delays.on_stable(now, stable);
         if let Some((_, begun)) = self.round.take_if(|(id, _)| *id < stable) {
             let limited = std::mem::take(&mut self.limited);
             self.was_limited = limited && self.links;
             self.has_pace |= !limited;
-            self.end_round(now, now.saturating_duration_since(begun));
+            // The mean lags behind a growing queue, which the newest sample already shows.
+            let newest = now.saturating_duration_since(begun);
+            let mean = self.delays.take_mean(newest);
+            self.end_round(now, mean.max(newest));
         }
     }
 
@@ -190,11 +204,15 @@ impl Window {
         let most = self.known_min_delay.map_or(Duration::MAX, |usual| 2 * usual + Duration::from_millis(1));
         self.known_min_delay = Some(self.min_delays.0.min(self.min_delays.1).min(most));
         if let Phase::ProbeMinDelay { bytes, rounds } = self.phase {
-            match rounds.checked_sub(1) {
-                Some(rounds) => self.phase = Phase::ProbeMinDelay { bytes, rounds },
-                None => (self.bytes, self.phase) = (bytes, Phase::Steady),
+            if let Some(rounds) = rounds.checked_sub(1) {
+                self.phase = Phase::ProbeMinDelay { bytes, rounds };
+                return;
             }
-            return;
+            self.phase = Phase::Steady;
+            // A probe cannot shrink the smallest window, so its last round is also an ordinary round.
+            if std::mem::replace(&mut self.bytes, bytes) < bytes {
+                return;
+            }
         }
         // A publisher that is not limited by the window shows nothing about the path's capacity.
         if !self.was_limited {
@@ -207,8 +225,8 @@ impl Window {
             self.resize(allowed.div_duration_f64(delay).sqrt().clamp(0.5, DECREASE));
         } else {
             // Grow quickly: the delay rises no faster than the window, and on a long path a round takes most of a second.
-            let room = allowed.div_duration_f64(delay).sqrt().clamp(GROWTH, 2.0);
-            self.resize(if self.phase == Phase::SlowStart { 2.0 } else { room });
+            let room = allowed.div_duration_f64(delay);
+            self.resize(if self.phase == Phase::SlowStart { room } else { room.sqrt() }.clamp(GROWTH, 2.0));
         }
         let probe_at = *self.probe_at.get_or_insert(now + period);
         if now >= probe_at {
@@ -271,7 +289,7 @@ mod tests {
     /// Returns the share of the rate that was used and the mean delay, both of the second half of the time.
     fn run(window: &mut Window, start: Instant, seconds: u64, rate: f64, way: Duration) -> (f64, Duration) {
         // Ids begin anew.
-        window.round = None;
+        (window.round, window.delays) = Default::default();
         let (mut now, mut free, mut under_way) = (start, start, std::collections::VecDeque::new());
         let (mut id, half, end) = (0, start + Duration::from_secs(seconds) / 2, start + Duration::from_secs(seconds));
         let (mut bytes, mut delays, mut count) = (0, Duration::ZERO, 0);
@@ -342,7 +360,7 @@ mod tests {
         window.set_way(true, 20);
         run(&mut window, start, 4, 2.5e6, way);
         let before = window.bytes();
-        [19, 20, 22].into_iter().for_each(|levels| window.set_way(true, levels));
+        [19, 20, 35, 22].into_iter().for_each(|levels| window.set_way(true, levels));
         assert_eq!(window.bytes(), before);
         window.set_way(true, 10);
         assert!(window.bytes() < before, "half of the way has another least delay");
