@@ -42,9 +42,10 @@ pub enum Extension {
     /// If `hops > 0`, the receiver also sends echo requests to its own peers.
     #[serde(rename = "e")]
     Echo(u32, u8),
-    /// The response to an echo request: `(round, the sender's least round-trip time to any peer in microseconds)`.
+    /// The response to an echo request: the round, the sender's floor, and the least round-trip time that the sender has ever
+    /// had to the receiver's site. Times are in microseconds.
     #[serde(rename = "f")]
-    Echoed(u32, Option<u32>),
+    Echoed(u32, Option<u32>, Option<u32>),
     /// A report of a narrow link, passed up to the origin: the track, the link's two ends, and the bytes a second that get
     /// through.
     #[serde(rename = "n")]
@@ -88,7 +89,7 @@ impl Mesh {
             Extension::Vacate => self.on_vacate(now, from),
             Extension::History(_) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
-            Extension::Echoed(round, floor_us) => self.on_echoed(now, from, round, floor_us),
+            Extension::Echoed(round, floor_us, idle_us) => self.on_echoed(now, from, round, [floor_us, idle_us]),
             Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
         }
         self.settle(now);

@@ -83,6 +83,17 @@ struct SurveyResult {
 }
 
 impl SurveyResult {
+    /// Marks the `next` survey's findings as unclear if it has lost all near peers of the own site, which `is_beside` selects.
+    /// A burst of this node's own data to those peers delays their echoes too. A second such survey in a row is believed.
+    fn doubt_reversal(&self, next: &mut BTreeMap<PeerId, Finding>, is_beside: impl Fn(&PeerId) -> bool) {
+        let has = |findings: &BTreeMap<PeerId, Finding>, distance| {
+            findings.iter().any(|(peer, finding)| finding.distance == distance && is_beside(peer))
+        };
+        if has(&self.findings, Distance::Near) && !has(next, Distance::Near) && has(next, Distance::Far) {
+            next.values_mut().for_each(|finding| finding.distance = Distance::Unclear);
+        }
+    }
+
     /// Whether the delay to `peer` exceeds that of the idle path. `is_beside` selects the other members of the peer's site.
     fn has_queue(
         &self,
@@ -92,10 +103,12 @@ impl SurveyResult {
     ) -> Option<bool> {
         let beside = || self.findings.iter().filter(|(other, _)| is_beside(other));
         let (peer, finding) = self.findings.get_key_value(peer).or_else(|| beside().next())?;
-        // A link that was opened while the queue stood has never seen the idle path. Other links to the same site may have.
-        let same_path = beside().filter(|(_, of)| of.distance == Distance::Far).map(|(other, _)| other);
-        let idle = same_path.chain([peer]).filter_map(least_rtt).min()?;
-        Some(finding.distance == Distance::Far && finding.delay > idle + MARGIN)
+        // A link that was opened while the queue stood has never seen the idle path. Other links between the two sites may have.
+        let same_path = beside().filter(|(_, of)| of.distance != Distance::Near).chain([(peer, finding)]);
+        let idle = same_path.flat_map(|(other, of)| [least_rtt(other), of.idle_rtt]).flatten().min()?;
+        // Between busy hosts no peer counts as far, although the delay shows the queue.
+        let at_peer = if finding.distance == Distance::Far { Duration::ZERO } else { finding.floor };
+        Some(finding.distance != Distance::Near && finding.delay > idle + at_peer + MARGIN)
     }
 }
 
@@ -276,8 +289,12 @@ impl Mesh {
     pub(super) fn on_echo(&mut self, now: Instant, from: PeerId, round: u32, hops: u8) {
         let current = self.sites.survey.as_ref().and_then(|(survey, _)| survey.floor());
         let recent = self.sites.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
-        let floor = current.or(recent).map(|floor| u32::try_from(floor.as_micros()).unwrap_or(u32::MAX));
-        self.send_extension(from, Extension::Echoed(round, floor));
+        let beside = self.links.iter().filter(|(peer, _)| self.table().is_near(&from, peer));
+        let is_far = self.table().is_far(&self.me, &from);
+        let idle = is_far.then(|| beside.filter_map(|(_, link)| link.least_rtt()).min()).flatten();
+        let [floor, idle] =
+            [current.or(recent), idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
+        self.send_extension(from, Extension::Echoed(round, floor, idle));
         let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.sites.may_join(now) {
             return;
@@ -290,9 +307,11 @@ impl Mesh {
         }
     }
 
-    pub(super) fn on_echoed(&mut self, now: Instant, from: PeerId, round: u32, floor_us: Option<u32>) {
+    pub(super) fn on_echoed(&mut self, now: Instant, from: PeerId, round: u32, times_us: [Option<u32>; 2]) {
         if let Some((survey, _)) = &mut self.sites.survey {
-            survey.on_answer(now, &from, round, floor_us.map(|us| Duration::from_micros(us.into())));
+            let [floor, idle] = times_us.map(|time| time.map(|us| Duration::from_micros(us.into())));
+            survey.on_answer(now, &from, round, floor);
+            survey.on_idle_rtt(&from, idle);
         }
     }
 
@@ -330,7 +349,10 @@ impl Mesh {
     }
 
     fn end_survey(&mut self, now: Instant, survey: &Survey) {
-        let (findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
+        let (mut findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
+        if let Some(last) = &self.sites.last {
+            last.doubt_reversal(&mut findings, |peer| self.table().is_near(&self.me, peer));
+        }
         let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
         let (table, sites) = (self.gossip.table(), &mut self.sites);
         // Forget far peers that did not end up in another site; the new findings replace them.
@@ -345,8 +367,7 @@ impl Mesh {
         let has_far = at(Distance::Far).next().is_some();
         // If all paths to this node's peers cross one saturated link, even the least round-trip time includes that
         // link's queue.
-        let is_cut_off =
-            survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual)) && self.slots.used() == 0;
+        let is_cut_off = survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual));
         let lacks_near =
             is_cut_off || has_far && at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN;
         if has_far || sites.has_been_idle_for(now, 2 * BACKOFF_RESET_AFTER) {
@@ -374,7 +395,11 @@ impl Mesh {
             site_size: table.site_members(peer).map_or(0, |members| members.len()),
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
         };
-        let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
+        let mut ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
+        // Beside a long queue, the peers behind a short one also count as near. Their site must not win by its size.
+        let prompt = findings.iter().filter(|(_, of)| of.delay <= of.floor + MARGIN);
+        let prompt: BTreeSet<Option<&str>> = prompt.map(|(peer, _)| table.site(peer)).collect();
+        ballots.retain(|ballot| ballot.distance != Distance::Near || prompt.contains(&ballot.site));
         let is_alone = sites.learned.is_some() && self.is_alone_in_site(&self.me);
         let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
         let chosen = chosen.or_else(|| vote::choose(self.me, sites.own(), &ballots, !is_late));

@@ -59,6 +59,7 @@ pub(super) struct Survey {
 struct Answers {
     rtts: [Option<Duration>; ROUNDS],
     floor: Option<Duration>,
+    idle_rtt: Option<Duration>,
 }
 
 /// How far away a peer is, according to one survey.
@@ -81,6 +82,8 @@ pub(super) struct Finding {
     pub(super) delay: Duration,
     /// The peer's *floor*: its least round-trip time to any node.
     pub(super) floor: Duration,
+    /// The least round-trip time that the peer has ever had to this node's site, if the peer is in another.
+    pub(super) idle_rtt: Option<Duration>,
 }
 
 impl Survey {
@@ -121,6 +124,11 @@ impl Survey {
             answers.rtts[round].get_or_insert(now.saturating_duration_since(*sent));
             answers.floor = floor.or(answers.floor);
         }
+    }
+
+    /// Records the [`Finding::idle_rtt`] that came with an answer.
+    pub(super) fn on_idle_rtt(&mut self, from: &PeerId, idle_rtt: Option<Duration>) {
+        self.peers.entry(*from).and_modify(|answers| answers.idle_rtt = idle_rtt);
     }
 
     /// This node's *floor*: the lower quartile of each round's least round-trip time.
@@ -168,12 +176,12 @@ impl Survey {
         let usual = self.median_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
             let (delay, floor) = quantile(self.delays(now, answers), 4).zip(answers.floor)?;
-            Some(Finding { distance: Distance::Unclear, delay, floor })
+            Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt: answers.idle_rtt })
         };
         let mut findings: BTreeMap<PeerId, Finding> =
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();
         let noise = noise_max(findings.values().map(|finding| finding.delay).collect(), usual);
-        for Finding { distance, delay, floor } in findings.values_mut() {
+        for Finding { distance, delay, floor, .. } in findings.values_mut() {
             if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN) {
                 *distance = Distance::Far;
             }

@@ -252,6 +252,36 @@ fn a_queue_is_told_from_distance_by_the_least_round_trip_time_to_the_whole_site(
 }
 
 #[test]
+fn a_node_that_joined_under_load_takes_the_idle_round_trip_time_from_its_peers() {
+    let has_queue = |idle_ms| {
+        let (mut survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 20, 20]);
+        survey.on_idle_rtt(&peer(3), Some(Duration::from_millis(idle_ms)));
+        let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
+        result.has_queue(&peer(2), |other| *other == peer(3), |_| Some(Duration::from_millis(19)))
+    };
+    assert_eq!([1, 19].map(has_queue), [Some(true), Some(false)]);
+}
+
+#[test]
+fn only_the_second_survey_in_a_row_makes_all_neighbours_far() {
+    // Hosts 0 to 2 are in this node's site.
+    let far_after = |surveys: &[[u64; 6]]| {
+        let mut last = SurveyResult { ended: Instant::now(), floor: QUIET, findings: BTreeMap::new() };
+        for delays in surveys {
+            let (survey, ended) = surveyed(6, QUIET, QUIET, delays);
+            let mut findings = survey.findings(ended);
+            last.doubt_reversal(&mut findings, |peer| peer.key_bytes()[0] < 3);
+            last.findings = findings;
+        }
+        count_far(&last.findings)
+    };
+    let (usual, reversed, split) = ([0, 0, 0, 20, 20, 20], [20, 20, 20, 0, 0, 0], [0, 20, 20, 20, 20, 20]);
+    assert_eq!(far_after(&[usual, reversed]), 0);
+    assert_eq!(far_after(&[usual, reversed, reversed]), 3);
+    assert_eq!(far_after(&[usual, split]), 5, "a link inside the site is found at once");
+}
+
+#[test]
 fn a_delay_makes_no_peer_far_while_all_floors_are_nearly_as_high() {
     let far = |floor_ms| {
         let (survey, now) = surveyed(6, QUIET, Duration::from_millis(floor_ms), &[40, 40, 40, 40, 0, 0, 0, 0]);
