@@ -22,6 +22,8 @@ pub struct RowExtension {
     site: Option<String>,
     #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
     egress: Option<u64>,
+    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
+    prefers_leaf: bool,
     #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     topics: Vec<u8>,
 }
@@ -54,6 +56,18 @@ impl RowExtension {
     #[must_use]
     pub const fn egress(&self) -> Option<u64> {
         self.egress
+    }
+
+    /// The same extension with another [preference](Self::prefers_leaf).
+    #[must_use]
+    pub fn with_prefers_leaf(self, prefers_leaf: bool) -> Self {
+        Self { prefers_leaf, ..self }
+    }
+
+    /// Whether the owner needs its uplink for its own publications, and so should relay no heavy track.
+    #[must_use]
+    pub const fn prefers_leaf(&self) -> bool {
+        self.prefers_leaf
     }
 
     /// The same extension with the topic advertisement `advert`, truncated to [`TOPICS_BYTES_MAX`] bytes.
@@ -131,6 +145,7 @@ mod tests {
         let bytes = RowExtension::new(true, keys.iter().copied())
             .with_site(Some(&site))
             .with_egress(Some(u64::MAX))
+            .with_prefers_leaf(true)
             .with_topics(&[7; 200])
             .encode_with(&row);
         let plain = Op::Row(row);

@@ -78,6 +78,8 @@ scenarios! {
     a_track_from_a_leaf_site_reaches_all_sites: "leaf-publisher",
     a_site_that_is_narrow_outwards_comes_last: "narrow-outwards",
     hosts_that_are_alone_in_their_sites_relay: "lone-hosts",
+    a_slow_publisher_becomes_a_spur: "slow-publisher",
+    a_slow_publisher_moves_to_the_end_of_a_chain: "slow-publisher-chain",
     a_named_site_is_entered_once: "named-sites",
     a_subnet_is_entered_once: "subnets",
     a_distant_subnet_is_entered_once: "distant-subnets",

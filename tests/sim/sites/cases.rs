@@ -60,6 +60,16 @@ pub const CASES: &[Case] = &[
         },
     },
     Case {
+        name: "slow-publisher",
+        claim: "a host that publishes on a slow link does not relay a reliable track at full speed",
+        plan: || beside_a_file(Plan::new(&[4, 4], 60.0, 25.0).named()),
+    },
+    Case {
+        name: "slow-publisher-chain",
+        claim: "the same where no uplink carries that track twice",
+        plan: || beside_a_file(Plan::new(&[6], 20.0, 0.0)),
+    },
+    Case {
         name: "named-sites",
         claim: "a track enters a site that has a name once, from the first second",
         plan: || wide_trunks().named(),
@@ -192,6 +202,13 @@ fn narrow_outwards() -> Plan {
     };
     plan.trunks[1].mbit[1] = 6.0;
     plan
+}
+
+/// Host 0 publishes at full speed. Host 2, in the same site, has a link of 12 Mbit/s and publishes a live track.
+fn beside_a_file(mut plan: Plan) -> Plan {
+    plan.hosts[2].mbit = 12.0;
+    plan.tracks = vec![Track { mode: Mode::Reliable, mbit: None, ..live(0.0) }, Track { origin: 2, ..live(5.0) }];
+    Plan { must: Must { share: 0.8, lossless: true, ..Must::default() }, ..plan }
 }
 
 /// Trunks that would carry a copy for every host.

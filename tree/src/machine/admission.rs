@@ -39,6 +39,8 @@ impl Tree {
             let (request, reason) = (join.request, RefuseReason::Full);
             return self.send(from, Message::Refuse { request, reason, try_instead: vec![entry] });
         }
+        let spur = if verdict == Err(RefuseReason::Full) { self.spur_for(cx, from) } else { None };
+        let verdict = spur.and(self.source).map_or(verdict, Ok);
         let taken = verdict.and_then(|source| if cx.slots.take(from) { Ok(source) } else { Err(RefuseReason::Full) });
         let goes = || self.silent_child(now, cx, &join).or_else(|| self.leaf_to_replace(now, cx, &from, &join));
         let leaf = if taken == Err(RefuseReason::Full) { goes() } else { None };
@@ -51,6 +53,9 @@ impl Tree {
             Ok(source) => {
                 self.accept(now, cx, from, &join, source, leaf.filter(|_| !is_surplus));
                 self.children.entry(from).and_modify(|child| child.is_surplus = is_surplus);
+                if let Some(child) = spur.and_then(|spur| self.children.get_mut(&spur)) {
+                    child.is_spur = true;
+                }
             }
             Err(reason) => {
                 self.calls.mark_declined(from);
@@ -63,6 +68,9 @@ impl Tree {
                     _ => Vec::new(),
                 };
                 self.send(from, Message::Refuse { request: join.request, reason, try_instead });
+                if reason == RefuseReason::Behind && self.is_outrun_by(&from, &join) {
+                    self.yield_entry_to(now, cx, &from);
+                }
             }
         }
     }
@@ -126,7 +134,12 @@ impl Tree {
             child.is_open() && child.shed.is_none() && frees(peer) && self.yields_to_near(now, cx, peer, newcomer)
         };
         let far = || self.children.iter().filter(yields).min_by_key(|(_, child)| child.height);
-        self.children.iter().find(useless).or_else(far).map(|(peer, _)| *peer)
+        self.children
+            .iter()
+            .find(useless)
+            .or_else(far)
+            .map(|(peer, _)| *peer)
+            .or_else(|| self.child_to_bypass(cx, newcomer))
     }
 
     /// Takes a slot for `newcomer`, and tells `leaf` to move below it. If a slot is free (only the uplink is full), the
@@ -176,7 +189,7 @@ impl Tree {
             (Some(_), None) => self.part == Part::Member,
             (Some(need), Some(oldest)) => need < oldest,
         };
-        if behind {
+        if behind || self.is_outrun_by(&from, join) {
             return Err(RefuseReason::Behind);
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
@@ -190,6 +203,13 @@ impl Tree {
         let is_expected = self.calls.awaits(&from) || stands_in && self.awaited_calls() == 0;
         let free = if is_expected { free.min(self.free_root_slots()) } else { self.cap_free_slots(free) };
         if free == 0 { Err(RefuseReason::Full) } else { Ok(source) }
+    }
+
+    /// Whether the asker is [far ahead](super::progress) on a heavy paced track, and can stay with its present parent.
+    fn is_outrun_by(&self, asker: &PeerId, join: &Join) -> bool {
+        let is_optional = !join.repair && !self.calls.awaits(asker) && join.source == self.source;
+        let can_lag = self.part == Part::Member && !self.load.is_light() && !self.load.takes_all();
+        is_optional && can_lag && join.need.is_some_and(|need| self.progress.is_far_behind(need))
     }
 
     /// Prevents two nodes from becoming each other's child. If each has asked the other, the node with the lower id
@@ -253,6 +273,7 @@ impl Tree {
             slow_until: None,
             instead_of,
             is_surplus: false,
+            is_spur: false,
             lost: join.lost.or_else(|| self.listed_parent(cx, &from).filter(|_| join.repair)),
             leased,
             last_pulse: None,

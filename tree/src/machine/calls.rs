@@ -11,7 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, unstable::backoff};
+use banyan_gossip::{
+    PeerId, Role,
+    unstable::{backoff, mix_peer},
+};
 
 use super::{Tree, children::Shed, sites};
 use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
@@ -21,6 +24,8 @@ const CALL_PHASE_PER_LEVEL: Duration = Duration::from_millis(300);
 const CALL_PHASE_MAX: Duration = Duration::from_secs(8);
 /// Time that a called (invited) peer has to join. After that, the next peer is called instead.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The calls of a chain are over once no row has shown a move for this long.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Backoff before a chain that enters a site more than once is rebuilt: (first wait, longest wait).
 const REGROUP_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(300));
@@ -54,6 +59,8 @@ pub(super) struct Regrouping {
     tries: (u32, usize),
     /// The placeholder stripes that an unstriped chain sends during its calls.
     chain: Option<Stripes>,
+    /// During the calls of a chain: a hash of the parents in the rows, and the time at which it last changed.
+    shape: Option<(u64, Instant)>,
 }
 
 /// A pending call: a place that is reserved for a peer.
@@ -106,11 +113,9 @@ impl Tree {
     pub(super) fn on_own_load(&mut self, now: Instant, cx: &mut Context<'_>, mut load: Load) {
         let before = self.lenders_of_forks();
         let Some(stripes) = &mut load.stripes else {
-            // The rows show when a chain is complete.
-            let is_busy = |row: &Row| row.tracks.get(&self.track).is_some_and(|entry| entry.children > 1);
-            let is_done = || !self.is_misordered(cx) && !cx.peers.iter_live().any(is_busy);
-            let goes_on =
-                self.regrouping.chain.is_some() && self.calls.until.is_some_and(|until| now < until) && !is_done();
+            let goes_on = self.regrouping.chain.is_some()
+                && self.calls.until.is_some_and(|until| now < until)
+                && !self.has_chain_settled(now, cx);
             self.regrouping.chain = self.regrouping.chain.filter(|_| goes_on);
             load.stripes = self.regrouping.chain;
             return self.on_load(now, cx, load);
@@ -126,6 +131,17 @@ impl Tree {
         if begins {
             self.call_all(now, cx, lenders);
         }
+    }
+
+    /// Whether the rows show that the calls of a chain are over: the chain is in order, or nobody moves any more. Sites and
+    /// followers may have changed since the list was made, and only the next pass can take them in.
+    fn has_chain_settled(&mut self, now: Instant, cx: &Context<'_>) -> bool {
+        let entries = || cx.peers.iter_live().filter_map(|row| row.tracks.get(&self.track));
+        let shape = entries().filter_map(|entry| entry.parent).fold(0, |hash, parent| mix_peer(hash, &parent));
+        let is_in_order = !self.is_misordered(cx) && entries().all(|entry| entry.children <= 1);
+        self.regrouping.shape.take_if(|(before, _)| *before != shape);
+        let (_, changed) = *self.regrouping.shape.get_or_insert((shape, now));
+        is_in_order || now >= changed + SETTLED_AFTER
     }
 
     /// The number of lenders that each fork needs, if the track is striped.
@@ -155,7 +171,7 @@ impl Tree {
         let chain = Stripes { lenders: NO_FORKS, live, calling: true, ..Stripes::default() };
         let stripes = self.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
         let chain = self.load.stripes.is_none().then_some(chain);
-        self.regrouping = Regrouping { since: None, tries: (tries + 1, sites), chain };
+        self.regrouping = Regrouping { since: None, tries: (tries + 1, sites), chain, shape: None };
         self.step_time = now;
         self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
         self.call_all(now, cx, stripes.lenders);
@@ -211,6 +227,7 @@ impl Tree {
     /// Meanwhile the child gets only the bandwidth that the called peers do not use.
     fn defer_until_called(&mut self, now: Instant, child: &PeerId) {
         if let Some(child) = self.children.get_mut(child) {
+            child.is_spur = false;
             child
                 .shed
                 .get_or_insert(Shed { until: now + CALL_PHASE_MAX + self.config.shed_patience, why: ShedFor::Link });
@@ -222,7 +239,8 @@ impl Tree {
             return;
         }
         let peer = below.remove(0);
-        if let Some(child) = self.children.get_mut(&peer).filter(|child| child.is_shed_for(ShedFor::Link)) {
+        // A called child ends its search, so it must not be dropped for staying.
+        if let Some(child) = self.children.get_mut(&peer).filter(|child| !child.is_shed_for(ShedFor::Capacity)) {
             child.shed = None;
         }
         if !cx.links.linked(&peer) {

@@ -26,6 +26,8 @@ pub(super) struct Child {
     pub(super) instead_of: Option<PeerId>,
     /// Whether the child was [accepted beyond the limit](super::rescue). If so, some child is shed once this one is fed.
     pub(super) is_surplus: bool,
+    /// Whether the child is a [leaf beside a chain](super::spur).
+    pub(super) is_spur: bool,
     /// The parent that this child had lost before it joined this node.
     pub(super) lost: Option<PeerId>,
     /// Whether the child treats each pulse (heartbeat) as valid until the next, and so needs no periodic pulses.

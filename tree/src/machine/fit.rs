@@ -112,7 +112,7 @@ impl Tree {
         if self.is_narrow() {
             return self.narrow_children_max();
         }
-        self.fitting.min(self.load.children_max.unwrap_or(u16::MAX))
+        self.fitting.min(self.load.children_max.map_or(u16::MAX, |most| most.saturating_add(self.spurs())))
     }
 
     /// The child limit for new joins. Until this node has its own limit or measurement, it assumes its ancestors' uplink.

@@ -14,10 +14,12 @@ mod fork;
 mod layout;
 mod leaving;
 mod moves;
+mod progress;
 mod publication;
 mod pulses;
 mod rescue;
 mod sites;
+mod spur;
 mod upstream;
 mod view;
 mod volunteer;
@@ -78,6 +80,7 @@ pub struct Tree {
     children: BTreeMap<PeerId, Child>,
     backups: Backups,
     moves: Moves,
+    progress: progress::Progress,
     pauses: Pauses,
     summons: Summons,
     calls: Calls,
@@ -156,6 +159,7 @@ impl Tree {
             children: BTreeMap::new(),
             backups: Backups::default(),
             moves: Moves::new(now),
+            progress: progress::Progress::default(),
             pauses: Pauses::new(now),
             summons: Summons::default(),
             calls: Calls::default(),

@@ -41,7 +41,7 @@ const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration:
 /// Tries of a surplus entry to move without a gap. A new entry holds the needed objects by then, unless this node lags.
 const GAPLESS_MERGES: u32 = 2;
 /// How long a surplus entry in a chain waits for the origin to reorder the chain. That saves each entry its own move.
-const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(4);
+const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(1);
 
 /// A node's state about sites, for one publication.
 #[derive(Debug, Default)]
@@ -50,11 +50,18 @@ pub(super) struct Sites {
     referrals: BTreeMap<PeerId, (PeerId, Instant)>,
     /// Set while this node's site has a better entry: (time of the next try to move below a near peer, number of tries).
     merge: Option<(Instant, u32)>,
+    /// Until this time, this entry counts as surplus because a near peer is far ahead of it.
+    outrun_until: Option<Instant>,
 }
 
 /// Whether the mesh has several sites and the site of `peer` has more than one member.
 fn has_site(peers: &PeerTable, peer: &PeerId) -> bool {
     peers.site_members(peer).is_some_and(|members| members.len() > 1)
+}
+
+/// Whether `other` is outside the site of `peer`, and that site has more than one member.
+pub(super) fn is_beyond_site(peers: &PeerTable, peer: &PeerId, other: &PeerId) -> bool {
+    has_site(peers, peer) && peers.is_far(peer, other)
 }
 
 impl Tree {
@@ -67,7 +74,7 @@ impl Tree {
     #[doc(hidden)]
     #[must_use]
     pub fn is_entry(&self, peers: &PeerTable) -> bool {
-        has_site(peers, &self.me) && self.parent().is_some_and(|parent| peers.is_far(&self.me, &parent))
+        self.parent().is_some_and(|parent| is_beyond_site(peers, &self.me, &parent))
     }
 
     /// The nodes in the site of `peer` that are attached to this publication, by the table.
@@ -154,11 +161,12 @@ impl Tree {
         let depth = |peer: &PeerId| cx.peers.live(peer)?.tracks.get(&self.track)?.depth;
         let feeds = self.entry().is_some_and(|own| own.free.saturating_add(own.children) > 0);
         let outranks = |best: &PeerId| *best != self.me && (!feeds || (depth(best), *best) < (self.depth(), self.me));
-        if !best.as_ref().is_some_and(outranks) {
+        let is_outrun = is_entry && self.sites.outrun_until.is_some_and(|until| now < until);
+        if !is_outrun && !best.as_ref().is_some_and(outranks) {
             self.sites.merge = None;
             return;
         }
-        let delay = if self.is_chain() { MERGE_DELAY_IN_CHAIN } else { Duration::ZERO };
+        let delay = if self.is_chain() && !is_outrun { MERGE_DELAY_IN_CHAIN } else { Duration::ZERO };
         let (mut due, tries) = *self.sites.merge.get_or_insert((now + delay, 0));
         if due <= now && self.upstream.attempt.is_none() {
             due = now + backoff(MERGE_PAUSE, tries);
@@ -167,6 +175,15 @@ impl Tree {
         }
         let again = due.max(now + MERGE_PAUSE.0);
         self.scan_at = Some(self.scan_at.map_or(again, |at| at.min(again)));
+    }
+
+    /// Called when `peer` has turned out to be far ahead of this node. If the peer is near, it is fed by a better entry, whatever
+    /// the depths are. This entry then moves below that one, and catches up inside the site.
+    pub(super) fn yield_entry_to(&mut self, now: Instant, cx: &mut Context<'_>, peer: &PeerId) {
+        if cx.peers.is_near(&self.me, peer) {
+            self.sites.outrun_until = Some(now + IN_SITE_TIMEOUT);
+            self.merge_entries(now, cx);
+        }
     }
 
     /// Whether this node is an entry of a site that has a better one. Its optional search then accepts any place in the site.

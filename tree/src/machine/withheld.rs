@@ -69,6 +69,7 @@ impl Tree {
             self.restart_pause(now);
         }
         self.ring = Some((oldest, next));
+        self.progress.note(now, next);
     }
 
     /// Restarts the timer that measures the pause between objects. Called after an object or a change of parent.

@@ -36,7 +36,7 @@ impl Mesh {
             (self.row_changed, self.row_rebuilt_at, self.free_at_rebuild) = (false, now, free);
             self.update_sparse();
             let body = self.row_body();
-            let extension = self.budget.extension().with_site(self.sites.own()).with_egress(self.uplink.egress());
+            let extension = self.uplink.describe(self.budget.extension().with_site(self.sites.own()));
             let extension = extension.with_topics(&self.topics);
             self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
         }

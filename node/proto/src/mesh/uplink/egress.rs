@@ -3,7 +3,10 @@
 //! Many links are narrower outwards than inwards. A chain that passes through such a site runs at the outward rate. So the relay
 //! at the site's exit names that rate in its row, as the *egress limit*, and trees put the site last.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::PeerId;
 use banyan_tree::Tree;
@@ -12,7 +15,7 @@ use super::{Carried, Flow, Traffic, lag::LATE};
 use crate::mesh::Mesh;
 
 /// A backlog must stand for this long. A shorter one may be a burst, or a child that catches up after a move.
-const BACKLOG_FOR: Duration = Duration::from_secs(1);
+pub(super) const BACKLOG_FOR: Duration = Duration::from_secs(1);
 /// Lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
 
@@ -48,21 +51,39 @@ impl Egress {
 }
 
 impl Mesh {
-    /// Updates the egress limit from a traffic sample.
-    pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
+    /// The flows of unpaced tracks that have a backlog at this node.
+    pub(super) fn unpaced_backlogs<'a>(&self, traffic: &'a Traffic) -> impl Iterator<Item = &'a Flow> {
         // While a chain is being rebuilt, children are expected to lag.
         let is_settled_and_unpaced = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
-        let counts = |carried: &&Carried| self.trees.get(&carried.track).is_some_and(is_settled_and_unpaced);
-        let is_held_up = |flow: &&Flow| flow.behind >= LATE / 2 && self.table().is_far(&self.me, &flow.child);
-        let flows = traffic.tracks.iter().filter(counts).flat_map(|carried| &carried.flows);
-        let exit = flows.filter(is_held_up).max_by_key(|flow| flow.bytes);
+        let counts = move |carried: &&Carried| self.trees.get(&carried.track).is_some_and(is_settled_and_unpaced);
+        traffic.tracks.iter().filter(counts).flat_map(|carried| &carried.flows).filter(|flow| flow.behind >= LATE / 2)
+    }
 
+    /// Updates the egress limit from a traffic sample.
+    pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
+        let exits = self.unpaced_backlogs(traffic).filter(|flow| self.table().is_far(&self.me, &flow.child));
+        let exit = exits.max_by_key(|flow| flow.bytes);
         let before = self.uplink.egress.limit();
         let rate = self.uplink.egress.measure(now, exit.map(|flow| flow.bytes));
         if let Some(rate) = rate.filter(|_| exit.is_some_and(|flow| self.queues_to_third_sites(&flow.child))) {
-            self.uplink.egress.confirm(now, rate);
+            self.uplink.egress.confirm(now, rate.saturating_add(self.paced_transit()));
         }
         self.row_changed |= self.uplink.egress.limit() != before;
+    }
+
+    /// Bytes a second of paced tracks that leave this site, by the rows, and could take another way. One copy of each of the
+    /// site's own publications cannot.
+    fn paced_transit(&self) -> u64 {
+        let table = self.table();
+        let is_inside = |peer: &PeerId| !table.is_far(&self.me, peer);
+        let transit = |tree: &Tree| {
+            let outside = table.iter_live().filter(|row| !is_inside(&row.peer));
+            let copies =
+                outside.filter_map(|row| row.tracks.get(tree.track())?.parent).filter(is_inside).count() as u64;
+            let is_own = tree.source().is_some_and(|source| is_inside(&source.origin));
+            tree.load().rate.saturating_mul(copies.saturating_sub(is_own.into()))
+        };
+        self.trees.values().filter(|tree| !tree.load().is_light()).map(transit).fold(0, u64::saturating_add)
     }
 
     /// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
@@ -72,8 +93,12 @@ impl Mesh {
         let linked = self.links.iter().map(|(peer, _)| peer);
         let third: Vec<&PeerId> =
             linked.filter(|peer| table.is_far(&self.me, peer) && table.is_far(child, peer)).collect();
-        let found: Vec<bool> = third.iter().filter_map(|peer| self.path_queues(peer)).collect();
-        let most_queue = 4 * found.iter().filter(|queues| **queues).count() > 3 * found.len();
+        // Each site has one vote: a large site may have a queue in its own link.
+        let mut votes: BTreeMap<Option<&str>, i32> = BTreeMap::new();
+        for (peer, queues) in third.iter().filter_map(|peer| Some((peer, self.path_queues(peer)?))) {
+            *votes.entry(table.site(peer)).or_default() += if queues { 1 } else { -1 };
+        }
+        let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
         !third.is_empty() && (most_queue || self.is_alone_in_site(&self.me))
     }
 }

@@ -12,6 +12,7 @@
 //! that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
 //! `docs/decisions/0013-trees-fit-uplinks.md`.
 
+mod bottleneck;
 mod egress;
 mod estimate;
 mod gauge;
@@ -32,8 +33,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
+use banyan_gossip::{
+    PeerId, TrackName,
+    unstable::{Backoff, RowExtension},
+};
 use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
+use bottleneck::Bottleneck;
 use egress::Egress;
 use estimate::{Capacity, Source};
 use gauge::{Gauge, Prior, SlowPath, Verdict};
@@ -107,6 +112,7 @@ pub(super) struct Uplink {
     shares: Shares,
     warnings: Warnings,
     egress: Egress,
+    bottleneck: Bottleneck,
     /// When to run the final probe, which follows the end of the last heavy track.
     final_probe_at: Option<Instant>,
     /// This node's random delay from the end of the last heavy track to the final probe.
@@ -129,6 +135,7 @@ impl Uplink {
             shares,
             warnings,
             egress,
+            bottleneck: Bottleneck::No,
             final_probe_at: None,
             final_probe_delay: None,
             chaining_backoff: Backoff::new(CHAINING_PAUSE),
@@ -149,9 +156,9 @@ impl Uplink {
         self.prober = Prober::default();
     }
 
-    /// The rate to which this site's outgoing link has held an unpaced track.
-    pub(super) fn egress(&self) -> Option<u64> {
-        self.egress.limit()
+    /// Adds the bottlenecks that this node has found to the `extension` of its row.
+    pub(super) fn describe(&self, extension: RowExtension) -> RowExtension {
+        extension.with_egress(self.egress.limit()).with_prefers_leaf(self.bottleneck.is_confirmed())
     }
 }
 
@@ -186,6 +193,7 @@ impl Mesh {
         let prior = self.prior(now, &tracks);
         self.note_sample(now, traffic);
         self.watch_egress(now, traffic);
+        self.watch_bottleneck(now, traffic, &tracks);
         self.update_estimate(now, self.uplink.gauge.carried(now), Source::Carried);
         match self.uplink.gauge.judge(now, &prior, self.uplink.prober.room(now)) {
             // A headroom probe makes more children lag on a full uplink. The probe must outlast that.
@@ -326,8 +334,12 @@ impl Mesh {
             self.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().children_max == Some(0));
         for ((track, of), children_max) in tracks.iter().zip(&uses).zip(fitting) {
             // For a peer without a parent, a slow relay is better than none.
-            let is_barred = is_slow && !of.wanted && self.trees.get(track).is_some_and(is_heavy_paced_relay);
-            let children_max = if is_barred { 0 } else { children_max };
+            let is_limited = !of.wanted && self.trees.get(track).is_some_and(is_heavy_paced_relay);
+            let children_max = match is_limited {
+                true if is_slow => 0,
+                true if self.uplink.bottleneck.is_confirmed() => children_max.min(1),
+                _ => children_max,
+            };
             let fit = (children_max, uplink);
             if self.uplink.last_fits.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
                 self.tree_input(now, track, banyan_tree::Input::Fit { children_max, uplink });

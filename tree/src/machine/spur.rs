@@ -1,0 +1,85 @@
+//! Takes a node that [prefers to be a leaf](banyan_gossip::unstable::RowExtension::prefers_leaf) out of a chain.
+//!
+//! The node sends its child to its parent. A parent with a wide uplink then feeds both, and the node is a *spur* of the chain.
+//! Any other parent sends the node down the chain, to a wider uplink or to the end.
+//!
+//! ```text
+//! P ─▶ N ─▶ C     becomes     P ─▶ C     or     P ─▶ C ─▶ … ─▶ N
+//!                             └──▶ N
+//! ```
+//!
+//! The node still accepts children, so the preference leaves nobody unfed.
+
+use std::time::Instant;
+
+use banyan_gossip::{PeerId, unstable::RowExtension};
+
+use super::{Tree, sites::is_beyond_site};
+use crate::{Context, ShedFor};
+
+impl Tree {
+    /// Sends this node's only child to the parent, if the rows show that the parent will take it. Returns whether it did so.
+    #[doc(hidden)]
+    pub fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
+        let is_calm = self.upstream.attempt.is_none() && self.children.len() == 1 && self.prefers_leaf(cx, &self.me);
+        let child = self.children.iter().find(|(_, child)| is_calm && child.is_open() && child.shed.is_none());
+        let Some((parent, child)) = self.parent().zip(child.map(|(peer, _)| *peer)) else { return false };
+        let Some(row) = cx.peers.live(&parent).filter(|row| row.free > 0) else { return false };
+        let children = row.tracks.get(&self.track).map_or(1, |entry| entry.children);
+        let has_place =
+            self.may_be_spur(cx, &self.me, &parent, children) || !is_beyond_site(cx.peers, &self.me, &child);
+        if !has_place || self.prefers_leaf(cx, &child) {
+            return false;
+        }
+        self.step_time = now;
+        self.shed_child(now, cx, child, vec![parent], ShedFor::Link);
+        self.settle(now, cx);
+        true
+    }
+
+    /// Whether `parent`, with so many `children`, can feed one more if `spur` is among them. The spur's link limits the rate of
+    /// the track, so the parent's uplink must carry that rate for each child.
+    fn may_be_spur(&self, cx: &Context<'_>, spur: &PeerId, parent: &PeerId, children: u16) -> bool {
+        let uplink = |peer| cx.peers.live(peer)?.uplink;
+        let has_room =
+            uplink(spur).zip(uplink(parent)).is_some_and(|(each, all)| all / (u64::from(children) + 1) >= each);
+        self.is_unpaced_chain() && has_room && !is_beyond_site(cx.peers, spur, parent)
+    }
+
+    fn is_unpaced_chain(&self) -> bool {
+        self.load.children_max == Some(1) && self.load.stripes.is_none()
+    }
+
+    fn prefers_leaf(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
+        let applies = !self.load.is_light() && self.load.stripes.is_none();
+        applies && cx.peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
+    }
+
+    /// The number of children that do not count towards the origin's limit.
+    pub(super) fn spurs(&self) -> u16 {
+        if !self.is_unpaced_chain() {
+            return 0;
+        }
+        self.children.values().filter(|child| child.is_spur && child.shed.is_none()).count() as u16
+    }
+
+    /// The child that has sent `newcomer` here in order to become a leaf.
+    fn child_stepping_aside(&self, cx: &Context<'_>, newcomer: &PeerId) -> Option<PeerId> {
+        let child =
+            self.listed_parent(cx, newcomer).filter(|child| self.stays(child) && !self.children[child].is_spur)?;
+        (self.prefers_leaf(cx, &child) && !self.prefers_leaf(cx, newcomer)).then_some(child)
+    }
+
+    /// The peer that becomes a spur if this full node accepts `newcomer`: the newcomer, or its present parent.
+    pub(super) fn spur_for(&self, cx: &Context<'_>, newcomer: PeerId) -> Option<PeerId> {
+        let spur = if self.prefers_leaf(cx, &newcomer) { newcomer } else { self.child_stepping_aside(cx, &newcomer)? };
+        let is_just_full = self.staying() == self.children_max() && self.has_spare_slot(cx);
+        (is_just_full && self.may_be_spur(cx, &spur, &self.me, self.staying())).then_some(spur)
+    }
+
+    /// The child that gives its place to `newcomer` and moves below it. A child does not leave its site for that.
+    pub(super) fn child_to_bypass(&self, cx: &Context<'_>, newcomer: &PeerId) -> Option<PeerId> {
+        let child = self.child_stepping_aside(cx, newcomer)?;
+        (self.has_spare_slot(cx) && !is_beyond_site(cx.peers, &child, newcomer)).then_some(child)
+    }
+}
