@@ -34,7 +34,8 @@ const REVIEW_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Durat
 const LAG_RATIO: f64 = 2.5;
 /// An owner cannot count as lagging until it has had pieces to fetch for this long.
 const LAG_GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// If the site gets no new piece for this long and this node has no measured rate yet, it treats all other owners as lagging.
+/// If the other owners bring no new piece for this long, and for `LAG_RATIO` times as long as this node would need, all of them
+/// count as lagging. Their average rates would hide that for many seconds.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// If all near sources together need longer than this for a piece, faster sources outside may be used instead.
 const NEAR_SLOW: Duration = Duration::from_secs(1);
@@ -209,11 +210,10 @@ impl Download {
     fn divide(&self, now: Instant, site: &mut Site) -> BTreeSet<PeerId> {
         let me = site.around.me;
         let best = || site.paces.values().filter_map(Pace::rate).fold(0.0, f64::max);
-        let standard = match site.own_pace.rate() {
-            Some(rate) => rate,
-            None if now.saturating_duration_since(site.last_new_piece_at) >= STARVATION_TIMEOUT => f64::INFINITY,
-            None => best(),
-        };
+        let dry = now.saturating_duration_since(site.last_new_piece_at);
+        let is_overdue = |rate: f64| rate * dry.as_secs_f64() >= LAG_RATIO * f64::from(PIECE_BYTES);
+        let is_starved = dry >= STARVATION_TIMEOUT && site.own_pace.rate().is_none_or(is_overdue);
+        let standard = if is_starved { f64::INFINITY } else { site.own_pace.rate().unwrap_or_else(best) };
         let lags = |pace: &Pace| pace.worked() >= LAG_GRACE_PERIOD && pace.rate_upper_bound() * LAG_RATIO < standard;
         let first = |peers: &mut dyn Iterator<Item = PeerId>, count| -> Vec<PeerId> {
             peers.chain([me]).collect::<BTreeSet<_>>().into_iter().take(count).collect()

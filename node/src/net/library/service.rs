@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -34,6 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FETCHES_MAX: usize = 8;
 /// Timeout for fetching a catalog from one peer.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay before a further peer is asked for the same catalog. An answer may queue behind pieces in a full link, and until the
+/// catalog is here, a download does not know its neighbours.
+const CATALOG_HEDGE: Duration = Duration::from_millis(500);
 /// Delay before a failed catalog fetch is retried.
 const CATALOG_RETRY: Duration = Duration::from_secs(2);
 /// Interval at which peers are asked for the manifests of folders that lack a receipt.
@@ -217,10 +221,19 @@ impl Shared {
         }
     }
 
+    /// Gets the catalog with `digest` from the first of `peers` that answers. Nodes that begin a download together often have
+    /// equal catalogs, so this node's own may do.
     async fn fetch_catalog(self: &Arc<Self>, digest: [u8; 32], peers: &[PeerId]) -> bool {
-        for peer in peers.iter().take(3) {
-            let asked = timeout(CATALOG_TIMEOUT, self.question(*peer, BlobKind::Catalog(digest)));
-            let Ok(Some(Ok(bytes))) = asked.await else { continue };
+        let ask = |(turn, peer): (u32, PeerId)| async move {
+            sleep(CATALOG_HEDGE * turn).await;
+            if let Some(own) = self.own_catalog(digest) {
+                return Some((self.me, own));
+            }
+            Some((peer, timeout(CATALOG_TIMEOUT, self.question(peer, BlobKind::Catalog(digest))).await.ok()??.ok()?))
+        };
+        let mut answers: FuturesUnordered<_> = (0..3).zip(peers.iter().copied()).map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            let Some((peer, bytes)) = answer else { continue };
             let mut state = lock(&self.state);
             let taken = state.merged.handle_catalog(&bytes);
             state.has_unreported_change |= taken.is_ok();
